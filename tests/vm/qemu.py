@@ -32,6 +32,13 @@ KERNEL_WORDS = (
     "panic=1",
     "mitigations=off",
     "nokaslr",
+    # QEMU keeps translated code by its address: at a new one in each process, every library would
+    # be translated again. Small programs start in less than half of the time.
+    "norandmaps",
+    "init_on_alloc=0",
+    "transparent_hugepage=never",
+    "preempt=none",
+    "nowatchdog",
     "audit=0",
     "apparmor=0",
     "random.trust_cpu=on",
