@@ -13,8 +13,9 @@ from typing import Any, Final
 from corral.bridge import points
 from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL, Limits
 from corral.bridge.incoming import Cancel, Classified, Continuation
-from corral.local.wait import at
+from corral.local.wait import at, until_true
 from tests.contract.bridge.kit import ALICE, ROOM, mention
+from tests.harness.armed_process import PATIENCE_S
 from tests.harness.bridge_world import World
 
 End = tuple[str, str]
@@ -36,7 +37,7 @@ class Case:
     policy: Mapping[str, Any] = field(default_factory=dict)
     answers: bool = False
     cancels: bool = False
-    waits: bool = False  # with the second mention, until the task of the first is known and polled
+    crowds: bool = False  # the second mention comes, and is refused, while the first is worked on
 
 
 REPLY = Case("reply", ("reply hello",), (ANSWERED,), ("hello",))
@@ -51,11 +52,11 @@ PARTS = Case(
     "parts", ("artifacts 2 a|b",), (ANSWERED,), ("a", "b", "ARTIFACT file-0", "ARTIFACT file-1")
 )
 ASK = Case("ask", ("ask color",), (ANSWERED,), ("color: blue",), answers=True)
-CANCEL = Case("cancel", ("task 3 done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
+CANCEL = Case("cancel", ("task inf done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
 CROWD = Case(
-    "crowd", ("task 3 done", "reply never"), (ANSWERED, FULL),
+    "crowd", ("task inf done", "reply never"), (ANSWERED, FULL),
     ("NOTICE queue_room_capacity_rejected", "done"),
-    {"limits": Limits(room_queue_capacity=1)}, waits=True,
+    {"limits": Limits(room_queue_capacity=1)}, crowds=True,
 )  # fmt: skip
 
 
@@ -120,20 +121,33 @@ class Person:
 
     async def run(self) -> None:
         """Ends when there is nothing left to say; questions are answered as long as it runs."""
+        agent = self._world.agent
         for number, text in enumerate(self._case.texts):
-            while number and self._case.waits and not self._world.agent.gets:
-                await at(time.monotonic() + 0.02)
+            if number and self._case.crowds:
+                await until_true(lambda: agent.gets > 0, PATIENCE_S, "a poll")
             await self._deliver(mention(f"m{number}", text=text))
+        if self._case.crowds:
+            await until_true(lambda: bool(self._world.rooms.events), PATIENCE_S, "the refusal")
+            agent.finish()
+        if self._case.cancels:
+            await self._cancel()
+        if self._case.answers:
+            await self._answer()
+
+    async def _cancel(self) -> None:
+        agent = self._world.agent
+        # Else a kill at the intake could find the worker at a boundary of its own.
+        async with agent.during_a_poll():
+            await self._deliver(Cancel("$cancel", ROOM, ALICE, "$m0", 0))
+            # A worker does its controls before each poll: who polls on is not going to cancel.
+            agent.finish(after_polls=2)
+
+    async def _answer(self) -> None:
         answered: set[str] = set()
-        cancelled = False
-        while self._case.answers or (self._case.cancels and not cancelled):
+        while True:
             await at(time.monotonic() + 0.02)
-            if self._case.cancels and self._world.agent.tasks:
-                cancelled = True
-                await self._deliver(Cancel("$cancel", ROOM, ALICE, "$m0", 0))
             for event in list(self._world.rooms.events):
-                asked = event.text.startswith("QUESTION ")
-                if asked and self._case.answers and event.event_id not in answered:
+                if event.text.startswith("QUESTION ") and event.event_id not in answered:
                     answered.add(event.event_id)
                     root = str(event.content["thread"])
                     reply = f"$answer{len(answered)}"

@@ -8,10 +8,11 @@ the calls of a bridge that runs as a process of its own.
 """
 
 import asyncio
+import contextlib
 import itertools
 import pickle
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -52,6 +53,8 @@ from corral.bridge.ports import (
     UploadAnswer,
     Uploaded,
 )
+from corral.local.wait import until_true
+from tests.harness.armed_process import PATIENCE_S
 
 
 @dataclass
@@ -66,9 +69,16 @@ class OneTask:
     answer: str = ""
     artifacts: tuple[Artifact, ...] = ()
     progress: tuple[str, ...] = ()
+    polls_left: int = 0  # that find it at work, however late they come
+
+    def polled(self) -> TaskView:
+        view = self.view()
+        self.polls_left -= 1
+        return view
 
     def view(self) -> TaskView:
-        if self.state is TaskState.WORKING and time.monotonic() - self.began >= self.takes_s:
+        done = self.polls_left <= 0 and time.monotonic() - self.began >= self.takes_s
+        if self.state is TaskState.WORKING and done:
             self.state = TaskState.COMPLETED
         if self.state is TaskState.COMPLETED:
             text, artifacts = self.text, self.artifacts
@@ -89,6 +99,9 @@ class Agent:
     `reply TEXT`, `task SECONDS TEXT`, `progress SECONDS TEXT`, `ask TEXT`, `artifacts N TEXT`,
     `fail`, `reject`, `auth`, `refuse`, `lost TEXT` (done, the answer does not arrive),
     `down N TEXT` (the first N calls never leave), `unauthorized N TEXT`.
+
+    A task that takes time is found at work by its first poll. Where more must happen before its
+    end, seconds would be a race: `task inf TEXT` goes on until `finish`.
     """
 
     sends: list[Submission] = field(default_factory=list)
@@ -101,6 +114,20 @@ class Agent:
     idempotent: bool = False
     unsent: list[NeverLeft | AuthFailed] = field(default_factory=list)  # first of controls' calls
     get_answers: list[GetAnswer] = field(default_factory=list)  # first, before the truth
+    _answering: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def finish(self, *, after_polls: int = 0) -> None:
+        """The tasks that are at work end, once that many polls more have found them so."""
+        for task in self.tasks.values():
+            task.takes_s, task.polls_left = 0, after_polls
+
+    @contextlib.asynccontextmanager
+    async def during_a_poll(self) -> AsyncIterator[None]:
+        """The next poll waits for its answer meanwhile, so its worker does nothing else."""
+        async with self._answering:
+            before = self.gets
+            await until_true(lambda: self.gets > before, PATIENCE_S, "a poll")
+            yield
 
     async def card(self, agent: str) -> CardAnswer:
         return self.card_answer
@@ -136,6 +163,7 @@ class Agent:
         match word:
             case "task" | "progress":
                 task.takes_s, task.text = float(number), text
+                task.polls_left = 1 if task.takes_s else 0
                 if word == "progress":
                     task.progress = ("one", "two", "three", "four", "five", "six")
             case "ask":
@@ -169,10 +197,11 @@ class Agent:
 
     async def get(self, agent: str, task_id: str) -> GetAnswer:
         self.gets += 1
-        if self.get_answers:
-            return self.get_answers.pop(0)
-        task = self.tasks.get(task_id)
-        return TaskGone() if task is None else Task(task.view())
+        async with self._answering:
+            if self.get_answers:
+                return self.get_answers.pop(0)
+            task = self.tasks.get(task_id)
+            return TaskGone() if task is None else Task(task.polled())
 
     async def cancel(self, agent: str, task_id: str) -> CancelAnswer:
         if self.unsent:

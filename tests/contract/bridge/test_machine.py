@@ -255,10 +255,13 @@ async def test_a_cancel_that_comes_while_the_agent_is_asked_waits_for_no_pause(
 
 async def test_the_room_keeps_its_order_and_others_go_on(bridge: Bridge) -> None:
     await bridge.receive(
-        mention("a", text="task 0.5 first"),
+        mention("a", text="task inf first"),
         mention("b", text="reply second"),
         mention("c", text="reply third", room="!b"),
     )
+    world = bridge.world
+    await until_true(lambda: bool(world.agent.gets and world.rooms.events), PATIENCE_S, "the other")
+    world.agent.finish()
     await bridge.quiet(3)
     assert bridge.world.rooms.said(ROOM) == ["first", "second"]
     assert bridge.world.rooms.said()[0] == "third"
@@ -293,7 +296,10 @@ async def test_f49_what_the_room_never_takes_ends_dead_with_a_reason(
 
 async def test_denied_mentions_are_told_once(one_target: Target) -> None:
     async with Bridge(one_target, limits=Limits(room_queue_capacity=1)) as bridge:
-        await bridge.receive(mention("a", text="task 0.3 x"), mention("b"))
+        await bridge.receive(mention("a", text="task inf x"), mention("b"))
+        await bridge.reaches("awaiting_task")
+        await until_true(lambda: bool(bridge.world.rooms.events), PATIENCE_S, "the refusal")
+        bridge.world.agent.finish()
         assert await bridge.quiet(2) == [
             ("delivered", "answered"),
             ("denied", "queue_room_capacity_rejected"),
@@ -324,8 +330,9 @@ async def test_a_placeholder_is_pinned_and_unpinned(one_target: Target) -> None:
     async with Bridge(one_target, placeholder_after_s=0.0, pin=True) as bridge:
         rooms = bridge.world.rooms
         rooms.pinned[ROOM] = ("$other",)
-        await bridge.receive(mention("a", text="task 0.5 x"))
+        await bridge.receive(mention("a", text="task inf x"))
         await until_true(lambda: len(rooms.pinned[ROOM]) == 2, PATIENCE_S, "the pin")
+        bridge.world.agent.finish()
         await bridge.quiet()
         assert rooms.pinned[ROOM] == ("$other",)
         assert await bridge.controls() == [("pin", "applied", None), ("unpin", "applied", None)]
@@ -375,11 +382,12 @@ async def test_the_conversation_is_kept_for_each_room_and_ghost(bridge: Bridge) 
 
 async def test_a_healthy_poll_resets_the_count_of_failures(bridge: Bridge) -> None:
     bridge.world.agent.get_answers = [Unreachable("x")] * 3
-    await bridge.receive(mention("a", text="task 1.5 x"))
+    await bridge.receive(mention("a", text="task inf x"))
     await until_failures(bridge, 2)
 
     async def reset() -> bool:
         return int((await bridge.rows())[0]["failures"]) == 0
 
     await until_async(reset, PATIENCE_S, "the count to be reset")
+    bridge.world.agent.finish()
     assert await bridge.quiet() == [("delivered", "answered")]

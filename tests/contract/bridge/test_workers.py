@@ -51,9 +51,10 @@ async def test_work_of_a_dead_session_goes_on_long_before_its_lease_is_over(
     async with AsyncExitStack() as stack:
         first, second = await two(target, stack, lease_s=600.0)
         await second.stop()
-        await first.receive(mention("a", text="task 2 x"))
+        await first.receive(mention("a", text="task inf x"))
         await first.reaches("awaiting_task")
         await first.stop()
+        first.world.agent.finish()
         second.start()
         began = time.monotonic()
         assert await second.quiet() == [("delivered", "answered")]
@@ -160,11 +161,12 @@ async def test_f53_a_wrong_clock_of_the_process_changes_nothing(
     real_s, real_ns = time.time, time.time_ns
     async with AsyncExitStack() as stack:
         first, _ = await two(one_target, stack, lease_s=20.0)
-        await first.receive(mention("a", text="task 1.5 x"))
+        await first.receive(mention("a", text="task inf x"))
         await first.reaches("awaiting_task")
         monkeypatch.setattr(time, "time", lambda: real_s() + minutes * 60)
         monkeypatch.setattr(time, "time_ns", lambda: real_ns() + minutes * 60_000_000_000)
         await first.receive(mention("b", text="reply y"))
+        first.world.agent.finish(after_polls=10)
         assert await first.quiet(2) == [("delivered", "answered")] * 2
         assert [row["recoveries"] for row in await first.rows()] == [0, 0]
         assert len(first.world.agent.begun) == 2
@@ -279,8 +281,9 @@ async def test_a_graceful_end_finishes_what_runs_and_claims_nothing_more(
     one_target: Target,
 ) -> None:
     async with Bridge(one_target) as bridge:
-        await bridge.receive(mention("a", text="task 0.5 x"), mention("b", text="reply y"))
+        await bridge.receive(mention("a", text="task inf x"), mention("b", text="reply y"))
         await bridge.reaches("awaiting_task")
+        bridge.world.agent.finish(after_polls=2)
         await bridge.coordinator.drain(PATIENCE_S)
         assert [row["state"] for row in await bridge.rows()] == ["delivered", "pending"]
 
