@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from corral.local.wait import sparing_pause_s
 from tests.vm.accel import Accel
 from tests.vm.container import Container
 from tests.vm.power import Power
@@ -26,7 +27,6 @@ from tests.vm.shell import MachineError, Shell
 
 BOOT_TIMEOUT_S = 300.0
 TIMEOUT_S = 900
-POLL_MIN_S, POLL_MAX_S = 0.15, 3.0
 SHOWN_MAX_CHARS = 160
 LINE_CHARS = 60_000  # far below what a command holds
 COPIED = "/run/corral-vm-copied"
@@ -316,7 +316,7 @@ class Machine:
             if now - began > timeout:
                 said = f"; it said: {last[0]}" if last else ""
                 raise MachineError(f"{self.name}: waited {timeout:g} s for {what}{said}")
-            select.select([], [], [], poll_pause_s(now - began, now - asked))
+            select.select([], [], [], sparing_pause_s(now - began, now - asked))
             asked = time.monotonic()
         self._log(f"waited for {what} ({time.monotonic() - began:.2f} s)")
 
@@ -329,15 +329,6 @@ class Machine:
             if "No jobs" in jobs and self.get_unit_property(unit, "ActiveState") == state:
                 raise MachineError(f"unit {unit} is inactive, and no job is going to start it")
         return state == "active"
-
-
-def poll_pause_s(waited_s: float, question_s: float) -> float:
-    """How long to leave a machine alone, by how long the wait and its last question have taken.
-
-    A question is four processes, on the one processor that is to do what is waited for: it gets a
-    tenth of the time, as far as that does not make the wait a quarter longer.
-    """
-    return max(POLL_MIN_S, min(9 * question_s, waited_s / 4, POLL_MAX_S))
 
 
 def _owned_by_root(info: tarfile.TarInfo) -> tarfile.TarInfo:

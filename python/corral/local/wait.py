@@ -14,6 +14,8 @@ T = TypeVar("T")
 
 POLL_FIRST_S = 0.002
 POLL_MAX_S = 0.05
+SPARING_MIN_S = 0.15
+SPARING_MAX_S = 3.0
 
 
 class WaitTimeoutError(CorralError):
@@ -40,18 +42,30 @@ def until(condition: Callable[[], T], timeout_s: float, what: str) -> T:
         pause_s = min(pause_s * 1.5, POLL_MAX_S)
 
 
-async def until_async(condition: Callable[[], Awaitable[T]], timeout_s: float, what: str) -> T:
-    """As `until`, for a condition that is a coroutine function."""
-    deadline = time.monotonic() + timeout_s
+async def until_async(
+    condition: Callable[[], Awaitable[T]], timeout_s: float, what: str, *, sparing: bool = False
+) -> T:
+    """As `until`, for a coroutine function. `sparing`: with the pauses of `sparing_pause_s`."""
+    began = time.monotonic()
     pause_s = POLL_FIRST_S
     while True:
+        asked = time.monotonic()
         value = await condition()
         if value:
             return value
-        if time.monotonic() >= deadline:
+        now = time.monotonic()
+        if now - began >= timeout_s:
             raise _too_late(what, timeout_s, value)
-        await asyncio.sleep(pause_s)
+        await asyncio.sleep(sparing_pause_s(now - began, now - asked) if sparing else pause_s)
         pause_s = min(pause_s * 1.5, POLL_MAX_S)
+
+
+def sparing_pause_s(waited_s: float, question_s: float) -> float:
+    """The pause after a question that takes the processor from what is waited for.
+
+    Questions get a tenth of the time, as far as that does not make the wait a quarter longer.
+    """
+    return max(SPARING_MIN_S, min(9 * question_s, waited_s / 4, SPARING_MAX_S))
 
 
 async def until_true(condition: Callable[[], T], timeout_s: float, what: str) -> T:

@@ -68,7 +68,8 @@ async def _run(order: Order) -> int:
         if order.no_wait:
             return 0
         try:
-            await wait.until_async(lambda: _all_ended(person, ghost), order.patience, "the answers")
+            ended = partial(_all_ended, person, ghost)
+            await wait.until_async(ended, order.patience, "the answers", sparing=True)
         except wait.WaitTimeoutError:
             return 1
     ANSWERED.touch()
@@ -138,7 +139,7 @@ async def _insist(ask: Callable[[], Awaitable[T]], what: str) -> T:
     async def once() -> T | None:
         return await unless_down(ask())
 
-    found = await wait.until_async(once, SETUP_TIMEOUT_S, what)
+    found = await wait.until_async(once, SETUP_TIMEOUT_S, what, sparing=True)
     assert found is not None
     return found
 
