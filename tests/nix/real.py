@@ -29,7 +29,8 @@ VALUES = ("values.nix", "functions.nix")
 REFUSALS = "refusals.nix"
 TIMEOUT_S = 600
 
-# Units of nixpkgs' own modules; the stand-in has only what ours add to them.
+# Units of nixpkgs' own modules; the stand-in has only what ours add to them. Their scripts are
+# left out with them.
 FOREIGN = ("matrix-synapse.service", "postgresql.service", "postgresql-setup.service")
 
 # Options that only hosts set, in tests; the stand-in takes less, or describes it otherwise.
@@ -106,7 +107,9 @@ def host(path: Path, nixpkgs: Path) -> Iterator[str]:
     """What is rendered otherwise when the real modules make it."""
     made = render.host(path)
     units = {name: text for name, text in made.units.items() if name not in FOREIGN}
-    ours = dataclasses.replace(made, units=units)
+    scripts = "".join(made.units.get(name, "") for name in FOREIGN)
+    files = {name: file for name, file in made.files.items() if name not in scripts}
+    ours = dataclasses.replace(made, units=units, files=files)
     real = render.host(path, nixpkgs=nixpkgs, like=ours)
     ignored = {"version", "host", "unit_sha256", "links", "commands", "warnings", "tmpfiles"}
     for one in dataclasses.fields(render.Rendered):

@@ -36,3 +36,16 @@ async def test_at_keeps_the_pace() -> None:
     await wait.at(start + 0.03)
     assert time.monotonic() >= start + 0.03
     await wait.at(start)
+
+
+@pytest.mark.parametrize(
+    ("waited_s", "question_s", "pause_s"),
+    [
+        pytest.param(60, 0.001, wait.SPARING_MIN_S, id="a cheap question is asked often"),
+        pytest.param(60, 0.1, 0.9, id="a dear one has a tenth of the time"),
+        pytest.param(2, 1, 0.5, id="a short wait stays short"),
+        pytest.param(600, 40, wait.SPARING_MAX_S, id="bounded"),
+    ],
+)
+def test_sparing_pauses(waited_s: float, question_s: float, pause_s: float) -> None:
+    assert wait.sparing_pause_s(waited_s, question_s) == pytest.approx(pause_s)
