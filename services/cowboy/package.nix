@@ -52,6 +52,18 @@ python3Packages.callPackage (
       wcwidth
     ];
 
+    # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
+    # operator's programs (../operator.nix), and runs and sessions their own python3. So the
+    # programs are only told where their libraries are, and to leave the user's alone (-s).
+    dontWrapPythonPrograms = true;
+    postFixup = ''
+      buildPythonPath "$out"
+      for program in "$out"/bin/*; do
+        patchPythonScript "$program"
+        sed -i '1s/$/ -s/' "$program"
+      done
+    '';
+
     # The tests need servers and a terminal: `./corral test` runs them, from a checkout.
     doCheck = false;
     pythonImportsCheck = [
