@@ -34,6 +34,8 @@ def test_the_built_in_ones() -> None:
     [
         ("bash", "shell"), ("-zsh", "shell"), ("/usr/bin/fish", "shell"), ("sh", "shell"),
         ("claude", "claude-code"), ("/opt/node/bin/codex", "codex"),
+        (".claude-wrapped", "claude-code"), (".claude-unwrapp", "claude-code"),
+        ("..codex-wrapped", "codex"), (".cat-wrapped", "plain"), ("claude-wrapped", "plain"),
         ("cat", "plain"), ("python3", "plain"), ("", "plain"), ("bashful", "plain"),
     ],
 )  # fmt: skip

@@ -114,8 +114,12 @@ _PROGRAMS: Final[Mapping[str, str]] = {
 
 
 def usual(program: str) -> str:
-    """The profile for a program by its name, which may be a path or a login shell's `-bash`."""
-    return _PROGRAMS.get(program.rpartition("/")[2].removeprefix("-"), PLAIN.name)
+    """The profile for a program by its name, which may be a path or a login shell's `-bash`.
+
+    What nixpkgs wraps calls itself `.claude-wrapped` or `.claude-unwrapped`, cut to 15 bytes.
+    """
+    name = program.rpartition("/")[2].removeprefix("-")
+    return _PROGRAMS.get(re.sub(r"^\.+(.+?)-(?:un)?wrap.*", r"\1", name), PLAIN.name)
 
 
 def load(path: Path) -> dict[str, Profile]:
