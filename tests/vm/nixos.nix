@@ -16,6 +16,8 @@ let
   ]);
 
   corral-vm = pkgs.writeShellScriptBin "corral-vm" ''
+    # A unit of systemd-run has nothing but systemd on its PATH.
+    export PATH=/run/current-system/sw/bin:$PATH
     export CORRAL_VM_PYTHON=${environment}/bin/python
     exec ${pkgs.bash}/bin/bash ${./programs/corral-vm.sh} "$@"
   '';
@@ -28,5 +30,12 @@ in
     pkgs.netcat
     pkgs.tmux
     pkgs.util-linux
+    python3
   ];
+
+  # A scenario fills the disk, and reads in the journal what came of it.
+  environment.etc."systemd/journald.conf.d/volatile.conf".text = ''
+    [Journal]
+    Storage=volatile
+  '';
 }

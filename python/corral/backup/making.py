@@ -59,7 +59,7 @@ def make(host: Host, target: Path, tell: Tell) -> Manifest:
 
 def _empty(target: Path) -> None:
     try:
-        target.mkdir(mode=0o700, exist_ok=True)
+        target.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(target.iterdir()):
             raise UsageError(f"{target} is not empty", hint="name a folder that is not there yet")
         target.chmod(0o700)

@@ -73,6 +73,12 @@ in
     '';
   };
 
+  # Both: a refusal must be the namespace's, not that of the host's firewall.
+  networking.firewall.allowedTCPPorts = [
+    443
+    444
+  ];
+
   # What the scenario itself runs.
   environment.systemPackages = [ pkgs.python3 ];
   networking.hostName = "machine";

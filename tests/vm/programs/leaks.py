@@ -10,7 +10,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-PLACES = ("/etc", "/nix", "/opt", "/run", "/tmp", "/usr/local", "/var")
+# A machine of a NixOS test is shown the whole store of its builder; what it wrote itself is apart.
+STORE = "/nix/.rw-store" if Path("/nix/.ro-store").exists() else "/nix"
+PLACES = ("/etc", STORE, "/opt", "/run", "/tmp", "/usr/local", "/var")
 PLANTED = Path("/var/planted")
 JOURNAL = ("journalctl", "-b", "--no-pager", "-o", "export")
 
@@ -35,7 +37,8 @@ def plant(words: Path) -> int:
     """Puts the one word of the file everywhere: for a control."""
     word = words.read_text(encoding="utf-8").strip()
     for command in (
-        ["systemd-run", "--unit=argument", "sh", "-c", f": {word}; sleep 600"],
+        # bash would become its last command, and lose its arguments by that.
+        ["systemd-run", "--unit=argument", "--setenv=PATH", "sh", "-c", f"sleep 600; : {word}"],
         ["systemd-run", "--unit=variable", f"--setenv=X={word}", "sleep", "600"],
         ["logger", word],
     ):

@@ -60,7 +60,7 @@ with subtest("everything is up, and mentions are answered"):
     machine.succeed(f"corral-vm mention --count {ENDED} --work 0.1")
 
 with subtest("a backup, while one mention is worked on, and one waits behind it"):
-    machine.succeed(f"mkdir -m 0700 /var/backup; systemd-run --quiet bash -c {shlex.quote(HOLD)}")
+    machine.succeed(f"systemd-run --quiet --setenv=PATH bash -c {shlex.quote(HOLD)}")
     machine.succeed(f"corral-vm mention --count 2 --work {WORK_S} --no-wait")
     machine.wait_until_succeeds(f"ps -o stat= -p $(pgrep -o {RUN}) | grep ^T")
     made = said(f"corral backup {KEPT}")

@@ -39,8 +39,10 @@ with subtest("f63: a restart of the host's network leaves the services where the
     machine.block()
     machine.succeed("ip link set eth0 down; ip link set eth0 up")
     machine.unblock()
-    machine.succeed("systemctl restart systemd-networkd")
-    machine.wait_for_unit("systemd-networkd.service")
+    has_dhcpcd = machine.get_unit_property("dhcpcd.service", "LoadState") == "loaded"  # NixOS
+    manager = "dhcpcd.service" if has_dhcpcd else "systemd-networkd.service"
+    machine.succeed(f"systemctl restart {manager}")
+    machine.wait_for_unit(manager)
     assert pids() == before
     assert_members_are_inside()
     machine.succeed(f"{CLIENT} --seed 1")
