@@ -4,6 +4,8 @@
 { lib, pkgs, ... }:
 {
   services.corral.enable = true;
+  # The bridge comes by the socket; nixpkgs would open a port on loopback, too.
+  services.postgresql.settings.listen_addresses = lib.mkForce "";
 
   services.cowboy.agents.scout = {
     # Each entry becomes one run: the prompt is its standard input, its output is the reply.

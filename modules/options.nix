@@ -59,8 +59,9 @@ let
       ];
       description = ''
         What can be reached from inside the namespace. Without an entry the namespace has a loopback
-        interface and nothing else. Names are not resolved here: to resolve them inside, a name
-        server must be among the entries.
+        interface and nothing else. Names are not resolved here: a program inside that does not ask
+        the host's nscd needs a name server among the entries. A port of this host must be open in
+        its firewall, too.
       '';
     };
     hostAddress = mkOption {

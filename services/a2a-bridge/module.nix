@@ -57,7 +57,10 @@ in
 {
   config = lib.mkIf cfg.enable {
     environment.etc."a2a-bridge/settings.json".source = settingsFile;
-    environment.systemPackages = [ operator ];
+    environment.systemPackages = [
+      operator
+      config.services.cowboy.package # `corral`, also where there are no agents
+    ];
 
     users.users.${user} = {
       isSystemUser = true;
@@ -147,6 +150,15 @@ in
         ];
       }
       (lib.mkIf synapse.enable { matrix-synapse = holder; })
+      (lib.mkIf cfg.database.createLocally {
+        # nixpkgs gives it up after five starts in ten minutes, and every mention would wait for a
+        # person then. Stronger than that setting, weaker than the operator's mkForce.
+        postgresql = {
+          unitConfig.StartLimitIntervalSec = lib.mkOverride 75 0;
+          serviceConfig.Restart = lib.mkDefault "always";
+          serviceConfig.RestartSec = lib.mkDefault "1s";
+        };
+      })
     ];
   };
 }

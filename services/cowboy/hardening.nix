@@ -15,6 +15,7 @@
   runner = import ../hardening.nix // {
     CapabilityBoundingSet = "";
     Delegate = true;
+    InaccessiblePaths = [ "-/nix/var/nix/daemon-socket" ];
     LimitCORE = 0;
     OOMPolicy = "continue";
     PrivateTmp = true;

@@ -60,7 +60,10 @@ in
   config = lib.mkIf (users != { }) {
     services.cowboy.tamqDirectory = cfg.runtimeDir;
     environment.etc = each etc;
-    environment.systemPackages = [ cfg.package ];
+    environment.systemPackages = [
+      cfg.package
+      config.services.cowboy.package # `corral`, also where there are no agents
+    ];
     systemd.services = each unit;
   };
 }

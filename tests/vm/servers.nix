@@ -26,7 +26,7 @@ let
       ALTER DATABASE "${one.name}" OWNER TO "${one.name}";
     '';
 
-  # The cluster of the image listens on its socket only, and refuses hosts.
+  # The cluster of the image refuses hosts.
   access = pkgs.writeText "pg_hba.conf" ''
     ${postgresql.authentication}
     local all all peer
@@ -37,7 +37,8 @@ let
   ];
   value = one: if builtins.isBool one then lib.boolToString one else toString one;
   given = lib.mapAttrsToList (name: one: "${name}=${value one}") postgresql.settings;
-  words = map (word: " -c ${word}") (lib.optionals postgresql.enableTCPIP hosts ++ given);
+  listening = if postgresql.enableTCPIP then hosts else [ "listen_addresses=localhost" ];
+  words = map (word: " -c ${word}") (listening ++ given);
 
   state = "/var/lib/matrix-synapse";
   # What nixpkgs' module sets, too.
@@ -105,6 +106,11 @@ in
               >>${cluster}/postgresql.conf
           fi
         '';
+        # As nixpkgs has it.
+        unitConfig = {
+          StartLimitBurst = 5;
+          StartLimitIntervalSec = 605;
+        };
         serviceConfig = {
           Type = "notify";
           ExecStart = "${pkgs.postgresql}/bin/postgres${lib.concatStrings words}";

@@ -1,10 +1,12 @@
 # Everything on one machine, as the preset wires it: from a mention in a room of Synapse over
 # bridge, gateway, Redis and cowboy to an agent, and back.
-{ pkgs, ... }:
+{ lib, pkgs, ... }:
 {
   imports = [ ../rooms.nix ];
 
   services.corral.enable = true;
+  # The bridge comes by the socket; nixpkgs would open a port on loopback, too.
+  services.postgresql.settings.listen_addresses = lib.mkForce "";
 
   services.cowboy = {
     metrics.directory = "/var/lib/metrics";

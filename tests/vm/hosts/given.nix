@@ -13,6 +13,7 @@ let
     printf 'key=%s file=%s user=%s services=%s allowed=%s other=%s\n' \
       "$API_KEY" "$(cat "$CREDENTIALS_DIRECTORY/api-key")" "$(id -un)" \
       "$(env | grep -c ^COWBOY_)" "$(reach 443)" "$(reach 444)"
+    ls /nix/var/nix/daemon-socket 2>&1 || true
   '';
 in
 {
@@ -46,6 +47,9 @@ in
       sources.a2a = { };
     };
   };
+
+  # As Nix has it.
+  systemd.tmpfiles.rules = [ "d /nix/var/nix/daemon-socket 0755 root root - -" ];
 
   # Stands for agenix or sops-nix.
   systemd.services.given-secrets = {

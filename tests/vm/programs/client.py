@@ -84,7 +84,10 @@ async def _run(order: Order) -> int:
     try:
         await _send(order, wanted, board)
         await wait.until_async(
-            lambda: _at_rest(order.agent, wanted, board), order.patience, "every answer", sparing=True
+            lambda: _at_rest(order.agent, wanted, board),
+            order.patience,
+            "every answer",
+            sparing=True,
         )
     except wait.WaitTimeoutError as error:
         sys.stderr.write(f"{error}; unanswered: {sorted(board.waiting)[:20]}\n")

@@ -61,4 +61,14 @@ with subtest("all units are green, the ledger has nothing open or uncertain"):
     listed = machine.succeed("a2a-bridge jobs list --state delivered --limit 1000 --json")
     assert len(json.loads(listed)["jobs"]) == MENTIONS
 
+with subtest("the database is started again more often than nixpkgs' unit would allow"):
+    for _ in range(5):
+        machine.succeed(f"corral-vm kill {LEDGER}")
+        machine.wait_for_unit(f"{LEDGER}.service")
+    machine.succeed("corral-vm mention")
+
+with subtest("a host with the bridge alone has `corral`, too"):
+    machine.succeed("corral backup /var/backup/corral/monday")
+    machine.succeed("corral restore --check /var/backup/corral/monday")
+
 machine.shutdown()

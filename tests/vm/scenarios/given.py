@@ -38,6 +38,13 @@ with subtest("a run has what is the agent's, and reaches what it may"):
     assert "key=planted-in-a-variable file=planted-in-a-file user=scout" in said, said
     assert "services=0 allowed=yes other=no" in said, said
 
+with subtest("the Nix daemon, which would fetch anything for it, is out of its reach"):
+    machine.succeed(
+        "setpriv --reuid scout --regid scout --clear-groups ls /nix/var/nix/daemon-socket"
+    )
+    said = machine.succeed(OUTBOX)
+    assert "daemon-socket': Permission denied" in said, said
+
 with subtest("the daemon has none of it"):
     pid = machine.get_unit_property("cowboy-scout.service", "MainPID")
     assert "API_KEY" not in machine.succeed(f"tr '\\0' '\\n' </proc/{pid}/environ")
