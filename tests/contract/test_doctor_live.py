@@ -3,11 +3,13 @@
 Each fault is repaired again, and the doctor must then find nothing.
 """
 
+import asyncio
 import hashlib
 import resource
 import sqlite3
 from collections.abc import Mapping
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -49,6 +51,19 @@ async def until_healthy(house: House) -> None:
         return await doctor(house) == (0, {})
 
     await house.until_async(healthy, "the doctor to find nothing", 60)
+
+
+async def test_a_program_that_is_not_there(one_backend: Backend, tmp_path: Path) -> None:
+    program = tmp_path / "sh"
+    changes = {"a2a": {"runner": {"kind": "exec", "command": [str(program), "-c", "echo here"]}}}
+    async with House(one_backend, only=("a2a",), changes=changes) as house:
+        await house.start()
+        await house.send("a2a", "nobody is there", channel="c")
+        found = await until_found(house, "anomalies a2a", "start_failed: 1 in 24 h")
+        assert "PATH" in found["anomalies a2a"]["fix"]
+        await asyncio.to_thread(program.symlink_to, "/bin/sh")
+        await house.send("a2a", "now somebody is", channel="c")
+        await until_healthy(house)
 
 
 # ------------------------------------------------------------ the group and its consumers

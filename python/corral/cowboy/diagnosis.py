@@ -26,6 +26,8 @@ ANOMALIES: Final = {
     "outbox_refused": "Redis refuses XADD to the outbox: repair its ACL, memory or type of key",
     "notice_undelivered": "a sender was not told: tell it, and repair the outbox",
     "poisoned": "'cowboy turns list' and the dead-letter stream name them; find why runs die",
+    "start_failed": "the agent cannot be started: is its program on the runner's PATH (NixOS: the "
+    "agent's option 'path')? The sender's notice says why; the next answer ends this finding",
     "conflict": "a producer reuses message ids for other words: repair the producer",
     "trimmed": "somebody removes entries before they are read: find who trims the inbox",
     "deleted": "somebody deletes entries that are pending: find who uses XDEL",

@@ -115,7 +115,10 @@ class Inquiry:
         return {"integrity": str(row[0])}
 
     async def anomalies(self, request: Request) -> dict[str, object]:
-        """What was noted since `since_ms`, for each source: kind, how often, when last."""
+        """What was noted since `since_ms`, for each source: kind, how often, when last.
+
+        Turns that could not be started count, too, until a later one was completed.
+        """
         since_ms = request.get("since_ms")
         if not isinstance(since_ms, int):
             raise UsageError("since_ms must be a number")
@@ -124,7 +127,8 @@ class Inquiry:
         async with SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent)) as reader:
             for name in self._daemon.engines:
                 rows = await reader.fetch(SQL["anomalies_since"], (name, since_ms))
-                found[name] = [dict(row) for row in rows]
+                failed = await reader.fetch(SQL["start_failures_since"], (name, since_ms))
+                found[name] = [dict(row) for row in (*rows, *failed)]
         return {"sources": found}
 
     async def unknown(self, request: Request) -> dict[str, object]:

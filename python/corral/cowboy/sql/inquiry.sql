@@ -22,3 +22,11 @@ PRAGMA quick_check(1);
 -- name: anomalies_since
 SELECT n.kind, count(*) AS count, max(n.at_ms) AS last_ms FROM notes n
 JOIN sources s ON s.id = n.source_id WHERE s.name = ? AND n.at_ms >= ? GROUP BY n.kind;
+
+-- name: start_failures_since
+SELECT t.outcome AS kind, count(*) AS count, max(t.terminal_at_ms) AS last_ms FROM turns t
+JOIN sources s ON s.id = t.source_id
+WHERE s.name = ? AND t.terminal_at_ms >= ? AND t.outcome = 'start_failed'
+GROUP BY s.id HAVING max(t.id) > coalesce(
+  (SELECT max(id) FROM turns WHERE source_id = s.id AND outcome = 'completed'), 0
+);
