@@ -108,8 +108,8 @@ class Host:
         return found + (["a2a-bridge-registration"] if self.has_bridge else [])
 
     def services(self) -> list[str]:
-        """Units that write what is restored."""
-        found = ["redis-cowboy"] if self.agents else []
+        """Units that write what is restored, or act when it changes."""
+        found = ["cowboy-rotate.path", "redis-cowboy"] if self.agents else []
         for agent in self.agents:
             found += [f"cowboy-runner-{agent}", f"cowboy-{agent}"]
         found += [f"tamq-{user}" for user in self.tamq_users]

@@ -15,7 +15,7 @@ from corral.core.errors import ConfigError, StorageError, UnavailableError, Usag
 from corral.overview.main import cli
 from tests.unit.backup.conftest import AOF, House
 
-UNITS = ["redis-cowboy", "cowboy-runner-scout", "cowboy-scout", "tamq-alice"]
+UNITS = ["cowboy-rotate.path", "redis-cowboy", "cowboy-runner-scout", "cowboy-scout", "tamq-alice"]
 UNITS += ["a2a-gateway", "a2a-bridge"]
 LOG = "appendonly.aof.1.incr.aof"
 
@@ -162,7 +162,7 @@ def test_a_file_that_is_missing_or_shorter_is_named(house: House) -> None:
 def test_what_runs_is_named_and_nothing_is_changed(house: House) -> None:
     house.backup()
     lose(house)
-    house.program("systemctl", "#!/bin/sh\nprintf 'inactive\\nactivating\\n'; "
+    house.program("systemctl", "#!/bin/sh\nprintf 'inactive\\ninactive\\nactivating\\n'; "
                   "printf 'failed\\n%.0s' 1 2 3 4\n")  # fmt: skip
     with pytest.raises(UsageError, match=r"^cowboy-runner-scout: still there"):
         house.restore()

@@ -25,9 +25,11 @@ def run(agent: str, text: str, timeout_s: float) -> int:
         print(f"corral-vm: no agent {agent} is in rooms here, but {', '.join(ghosts)}")  # noqa: T201
         return 64
     name, password = f"somebody-{secrets.token_hex(4)}", secrets.token_hex(16)
-    made = subprocess.run([REGISTER, "--no-admin", "-u", name, "-p", password], check=False)
+    register = [REGISTER, "--no-admin", "-u", name, "-p", password]
+    made = subprocess.run(register, capture_output=True, text=True, check=False)
     if made.returncode != 0:
-        print("corral-vm: no user could be made: does matrix-synapse run?")  # noqa: T201
+        why = (made.stderr or made.stdout).strip().rpartition("\n")[2]
+        print(f"{why}\ncorral-vm: no user could be made: does matrix-synapse run?")  # noqa: T201
         return 69
     print(f"{ghosts[agent]} is asked …", flush=True)  # noqa: T201
     try:

@@ -105,7 +105,7 @@ with subtest("everything is put back, and started as the program says"):
     machine.succeed(f"cmp {KEPT}/{secret} /var/lib/cowboy/{secret}")
     for command in following[:-1]:
         machine.succeed(command, timeout=600)
-    machine.succeed("systemctl start cowboy-rotate.path")
+    machine.require_unit_state("cowboy-rotate.path")
     # None is blocked: what Redis has seen is in the ledger of the same moment.
     machine.wait_until_succeeds("cowboy status scout", timeout=300)
     machine.wait_until_succeeds(f"{following[-1]} {PATIENT}", timeout=300)
