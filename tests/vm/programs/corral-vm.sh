@@ -3,7 +3,7 @@
 # done here; the other commands are Python (see main.py).
 #
 #   kill [--all] UNIT…   waits until they run, then SIGKILLs the main process, or every process,
-#                        and notes when
+#                        notes when, and waits until the main process is gone
 #   note                 notes that all services are about to lose their power
 set -euo pipefail
 
@@ -27,15 +27,16 @@ happened() { # PROCESS WHAT
 }
 
 # A unit that was killed a moment ago waits for its restart, and has nothing to kill.
-wait_until_runs() { # UNIT
-    local tries=600
-    while [ "$(systemctl show --property=MainPID --value "$1")" = 0 ]; do
+main_process() { # UNIT
+    local tries=600 pid
+    while pid=$(systemctl show --property=MainPID --value "$1") && [ "$pid" = 0 ]; do
         ((tries--)) || {
             printf 'corral-vm: %s does not run\n' "$1" >&2
             exit 1
         }
         sleep 0.1
     done
+    echo "${pid:?}"
 }
 
 case ${1-} in
@@ -46,9 +47,14 @@ case ${1-} in
             whom=all
             shift
         fi
-        for unit in "$@"; do wait_until_runs "$unit"; done
+        pids=()
+        for unit in "$@"; do pids+=("$(main_process "$unit")"); done
         for unit in "$@"; do happened "$(process_of "$unit")" killed; done
         systemctl kill --kill-whom="$whom" --signal=KILL "$@"
+        # Until systemd has reaped it, the next command would take the unit for one that runs.
+        for pid in "${pids[@]}"; do
+            while [ -e "/proc/$pid" ]; do sleep 0.05; done
+        done
         ;;
     note)
         for process in daemon runner redis; do happened "$process" 'lost its power'; done
