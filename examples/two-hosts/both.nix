@@ -34,6 +34,9 @@ in
       # what is said while the agents' host boots is answered.
       request_timeout_s = 20;
       attempts_max = 25;
+      # A host that boots takes connections before its gateway answers them. Such a call may have
+      # arrived, and is repeated for this long before the room is told that nobody knows.
+      reconcile_timeout_s = 600;
     };
   };
 }

@@ -22,6 +22,7 @@
       # The other machine boots for a minute, and mentions wait for it.
       request_timeout_s = 20;
       attempts_max = 50;
+      reconcile_timeout_s = 600;
       retry_max_s = 5;
     };
   };
