@@ -7,6 +7,7 @@ and `in_reply_to` names the inbox entry, whose id says the same. No clock of a c
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -43,9 +44,10 @@ def usage(pid: int) -> Usage:
     """Read from /proc. FileNotFoundError when the process has ended."""
     proc = Path("/proc") / str(pid)
     # Nanoseconds of each thread; the process's own counters are in steps of a clock tick.
-    spent_ns = sum(
-        int((task / "schedstat").read_text().split()[0]) for task in (proc / "task").iterdir()
-    )
+    spent_ns = 0
+    for task in (proc / "task").iterdir():
+        with suppress(FileNotFoundError, ProcessLookupError):  # a thread that has just ended
+            spent_ns += int((task / "schedstat").read_text().split()[0])
     status = dict(line.split(":", 1) for line in (proc / "status").read_text().splitlines())
     return Usage(
         spent_ns / 1e9,

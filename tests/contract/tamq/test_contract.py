@@ -5,6 +5,7 @@ import json
 import re
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -35,9 +36,9 @@ def inodes_of(pid: int) -> set[str]:
     """The sockets that a process has open."""
     found = set()
     for fd in Path(f"/proc/{pid}/fd").iterdir():
-        match = re.fullmatch(r"socket:\[(\d+)\]", str(fd.readlink()))
-        if match is not None:
-            found.add(match[1])
+        with suppress(FileNotFoundError):  # closed meanwhile
+            if match := re.fullmatch(r"socket:\[(\d+)\]", str(fd.readlink())):
+                found.add(match[1])
     return found
 
 

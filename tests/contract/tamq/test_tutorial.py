@@ -44,7 +44,8 @@ class Shells:
         kept = ("HERE", "TAMQ_SOCKET", "TAMQ_STATE_DIR", "TAMQ_GITA_REPOS")
         given = shlex.join(f"{name}={self.environ[name]}" for name in kept)
         bash = f"cd {folder} && PS1='$ ' exec env {given} bash --norc --noprofile"
-        self.second = Tmux(folder, bash, width=160, height=40)
+        # The session's prompt has the names of user, host and folder: no line may break behind it.
+        self.second = Tmux(folder, bash, width=400, height=40)
 
     def third(self, script: str) -> str:
         argv = ["bash", "-e", "-c", script]
