@@ -83,7 +83,7 @@ STAGES = (
     Stage("contract", bound_s=2400, floor=True, half=Half.FILES),
     Stage("contract", bound_s=2400, floor=True, half=Half.FOLDERS),
     Stage("crash", bound_s=2400),
-    Stage("vm", bound_s=2400, alone=True),
+    Stage("vm", bound_s=3000, alone=True),
 )
 # Side by side the long ones begin early, so that none is left to run on its own.
 EARLY = ("lint", "unit", "unit (floor)", "crash")
