@@ -76,15 +76,31 @@ def client_options(homeserver: Synapse, port: int, **more: Any) -> RoomsOptions:
     )
 
 
-async def delivered(homeserver: Synapse) -> None:
-    """Waits until a homeserver on SQLite has noted that all it sent was answered."""
+async def _until_noted(homeserver: Synapse, what: str, condition: str, *values: str) -> None:
+    """Waits until a query of the database of a homeserver on SQLite says true."""
 
     def noted() -> bool:
         with closing(sqlite3.connect(homeserver.directory / "synapse.db")) as database:
-            left = database.execute("SELECT count(*) FROM application_services_txns")
-            return bool(left.fetchone() == (0,))
+            return bool(database.execute(condition, values).fetchone()[0])
 
-    await asyncio.to_thread(wait.until, noted, DELIVERED_S, "the homeserver to note its deliveries")
+    await asyncio.to_thread(wait.until, noted, DELIVERED_S, f"the homeserver to {what}")
+
+
+async def held_back(homeserver: Synapse, event_id: str) -> None:
+    """Waits until an event is in a transaction that was not answered."""
+    stored = "SELECT count(*) FROM application_services_txns WHERE instr(event_ids, ?)"
+    await _until_noted(homeserver, "hold the event back", stored, event_id)
+
+
+async def delivered(homeserver: Synapse) -> None:
+    """Waits until all that was sent is noted as answered, and the appservice as up.
+
+    What is said while Synapse ends a backlog may be stored and not sent before the next failure.
+    A bridge finds it by catching up; a test that has only the intake waits here before it speaks.
+    """
+    idle = """SELECT NOT EXISTS (SELECT 1 FROM application_services_txns)
+        AND NOT EXISTS (SELECT 1 FROM application_services_state WHERE state = 'down')"""
+    await _until_noted(homeserver, "note its deliveries", idle)
 
 
 async def restart_delivered(homeserver: Synapse) -> None:

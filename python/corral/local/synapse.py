@@ -27,8 +27,6 @@ PYTHON_VARIABLE = "CORRAL_SYNAPSE_PYTHON"
 LOOPBACK = "127.0.0.1"
 START_TIMEOUT_S = 120.0
 ANSWER_TIMEOUT_S = 5.0
-RETRY_FIRST_MS = 100
-RETRY_MAX_MS = 500
 # Rates far above what a test or a person does: per second, and at once.
 UNLIMITED = {"per_second": 1_000_000, "burst_count": 1_000_000}
 
@@ -58,13 +56,15 @@ def free_port() -> int:
 @dataclass(frozen=True)
 class Options:
     """`database` is Synapse's own setting, SQLite in its directory when None; `registrations` are
-    the documents of appservices; `settings` are added to the configuration, and win."""
+    the documents of appservices; `settings` are added to the configuration, and win.
+    `retry_first_ms` and `retry_max_ms` bound the pause before a transaction is sent again."""
 
     server_name: str = "corral.test"
     port: int = 0
     database: Mapping[str, Any] | None = None
     registrations: Sequence[Mapping[str, Any]] = ()
-    quick_retries: bool = True
+    retry_first_ms: int = 100
+    retry_max_ms: int = 500
     settings: Mapping[str, Any] = field(default_factory=dict)
 
 
@@ -115,7 +115,10 @@ class Synapse(ServerProcess):
         }
         module = {
             "module": "synapse_module.QuickRetries",
-            "config": {"first_ms": RETRY_FIRST_MS, "max_ms": RETRY_MAX_MS},
+            "config": {
+                "first_ms": self.options.retry_first_ms,
+                "max_ms": self.options.retry_max_ms,
+            },
         }
         rates = ("message", "registration", "joins", "invites", "login", "room_creation")
         return {
@@ -138,7 +141,7 @@ class Synapse(ServerProcess):
             "federation_domain_whitelist": [],
             "presence": {"enabled": False},
             "app_service_config_files": registration_files,
-            "modules": [module] if self.options.quick_retries else [],
+            "modules": [module],
             **{f"rc_{name}": _rate(name) for name in rates},
             **self.options.settings,
         }

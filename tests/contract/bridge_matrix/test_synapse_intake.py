@@ -6,7 +6,7 @@ from corral.core.errors import StorageError
 from corral.local import wait
 from corral.local.matrix import Person
 from corral.local.synapse import Synapse
-from tests.harness.homeserver import SERVER_NAME, Endpoint, restart_delivered
+from tests.harness.homeserver import SERVER_NAME, Endpoint, delivered, restart_delivered
 
 SCOUT = f"@scout:{SERVER_NAME}"
 TIMEOUT_S = 60.0
@@ -25,11 +25,12 @@ async def until_mentioned(endpoint: Endpoint, room_id: str, count: int) -> list[
 async def test_f39_the_answer_is_lost_and_the_retry_has_other_bytes(
     homeserver: Synapse, endpoint: Endpoint, alice: Person, room_id: str
 ) -> None:
-    endpoint.lose = 2
     async with endpoint.serving():
+        await delivered(homeserver)
+        endpoint.lose = 2
         said = await alice.say(room_id, "look", mention=[SCOUT])
         assert await until_mentioned(endpoint, room_id, 1) == [said]
-        # The next one is delivered only after this one was answered.
+        await delivered(homeserver)
         second = await alice.say(room_id, "again", mention=[SCOUT])
         assert await until_mentioned(endpoint, room_id, 2) == [said, second]
     admission = endpoint.admission
@@ -45,6 +46,7 @@ async def test_f40_on_sqlite_transaction_numbers_begin_again_and_events_decide(
     homeserver: Synapse, endpoint: Endpoint, alice: Person, room_id: str
 ) -> None:
     async with endpoint.serving():
+        await delivered(homeserver)
         first = await alice.say(room_id, "one", mention=[SCOUT])
         await until_mentioned(endpoint, room_id, 1)
         enough = said_max(endpoint)
@@ -71,8 +73,9 @@ def used_twice(endpoint: Endpoint) -> bool:
 async def test_f43_what_could_not_be_stored_comes_again(
     homeserver: Synapse, endpoint: Endpoint, alice: Person, room_id: str
 ) -> None:
-    endpoint.admission.fail = [StorageError("no disk"), ValueError("of ours")]
     async with endpoint.serving():
+        await delivered(homeserver)
+        endpoint.admission.fail = [StorageError("no disk"), ValueError("of ours")]
         said = await alice.say(room_id, "look", mention=[SCOUT])
         assert await until_mentioned(endpoint, room_id, 1) == [said]
     assert endpoint.admission.fail == []

@@ -54,11 +54,12 @@ async def until_jobs(target: Target, room_id: str, count: int) -> list[str]:
 async def test_f39_a_lost_answer_makes_no_second_job(
     homeserver: Synapse, endpoint: Endpoint, alice: Person, room_id: str, target: Target
 ) -> None:
-    endpoint.lose = 2
     async with endpoint.serving():
-        await delivered(homeserver)  # the invitation; what is said before that may be left behind
+        await delivered(homeserver)
+        endpoint.lose = 2
         first = await alice.say(room_id, "look", mention=[SCOUT])
         assert await until_jobs(target, room_id, 1) == [first]
+        await delivered(homeserver)
         second = await alice.say(room_id, "again", mention=[SCOUT])
         assert await until_jobs(target, room_id, 2) == [first, second]
     assert Replay(exact=False) in endpoint.admission.answers
@@ -69,7 +70,7 @@ async def test_f40_numbers_that_begin_again_lose_nothing(
     homeserver: Synapse, endpoint: Endpoint, alice: Person, room_id: str, target: Target
 ) -> None:
     async with endpoint.serving():
-        await delivered(homeserver)  # the invitation; what is said before that may be left behind
+        await delivered(homeserver)
         said = [await alice.say(room_id, "one", mention=[SCOUT])]
         await until_jobs(target, room_id, 1)
         enough = said_max(endpoint)
@@ -88,7 +89,7 @@ async def test_f40_rejected_they_wedge_the_homeserver_and_the_ledger_shows_it(
     strict = LedgerAdmission(target, Limits())
     admission = endpoint.admission = Ledgered(ledger=strict)
     async with endpoint.serving():
-        await delivered(homeserver)  # the invitation; what is said before that may be left behind
+        await delivered(homeserver)
         said = [await alice.say(room_id, "one", mention=[SCOUT])]
         await until_jobs(target, room_id, 1)
         enough = said_max(endpoint)
@@ -145,6 +146,7 @@ async def test_what_a_killed_homeserver_never_delivers_is_found_and_admitted_onc
     held = endpoint.admission = Holding(ledger=ledger)
     held.go.set()
     async with endpoint.serving():
+        await delivered(homeserver)
         before = await alice.say(room_id, "before", mention=[SCOUT])
         await until_jobs(target, room_id, 1)
         await delivered(homeserver)

@@ -26,9 +26,10 @@ from corral.bridge.registration import document
 from corral.local import wait
 from corral.local.matrix import Event, Person
 from corral.local.synapse import Options, Synapse
-from tests.harness.homeserver import Endpoint, client_options, registration
+from tests.harness.homeserver import Endpoint, Recording, client_options, held_back, registration
 
 TIMEOUT_S = 60.0
+LONGEST_PAUSE_MS = 512_000
 MESSAGE = "m.room.message"
 CONTENTS = RoomContents()
 
@@ -210,10 +211,15 @@ async def test_invitations_that_nobody_heard_of_are_listed(
 
 
 async def test_f44_a_ping_flushes_what_a_homeserver_holds_back(
-    tmp_path: Path, synapse_python: Path, endpoint: Endpoint
+    tmp_path: Path, synapse_python: Path
 ) -> None:
-    """Without the module that shortens the pauses: they are minutes long here."""
-    options = Options(registrations=[document(registration(endpoint.port))], quick_retries=False)
+    """The pause is Synapse's longest from the start: nothing but the ping can end it in time."""
+    endpoint = Endpoint(Recording())  # not the fixture, to which the shared homeserver delivers
+    options = Options(
+        registrations=[document(registration(endpoint.port))],
+        retry_first_ms=LONGEST_PAUSE_MS,
+        retry_max_ms=LONGEST_PAUSE_MS,
+    )
     with Synapse(tmp_path / "slow", options, synapse_python) as server:
         async with (
             Person(server.url, "alice") as alice,
@@ -226,9 +232,10 @@ async def test_f44_a_ping_flushes_what_a_homeserver_holds_back(
             log = server.log_file
 
             def backed_off() -> bool:
-                return "retries on corral-bridge in 4" in log.read_text()
+                return "Starting recoverer" in log.read_text()
 
             await wait.until_true(backed_off, TIMEOUT_S, "the homeserver to back off")
+            await held_back(server, said_id)
             assert isinstance(await rooms.ping("before"), Unreachable | Forbidden)
             async with endpoint.serving():
                 assert isinstance(await rooms.ping("at-start"), Pinged)
