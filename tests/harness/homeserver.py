@@ -182,6 +182,19 @@ class Ledgered(Recording):
         return await self.ledger.fresh(mentions)
 
 
+@dataclass
+class Holding(Ledgered):
+    """Takes a transaction, and does not answer before it may."""
+
+    came_in: asyncio.Event = field(default_factory=asyncio.Event)
+    go: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def admit(self, incoming: Incoming) -> Admitted:
+        self.came_in.set()
+        await self.go.wait()
+        return await super().admit(incoming)
+
+
 async def _always_ready() -> str | None:
     return None
 

@@ -22,7 +22,7 @@ from corral.local.matrix import Person
 from corral.local.postgres import PostgresServer
 from corral.local.synapse import LOOPBACK, Synapse, free_port
 from tests.contract.bridge.kit import incoming, mention
-from tests.harness.homeserver import AGENTS, Endpoint, registration
+from tests.harness.homeserver import AGENTS, Endpoint, Holding, held_back, registration
 
 TIMEOUT_S = 60.0
 
@@ -82,12 +82,7 @@ async def test_of_the_homeserver_and_its_rooms(
     async with endpoint.serving():
         assert await found(given, as_token="x" * 20) == {"as_token_wrong"}
         assert await found(given, homeserver_url="http://127.0.0.1:9") == {"homeserver_unreachable"}
-
-        async def differs() -> bool:
-            return await found(given, sender_localpart="someone") == {"registration_differs"}
-
-        # On a busy machine Synapse says for a while that it cannot reach who is there again.
-        await wait.until_async(differs, TIMEOUT_S, "the homeserver to reach the bridge again")
+        assert await found(given, sender_localpart="someone") == {"registration_differs"}
         assert await found(given, appservice_id="other") == {"registration_differs"}
         foreign = {**given["agents"], "third": {"url": agent, "localpart": "not-registered"}}
         assert await found(given, agents=foreign) == {"ghost_not_ours"}
@@ -106,6 +101,25 @@ async def test_of_the_homeserver_and_its_rooms(
         gone = {"scout": {"url": "http://127.0.0.1:9/"}}
         assert await found(given, agents=gone) == {"a2a_connect"}
         assert await found(given) == set()
+
+
+@pytest.mark.usefixtures("worker")
+async def test_a_bridge_that_takes_a_backlog_is_not_called_unreachable(
+    given: dict[str, Any],
+    homeserver: Synapse,
+    endpoint: Endpoint,
+    ledger: LedgerAdmission,
+    alice: Person,
+    room_id: str,
+) -> None:
+    await held_back(homeserver, await alice.say(room_id, "while the bridge is away"))
+    held = endpoint.admission = Holding(ledger=ledger)
+    async with endpoint.serving():
+        try:
+            await asyncio.wait_for(held.came_in.wait(), TIMEOUT_S)
+            assert await found(given) == set()
+        finally:
+            held.go.set()
 
 
 async def test_of_the_ledger(

@@ -3,7 +3,6 @@
 import asyncio
 import sqlite3
 from contextlib import closing
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -12,7 +11,7 @@ from corral.bridge.admission import LedgerAdmission
 from corral.bridge.catchup import CatchUp, Options
 from corral.bridge.database import Target, connection
 from corral.bridge.domain import Limits
-from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Replay
+from corral.bridge.incoming import Committed, Conflict, Replay
 from corral.bridge.matrix.rooms import MatrixRooms
 from corral.bridge.ports import Joined
 from corral.bridge.registration import document
@@ -23,6 +22,7 @@ from corral.local.synapse import Synapse
 from tests.contract.bridge_matrix.test_synapse_intake import SCOUT, said_max, used_twice
 from tests.harness.homeserver import (
     Endpoint,
+    Holding,
     Ledgered,
     client_options,
     delivered,
@@ -109,19 +109,6 @@ async def test_f40_rejected_they_wedge_the_homeserver_and_the_ledger_shows_it(
         assert await until_jobs(target, room_id, len(said)) == said
     await lenient.close()
     await strict.close()
-
-
-@dataclass
-class Holding(Ledgered):
-    """Takes a transaction, and does not answer before it may (at first it may)."""
-
-    came_in: asyncio.Event = field(default_factory=asyncio.Event)
-    go: asyncio.Event = field(default_factory=asyncio.Event)
-
-    async def admit(self, incoming: Incoming) -> Admitted:
-        self.came_in.set()
-        await self.go.wait()
-        return await super().admit(incoming)
 
 
 def passed_on(homeserver: Synapse, event_id: str) -> bool:

@@ -19,13 +19,15 @@ RETRY_AFTER_MAX_MS: Final = 10 * 60 * 1_000
 
 
 class HomeserverError(MatrixRequestError):
-    """An answer other than 2xx. `errcode` is the specification's, or empty."""
+    """An answer other than 2xx. `errcode` is the specification's, or empty. `said` is the
+    server's own text: it may quote content, so it is not in the message and never logged."""
 
-    def __init__(self, status: int, errcode: str, retry_after_ms: int) -> None:
+    def __init__(self, status: int, errcode: str, retry_after_ms: int, said: str) -> None:
         super().__init__(f"HTTP {status} {errcode}".strip())
         self.http_status = status
         self.errcode = errcode
         self.retry_after_ms = retry_after_ms
+        self.said = said
 
 
 class BadAnswerError(MatrixConnectionError):
@@ -59,11 +61,12 @@ class Api(HTTPAPI):
             answer = _object(raw)
             if not 200 <= response.status < 300:
                 fields = answer or {}
-                errcode = fields.get("errcode")
+                errcode, said = fields.get("errcode"), fields.get("error")
                 raise HomeserverError(
                     response.status,
                     errcode if isinstance(errcode, str) else "",
                     _retry_after_ms(fields, response.headers.get("Retry-After")),
+                    said if isinstance(said, str) else "",
                 )
             if answer is None:
                 raise BadAnswerError("not a JSON object")

@@ -47,6 +47,9 @@ FIND_PAGES_MAX: Final = 100  # of the ghost's own messages
 SYNC_NONCES: Final = 1_000_000_000  # in place of a timeout, which a first sync does not have
 _CLIENT: Final = "_matrix/client/v3"
 _AUTH_ERRCODES: Final = frozenset({"M_UNKNOWN_TOKEN", "M_MISSING_TOKEN"})
+# Once its ping has reached us, Synapse cancels the timer of its next retry. While it delivers a
+# backlog that timer is spent, and it reports the exception as M_CONNECTION_FAILED.
+_FLUSHING: Final = ("AlreadyCalled:", "AlreadyCancelled:")
 
 _log = logs.get(__name__)
 Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
@@ -69,7 +72,7 @@ class Options:
 
 @dataclass(frozen=True)
 class Pinged:
-    """The homeserver reached us and we it, in milliseconds."""
+    """The homeserver reached us and we it, in milliseconds; 0 where it does not say."""
 
     duration_ms: int
 
@@ -203,7 +206,9 @@ class MatrixRooms:
             answer = await self._api_of().request(
                 Method.POST, path, content={"transaction_id": txn_id}
             )
-        except (HomeserverError, MatrixConnectionError, TimeoutError) as error:
+        except HomeserverError as error:
+            return Pinged(0) if error.said.startswith(_FLUSHING) else _problem(error)
+        except (MatrixConnectionError, TimeoutError) as error:
             return _problem(error)
         duration = answer.get("duration_ms") if isinstance(answer, dict) else None
         return Pinged(duration if isinstance(duration, int) else 0)
