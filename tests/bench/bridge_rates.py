@@ -14,7 +14,7 @@ from corral.bridge.mentions import Ghosts
 from corral.core.errors import UnavailableError
 from corral.core.sqlfiles import load_sql
 from corral.local import wait
-from corral.local.synapse import free_port
+from corral.local.loopback import free_port
 from corral.local.topology import base_environment
 from tests.bench.bridge_stand import (
     AGENT,

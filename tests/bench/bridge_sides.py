@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from aiohttp import web
 
 from corral.local.echo_agent import EchoAgent
-from corral.local.synapse import LOOPBACK
+from corral.local.loopback import LOOPBACK
 
 HOLD = b'"hold '
 

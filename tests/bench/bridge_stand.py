@@ -19,8 +19,8 @@ from corral.bridge.database import Target, connection, migrate
 from corral.core.errors import UnavailableError
 from corral.core.sqlfiles import load_sql
 from corral.local import wait
+from corral.local.loopback import LOOPBACK, free_port
 from corral.local.postgres import PostgresServer, choose_postgres
-from corral.local.synapse import LOOPBACK, free_port
 from corral.local.topology import base_environment, passable_base
 from tests.bench.process import Process
 

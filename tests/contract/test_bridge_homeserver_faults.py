@@ -22,7 +22,7 @@ from corral.bridge.ports import (
     TooLarge,
     Unreachable,
 )
-from corral.local.synapse import LOOPBACK, free_port
+from corral.local.loopback import LOOPBACK, free_port
 
 Answer = tuple[int, bytes, dict[str, str]]
 FINE: Answer = (200, b'{"event_id": "$e"}', {})

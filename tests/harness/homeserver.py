@@ -30,7 +30,8 @@ from corral.bridge.mentions import Ghosts
 from corral.bridge.registration import Registration
 from corral.core.metrics import Metrics
 from corral.local import wait
-from corral.local.synapse import LOOPBACK, PYTHON_VARIABLE, Synapse, free_port
+from corral.local.loopback import LOOPBACK, free_port
+from corral.local.synapse import PYTHON_VARIABLE, Synapse
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 SERVER_NAME = "corral.test"

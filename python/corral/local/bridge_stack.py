@@ -28,11 +28,12 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.settings import load
 from corral.local import synapse, wait
 from corral.local.gateway_side import GatewaySide
+from corral.local.loopback import LOOPBACK, free_port
 from corral.local.matrix import MatrixError, Person
 from corral.local.postgres import PostgresServer, choose_postgres
 from corral.local.servers import write_private
 from corral.local.supervisor import Service, Supervisor
-from corral.local.synapse import LOOPBACK, Synapse, free_port
+from corral.local.synapse import Synapse
 
 POSTGRES: Final = "postgres"
 SYNAPSE: Final = "synapse"

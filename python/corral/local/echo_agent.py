@@ -23,7 +23,7 @@ from typing import Any
 
 from aiohttp import web
 
-from corral.local.synapse import LOOPBACK
+from corral.local.loopback import LOOPBACK
 
 SLOW_MAX_S = 3_600.0
 STEPS = 4

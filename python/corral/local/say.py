@@ -17,8 +17,8 @@ from corral.bridge.matrix.contents import HOW_TO_ANSWER, PLACEHOLDER
 from corral.core.errors import CorralError, UnavailableError
 from corral.local.bridge_stack import AGENT_NAME, PERSON, SERVER_NAME
 from corral.local.bridge_up import DEFAULT_DIR
+from corral.local.loopback import LOOPBACK
 from corral.local.matrix import Event, Person, replies_to, shown
-from corral.local.synapse import LOOPBACK
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 

@@ -8,7 +8,6 @@ import base64
 import json
 import os
 import secrets
-import socket
 import sys
 import urllib.error
 import urllib.request
@@ -19,12 +18,12 @@ from typing import Any
 
 from corral.core.errors import UnavailableError
 from corral.local import wait
+from corral.local.loopback import LOOPBACK, free_port
 from corral.local.server import ServerProcess
 from corral.local.servers import write_private
 from corral.local.tether import tethered
 
 PYTHON_VARIABLE = "CORRAL_SYNAPSE_PYTHON"
-LOOPBACK = "127.0.0.1"
 START_TIMEOUT_S = 120.0
 ANSWER_TIMEOUT_S = 5.0
 # Rates far above what a test or a person does: per second, and at once.
@@ -43,14 +42,6 @@ def find_python() -> Path:
             f"no Synapse: {python} does not exist", hint="make it with: ./corral setup --synapse"
         )
     return python
-
-
-def free_port() -> int:
-    """A loopback port that nobody listens on just now."""
-    with socket.socket() as probe:
-        probe.bind((LOOPBACK, 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 @dataclass(frozen=True)

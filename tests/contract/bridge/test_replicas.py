@@ -19,7 +19,7 @@ from corral.bridge import database, replica
 from corral.bridge.database import Target, connect, connection
 from corral.bridge.replica import SQL as WORK
 from corral.bridge.replica import Replica
-from corral.local.synapse import LOOPBACK, free_port
+from corral.local.loopback import LOOPBACK, free_port
 from corral.local.wait import until_async, until_true
 from tests.contract.bridge.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.kit import mention

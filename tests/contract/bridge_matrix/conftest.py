@@ -11,9 +11,10 @@ from corral.bridge.domain import Limits
 from corral.bridge.matrix.rooms import MatrixRooms
 from corral.bridge.ports import Joined
 from corral.bridge.registration import document
+from corral.local.loopback import free_port
 from corral.local.matrix import Person
 from corral.local.postgres import PostgresServer, find_postgres
-from corral.local.synapse import Options, Synapse, find_python, free_port
+from corral.local.synapse import Options, Synapse, find_python
 from tests.harness import postgres
 from tests.harness.homeserver import (
     Endpoint,

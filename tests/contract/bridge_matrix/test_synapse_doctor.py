@@ -18,9 +18,10 @@ from corral.core.findings import Level
 from corral.core.settings import load
 from corral.local import wait
 from corral.local.echo_agent import EchoAgent
+from corral.local.loopback import LOOPBACK, free_port
 from corral.local.matrix import Person
 from corral.local.postgres import PostgresServer
-from corral.local.synapse import LOOPBACK, Synapse, free_port
+from corral.local.synapse import Synapse
 from tests.contract.bridge.kit import incoming, mention
 from tests.harness.homeserver import AGENTS, Endpoint, Holding, held_back, registration
 

@@ -1,0 +1,48 @@
+"""Loopback ports for servers that are killed and come back.
+
+A port that the kernel picks is anybody's again while its server is down. These are from below the
+range that it picks from, in blocks: a process has a block for as long as it holds the first port
+of it, so two deployments that start side by side never choose the same port.
+"""
+
+import contextlib
+import secrets
+import socket
+from collections.abc import Iterator
+
+from corral.core.errors import UnavailableError
+
+LOOPBACK = "127.0.0.1"
+BLOCKS = range(16_384, 32_768, 64)  # Linux picks from 32,768 upwards
+
+
+def _unused() -> Iterator[int]:
+    for first in secrets.SystemRandom().sample(BLOCKS, len(BLOCKS)):
+        if _binds(first, keep=True):
+            yield from filter(_binds, range(first + 1, first + BLOCKS.step))
+
+
+def _binds(port: int, *, keep: bool = False) -> bool:
+    with socket.socket() as probe, contextlib.suppress(OSError):
+        probe.bind((LOOPBACK, port))
+        if keep:
+            probe.detach()  # open until the process ends
+        return True
+    return False
+
+
+_ports = _unused()
+
+
+def free_port() -> int:
+    """A port that nobody listens on, and that is given to nobody else while this process lives.
+
+    For one thread at a time. Raises UnavailableError when none is left.
+    """
+    port = next(_ports, None)
+    if port is None:
+        raise UnavailableError(
+            f"no free port from {BLOCKS.start} to {BLOCKS.stop - 1} on {LOOPBACK}",
+            hint="see whether the loopback interface is up: ip link show lo",
+        )
+    return port
