@@ -378,10 +378,10 @@ def _line(result: Result) -> str:
 
 
 def _report(results: Sequence[Result], *, ci: bool) -> int:
-    print(f"\n{'stage':<20}{'passed':>8}{'failed':>8}{'skipped':>8}{'time':>8}")
+    print(f"\n{'stage':<26}{'passed':>8}{'failed':>8}{'skipped':>8}{'time':>8}")
     for one in results:
         print(
-            f"{one.stage.name:<20}{one.passed:>8}{one.failed:>8}{one.skipped:>8}"
+            f"{one.stage.name:<26}{one.passed:>8}{one.failed:>8}{one.skipped:>8}"
             f"{one.took_s:>6.0f} s{''.join(f'  {note}' for note in one.notes)}"
         )
     passed = sum(one.passed for one in results)
