@@ -123,28 +123,32 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 
     from corral.overview import chain, tracing
 
-    here, variables = _here(chosen)
+    here, variables, _ = _here(chosen)
     found = asyncio.run(tracing.gather(any_id, here, variables, within_s))
     traced = chain.of(found)
     output.show(traced.as_dict(any_id), "\n".join(traced.lines()))
 
 
-def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str]]:
-    """The services that are here, and the environment that leads to them."""
+def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
+    """The services that are here, the environment that leads to them, and whether they are those
+    of the NixOS modules."""
     import os
 
     from corral.core.errors import UnavailableError
     from corral.overview import programs
 
+    def of_host() -> dict[str, str]:
+        return {**os.environ, **programs.of_host()}
+
     places: list[Callable[[], dict[str, str]]] = [lambda: programs.environment(chosen, os.environ)]
     if not chosen:
         up = [one for one in UP if (one / programs.ENV_FILE).is_file()]
         places.append(lambda: programs.environment(up, os.environ))
-        places.append(lambda: {**os.environ, **programs.of_host()})
+        places.append(of_host)
     for place in places:
         variables = place()
         if here := programs.present(variables):
-            return here, variables
+            return here, variables, place is of_host
     raise UnavailableError(
         "no service is here",
         hint="set what its program needs (such as COWBOY_CONFIG_DIR), or name a --dir",
@@ -155,10 +159,10 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
     """The lines of all services that are here. UnavailableError when none is."""
     import asyncio
 
-    from corral.overview import programs
+    from corral.overview import programs, units
     from corral.overview.lines import Line, lines_of
 
-    here, variables = _here(chosen)
+    here, variables, of_modules = _here(chosen)
 
     async def ask_all() -> list[Line]:
         answers = await asyncio.gather(*(
@@ -173,7 +177,8 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
             for line in lines_of(one.name, said)
         ]
 
-    return asyncio.run(ask_all())
+    of_units = units.examine(variables, within_s) if of_modules and command == "doctor" else []
+    return of_units + asyncio.run(ask_all())
 
 
 def _show(output: Output, lines: Sequence[Any], *, every: bool) -> int:

@@ -93,12 +93,24 @@ with subtest("root's one command says that all is well, and shows the whole way 
     machine.wait_until_succeeds("cowboy status scout")
     report = asked(f"corral doctor {PATIENT}")
     assert report["healthy"], report
-    assert {"cowboy", "a2a-bridge", "corral-gateway"} == {x["service"] for x in report["lines"]}
+    heard = {line["service"] for line in report["lines"]}
+    assert heard == {"systemd", "cowboy", "a2a-bridge", "corral-gateway"}
     (listed,) = asked("a2a-bridge jobs list --state delivered")["jobs"]
     job = asked(f"a2a-bridge jobs show {listed['job_id']}")
     (task,) = asked(f"corral-gateway tasks {job['task_id']}")["tasks"]
     way = json.dumps(asked(f"corral trace {PATIENT} '{job['event_id']}'"))
     assert all(known in way for known in (job["job_id"], task["task_id"], "scout.a2a.")), way
+
+with subtest("it names a rotation that failed, though every service is well"):
+    secret = "/var/lib/cowboy/secrets/redis-agent-scout"
+    machine.succeed(f"cp -p {secret} {secret}.kept; umask 077; echo short >{secret}.next")
+    machine.succeed(f"mv {secret}.next {secret}")
+    machine.wait_until_succeeds("systemctl is-failed cowboy-rotate")
+    report = json.loads(machine.wait_until_fails(f"corral doctor {PATIENT} --json"))
+    wrong = [line["what"] for line in report["lines"] if line["level"] == "bad"]
+    assert wrong == ["cowboy-rotate.service"], report
+    machine.succeed(f"mv {secret}.kept {secret}; systemctl restart cowboy-rotate")
+    machine.succeed(f"corral doctor {PATIENT}")
 
 with subtest("nobody else asks, and nobody without a token is served"):
     for command in ("corral-gateway tasks", "corral-gateway doctor", "a2a-bridge jobs list"):

@@ -1,0 +1,40 @@
+"""What systemd knows and no service can say: a unit of the modules that failed, or does not start.
+
+After a rotation that failed, every service is well, with the secret that was to be replaced.
+"""
+
+import subprocess
+from collections.abc import Mapping
+from typing import Final
+
+from corral.overview.lines import Line
+
+OURS: Final = ("cowboy-*", "redis-cowboy.*", "tamq-*", "a2a-bridge*", "a2a-gateway*")
+LIST: Final = ("systemctl", "list-units", "--state=failed,auto-restart", "--plain", "--no-legend")
+MEANINGS: Final = {
+    "cowboy-rotate.service": "a secret is malformed or missing: the former ones still hold, "
+    "and Redis would not start after a boot",
+    "cowboy-rotate.path": "a secret that is replaced does not take effect",
+}
+
+
+def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
+    """A line for each unit that is not well, or one that says that none is. Blocks."""
+    try:
+        listed = subprocess.check_output(
+            [*LIST, *OURS], env=variables, stderr=subprocess.DEVNULL, text=True, timeout=within_s
+        )
+    except (OSError, subprocess.SubprocessError):
+        text = "could not be checked: systemctl does not answer"
+        return [Line("systemd", "units", "bad", text, "systemctl --failed")]
+    found = [_line(row) for row in listed.splitlines()]
+    return found or [Line("systemd", "units", "ok", "none has failed")]
+
+
+def _line(row: str) -> Line:
+    unit, _, state, *_ = row.split()
+    why = f"'journalctl -eu {unit}' says why"
+    if state != "failed":
+        return Line("systemd", unit, "bad", "ended, and waits for its next start", why)
+    text = f"failed: {MEANINGS[unit]}" if unit in MEANINGS else "failed"
+    return Line("systemd", unit, "bad", text, f"{why}; then 'systemctl restart {unit}'")

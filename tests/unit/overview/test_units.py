@@ -1,0 +1,40 @@
+"""A script stands for systemctl here; the scenario `chain_first_boot` asks the real one."""
+
+from pathlib import Path
+
+import pytest
+
+from corral.overview.units import examine
+
+LISTED = """\
+cowboy-runner-scout.service loaded activating auto-restart Runs of scout
+tamq-alice.service          loaded failed     failed       TAMQ"""
+
+
+@pytest.mark.parametrize(
+    ("script", "found"),
+    [
+        ("", [("units", "ok", "none has failed")]),
+        ("exit 1", [("units", "bad", "could not be checked: systemctl does not answer")]),
+        (
+            f"echo '{LISTED}'",
+            [
+                ("cowboy-runner-scout.service", "bad", "ended, and waits for its next start"),
+                ("tamq-alice.service", "bad", "failed"),
+            ],
+        ),
+    ],
+    ids=["well", "no answer", "two units"],
+)
+def test_what_is_listed_is_named(
+    tmp_path: Path, script: str, found: list[tuple[str, str, str]]
+) -> None:
+    program = tmp_path / "systemctl"
+    program.write_text(f"#!/bin/sh\n{script}\n")
+    program.chmod(0o755)
+    lines = examine({"PATH": str(tmp_path)}, 60)
+    assert [(line.what, line.level, line.text) for line in lines] == found
+
+
+def test_without_systemctl_nothing_is_called_well(tmp_path: Path) -> None:
+    assert [line.level for line in examine({"PATH": str(tmp_path)}, 60)] == ["bad"]
