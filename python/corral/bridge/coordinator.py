@@ -151,6 +151,7 @@ class Coordinator:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_s):
                     await self._woken.wait()
+            if self._woken.is_set():  # also when the interval was over at that very moment
                 crashpoint(points.CLAIMING)
             self._woken.clear()
             if self._draining or not self.session.may_claim:
