@@ -42,8 +42,9 @@ async def played(kill: Kill, ledger: Target, folder: Path, plant: str = "") -> l
     bridge = BridgeProcess(folder, ledger, folder / "world.sock", case.policy, plant=plant)
     person = asyncio.ensure_future(Person(case, world, bridge.deliver).run())
     try:
-        bridge.start(f"{kill.point}:{kill.nth}")
-        await bridge.died()
+        async with postgres.intake_first(ledger, kill.point):
+            bridge.start(f"{kill.point}:{kill.nth}")
+            await bridge.died()
         bridge.start()
         rows, controls = await over(ledger, len(case.texts))
     finally:

@@ -5,6 +5,7 @@ real homeserver sends transactions again and recognises ours, and what counts is
 and how often the agent began.
 """
 
+import asyncio
 import re
 import shutil
 import sys
@@ -16,6 +17,7 @@ from typing import Any
 import pytest
 
 from corral.bridge import points
+from corral.bridge.database import Target
 from corral.bridge.domain import Reason
 from corral.bridge.matrix.contents import NOTICES
 from corral.local import wait
@@ -24,11 +26,15 @@ from corral.local.bridge_stack import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Op
 from corral.local.matrix import Person, shown
 from corral.local.say import Conversation, label
 from corral.local.topology import passable_base
+from tests.harness import postgres
 from tests.harness.armed import read_hits
+from tests.harness.bridge_process import over
 from tests.harness.homeserver import ready_to_start
 
 TIMEOUT_S = 120.0
 LONG = "word " * 6_000  # two events
+# Before the first poll: so a slow task has its placeholder, however late that is.
+SETTINGS = {"placeholder_after_s": 0.0}
 
 
 @dataclass(frozen=True)
@@ -51,7 +57,8 @@ KILLS = (
     Kill(points.CALLED, "hello", (f"reply: {NOTICES[Reason.CALL_UNCERTAIN]}",)),
     Kill(points.PLACEHOLDER_SENT, "slow 3 done", (WORKING, "edit: done")),
     Kill(points.EDIT_SENT, "slow 3 done", (WORKING, "edit: done")),
-    Kill(points.PROGRESS_SENT, "slow 4 done", (WORKING, "edit: done")),
+    # A poll must come within its last three quarters.
+    Kill(points.PROGRESS_SENT, "slow 16 done", (WORKING, "edit: done")),
     Kill(points.QUESTION_SENT, "ask which?", (WORKING, "thread: which?", "edit: You said: a"), "a"),
 )
 
@@ -102,7 +109,7 @@ async def of_ghost(person: Person, room_id: str, ghost: str) -> list[dict[str, A
 @pytest.mark.timeout(900)
 async def test_what_people_see_is_whole_and_never_twice(folder: Path) -> None:
     ready_to_start()
-    async with BridgeStack(Options(folder / "stack")) as stack:
+    async with BridgeStack(Options(folder / "stack", settings=SETTINGS)) as stack:
         killed = Killed(stack)
         await stack.start(POSTGRES, SYNAPSE, AGENT_PROCESS, BRIDGE)
         person = await stack.person()
@@ -122,7 +129,11 @@ async def one_kill(killed: Killed, kill: Kill, person: Person, room_id: str) -> 
     before = len(await of_ghost(person, room_id, stack.ghost))
     began = killed.starts()
     talk = Conversation(person, room_id, kill.answer, kill.cancel, TIMEOUT_S)
-    await talk.hold(kill.says)
+    ledger = Target(stack.postgres.dsn("bridge"))
+    async with asyncio.TaskGroup() as group, postgres.intake_first(ledger, kill.point):
+        group.create_task(talk.hold(kill.says))
+        await wait.until_true(lambda: kill.point in killed.kills(), TIMEOUT_S, kill.point)
+    await over(ledger, 1)  # else the next kill may be spent on this job
 
     async def seen() -> list[str]:
         events = (await of_ghost(person, room_id, stack.ghost))[before:]
@@ -130,7 +141,7 @@ async def one_kill(killed: Killed, kill: Kill, person: Person, room_id: str) -> 
         return [line for line in lines if not re.fullmatch(r"thread: \d+ % done", line)]
 
     async def whole() -> bool:
-        return len(await seen()) >= len(kill.seen) and kill.point in killed.kills()
+        return len(await seen()) >= len(kill.seen)
 
     await wait.until_async(whole, TIMEOUT_S, f"what {kill.point} leaves in the room")
     await stack.supervisor.ready(BRIDGE, TIMEOUT_S)

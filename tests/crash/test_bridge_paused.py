@@ -5,6 +5,7 @@ what it would write is refused: nothing is sent twice, nothing is told twice, no
 """
 
 import asyncio
+import os
 import signal
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -68,7 +69,9 @@ async def halted(
         await still.deliver(mention("a", text="reply hello"))
         await asyncio.wait_for(gate.done.wait(), PATIENCE_S)
         assert still.process is not None
-        still.process.send_signal(signal.SIGSTOP)
+        async with postgres.no_claims(ledger):  # in its call, and not in a claim as well
+            still.process.send_signal(signal.SIGSTOP)
+            await asyncio.to_thread(os.waitid, os.P_PID, still.process.pid, os.WSTOPPED)
         other.start()
         yield world, still, other, gate
     finally:

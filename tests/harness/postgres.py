@@ -6,12 +6,14 @@
 import contextlib
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import asyncpg
 
+from corral.bridge import points
 from corral.bridge.database import Target, connection, migrate
+from corral.bridge.session import SQL as WORK
 from corral.local.postgres import PostgresServer, find_postgres
 
 TABLES = (
@@ -45,6 +47,21 @@ async def create(server: PostgresServer, name: str) -> Target:
     async with connection(target) as fresh:
         await migrate(fresh)
     return target
+
+
+@contextlib.asynccontextmanager
+async def no_claims(target: Target) -> AsyncIterator[None]:
+    """No worker is within a claim meanwhile: they wait for its lock. The intake goes on."""
+    async with connection(target) as made:
+        await made.execute("SET idle_in_transaction_session_timeout = 0")
+        await made.execute(WORK["begin_claim"])
+        yield
+
+
+def intake_first(target: Target, point: str) -> contextlib.AbstractAsyncContextManager[None]:
+    """Until the kill at a point. The worker hears of a job before the intake hears of its commit:
+    a kill at the intake must not find it in the middle of the call."""
+    return no_claims(target) if point == points.INTAKE else contextlib.nullcontext()
 
 
 async def empty(target: Target) -> None:
