@@ -7,6 +7,7 @@ trace is whole. Each process alone, with every victim and policy, has crash test
 """
 
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
 import pytest
@@ -15,9 +16,11 @@ import pytest_asyncio
 from corral.bridge import points as bridge
 from corral.cowboy import points as cowboy
 from corral.gateway import points as gateway
+from corral.local import wait
 from corral.local.bridge_stack import BRIDGE
 from corral.local.deployment import DAEMON, RUNNER
 from corral.local.front import GATEWAY
+from tests.harness import postgres
 from tests.harness.armed import known_points
 from tests.harness.chain_cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, beside
 from tests.harness.chain_judge import (
@@ -35,6 +38,7 @@ from tests.harness.chain_judge import (
     UNTOLD,
     WHOLE,
     Stands,
+    handed_on,
     job_ends,
     judge,
     judge_the_trace,
@@ -184,9 +188,13 @@ async def killed(chain: ChainStack, kill: Kill) -> None:
     began, before = len(chain.starts()), chain.kills().count(kill.point)
     if kill.down:
         await chain.kill(kill.down)
+    if kill.point == bridge.REPLY_SENT:  # after a placeholder the answer is an edit, and no reply
+        await chain.restart_bridge(placeholder_after_s=PATIENCE_S)
     await arm(chain, kill)
-    async with beside(chain, kill.case) as talk:
-        await die(chain, kill, talk.asked)
+    async with AsyncExitStack() as stack:
+        async with postgres.intake_first(chain.ledger, kill.point):
+            talk = await stack.enter_async_context(beside(chain, kill.case))
+            await die(chain, kill, talk.asked)
         await at_rest(talk, kill)
         told = await chain.trace(talk.asked)
         await judge_the_trace(talk, kill.stands, told, began)
@@ -222,9 +230,11 @@ async def die(chain: ChainStack, kill: Kill, asked: str) -> None:
 async def at_rest(talk: Talk, kill: Kill) -> None:
     """Waits until nothing goes on that does not need the dead: so it is known what is true."""
     chain = talk.chain
-    if kill.stands is None:
-        return
-    if kill.stands.ends:
+    # Some points are passed without a message, too: then the kill may be before its admission.
+    await wait.until_async(lambda: chain.jobs(talk.asked), PATIENCE_S, "the job")
+    if kill.victim in {DAEMON, RUNNER}:
+        await handed_on(talk)
+    if kill.stands is not None and kill.stands.ends:
         await talk.over()
         await job_ends(talk)
     elif kill.victim in {BRIDGE, GATEWAY} and kill.stands is not DISPATCHED:

@@ -115,6 +115,16 @@ async def tasks_rest(chain: ChainStack) -> None:
     )
 
 
+async def handed_on(talk: Talk) -> None:
+    """Waits until bridge and gateway have both recorded that they passed the message on."""
+
+    async def recorded() -> bool:
+        known = any(job["task_id"] for job in await talk.chain.jobs(talk.asked))
+        return known and not talk.chain.tasks("SELECT count(*) FROM deliveries")[0][0]
+
+    await wait.until_async(recorded, PATIENCE_S, "the message to be handed on")
+
+
 async def job_ends(talk: Talk) -> None:
     """Waits until the bridge's ledger says so."""
 
@@ -139,7 +149,7 @@ async def judge_the_trace(
     assert told["complete"] or told["next"]
     if told["complete"]:
         assert job["terminal_at"] is not None
-        assert talk.told()
+        await talk.over()  # the person may see it later than the bridge records it
     if NOT_RUN in said:
         assert not chain.starts()[began:], told
     committed = sum(starts_of(chain, task_id) for task_id, _ in tasks_of(chain, job))

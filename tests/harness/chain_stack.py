@@ -234,6 +234,17 @@ class ChainStack:
         supervisor.let_end(name)
         starting.cancel()
 
+    async def restart_bridge(self, **settings: object) -> None:
+        """With other settings, for this one life."""
+        file = self.bridge.config_file
+        usual = file.read_text(encoding="utf-8")
+        await self.kill(BRIDGE)
+        file.write_text(json.dumps(json.loads(usual) | settings), encoding="utf-8")
+        try:
+            await self.start(BRIDGE)
+        finally:
+            file.write_text(usual, encoding="utf-8")
+
     def kills(self) -> list[str]:
         return [point for point, _ in read_hits(self.hits)[1]]
 
