@@ -122,6 +122,8 @@ async def after_a_kill(kills: int, *, jobs: int = QUEUE) -> dict[str, float]:
             stand.bridge.kill()
             began = time.perf_counter()
             before = await stand.sql.fetchval(SQL["ended"])
+            if before == jobs:  # a short queue was done before the kill: no job would be the next
+                await admit(stand.target, f"next{number}", 1)
             owners = [row["lease_owner"] for row in await stand.sql.fetch(SQL["owners"])]
             stand.bridge.start()
             next_s, all_s = await _resumed(stand, before, owners, began)

@@ -35,8 +35,8 @@ def at_a_pace(per_s: int, seconds: float) -> dict[str, float]:
         stand.fill([message(0)])
         stand.await_length(1, ANSWER_TIMEOUT_S)
         began, sent = time.perf_counter(), 0
-        while (now := time.perf_counter() - began) < seconds:
-            due = int(now * per_s)
+        while sent < int(seconds * per_s):
+            due = int(min(time.perf_counter() - began, seconds) * per_s)
             if due > sent:
                 stand.fill([message(number) for number in range(sent, due)])
                 sent = due
