@@ -10,6 +10,7 @@ import importlib.metadata
 import json
 import sys
 import uuid
+from collections.abc import AsyncIterator
 from typing import Any
 
 import httpx
@@ -70,15 +71,18 @@ class Talk:
         return seen_task(await self.client.cancel_task(TaskIdParams(id=task_id)))
 
     async def follow(self, task_id: str) -> list[dict[str, str]]:
+        return [one async for one in self.following(task_id)]
+
+    def following(self, task_id: str) -> AsyncIterator[dict[str, str]]:
         if IS_1:
             from a2a.types import SubscribeToTaskRequest
 
             stream = self.client.subscribe(SubscribeToTaskRequest(id=task_id))
-            return [seen_1(one) async for one in stream]
+            return (seen_1(one) async for one in stream)
         from a2a.types import TaskIdParams
 
         stream = self.client.resubscribe(TaskIdParams(id=task_id))
-        return [seen_task(task) async for task, _ in stream]
+        return (seen_task(task) async for task, _ in stream)
 
     async def history(self, task_id: str, length: int) -> list[str]:
         """The texts of the newest messages of a task."""
@@ -186,10 +190,10 @@ async def tell(http: httpx.AsyncClient, url: str) -> dict[str, Any]:
     found["unknown"] = await refusal(polling.get("nobody's"))
     found["streaming"] = await streaming.events(message("say bit by bit"))
     open_task = await polling.send("work")
-    following = asyncio.create_task(streaming.follow(open_task["task"]))
-    await asyncio.sleep(0)
+    following = streaming.following(open_task["task"])
+    await anext(following)  # first: 1.0 refuses to follow a task that has ended
     await polling.cancel(open_task["task"])
-    found["followed"] = (await following)[-1]
+    found["followed"] = [one async for one in following][-1]
     found["listed"] = await blocking.listed("c-1")
     return found | await tell_more(http, card, talks)
 
