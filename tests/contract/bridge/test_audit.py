@@ -141,6 +141,7 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     ]  # fmt: skip
     rooms.problems = [Unreachable("x"), AuthFailed("x"), TooLarge()]
     await bridge.receive(*(mention(f"a{n}", text=one, room=f"!{n}") for n, one in enumerate(texts)))
+    await until_true(lambda: not rooms.problems, PATIENCE_S, "no trouble left for the question")
     await bridge.receive(mention("q", text=f"ask {WORD}", room="!q"))
     root = await root_of_the_question(bridge)
     bridge.world.agent.unsent = [NeverLeft("refused")]

@@ -67,13 +67,14 @@ async def test_an_unknown_ghost_is_denied(bridge: Bridge) -> None:
     assert await bridge.quiet() == [("denied", "agent_unknown")]
 
 
-async def test_an_unreachable_card_is_tried_again_before_any_attempt(bridge: Bridge) -> None:
-    bridge.world.agent.card_answer = Unreachable("timeout")
-    await bridge.receive(mention("a", text="reply x"))
-    await until_failures(bridge, 2)
-    bridge.world.agent.card_answer = Card("agent", "1.0")
-    assert await bridge.quiet() == [("delivered", "answered")]
-    assert (await bridge.rows())[0]["never_left"] == 0
+async def test_an_unreachable_card_is_tried_again_before_any_attempt(one_target: Target) -> None:
+    async with Bridge(one_target, attempts_max=10_000) as bridge:
+        bridge.world.agent.card_answer = Unreachable("timeout")
+        await bridge.receive(mention("a", text="reply x"))
+        await until_failures(bridge, 2)
+        bridge.world.agent.card_answer = Card("agent", "1.0")
+        assert await bridge.quiet() == [("delivered", "answered")]
+        assert (await bridge.rows())[0]["never_left"] == 0
 
 
 async def until_failures(bridge: Bridge, count: int) -> None:
@@ -182,12 +183,14 @@ async def test_a_cancel_that_never_left_is_sent_when_the_agent_is_back(bridge: B
 async def test_a_control_that_never_leaves_ends_with_the_time_of_its_job(
     one_target: Target, word: str
 ) -> None:
-    policy = AgentPolicy(task_timeout_s=1.5)
-    async with Bridge(one_target, agent=policy, input_wait_timeout_s=1.5) as bridge:
+    async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text=f"{word} x"))
         await bridge.reaches("awaiting_input" if word == "ask" else "awaiting_task")
         bridge.world.agent.unsent = [NeverLeft("refused")] * 10_000
         await bridge.receive(Cancel("$x", ROOM, ALICE, "$a", 0))
+        await until_true(lambda: len(bridge.world.agent.unsent) < 9_999, PATIENCE_S, "two tries")
+        clock = "input_deadline_at" if word == "ask" else "deadline_at"
+        await bridge.pool.execute(f"UPDATE bridge_delegations SET {clock} = now()")
         end = ("denied", "input_timeout") if word == "ask" else ("ambiguous", "task_timeout")
         assert await bridge.quiet() == [end]
         assert ("cancel", "dead", "refused") in await bridge.controls()
@@ -267,10 +270,13 @@ async def test_the_room_keeps_its_order_and_others_go_on(bridge: Bridge) -> None
     assert bridge.world.rooms.said()[0] == "third"
 
 
-async def test_f55_a_head_that_fails_does_not_starve_other_rooms(bridge: Bridge) -> None:
-    await bridge.receive(mention("a", text="down 4 up"), mention("b", text="reply b", room="!b"))
-    await bridge.quiet(2)
-    assert bridge.world.rooms.said() == ["b", "up"]
+async def test_f55_a_head_that_fails_does_not_starve_other_rooms(one_target: Target) -> None:
+    async with Bridge(one_target, attempts_max=10_000) as bridge:
+        await bridge.receive(mention("a", text="down 999"), mention("b", text="reply b", room="!b"))
+        await bridge.reaches("delivered")
+        bridge.world.agent.tries[(await bridge.rows())[0]["a2a_message_id"]] = 999  # it is back
+        await bridge.quiet(2)
+        assert bridge.world.rooms.said() == ["b", "up"]
 
 
 async def test_f49_limits_are_obeyed_rooms_joined_and_outages_waited_for(bridge: Bridge) -> None:
@@ -381,9 +387,10 @@ async def test_the_conversation_is_kept_for_each_room_and_ghost(bridge: Bridge) 
 
 
 async def test_a_healthy_poll_resets_the_count_of_failures(bridge: Bridge) -> None:
-    bridge.world.agent.get_answers = [Unreachable("x")] * 3
+    bridge.world.agent.get_answers = [Unreachable("x")] * 10_000
     await bridge.receive(mention("a", text="task inf x"))
     await until_failures(bridge, 2)
+    bridge.world.agent.get_answers.clear()
 
     async def reset() -> bool:
         return int((await bridge.rows())[0]["failures"]) == 0

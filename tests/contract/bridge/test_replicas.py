@@ -187,8 +187,9 @@ async def test_whoever_stands_still_with_the_intakes_lock_is_cut_off(
 async def test_whoever_stands_still_in_a_transaction_holds_up_the_others_for_so_long_only(
     one_target: Target, monkeypatch: pytest.MonkeyPatch, lock: str
 ) -> None:
-    monkeypatch.setattr(database, "IDLE_IN_TRANSACTION_S", 1)
-    still = await connect(one_target)
+    with monkeypatch.context() as short:  # not for the others, who may be slow
+        short.setattr(database, "IDLE_IN_TRANSACTION_S", 1)
+        still = await connect(one_target)
     async with Bridge(one_target) as bridge:
         await still.execute(lock)
         await bridge.receive(mention("a", text="reply x"))
@@ -215,4 +216,4 @@ async def test_a_worker_that_was_forgotten_makes_itself_known_again(one_target: 
             # Nobody forgets it while it lives, whatever was read before.
             await made.execute(WORK["forget_workers"], [session.worker_id])
             assert await made.fetchval(known) == 1
-        assert session.may_claim
+        await until_true(lambda: session.may_claim, PATIENCE_S, "the worker to know it, too")

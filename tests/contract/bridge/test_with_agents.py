@@ -234,7 +234,10 @@ async def test_agent_that_is_away_when_a_call_is_recovered_is_waited_for(
 ) -> None:
     """It is asked for its card before the message goes again; no card is no answer."""
     agent = Away(card_answer=Card("agent", "1.0", idempotent_for_s=3600), idempotent=True)
-    async with Bridge(one_target, World(agent=agent), agent=IDEMPOTENT) as bridge:
+    world = World(agent=agent)
+    async with Bridge(
+        one_target, world, agent=IDEMPOTENT, reconcile_timeout_s=PATIENCE_S
+    ) as bridge:
         await bridge.receive(mention("a", text="lost found"))
         assert await bridge.quiet() == [("delivered", "answered")]
     assert (len(agent.sends), len(agent.begun)) == (2, 1)

@@ -31,7 +31,9 @@ async def test_the_bound_on_leases_holds_for_all_workers_together(target: Target
     async with AsyncExitStack() as stack:
         first, _ = await two(target, stack, concurrency=3)
         for n in range(12):
-            await first.receive(mention(f"a{n}", text="task 0.3 x", room=f"!r{n}"))
+            text = "task inf x" if n < 3 else "task 0.3 x"  # the first stay until they were seen
+            await first.receive(mention(f"a{n}", text=text, room=f"!r{n}"))
+        await until_true(lambda: len(first.world.agent.tasks) >= 3, PATIENCE_S, "three tasks")
         most = 0
 
         async def over() -> bool:
@@ -40,6 +42,8 @@ async def test_the_bound_on_leases_holds_for_all_workers_together(target: Target
             most = max(most, sum(row["lease_owner"] is not None for row in rows))
             return all(row["terminal_at"] for row in rows)
 
+        assert not await over()
+        first.world.agent.finish()
         await until_async(over, PATIENCE_S, "all jobs to end")
         assert most == 3
         assert len(first.world.agent.begun) == 12
@@ -206,13 +210,13 @@ deadline_left = interval '1 min', attempts = 1, prepared_at = now()
 
 async def test_what_waits_as_it_was_told_to_waits_on(one_target: Target) -> None:
     """A look at the clock shortens nothing that may be set: a pause, a lease, an answer's time."""
-    longest = [timedelta(seconds=1.0), timedelta(hours=1), timedelta(seconds=2.0)]
+    longest = [timedelta(minutes=10), timedelta(hours=1), timedelta(seconds=2.0)]
     async with Ledger(one_target, 1) as ledger, Bridge(one_target) as bridge:
         await bridge.stop()
         for n in range(3):
             await bridge.receive(mention(f"a{n}", text="reply x", room=f"!r{n}"))
         changes = (
-            "due_at = now() + interval '0.9 s'",
+            "due_at = now() + interval '9 min'",
             "due_at = now() + interval '59 min', error_code = 'rate_limited'",
             f"due_at = now() + interval '9 hours', {AWAITS_INPUT}",
         )
@@ -220,7 +224,7 @@ async def test_what_waits_as_it_was_told_to_waits_on(one_target: Target) -> None
             update = f"UPDATE bridge_delegations SET {change} WHERE event_id = '$a{n}' RETURNING 1"
             assert len(await ledger.fetch(update)) == 1
         assert await ledger.fetch(WORK["clock_went_back"], *longest) == []
-        later = f"UPDATE bridge_delegations SET {changes[0]}".replace("0.9", "1.5")
+        later = f"UPDATE bridge_delegations SET {changes[0]}".replace("9", "15")
         await ledger.execute(f"{later} WHERE event_id = '$a0'")
         assert len(await ledger.fetch(WORK["clock_went_back"], *longest)) == 1
 
@@ -231,22 +235,23 @@ async def test_a_worker_without_its_session_claims_nothing(one_target: Target) -
         await asyncio.wait_for(session.alive.wait(), PATIENCE_S)
         async with connection(one_target) as made:
             lock = await made.fetchval("SELECT lock_id FROM bridge_workers")
-            held = "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE objid = $1::int::oid"
-            # Whoever takes the lock first keeps the worker out.
-            await made.execute(held, lock)
-            await take(made, lock)
+            await take(bridge.pool, made, lock)
             await until_true(lambda: not session.may_claim, PATIENCE_S, "the loss to be seen")
+            await settled(bridge)  # a claim that began before is over
             await bridge.receive(mention("a", text="reply x"))
             await settled(bridge)
             assert await bridge.states() == [("pending", None)]
         assert await bridge.quiet() == [("delivered", "answered")]
 
 
-async def take(made: Any, lock: int) -> None:
-    async def taken() -> bool:
-        return bool(await made.fetchval("SELECT pg_try_advisory_lock(1129272899, $1)", lock))
-
-    await until_async(taken, PATIENCE_S, "the lock")
+async def take(ledger: Ledger, made: Any, lock: int) -> None:
+    """Ends the session that has the lock once `made` is next in line: the worker stays out."""
+    taken = asyncio.create_task(made.execute("SELECT pg_advisory_lock(1129272899, $1)", lock))
+    locks = "FROM pg_locks WHERE classid = 1129272899"
+    waits = f"SELECT count(*) {locks} AND NOT granted"
+    await until_async(lambda: ledger.fetchval(waits), PATIENCE_S, "our place in the line")
+    await ledger.execute(f"SELECT pg_terminate_backend(pid) {locks} AND granted")
+    await taken
 
 
 async def settled(bridge: Bridge) -> None:
