@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from corral.bridge import audit, identities, points, worker
 from corral.bridge.counts import Counts
-from corral.bridge.database import Ledger
+from corral.bridge.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.domain import LIMITED_MAX_S, PROJECTION_BUDGET_S, State, error_code
 from corral.bridge.errors import LedgerError
 from corral.bridge.identities import Stage
@@ -242,12 +242,15 @@ class Coordinator:
                 one.expires = expires
 
     async def _take_over(self) -> None:
-        """The leases of workers whose session ended end early, where that is safe."""
+        """The leases of workers whose session ended end early, where that is safe; a worker that
+        stands still where the server does not cut it off loses that connection."""
         if not self.session.alive.is_set():
             return
         rows = await self._ledger.fetch(SQL["workers"], self.session.worker_id)
         if not rows:
             return
+        if await self._ledger.fetch(SQL["cut_off"], timedelta(seconds=IDLE_IN_TRANSACTION_S)):
+            _log.warning("cut off a connection that stood still")
         ended, gone = await asyncio.to_thread(dead_workers, rows)
         if not ended:
             return

@@ -15,7 +15,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from corral.bridge import database, replica
+from corral.bridge import coordinator, database, replica
 from corral.bridge.database import Target, connect, connection
 from corral.bridge.replica import SQL as WORK
 from corral.bridge.replica import Replica
@@ -195,6 +195,22 @@ async def test_whoever_stands_still_in_a_transaction_holds_up_the_others_for_so_
         await bridge.receive(mention("a", text="reply x"))
         assert await bridge.quiet() == [("delivered", "answered")]
     await until_true(still.is_closed, PATIENCE_S, "the connection's end")
+
+
+async def test_whoever_stands_still_within_a_statement_is_cut_off_by_another_worker(
+    target: Target, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Prepared and not executed: the server's own limit does not run."""
+    monkeypatch.setattr(coordinator, "IDLE_IN_TRANSACTION_S", 1)
+    async with connection(target) as harmless, connection(target) as still:
+        await harmless.prepare("SELECT 1")
+        await still.execute(WORK["begin_claim"])
+        await still.prepare(WORK["claim"])
+        async with Bridge(target) as bridge, Bridge(target, bridge.world):
+            await bridge.receive(mention("a", text="reply x"))
+            assert await bridge.quiet() == [("delivered", "answered")]
+        await until_true(still.is_closed, PATIENCE_S, "the connection's end")
+        assert await harmless.fetchval("SELECT 1") == 1  # it held up nobody
 
 
 async def test_a_worker_that_was_forgotten_makes_itself_known_again(one_target: Target) -> None:

@@ -114,6 +114,17 @@ SELECT w.*, EXISTS (
        ) AS alive
   FROM bridge_workers AS w WHERE worker_id <> $1;
 
+-- name: cut_off
+-- Connections of the bridge that hold up another and have been silent for $1 within a statement,
+-- as between its preparation and its execution: to the server they are not idle, so it waits on.
+SELECT pg_terminate_backend(still.pid) FROM pg_stat_activity AS still
+ WHERE datname = current_database() AND usename = session_user
+   AND application_name = current_setting('application_name')
+   AND state = 'active' AND wait_event = 'ClientRead'
+   AND state_change < statement_timestamp() - $1::interval
+   AND EXISTS (SELECT FROM pg_locks AS l
+                WHERE NOT l.granted AND still.pid = ANY (pg_blocking_pids(l.pid)));
+
 -- name: take_over
 -- $1 workers whose session ended: their leases end now, but where a call may be on its way.
 -- $2 workers whose process is gone as well: all of theirs end now.
