@@ -208,6 +208,23 @@ def test_a_text_of_an_earlier_attempt_gets_only_enter_unless_the_agent_works() -
     assert inject(Agent([], text=BEFORE, working=True)).reason == "working"
 
 
+def test_the_delay_before_enter_counts_from_when_the_text_is_seen() -> None:
+    """To a program that read the text late, an Enter right behind it would be a line end."""
+    clock = QuickClock()
+    seen_s: list[float] = []
+
+    class Late(Agent):
+        def frame(self) -> Sight:
+            if self.text:
+                seen_s.append(clock.mono_s())
+            return super().frame()
+
+    agent = Late(["", *["slow"] * 10])
+    asyncio.run(Injector(agent, CLAUDE_CODE, clock).inject(WAKE))
+    assert agent.submitted == [OURS]
+    assert seen_s[-1] - seen_s[0] == pytest.approx(CLAUDE_CODE.submit_delay_ms / 1000)
+
+
 def test_what_the_program_has_not_read_yet_is_waited_for() -> None:
     class Behind(Agent):
         def frame(self) -> Sight:

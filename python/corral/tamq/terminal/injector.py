@@ -260,15 +260,14 @@ class _Attempt:
         return await self._submit(paste)
 
     async def _after_paste(self, paste: Paste) -> Injection:
-        began = self._clock.mono_s()
         seen = Ready.BUSY
         async for view in self._views(SEEN_MAX_MS):
             if view is None:
                 return self._end(Outcome.UNKNOWN, "gone_after_paste")
             seen = view.state
             if self._ours(view, paste):
-                wait_s = self._profile.submit_delay_ms / 1000 - (self._clock.mono_s() - began)
-                await self._clock.sleep(max(0.0, wait_s))
+                # From now, not from the write: a busy program may have read it only just.
+                await self._clock.sleep(self._profile.submit_delay_ms / 1000)
                 return await self._submit(paste)
             if view.holds_part_of(paste) and view.state is Ready.DRAFT:
                 seen = Ready.DRAFT
