@@ -63,5 +63,5 @@ def read_effects(path: Path) -> list[Effect]:
     """The lines of the agents' effect log, in the order in which they were appended."""
     if not path.exists():
         return []
-    lines = path.read_bytes().splitlines()
+    lines = path.read_bytes().split(b"\n")[:-1]  # of one that is being appended, a part may show
     return [Effect(**json.loads(line)) for line in lines]
