@@ -12,10 +12,12 @@ from tests import seeds
 
 _seed = pytest.StashKey[int]()
 
-hypothesis.settings.register_profile("local", deadline=None, print_blob=True)
-hypothesis.settings.register_profile(
-    "corral-ci", deadline=None, print_blob=True, database=None, max_examples=200
+# A machine that stalls says nothing about a test: neither of an example, nor of drawing one.
+_untimed = hypothesis.settings(
+    deadline=None, print_blob=True, suppress_health_check=[hypothesis.HealthCheck.too_slow]
 )
+hypothesis.settings.register_profile("local", _untimed)
+hypothesis.settings.register_profile("corral-ci", _untimed, database=None, max_examples=200)
 
 
 @pytest.hookimpl(tryfirst=True)

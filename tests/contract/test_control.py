@@ -18,7 +18,7 @@ from blockbuster import BlockBuster
 
 from corral.core.errors import ConfigError, CorralError, UnavailableError
 from corral.cowboy.control import ControlServer, Handler, RemoteError, ask, peer_allowed
-from corral.local.wait import until_async
+from corral.local.wait import until_true
 
 REPOSITORY = Path(__file__).parents[2]
 NOBODY = 65_534
@@ -176,18 +176,18 @@ async def test_a_silent_client_is_told_so(path: Path) -> None:
 
 
 async def test_a_client_that_does_not_read_is_dropped(path: Path) -> None:
+    began = asyncio.Event()
+
     async def long(request: Mapping[str, object]) -> Mapping[str, object]:
+        server._read_timeout_s = 0.05  # for the answer alone
+        began.set()
         return {"x": "x" * 900_000}
 
-    async with ControlServer(path, {"long": long}, read_timeout_s=0.05) as server:
+    async with ControlServer(path, {"long": long}) as server:
         _, writer = await asyncio.open_unix_connection(str(path), limit=1)
         writer.write(b'{"op":"long"}\n')
-
-        async def connections(count: int) -> bool:
-            return len(server._connections) == count
-
-        await until_async(lambda: connections(1), 10, "the connection")
-        await until_async(lambda: connections(0), 10, "its end")
+        await began.wait()
+        await until_true(lambda: not server._connections, 10, "the connection's end")
         writer.transport.abort()
 
 

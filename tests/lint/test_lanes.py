@@ -39,7 +39,7 @@ def test_so_many_run_at_once_and_what_runs_alone_does(
     printed.mkdir()
     jobs = [
         job(met, "a", "b"),
-        job(met, "b", "a"),
+        job(met, "b", "a.over"),  # it makes no room before `a` has looked around
         job(met, "c", "d", "a.over"),
         job(met, "d", "c"),
         job(met, "alone", alone=True),

@@ -1,6 +1,8 @@
 """The demo agent, run as the runner runs it: a program with a prompt on its standard input."""
 
 import json
+import os
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +11,7 @@ import pytest
 
 from corral.local import agent
 from corral.local.ledger import read_effects
+from corral.local.wait import until
 
 PROGRAM = [sys.executable, "-S", "-E", "-I", agent.__file__]
 
@@ -25,12 +28,25 @@ def test_answers_and_logs_its_effects(tmp_path: Path) -> None:
     effects = read_effects(tmp_path / "log")
     events = [effect.ev for effect in effects]
     assert (events[0], events[-1]) == ("start", "end")
-    assert events.count("beat") >= 2
     assert {(effect.turn, effect.run) for effect in effects} == {("t.1", effects[0].run)}
     assert effects[0].entry_id == "1-1"
     times = [effect.at_ms for effect in effects]
     assert times == sorted(times)
     assert times[-1] - times[0] >= 95
+
+
+def test_it_says_again_and_again_that_it_works(tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    environment = {agent.EFFECTS: str(log), "CORRAL_TURN_ID": "t.1"}
+    with subprocess.Popen(PROGRAM, stdin=subprocess.PIPE, env=environment, process_group=0) as one:
+        try:
+            assert one.stdin is not None
+            one.stdin.write(agent.prompt_for(b"hello", work_s=600))
+            one.stdin.close()
+            until(lambda: [e.ev for e in read_effects(log)].count("beat") >= 2, 30, "two beats")
+        finally:
+            os.killpg(one.pid, signal.SIGKILL)
+    assert {(effect.turn, effect.run) for effect in read_effects(log)} == {("t.1", one.pid)}
 
 
 @pytest.mark.parametrize("prompt", [b"", b"\xff\x00 binary"])

@@ -88,9 +88,11 @@ async def test_a_client_that_takes_no_answer_is_given_up(
     wired: Wire, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport, "WRITE_TIMEOUT_S", 0.05)
+    wired.handled.free.clear()
     wired.ask()
     await until_true(lambda: wired.handled.began == 1, BOUND_S, "the request to be carried out")
     assert wired.server.count == 1
+    wired.handled.free.set()
     await until_true(lambda: wired.server.count == 0, BOUND_S, "the connection to be closed")
     assert wired.accepted.fileno() == -1
 
