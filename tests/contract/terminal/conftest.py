@@ -1,5 +1,6 @@
 """Fixtures of the terminal tests: servers and programs of the test's own, ended by their pids."""
 
+import asyncio
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -7,8 +8,10 @@ import pytest
 
 from corral.tamq.terminal import open_terminal
 from corral.tamq.terminal.attach import discover
-from corral.tamq.terminal.base import Terminal
+from corral.tamq.terminal.base import Injection, Terminal, Wake
+from corral.tamq.terminal.injector import _Attempt
 from corral.tamq.terminal.profiles import BUILT_IN
+from corral.tamq.terminal.text import Paste
 from tests.contract.terminal.panes import Agent, Tmux
 
 StartTmux = Callable[..., Tmux]
@@ -32,6 +35,18 @@ class Woken:
 
     def __init__(self, tmux: Tmux, agent: Agent, terminal: Terminal) -> None:
         self.tmux, self.agent, self.terminal = tmux, agent, terminal
+
+    async def inject_with(self, wake: Wake, meanwhile: Callable[[], object]) -> Injection:
+        """`meanwhile` happens, whole, when the text was seen and Enter is yet to come."""
+        submit = _Attempt._submit
+
+        async def later(attempt: _Attempt, paste: Paste) -> Injection:
+            await asyncio.to_thread(meanwhile)
+            return await submit(attempt, paste)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(_Attempt, "_submit", later)
+            return await self.terminal.inject(wake)
 
 
 @pytest.fixture

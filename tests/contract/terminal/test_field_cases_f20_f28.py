@@ -153,10 +153,12 @@ async def test_f24_a_question_that_comes_up_before_enter_is_not_answered(
     start_agent: StartAgent, look: str
 ) -> None:
     woken = await start_agent(look)
-    injecting = asyncio.ensure_future(woken.terminal.inject(wake("hello")))
-    await asyncio.to_thread(woken.tmux.see, "end of TAMQ")
-    await asyncio.to_thread(woken.tmux.type, "C-p")
-    injection = await injecting
+
+    def ask() -> None:
+        woken.tmux.type("C-p")
+        woken.tmux.see("1. Yes")
+
+    injection = await woken.inject_with(wake("hello"), ask)
     assert injection.outcome is Outcome.UNKNOWN
     assert woken.agent.events == []
     # When the person has answered, our text is in the composer still: only Enter is sent.
@@ -341,10 +343,13 @@ async def test_a_pane_is_gone_though_its_process_survives(start_tmux: StartTmux)
 
 async def test_the_process_is_killed_between_the_paste_and_enter(start_agent: StartAgent) -> None:
     woken = await start_agent("claude-code")
-    injecting = asyncio.ensure_future(woken.terminal.inject(wake("hello")))
-    await asyncio.to_thread(woken.tmux.see, "end of TAMQ")
-    os.kill(woken.terminal.address.process.pid, signal.SIGKILL)
-    injection = await injecting
+    pid = woken.terminal.address.process.pid
+
+    def kill() -> None:
+        os.kill(pid, signal.SIGKILL)
+        soon(lambda: not alive(pid), "its end")
+
+    injection = await woken.inject_with(wake("hello"), kill)
     assert injection.outcome is Outcome.UNKNOWN
     assert (await woken.terminal.readiness()).state is Ready.GONE
 

@@ -57,6 +57,11 @@ class Session:
     def read(self) -> list[str]:
         return self.log.read_text().split("\n")[:-1] if self.log.exists() else []
 
+    def lines(self, count: int) -> list[str]:
+        """`read`, once there are so many: the program notes a line only after it has read it."""
+        soon(lambda: len(self.read) >= count, f"{count} lines")
+        return self.read
+
     def type(self, text: str) -> None:
         self.window.type("-l", text) if isinstance(self.window, Tmux) else self.window.type(text)
 
@@ -112,7 +117,7 @@ async def test_each_message_is_read_once_and_seen_to_be(begin: Begin, how: str) 
         injection = await session.terminal.inject(asked)
         assert (injection.outcome, injection.reason) == (Outcome.INJECTED, "drained")
         assert injection.enters == 1
-        assert session.read[attempt - 1 :] == [render(asked, one_line=True).text]
+        assert session.lines(attempt)[attempt - 1 :] == [render(asked, one_line=True).text]
 
 
 @pytest.mark.parametrize("width", [80, 171, 172, 173])  # the text is 170 columns long
@@ -129,8 +134,7 @@ async def test_a_prompt_that_was_printed_behind_our_text_is_not_somebodys(
     assert (other.state, other.reason) == (Ready.DRAFT, "draft")
     injection = await session.terminal.inject(wake("x", 2, 1))
     assert (injection.outcome, injection.reason) == (Outcome.INJECTED, "drained")
-    soon(lambda: session.read, "the line")
-    assert session.read == [ours]
+    assert session.lines(1) == [ours]
 
 
 async def test_what_is_printed_between_our_text_and_enter_does_no_harm(begin: Begin) -> None:
@@ -141,7 +145,7 @@ async def test_what_is_printed_between_our_text_and_enter_does_no_harm(begin: Be
     injection = await injecting
     assert (injection.outcome, injection.reason) == (Outcome.INJECTED, "drained")
     await asyncio.to_thread(session.window.see, "something happened")
-    assert session.read == [render(wake("x"), one_line=True).text]
+    assert session.lines(1) == [render(wake("x"), one_line=True).text]
 
 
 async def test_our_text_with_somebody_elses_is_a_failed_attempt(begin: Begin) -> None:
@@ -178,7 +182,7 @@ async def test_what_terminals_draw_in_their_own_way_is_known_as_ours(begin: Begi
         await session.until(Ready.READY, "ready", asked)
         injection = await session.terminal.inject(asked)
         assert (body, injection.outcome, injection.reason) == (body, Outcome.INJECTED, "drained")
-        assert session.read[number - 1 :] == [render(asked, one_line=True).text]
+        assert session.lines(number)[number - 1 :] == [render(asked, one_line=True).text]
 
 
 async def test_what_a_stopped_program_has_not_read_is_not_injected(
@@ -200,12 +204,12 @@ async def test_what_a_stopped_program_has_not_read_is_not_injected(
     assert (told.state, told.reason) == (Ready.READY, "read_late")
     late = await session.terminal.inject(wake("x", 2, 1))
     assert (late.outcome, late.reason, late.enters) == (Outcome.INJECTED, "read_late", 0)
-    soon(lambda: session.read, "the line")
-    assert session.read == [render(wake("x"), one_line=True).text]
+    assert session.lines(1) == [render(wake("x"), one_line=True).text]
     # Wanted again for want of an acknowledgement: written again.
+    session.window.see("got ")
     again = await session.terminal.inject(wake("x", 3))
     assert (again.outcome, again.reason) == (Outcome.INJECTED, "drained")
-    assert len(session.read) == 2
+    assert len(session.lines(2)) == 2
 
 
 async def test_what_a_program_never_read_is_not_injected_when_it_is_killed(
@@ -228,4 +232,4 @@ async def test_a_line_that_can_never_fit_is_a_failed_attempt(begin: Begin) -> No
     assert (injection.outcome, injection.reason) == (Outcome.NOT_READY, "line_too_long")
     assert not injection.typed
     assert (await session.terminal.inject(wake("short"))).outcome is Outcome.INJECTED
-    assert session.read == [render(wake("short"), one_line=True).text]
+    assert session.lines(1) == [render(wake("short"), one_line=True).text]

@@ -294,10 +294,11 @@ def test_what_is_typed_too_early_is_kept(start: Start) -> None:
 
 
 def test_control_c_is_a_key(start: Start) -> None:
-    hosted = start("plain", "sh", "-c", "trap 'echo caught; exit 5' INT; while :; do read x; done")
-    hosted.address  # noqa: B018  waits for it
-    hosted.type("a\r")
-    hosted.see("a")
+    script = "trap 'echo caught; exit 5' INT; echo trapped; while :; do read x; done"
+    hosted = start("plain", "sh", "-c", script)
+    hosted.see("trapped")
+    hosted.type("key\r")
+    hosted.see("key")
     hosted.type("\x03")
     hosted.see("caught")
     assert hosted.wait() == 5
