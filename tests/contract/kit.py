@@ -6,6 +6,7 @@ then seen by `blockbuster`), and as a process of its own where something has.
 
 import asyncio
 import json
+import os
 import signal
 import sqlite3
 import sys
@@ -20,6 +21,7 @@ from corral.core.settings import load
 from corral.cowboy.config import SourceConfig, parse_sources
 from corral.cowboy.daemon import Daemon
 from corral.cowboy.redisconn import Wire, connection_to
+from corral.cowboy.runner import processes
 from corral.cowboy.settings import CowboySettings
 from corral.local import wait
 from corral.local.deployment import DAEMON, RUNNER, Deployment, Options
@@ -165,6 +167,17 @@ class House(Streams):
             if keeper is not None:
                 await keeper
 
+    async def finish(self, entry: str) -> None:
+        """Lets the demo agent answer an entry that says `hang`: it only waits for its child."""
+
+        def workers() -> list[int]:
+            runs = {effect.run for effect in self.effects() if effect.entry_id == entry}
+            table = processes.table() if runs else {}
+            return [one.pid for one in table.values() if one.ppid in runs]
+
+        (pid,) = await self.until_async(lambda: asyncio.to_thread(workers), f"{entry} to run")
+        os.kill(pid, signal.SIGKILL)
+
     async def cowboy(
         self,
         *arguments: str,
@@ -288,6 +301,15 @@ class House(Streams):
         found = await self.until_async(reached, f"{source} to be {states}", timeout_s)
         assert found is not None
         return found
+
+    async def until_status(self, source: str, **wanted: object) -> dict[str, Any]:
+        """Waits until the source's part of `status` has these values; that part."""
+
+        async def reached() -> dict[str, Any]:
+            found = await self.source(source)
+            return found if all(found[name] == wanted[name] for name in wanted) else {}
+
+        return await self.until_async(reached, f"{source} to have {wanted}")
 
     async def until_answered(
         self, source: str, entries: Iterable[str], timeout_s: float = TIMEOUT_S

@@ -126,16 +126,24 @@ async def test_f10_a_claim_time_shorter_than_a_turn_starts_no_second_run(
     async with House(backend, only=("chat",), changes=changes) as house:
         await house.start(RUNNER)
 
-        async def claimed_again() -> bool:
-            return max(await house.deliveries("chat"), default=0) >= 4
+        async def claimed_again() -> None:
+            (before,) = await house.deliveries("chat")
+
+            async def often() -> bool:
+                return max(await house.deliveries("chat")) >= before + 3
+
+            await house.until_async(often, "the entry to be claimed again and again")
 
         async with house.inside():
             await house.until_state("chat", "running")
-            slow = await house.send("chat", prompt_for(b"slow", work_s=2.0), channel="c")
-            await house.until_async(claimed_again, "the entry to be claimed again and again")
+            slow = await house.send("chat", prompt_for(b"slow", action="hang"), channel="c")
+            await house.until(house.starts, "the agent to start")
+            await claimed_again()
             assert len(house.starts()) == 1
             assert await house.outbox("chat") == []
         async with house.inside():  # another life of the daemon knows it from the ledger
+            await claimed_again()
+            await house.finish(slow)
             found = await house.until_answered("chat", [slow])
             assert only_answer(found, slow).outcome == "completed"
             await house.until_quiet("chat")

@@ -213,13 +213,14 @@ async def test_a_full_redis_stops_work_and_loses_nothing(
         async with house.inside():
             first = await house.send(source, "first")
             await house.until_answered(source, [first])
-            entries = [
-                await house.send(source, prompt_for(b"%d" % n, work_s=0.2), channel=f"c{n}")
-                for n in range(6)
-            ]
-            await house.until(lambda: len(house.starts()) > 1, "a run to start")
+            await house.until_quiet(source)
+            hangs = prompt_for(b"", action="hang")
+            entries = [await house.send(source, hangs, channel=f"c{n}") for n in range(6)]
+            await house.until_status(source, open=6)
+            await house.until(lambda: len(house.starts()) == 3, "two runs to start")
             await full(house)
             before = len(await house.outbox(source))
+            finishing = asyncio.gather(*map(house.finish, entries))
             state = await house.until_state(source, "redis_full")
             assert (state["healthy"], "maxmemory" in state["reason"]) == (False, True)
             # Every run ends meanwhile; the state stays clear, no attempt is spent, none is lost.
@@ -230,6 +231,7 @@ async def test_a_full_redis_stops_work_and_loses_nothing(
                 return bool(found["turns"].get("replying") == 7 - before)
 
             await house.until_async(all_replying, "every answer to wait")
+            await finishing
             assert len(await house.outbox(source)) == before
             assert house.ledger_rows("SELECT max(effect_attempts) FROM turns") == [(0,)]
         async with house.inside():  # a restart finds it full, and says so

@@ -44,6 +44,8 @@ async def test_status_of_a_daemon_at_work(backend: Backend) -> None:
             waiting = await house.send("a2a", "waits", channel="c")
             done = await house.send("echo", "done")
             await house.until_answered("echo", [done])
+            await house.until_quiet("echo")
+            await house.until_state("chat", "running")
             await house.until(lambda: len(house.starts()) == 1, "the agent to start")
 
             async def taken() -> bool:

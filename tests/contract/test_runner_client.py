@@ -39,14 +39,19 @@ class Seen:
     def __init__(self, path: Path, agent: str = AGENT) -> None:
         self.events: list[RunnerEvent] = []
         self.links: list[str] = []
+        self.events_at_loss: list[int] = []  # it connects again by itself, and hears more
         self.client = RunnerClient(
             path,
             agent,
             LEDGER,
             self.events.append,
             lambda: self.links.append(f"connected {self.client.runner_id}"),
-            lambda: self.links.append("lost"),
+            self._lost,
         )
+
+    def _lost(self) -> None:
+        self.links.append("lost")
+        self.events_at_loss.append(len(self.events))
 
     async def link(self, count: int) -> str:
         await until_true(lambda: len(self.links) >= count, WAIT_S, f"{count} changes")
@@ -267,7 +272,7 @@ async def test_noise_after_the_hello_ends_the_connection(tmp_path: Path, noise: 
     path = tmp_path / "peer.sock"
     async with Peer(path, GOOD, EVENT, noise, EVENT), client(path) as seen:
         assert await seen.link(2) == "lost"
-        assert len(seen.events) == 1
+        assert seen.events_at_loss[0] == 1
 
 
 async def test_a_peer_that_is_silent_is_given_up(

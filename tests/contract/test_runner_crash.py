@@ -127,7 +127,8 @@ def test_nobody_but_the_runner_holds_the_write_end_of_a_barrier(world: World) ->
     going = int(wait_lines(gate, 1)[0])
     wait_at_barrier(waiting)
     assert holders(end_at(waiting, 3)) == {world.runners[-1].pid: 1, waiting: 1}
-    assert descriptors(going) == ["0", "1", "2"]
+    # The shell's redirection and the start of `sleep` have files of their own for a moment.
+    until(lambda: descriptors(going) == ["0", "1", "2"], WAIT_S, "the run to hold nothing else")
 
 
 def test_runs_that_wait_at_the_barrier_end_with_the_runner_and_never_went(world: World) -> None:

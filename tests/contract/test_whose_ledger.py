@@ -131,6 +131,7 @@ async def test_a_lost_ledger_blocks_until_it_is_adopted(backend: Backend) -> Non
             first = await house.send("a2a", "before")
             await house.until_answered("a2a", [first])
             await house.until_quiet("a2a")
+            await house.until_state("echo", "running")
         await asyncio.to_thread(move_state, house, "lost")
         waiting = await house.send("a2a", "meanwhile")
         async with house.inside():
@@ -138,6 +139,7 @@ async def test_a_lost_ledger_blocks_until_it_is_adopted(backend: Backend) -> Non
             assert (state["healthy"], "cowboy adopt" in state["reason"]) == (False, True)
             assert await house.deployment.state_of("a2a") == (0, 1, 0)  # it took nothing
 
+            await house.until_state("echo", "blocked")
             adopted = await house.ask("adopt")
             assert set(adopted["adopted"]) == {"a2a", "echo"}
             assert adopted["states"] == {"a2a": "running", "echo": "running"}
@@ -146,7 +148,7 @@ async def test_a_lost_ledger_blocks_until_it_is_adopted(backend: Backend) -> Non
             assert "adopted" in await house.events("a2a")
             assert (await house.ask("adopt"))["adopted"] == []
         async with house.inside():  # and it stays adopted
-            assert (await house.until_state("a2a", "running"))["healthy"]
+            await house.until_status("a2a", state="running", healthy=True)
         await asyncio.to_thread(move_state, house, "adopted")
         shutil.copytree(house.base / "lost", house.topology.state_dir, dirs_exist_ok=True)
         async with house.inside():  # the former one is foreign now
@@ -215,7 +217,7 @@ async def test_an_emptied_redis_answers_what_was_open_and_what_comes(backend: Ba
     changes = {"a2a": {"channel_backlog_max": 2, "turns_concurrent_max": 1}}
     async with House(backend, only=("a2a",), changes=changes) as house:
         await house.start()
-        running = await house.send("a2a", prompt_for(b"running", work_s=1.0), channel="c")
+        running = await house.send("a2a", prompt_for(b"running", action="hang"), channel="c")
         queued = [await house.send("a2a", f"{n}", channel="c") for n in range(1)]
         parked = [await house.send("a2a", f"parked {n}", channel="c") for n in range(3)]
         await house.until(lambda: len(house.starts()) == 1, "the first to run")
@@ -226,6 +228,8 @@ async def test_an_emptied_redis_answers_what_was_open_and_what_comes(backend: Ba
         await house.until_async(all_taken, "all to be taken")
         await house.admin("FLUSHALL")
         after = await house.send("a2a", "after", channel="d")
+        await house.until_status("a2a", incarnation=2)
+        await house.finish(running)
         found = await house.until_answered("a2a", [running, *queued, *parked, after])
         each_completed(found, [running, *queued, after])
         for entry in parked:  # their content was in Redis alone
