@@ -1,5 +1,6 @@
 """Fixtures of the contract tests: which servers and protocols a test runs with."""
 
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -41,6 +42,14 @@ def every_backend(request: pytest.FixtureRequest) -> Backend:
 def one_backend(request: pytest.FixtureRequest) -> Backend:
     """One pair, for what no server and no protocol has a part in."""
     return _found(request.param)
+
+
+@pytest.fixture
+def reachable() -> Iterator[Path]:
+    """A folder that other users can enter; what is above `tmp_path`, every other pytest closes."""
+    with tempfile.TemporaryDirectory(prefix="corral-") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 AtPoint = Callable[[str, Callable[[], object]], None]

@@ -250,15 +250,9 @@ def as_other_user(path: Path, uid: int) -> str:
 
 
 @pytest.fixture
-def open_directory(tmp_path: Path) -> Iterator[None]:
+def open_directory(world: World, reachable: Path) -> None:
     """Lets other users reach the socket, so that only its own protection is tested."""
-    changed = [path for path in (tmp_path, *tmp_path.parents) if path.stat().st_uid == os.getuid()]
-    modes = [(path, stat.S_IMODE(path.stat().st_mode)) for path in changed]
-    for path, mode in modes:
-        path.chmod(mode | 0o005)
-    yield
-    for path, mode in modes:
-        path.chmod(mode)
+    world.launch = replace(world.launch, socket=str(reachable / "runner.sock"))
 
 
 @pytest.mark.usefixtures("open_directory")

@@ -154,13 +154,14 @@ def test_f32_what_is_no_socket_is_never_removed(process: Process, kind: str) -> 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")
 @pytest.mark.parametrize("uid", [NOBODY_ELSE, 65_534])
-def test_another_user_is_refused_by_the_service_itself(process: Process, uid: int) -> None:
+def test_another_user_is_refused_by_the_service_itself(
+    process: Process, reachable: Path, uid: int
+) -> None:
     """The file's mode is opened for the test, so that the refusal is the service's own."""
-    process.start()
-    shown = process.folder / "shown"
-    shown.mkdir(mode=0o755)
-    _open_the_way(process.folder)
-    process.runtime.chmod(0o755)
+    reachable.chmod(0o700)
+    process.socket = process.client.path = reachable / "tamq.sock"
+    process.start(TAMQ_SOCKET=str(process.socket))
+    reachable.chmod(0o755)
     process.socket.chmod(0o666)
     told = _ask_as(process.socket, uid)
     assert told.returncode == 0, told.stderr
@@ -191,12 +192,6 @@ def _ask_as(path: Path, uid: int) -> "subprocess.CompletedProcess[bytes]":
     """The interpreter starts as root, for its files may be nobody else's, and becomes the user."""
     argv = [sys.executable, "-I", "-c", ASK_AS, str(path), str(uid)]
     return subprocess.run(argv, capture_output=True, timeout=60, check=False)
-
-
-def _open_the_way(folder: Path) -> None:
-    for one in (folder, *folder.parents):
-        if one.stat().st_uid == os.getuid() and one.name.startswith(("pytest", "test", "tmp")):
-            one.chmod(one.stat().st_mode | 0o055)
 
 
 def test_the_documented_line_without_python(process: Process) -> None:
