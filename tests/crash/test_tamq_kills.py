@@ -136,7 +136,8 @@ def test_killed_when_a_lease_has_expired(tamq: Armed, pane: Pane) -> None:
     assert pane.attach() == 0
     message_id = send(tamq)
     tamq.dies()
-    tamq.start_armed(of_queue.EXPIRED)
+    tamq.point = of_queue.EXPIRED
+    tamq.launch()  # after a start that outlasts the lease it dies before it answers anybody
     tamq.start_again()
     tamq.wait_for(message_id, "awaiting_ack")
     assert len(pane.submitted) == 1

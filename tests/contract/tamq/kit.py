@@ -160,11 +160,14 @@ class Process:
 
     def start(self, **environ: str) -> None:
         """Start it and wait for its answer."""
+        self.launch(**environ)
+        until(self.answers, START_S, "TAMQ to answer")
+
+    def launch(self, **environ: str) -> None:
         with self.log.open("ab") as log:
             self.running = subprocess.Popen(
                 self.argv("serve"), env=self.environ | environ, stdout=log, stderr=log
             )
-        until(self.answers, START_S, "TAMQ to answer")
 
     def answers(self) -> bool:
         assert self.running is not None

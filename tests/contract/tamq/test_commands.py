@@ -35,9 +35,8 @@ class Desk:
 
 @pytest.fixture
 def desk(process: Process, tmux: Tmux) -> Desk:
-    process.environ |= {
-        "TAMQ_RETRY_DELAYS_MS": "[100]", "TAMQ_ACK_DEADLINE_MS": "400",
-    }  # fmt: skip
+    # No message runs out of attempts while commands start, however long that takes.
+    process.environ |= {"TAMQ_RETRY_DELAYS_MS": "[100]", "TAMQ_ACK_DEADLINE_MS": "600000"}
     process.start()
     return Desk(process, tmux)
 
@@ -57,6 +56,8 @@ def test_a_message_arrives_and_is_acknowledged(desk: Desk) -> None:
 
 
 def test_f29_what_is_printed_is_what_is_certain(desk: Desk) -> None:
+    desk.process.stop()
+    desk.process.start(TAMQ_ACK_DEADLINE_MS="400")
     desk.attach("--max-attempts", "2")
     sent = desk.json("send", "--repo", "shop", "--key", "k", "nobody acknowledges this")
     assert sent["state"] == "pending"
@@ -109,7 +110,10 @@ def test_waiting_ends_with_what_is_known(desk: Desk) -> None:
     done = desk.json("send", "--repo", "shop", "--wait", "60", "one")
     assert done["state"] == "injected"
     desk.tmux.run("copy-mode", "-t", desk.tmux.pane)
-    late = desk.json("send", "--repo", "shop", "--wait", "1", "two", status=75)
+    two = ("send", "--repo", "shop", "--key", "k", "two")
+    ident = desk.json(*two)["message_id"]
+    until(lambda: desk.json("message", ident)["waiting_reason"], 60, "a look at the session")
+    late = desk.json(*two, "--wait", "1", status=75)
     assert (late["state"], late["attempt_count"]) == ("pending", 0)
     assert late["waiting_reason"] == "copy_mode"
     doctor = desk.json("doctor", status=1)
