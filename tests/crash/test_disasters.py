@@ -215,15 +215,24 @@ async def test_everything_killed_at_once_again_and_again(house: House) -> None:
     deployment = house.deployment
     await deployment.start()
     sending = asyncio.create_task(house.send(work_s=0.3))
-    for _ in range(4):
-        seen = len(house.board.seen)
-        await wait.until_true(lambda seen=seen: len(house.board.seen) > seen, 20, "an answer")  # type: ignore[misc]
-        services = deployment.supervisor.services.values()
-        await wait.until_true(
-            lambda all_of=services: all(service.running for service in all_of),  # type: ignore[misc]
-            20,
-            "all processes to be back",
+
+    def answered(before: int) -> bool:
+        nonlocal sending
+        if sending.done() and not house.board.waiting:  # all was answered between fewer kills
+            sending.result()
+            sending = asyncio.create_task(house.send(work_s=0.3))
+        return len(house.board.seen) > before
+
+    def back() -> bool:
+        """One that was killed counts as running until it is reaped."""
+        return all(
+            one.running and one.process is not None and one.process.pid not in one.killed_pids
+            for one in deployment.supervisor.services.values()
         )
+
+    for _ in range(4):
+        await wait.until_true(partial(answered, len(house.board.seen)), QUIET_S, "an answer")
+        await wait.until_true(back, QUIET_S, "all processes to be back")
         assert all(deployment.supervisor.kill(name) for name in (DAEMON, RUNNER, REDIS))
     await sending
     await house.quiet()

@@ -46,7 +46,9 @@ async def kept_up(live: Live, house: House) -> None:
         if running.poll() is not None:
             await asyncio.to_thread(live.tamq.start)
         else:
-            (house.base / "pids" / TAMQ).write_text(str(running.pid))
+            new = house.base / "pids" / f"{TAMQ}.new"  # nobody may find the file empty
+            new.write_text(str(running.pid))
+            new.replace(new.with_name(TAMQ))
         await wait.at(time.monotonic() + LOOK_S)
 
 
