@@ -69,7 +69,7 @@ async def test_its_wakes_keep_what_is_promised(tmp_path: Path, seed: int) -> Non
 
 
 async def test_a_turn_whose_session_is_killed_is_ended_by_the_next_one() -> None:
-    prompt = prompt_for(b"close issue 7", work_s=1.0)
+    prompt = prompt_for(b"close issue 7", work_s=5.0)  # the kill has to fall into it
     said: dict[str, str | bytes] = {"content": prompt, "sender": "ada", "message_id": "m-1"}
     async with Deployment(Options(others={LIVE: woken_in("wakes")})) as deployment:
         wakes = Wakes(deployment.base / "wakes", random.Random(1), repos=[REPO])

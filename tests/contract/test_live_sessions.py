@@ -36,6 +36,12 @@ async def woken(house: House, live: Live, words: str = "take your time") -> str:
     await live.open(house, "silent")
     entry = await house.send("a2a", words)
     await shown(house, live)
+
+    async def on_record() -> bool:
+        states = [one["state"] for one in await live.receipts()]
+        return states == ["awaiting_ack"] and '"wake_sent"' in house.log(RUNNER)
+
+    await house.until_async(on_record, "TAMQ and the runner to know it, too")
     return entry
 
 
@@ -80,17 +86,18 @@ async def test_a_cancel_withdraws_the_wake_and_a_late_answer_is_refused(
 async def test_time_runs_out_and_the_notice_says_whether_a_session_was_shown_it(
     live: Live, one_backend: Backend
 ) -> None:
-    async with only(one_backend, live, turn_timeout_s=1) as house:
+    # Within this time the second wake has to cross runner, TAMQ and the session's terminal.
+    async with only(one_backend, live, turn_timeout_s=6) as house:
         await house.start()
         nobody = await house.send("a2a", "is anybody there?")
         found = await house.until_answered("a2a", [nobody])
         notice = only_answer(found, nobody)
         assert notice.outcome == "timeout"
-        assert b"(after 1 s; no session was shown it)" in notice.content
+        assert b"(after 6 s; no session was shown it)" in notice.content
         await live.open(house, "silent")
         silent = await house.send("a2a", "and now?")
         notice = only_answer(await house.until_answered("a2a", [silent]), silent)
-        assert b"(after 1 s)" in notice.content
+        assert b"(after 6 s)" in notice.content
         await live.until_withdrawn(1)
 
 

@@ -321,7 +321,7 @@ async def test_no_cancellation_is_swallowed(one_backend: Backend) -> None:
 
 
 async def test_a_late_answer_is_not_the_next_ones(backend: Backend) -> None:
-    async with House(backend, only=("echo",)) as house, house.wire(timeout_s=0.2) as wire:
+    async with House(backend, only=("echo",)) as house, house.wire() as wire:
         assert await wire.call("PING") == b"PONG"
         house.supervisor.pause(REDIS)
         with pytest.raises(Unreachable, match="in time"):

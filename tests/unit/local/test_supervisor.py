@@ -93,7 +93,7 @@ async def test_stop_ends_in_order_and_kills_what_stays(
     stubborn = service(supervisor, tmp_path, STUBBORN, "second")
     await supervisor.start("first", "second")
     supervisor.pause("first")
-    await supervisor.stop("first", "second", timeout_s=0.5)
+    await supervisor.stop("first", "second", timeout_s=5)  # also what the first one has
     assert not any(s.running for s in supervisor.services.values())
     assert [e.process for e in supervisor.timeline if e.what == "overdue"] == ["second"]
     assert stubborn.starts == 1
