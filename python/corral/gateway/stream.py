@@ -120,7 +120,8 @@ class Carrier:
     # ---- and back ------------------------------------------------------------------------
 
     async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
-        await self._make_group(client)
+        """The group is made only when it is missed: a full Redis refuses that, and it is this
+        leg that makes room."""
         start = "0"  # first what was read before and not acknowledged
         while True:
             entries = await self._entries(client, start)

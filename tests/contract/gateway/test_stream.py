@@ -243,6 +243,20 @@ async def test_same_answer_counts_once(house: House, tmp_path: Path) -> None:
         assert await gateway.get(ANN, task.task_id) == done
 
 
+async def test_a_gateway_that_finds_redis_full_of_answers_makes_room(
+    each_house: House, tmp_path: Path
+) -> None:
+    outbox = f"{AGENT}:{SOURCE}:outbox"
+    await each_house.start()
+    await each_house.admin("XGROUP", "CREATE", outbox, "source", "0", "MKSTREAM")
+    for _ in range(16):
+        await each_house.admin("XADD", outbox, "*", "content", b"x" * (1 << 20))
+    await each_house.admin("CONFIG", "SET", "maxmemory", "12mb")
+    async with carried(each_house, tmp_path) as gateway:
+        task = await gateway.send(ANN, Send("m", "hello"))
+        assert (await rested(gateway, task)).state is State.COMPLETED
+
+
 ASKS = """\
 read -r words
 case $words in
