@@ -182,6 +182,16 @@ async def test_f17_lag_where_redis_does_not_say(host: Host) -> None:
     assert seen["inbox"]["lag"] is None
 
 
+async def test_a_lag_that_redis_overstates_is_counted(host: Host) -> None:
+    """`ENTRIESREAD` stands for what Redis 7.0 is left with after a rewrite and a restart."""
+    source = host.source()
+    for stream, group, read in ((source.stream, "cowboy", 3), (source.outbox, "source", 4)):
+        ids = [host.admin("XADD", stream, "*", "content", "x") for _ in range(5)]
+        host.admin("XGROUP", "CREATE", stream, group, ids[read], "ENTRIESREAD", "1")
+    (seen,) = await look(host.endpoint("operator"), [source])
+    assert (seen["inbox"]["lag"], seen["outbox"]["readers"]["source"]["lag"]) == (1, 0)
+
+
 async def test_an_identity_that_may_not_look_is_told_so(host: Host) -> None:
     (seen,) = await look(host.endpoint("source.scout.a2a"), [host.source()])
     assert seen["inbox"]["length"] is None

@@ -15,6 +15,7 @@ from corral.cowboy.settings import RedisEndpoint
 
 ANSWER_TIMEOUT_S: Final = 10.0
 LAG_COUNTED_MAX: Final = 100  # entries, with their content
+LAG_CHECKED_MAX: Final = 10
 
 
 class UncertainSendError(UnavailableError):
@@ -155,14 +156,17 @@ async def _look_at(wire: Wire, source: SourceConfig) -> dict[str, Any]:
         "source": source.source,
         "inbox": {
             "length": _count(inbox),
-            "lag": await _lag(wire, source, inbox, group),
+            "lag": await _lag(wire, source.stream, inbox, group),
             "pending": _count(group.get("pending")),
             "oldest_pending_idle_ms": _idle_ms(oldest),
         },
         "outbox": {
             "length": _count(outbox),
             "readers": {
-                name: {"lag": _count(of.get("lag")), "pending": _count(of.get("pending"))}
+                name: {
+                    "lag": await _lag(wire, source.outbox, outbox, of),
+                    "pending": _count(of.get("pending")),
+                }
                 for name, of in groups_of(outbox_groups).items()
             },
         },
@@ -171,20 +175,19 @@ async def _look_at(wire: Wire, source: SourceConfig) -> dict[str, Any]:
     }
 
 
-async def _lag(
-    wire: Wire, source: SourceConfig, length: object, group: Mapping[str, Any]
-) -> int | None:
+async def _lag(wire: Wire, stream: str, length: object, group: Mapping[str, Any]) -> int | None:
     """Entries that were never read. Without a group that is all of them; Redis itself does not
     say after entries were deleted one by one, and then a few are counted, or it stays None."""
     if not group:
         return _count(length)
     lag = _count(group.get("lag"))
-    if lag is not None:
+    if lag == 0:
         return lag
+    # Redis 7.0 forgets at a restart how many were read, and says too much from then on.
+    most = LAG_COUNTED_MAX if lag is None else min(lag, LAG_CHECKED_MAX)
     after = b"(" + group["last-delivered-id"]
-    (rest,) = await wire.pipeline([("XRANGE", source.stream, after, "+", "COUNT", LAG_COUNTED_MAX)])
-    counted = isinstance(rest, list) and len(rest) < LAG_COUNTED_MAX
-    return len(rest) if counted else None
+    (rest,) = await wire.pipeline([("XRANGE", stream, after, "+", "COUNT", most)])
+    return len(rest) if isinstance(rest, list) and len(rest) < most else lag
 
 
 def is_absence(fault: RedisFault) -> bool:
