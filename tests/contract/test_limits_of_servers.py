@@ -124,6 +124,17 @@ def _order(entry: str) -> tuple[int, int]:
     return int(ms), int(seq)
 
 
+async def stays_full(house: House, sources: Iterable[str]) -> None:
+    """Every look says so, also while the daemon tries again."""
+    before = house.log().count("ledger_unusable")
+
+    async def tried_again() -> bool:
+        assert {(await house.source(source))["state"] for source in sources} == {"storage_full"}
+        return house.log().count("ledger_unusable") >= before + 4
+
+    await house.until_async(tried_again, "four more tries", timeout_s=60)
+
+
 @pytest.mark.parametrize("limit", [full_disk, full_files])
 async def test_a_full_disk_stops_work_and_loses_nothing(backend: Backend, limit: Any) -> None:
     changes = {"a2a": {"on_interrupt": "hold"}}
@@ -148,6 +159,7 @@ async def test_a_full_disk_stops_work_and_loses_nothing(backend: Backend, limit:
                 state = await house.until_state(source, "storage_full")
                 assert not state["healthy"]
                 assert "full" in state["reason"]
+            await stays_full(house, sent)
             # What is acknowledged is in the ledger: sending more changes nothing about that.
             await send(3, LARGE_BYTES)
             for source, entries in sent.items():
@@ -192,6 +204,26 @@ async def test_a_start_without_space_says_so_and_ends(one_backend: Backend) -> N
         async with house.inside():  # the control: with space it starts
             entry = await house.send("echo", "hello")
             await house.until_answered("echo", [entry])
+
+
+async def test_a_runner_that_cannot_write_is_named_and_its_turn_waits(one_backend: Backend) -> None:
+    async with House(one_backend, only=("a2a",)) as house:
+        await house.start()
+        runner = house.supervisor.services[RUNNER].process
+        assert runner is not None
+        before = resource.prlimit(runner.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(runner.pid, resource.RLIMIT_FSIZE, (0, before[1]))
+        entry = await house.send("a2a", "hello")
+
+        async def named() -> bool:
+            found = await house.source("a2a")
+            return not found["healthy"] and "File too large" in found["reason"]
+
+        await house.until_async(named, "the system's refusal to be named")
+        resource.prlimit(runner.pid, resource.RLIMIT_FSIZE, before)
+        each_completed(await house.until_answered("a2a", [entry]), [entry])
+        assert (await house.source("a2a"))["healthy"]
+        assert len(house.starts()) == 1
 
 
 async def full(house: House) -> None:
@@ -266,6 +298,41 @@ async def test_a_full_redis_recovers_without_a_restart(backend: Backend) -> None
                 each_completed(await house.until_answered(source, [*ids, after]), [*ids, after])
                 await house.until_quiet(source)
                 assert await house.events(source) == []
+
+
+async def test_a_full_redis_is_named_though_no_answer_waits(every_backend: Backend) -> None:
+    async with House(every_backend, only=("echo",)) as house, house.inside():
+        await house.until_state("echo", "running")
+        await full(house)
+        assert "maxmemory" in (await house.until_state("echo", "redis_full"))["reason"]
+        await roomy(house)
+        assert (await house.until_state("echo", "running"))["healthy"]
+
+
+async def test_a_daemon_that_finds_redis_full_of_ended_entries_makes_room(
+    every_backend: Backend,
+) -> None:
+    async with House(every_backend, only=("echo",)) as house:
+        async with house.inside():
+            await house.until_state("echo", "running")
+        for _ in range(16):  # empty ones end without an answer, for which there would be no room
+            await house.admin("XADD", f"{AGENT}:echo:inbox", "*", "ballast", b"x" * (1 << 20))
+        entry = await house.send("echo", "waits")
+        await house.admin("CONFIG", "SET", "maxmemory", "12mb")
+        async with house.inside():
+            each_completed(await house.until_answered("echo", [entry]), [entry])
+            assert (await house.until_state("echo", "running"))["healthy"]
+
+
+async def test_a_first_start_on_a_full_redis_says_so_and_waits(backend: Backend) -> None:
+    async with House(backend, only=("echo",)) as house:
+        entry = await house.send("echo", "waits")
+        await full(house)
+        async with house.inside():
+            await house.until_state("echo", "redis_full")
+            await roomy(house)
+            each_completed(await house.until_answered("echo", [entry]), [entry])
+            assert await house.events("echo") == []
 
 
 async def test_f04_a_failover_while_blocked(backend: Backend) -> None:

@@ -76,6 +76,7 @@ class Book:
         self.forget: list[str] = []  # outbox markers whose ids are committed
         self.retries: list[tuple[int, Turn]] = []
         self.prepare_again: list[tuple[int, Turn]] = []  # the runner had no room for these
+        self.refusals: dict[int, str] = {}  # by row: why the system lets its run not start
         self.ended_runs: list[tuple[str, int]] = []  # results that a former daemon committed
         self.flying: set[int] = set()  # rows whose acknowledgement or effect is on the wire
         self.repeated: set[int] = set()  # rows whose acknowledgement may have been done already
@@ -157,6 +158,7 @@ class Book:
         """The lane's turn is no longer with the runner; the next one may go."""
         if self.busy.get(turn.lane) is turn:
             del self.busy[turn.lane]
+            self.refusals.pop(turn.row, None)
             if self.queues.get(turn.lane):
                 self.ready.append(turn.lane)
 

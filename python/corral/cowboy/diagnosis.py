@@ -129,11 +129,11 @@ _POLL_FIXES: Final = {
     "stalled": "look whether Redis answers ('redis-cli ping'); else restart the daemon",
     "blocked": "'cowboy adopt' explains whose ledger it is and takes over",
     "disconnected": "look whether Redis runs, and at the credential and ACL of the agent's user",
-    "redis_full": "raise maxmemory, or let the outboxes' readers catch up",
+    "redis_full": "raise maxmemory, or wait for the trim: docs/runbooks/source-unhealthy.md",
     "not_now": "look at the server's log: disk, replica or script",
     "storage_full": "make room on the ledger's disk; work goes on by itself",
     "storage_failed": "look at the ledger's disk and its owner; docs/how-to/ledger.md",
-    "running": "start the agent's runner",
+    "running": "start the agent's runner, or give it what it lacks: docs/runbooks/runner-down.md",
 }
 
 

@@ -7,6 +7,7 @@ book away and reads the ledger again, as a restart would: recovery has one path.
 """
 
 import asyncio
+import math
 import sqlite3
 from collections import deque
 from collections.abc import Sequence
@@ -34,6 +35,7 @@ SCAN_INTERVAL_MAX_S = 5.0  # between two walks through the pending list
 TRIM_MARKS = 64  # how finely the watermark of the past is remembered
 STORAGE_RETRY_INITIAL_S = 0.2
 STORAGE_RETRY_MAX_S = 5.0
+STORAGE_PROBATION_S = 2.0  # after the drain, for the results that the runner gives again
 
 _log = logs.get("cowboy.engine")
 
@@ -48,7 +50,8 @@ class Engine:
         self.ledger = SourceLedger(name, shared.rows)
         self.out = Outgoing(self)
         self.tallies: dict[str, int] = {}
-        self.storage_error: CorralError | None = None
+        self._failure: CorralError | None = None
+        self._failure_until_s = 0.0  # monotonic
         self.loaded = asyncio.Event()
         self.settled = asyncio.Event()  # at work, or it is known why not: the start is over
         self._marks: deque[tuple[float, bytes]] = deque()  # committed watermarks and when (s)
@@ -90,6 +93,11 @@ class Engine:
     @property
     def needs_runner(self) -> bool:
         return not isinstance(self.config.runner, EchoRunner)
+
+    @property
+    def storage_error(self) -> CorralError | None:
+        """Why a tick failed, until its work was done again: a full disk can still be read."""
+        return self._failure if self.shared.clock.mono_s() < self._failure_until_s else None
 
     # ------------------------------------------------------------ posting
 
@@ -170,12 +178,12 @@ class Engine:
         while True:
             try:
                 await self._load()
-                self.storage_error = None
                 self.loaded.set()
                 while True:
                     await self._posted.wait()
                     await self._tick()
-                    backoff.reset()
+                    if self.storage_error is None:
+                        backoff.reset()
             except CorralError as error:
                 self._failed(error)
             except Exception as error:  # a fault in this program: no turn may be lost by it
@@ -184,7 +192,7 @@ class Engine:
             await self.shared.clock.sleep(backoff.next_s())
 
     def _failed(self, error: CorralError) -> None:
-        self.storage_error = error
+        self._failure, self._failure_until_s = error, math.inf
         self.loaded.clear()
         self.drained = False
         self.verified = False
@@ -197,7 +205,7 @@ class Engine:
         )  # fmt: skip
 
     async def _load(self) -> None:
-        """Read the open part of the ledger, as after a crash. Proves that a commit is possible."""
+        """Read the open part of the ledger, as after a crash."""
         self._fresh()
         self._events.clear()
         self._urgent.clear()
@@ -223,9 +231,6 @@ class Engine:
         ledger = self.ledger
         ledger.use(conn)
         position = ledger.attach()
-        # The position is written back so that a full disk shows here, not at the first tick.
-        here = (position.incarnation, position.watermark, position.last_taken)
-        ledger.move(*here, position.incarnation)
         waiting = self.intake.restore(ledger.open_turns(), ledger.parked_counts())
         return position, waiting, ledger.tallies()
 
@@ -304,6 +309,8 @@ class Engine:
         for kind, entry, detail in batch.notes:
             self.out.log_note(kind, entry, detail)
         self._mark(self.intake.watermark)
+        if self.drained and self._failure_until_s == math.inf:
+            self._failure_until_s = shared.clock.mono_s() + STORAGE_PROBATION_S
         shared.send(self.machine, tick.orders)
         self.out.take(tick.fetch)
         self.taken.set()

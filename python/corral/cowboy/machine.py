@@ -133,6 +133,7 @@ class Machine:
         if turn is None:
             self.book.orders.kill.append((turn_id, attempt))
             return
+        self.book.refusals.pop(turn.row, None)
         if turn.id in self.book.cancels:
             if self._perhaps_woken(turn):  # only a run that goes withdraws its wake
                 self.book.orders.go.append((turn_id, attempt))
@@ -157,6 +158,8 @@ class Machine:
             else:
                 at_ms = self.batch.now_ms + NO_ROOM_RETRY_MS
                 self.book.prepare_again.append((at_ms, turn))
+                if reason.startswith("system_refused"):
+                    self.book.refusals[turn.row] = reason
             return
         if self._perhaps_woken(turn):
             self.interrupt(turn)

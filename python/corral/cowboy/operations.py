@@ -11,7 +11,8 @@ from corral.core.errors import CorralError, UsageError
 from corral.cowboy.domain import TERMINAL, State, parse_turn_id, unpack_id
 from corral.cowboy.engine import Engine
 from corral.cowboy.gauges import Gauges
-from corral.cowboy.session import Session
+from corral.cowboy.redisconn import RedisFault, fault_of
+from corral.cowboy.session import Blocked, Session
 from corral.cowboy.turn import Turn
 
 if TYPE_CHECKING:
@@ -111,7 +112,7 @@ class Operations:
         return counts
 
     async def _notes(self, engine: Engine) -> list[dict[str, object]]:
-        if engine.storage_error is not None or not engine.ledger.source_id:
+        if not engine.loaded.is_set() or not engine.ledger.source_id:
             return []
         try:
             notes = await engine.shared.writer.submit(engine.read_notes)
@@ -128,11 +129,10 @@ class Operations:
 
     def _health(self, engine: Engine, session: Session) -> tuple[str, str]:
         """The state of a source and, when it is not healthy, the reason."""
-        if engine.storage_error is not None:
-            full = engine.storage_error.ids.get("sqlite") == "SQLITE_FULL" or "full" in str(
-                engine.storage_error
-            )
-            return ("storage_full" if full else "storage_failed"), str(engine.storage_error)
+        # Without Redis the ledger has no work by which it could prove to be well again.
+        untried = engine.loaded.is_set() and isinstance(session.fault, RedisFault | Blocked)
+        if (error := engine.storage_error) is not None and not untried:
+            return ("storage_full" if "full" in str(error) else "storage_failed"), str(error)
         if session.state != "running":
             reason = str(session.fault) if session.fault else f"the source is {session.state}"
             return session.state, "" if session.state == "draining" else reason
@@ -140,10 +140,16 @@ class Operations:
         limit_s = engine.config.block_ms / 1000 + POLL_AGE_MARGIN_S
         if age_s is None or age_s > limit_s:
             return "stalled", f"the last poll is {age_s} s old, expected at most {limit_s:g} s"
+        if session.full:
+            return "redis_full", str(fault_of("OOM"))
+        return "running", self._why_no_start(engine)
+
+    def _why_no_start(self, engine: Engine) -> str:
         runner = self._daemon.runner
         if engine.needs_runner and (runner is None or not runner.connected):
-            return "running", "the runner does not answer: no turn can start"
-        return "running", ""
+            return "the runner does not answer: no turn can start"
+        refusals = list(engine.machine.book.refusals.values())
+        return f"the runner cannot start a turn, and tries again: {refusals[0]}" if refusals else ""
 
     def summary(self) -> str:
         """One line for systemd's status."""

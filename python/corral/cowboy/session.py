@@ -39,6 +39,7 @@ class Session:
         self._connect = connect
         self.state = "disconnected"
         self.fault: CorralError | None = None
+        self.full = False  # Redis refuses producers, whether or not an answer waits
         self.last_poll_s: float | None = None  # monotonic
         self.adopt = False  # an operator accepted the consequences
         self._retry = asyncio.Event()
@@ -117,7 +118,7 @@ class Session:
     async def _watch_reload(self) -> None:
         """The engine read its ledger anew: what this session knows is void."""
         await self._engine.out.restart.wait()
-        raise Unreachable("the ledger was read again")
+        raise self._engine.storage_error or Unreachable("the ledger was read again")
 
     # ------------------------------------------------------------ whose ledger is it
 
@@ -185,6 +186,7 @@ class Session:
                 self._polled()
             claim = reader.cursor != b"0-0" or self._engine.shared.clock.mono_s() >= scan_at_s
             claimed, new = await reader.poll(count, claim=claim)
+            self.full = reader.full
             self._polled()
             backoff.reset()
             if claim and claimed.cursor == b"0-0":  # once around the pending list

@@ -14,11 +14,21 @@ from typing import Any, Protocol
 
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.domain import Entry, pack_id, unpack_id
-from corral.cowboy.redisconn import NotNow, RedisFault, Reply, ScriptGone, Wire, fault_of
+from corral.cowboy.redisconn import (
+    Full,
+    NoGroup,
+    NotNow,
+    RedisFault,
+    Reply,
+    ScriptGone,
+    Wire,
+    fault_of,
+)
 
 CLAIM_COUNT = 10
 DRAIN_COUNT = 100
 SETTLE_MAX = 256  # turns in one settle script: Lua's unpack and a fair share of the server
+_PAST_ALL = f"{2**64 - 1}-0"  # not the very last id: to Redis that one means ">"
 _LUA = files("corral.cowboy.lua")
 SCRIPTS = {
     name: (_LUA / f"{name}.lua").read_text() for name in ("attach", "claim", "poll", "settle")
@@ -134,6 +144,7 @@ class Reader:
         self._fence = fence
         self._sha = b""
         self.cursor = b"0-0"
+        self.full = False  # at the last poll, Redis had reached maxmemory
 
     async def pending(self, after: bytes) -> list[Entry]:
         """A page of the own pending list after this packed id."""
@@ -163,7 +174,7 @@ class Reader:
         if reply[0] == b"gone":
             raise LedgerGone("the source's keys are gone: Redis was emptied")
         claimed = claimed_of(reply[1:4])
-        self.cursor = claimed.cursor
+        self.cursor, self.full = claimed.cursor, bool(reply[5])
         return claimed, flat_entries(reply[4])
 
     async def wait(self, after: bytes | None) -> bool:
@@ -221,11 +232,23 @@ class Settler:
         (reply,) = await self._wire.pipeline([create])
         if not isinstance(reply, RedisFault) or "BUSYGROUP" in str(reply):
             return False
+        if isinstance(reply, Full) and await self._has_group():
+            return False
         if "requires the key to exist" not in str(reply):
             raise reply
         (reply,) = await self._wire.pipeline([(*create, "MKSTREAM")])
         if isinstance(reply, RedisFault) and "BUSYGROUP" not in str(reply):
             raise reply
+        return True
+
+    async def _has_group(self) -> bool:
+        """By a read that finds nothing: a full Redis refuses `XGROUP CREATE` before it looks."""
+        config = self._config
+        read = ("XREADGROUP", "GROUP", config.group, config.consumer, "STREAMS", config.stream)
+        try:
+            await self._wire.call(*read, _PAST_ALL)
+        except NoGroup:
+            return False
         return True
 
     async def claim_ledger(self, expected: str, uuid: str, sequence: int, incarnation: int) -> None:

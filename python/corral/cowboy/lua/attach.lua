@@ -1,5 +1,6 @@
+#!lua flags=allow-oom
 -- Read whose ledger the source belongs to and, unless that is another one or has seen a later
--- commit, take a new fence for this connection.
+-- commit, take a new fence for this connection. Also in a full Redis: only who is attached trims.
 -- KEYS: fence, ledger.  ARGV: a number above every fence so far, for a counter that begins anew;
 --   own uuid, own sequence, '1' to take the fence whosever the source is.
 -- Answers {fence or '', uuid or '', sequence or '', incarnation or ''}.

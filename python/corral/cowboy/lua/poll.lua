@@ -2,9 +2,13 @@
 -- that holds the fence. A blocking XREADGROUP could not be fenced: a dead connection that still
 -- blocks would take entries that nobody reads.
 -- KEYS: fence, inbox.  ARGV: fence, group, consumer, reclaim_idle_ms, cursor, claim count, count.
--- Answers {'fenced'}, {'gone'} or {'ok', next cursor, claimed entries, deleted ids, new entries}.
+-- Answers {'fenced'}, {'gone'} or {'ok', next cursor, claimed entries, deleted ids, new entries,
+--   1 when the server has reached maxmemory or 0}.
 local fence = redis.call('GET', KEYS[1])
 if fence ~= ARGV[1] then return {fence and 'fenced' or 'gone'} end
+-- Sets nothing, as the key is there. First: a script that has written is refused nothing more.
+local probe = redis.pcall('SET', KEYS[1], fence, 'NX')
+local full = type(probe) == 'table' and string.sub(probe['err'] or '', 1, 3) == 'OOM'
 local claimed = {ARGV[5], {}, {}}
 if tonumber(ARGV[6]) > 0 then
   claimed = redis.call('XAUTOCLAIM', KEYS[2], ARGV[2], ARGV[3], ARGV[4], ARGV[5],
@@ -16,4 +20,4 @@ if tonumber(ARGV[7]) > 0 then
                           'STREAMS', KEYS[2], '>')
   if read then new = read[1][2] end
 end
-return {'ok', claimed[1], claimed[2], claimed[3] or {}, new}
+return {'ok', claimed[1], claimed[2], claimed[3] or {}, new, full and 1 or 0}
