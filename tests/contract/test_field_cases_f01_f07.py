@@ -159,7 +159,9 @@ async def test_f02_the_cursor_is_carried_and_not_moved_by_a_failure(backend: Bac
 
 
 @pytest.mark.parametrize("consumer", ["harness-a2a", GHOST])
-async def test_f03_a_deleted_pending_entry_never_starts(backend: Backend, consumer: str) -> None:
+async def test_f03_a_deleted_pending_entry_never_starts(
+    backend: Backend, consumer: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     async with House(backend, only=("a2a",)) as house:
         gone, kept = await house.make_pending("a2a", 2, consumer)
         await house.claim_for(consumer, "a2a", [gone, kept], idle_ms=LONG_AGO_MS)
@@ -177,6 +179,9 @@ async def test_f03_a_deleted_pending_entry_never_starts(backend: Backend, consum
             assert list(await house.by_entry("a2a")) == [kept]
             assert "ack_short" not in await house.events("a2a")
             assert [turn.rpartition(".")[2] for turn in house.starts()] == [kept]
+    warnings = [line for line in capfd.readouterr().err.splitlines() if "warning" in line]
+    losses = [line for line in warnings if "entry_deleted" in line or "entry_trimmed" in line]
+    assert any(gone in line and "a2a" in line for line in losses), warnings
 
 
 async def test_f03_a_deleted_entry_that_waits_for_its_channel_gets_a_notice(
