@@ -1,7 +1,9 @@
 """What is worse than a kill: Redis emptied, the group or the stream gone, yesterday's ledger."""
 
 import asyncio
+import os
 import shutil
+import signal
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping
@@ -12,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from corral.cowboy.runner import processes
 from corral.local import wait
 from corral.local.collect import collect
 from corral.local.deployment import DAEMON, REDIS, RUNNER, Deployment, Options
@@ -87,6 +90,13 @@ class House:
         started = [line for line in lines if line.ev == "start"]
         return Counter((line.turn.split(".")[1], line.entry_id or "") for line in started)
 
+    def workers(self, keys: range) -> list[int]:
+        """The children of these messages' runs: a run that hangs answers when its child ends."""
+        entries = {(sent.source, sent.entry_id) for sent in self.board.sent if sent.key in keys}
+        lines = read_effects(self.deployment.effects_file)
+        runs = {line.run for line in lines if (line.turn.split(".")[1], line.entry_id) in entries}
+        return [one.pid for one in processes.table().values() if one.ppid in runs]
+
     def answers(self) -> Counter[tuple[str, str]]:
         return Counter((seen.source, seen.in_reply_to) for seen in self.board.seen.values())
 
@@ -123,17 +133,30 @@ async def test_redis_emptied(house: House) -> None:
     await deployment.start()
     await house.send()
     await house.quiet()
-    before = house.starts()
-    sending = asyncio.create_task(house.send(work_s=1.0))
-    await wait.until_true(lambda: len(house.starts()) > len(before) + 3, 20, "some runs")
+    hanging = range(2000, 2004)  # two of each source: open, however late Redis is emptied
+    sending = asyncio.create_task(house.send(hangs=len(hanging)))
+
+    async def all_at_work() -> list[int]:
+        found = await asyncio.to_thread(house.workers, hanging)
+        return found if len(found) == len(hanging) else []
+
+    workers = await wait.until_async(all_at_work, QUIET_S, "the runs that hang")
     await deployment.ask("FLUSHALL")
+    for pid in workers:
+        os.kill(pid, signal.SIGKILL)
     await sending
     await house.send()
     await house.quiet_without(first_key=3000)
+    were_open = {(sent.source, sent.entry_id) for sent in house.board.sent if sent.key in hanging}
+    await wait.until_true(lambda: were_open <= house.board.answered, QUIET_S, "what was open")
+    outcomes = {(seen.source, seen.in_reply_to): seen.outcome for seen in house.board.seen.values()}
+    assert [outcomes[entry] for entry in were_open] == ["completed"] * len(hanging)
     evidence = await collect(deployment, quiet=True)
     rows = {(row.source, row.entry_id) for row in evidence.rows}
     lost = {(sent.source, sent.entry_id) for sent in evidence.sent} - rows
     evidence.removed = [f"{source}/{entry}" for source, entry in lost]
+    # The model expects a run that hangs to time out; these were let go.
+    evidence.sent = [replace(s, action="answer") if s.key in hanging else s for s in evidence.sent]
     broken = {violation.rule for violation in reconcile(evidence).violations}
     # Entries and answers that were in Redis alone went with it; all else holds.
     assert broken <= {"lost", "unanswered"}
