@@ -181,6 +181,7 @@ async def test_a_full_disk_is_found_before_it_is_full_and_then(one_backend: Back
             found = await until_found(house, "poll a2a", "storage_full", there)
             assert found["disk"]["text"].endswith("/scout: 0 MiB free")
         await house.until_answered("a2a", [waiting], timeout_s=60)
+        await house.until_state("a2a", "running")
         found = await until_found(house, "disk", "MiB free", there)
         assert list(found) == ["disk"]
 

@@ -270,3 +270,31 @@ async def test_a_lost_group_starts_nothing_again(backend: Backend) -> None:
                 await house.until_quiet(source)
                 assert (await house.source(source))["incarnation"] == 1
             assert len(house.starts()) == len(set(house.starts())) == 10
+
+
+async def test_a_full_redis_still_learns_what_an_older_copy_lacks(backend: Backend) -> None:
+    """With `ack = reply` nothing else is written then, and yet turns run."""
+    async with House(backend, only=("chat",)) as house:
+        await house.start(RUNNER)
+        async with house.inside():
+            before = (await house.until_state("chat", "running"))["sequence"]
+        await house.send("chat", "hello")
+        await house.admin("CONFIG", "SET", "maxmemory", "1mb")
+
+        async def learnt() -> bool:
+            return bool(int(await house.admin("HGET", "scout:chat:ledger", "sequence")) > before)
+
+        async with house.inside():
+            await house.until_async(learnt, "the ledger's sequence to reach Redis")
+            assert await house.outbox("chat") == []
+
+
+async def test_a_mark_that_a_full_redis_lacks_begins_one_incarnation(backend: Backend) -> None:
+    async with House(backend, only=("echo",)) as house:
+        async with house.inside():
+            await house.until_state("echo", "running")
+        await house.admin("DEL", "scout:echo:ledger")
+        await house.admin("CONFIG", "SET", "maxmemory", "1mb")
+        async with house.inside():
+            await house.until_state("echo", "redis_full")
+            assert await house.admin("HGET", "scout:echo:ledger", "incarnation") == b"2"

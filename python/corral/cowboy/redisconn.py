@@ -94,7 +94,7 @@ def fault_of(text: str) -> RedisFault:
     if text.startswith("OOM"):
         return Full(
             "Redis has reached maxmemory",
-            hint="raise maxmemory, or let the outboxes' readers catch up and trim",
+            hint="raise maxmemory, or wait for the trim: docs/runbooks/source-unhealthy.md",
         )
     if text.startswith(_LATER):
         return NotNow(f"Redis cannot serve now: {text[:120]}")

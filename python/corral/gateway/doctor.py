@@ -152,7 +152,7 @@ def of_redis(facts: RedisFacts) -> Iterator[Finding]:
         hint = "give it the ACL of docs/reference/identities.md and restart the server"
         yield fault(check, "acl_wrong", text, hint)
     elif facts.full:
-        hint = "raise maxmemory, or let the outboxes' readers catch up; nothing is lost meanwhile"
+        hint = "raise maxmemory, or wait until the streams are trimmed; nothing is lost meanwhile"
         yield fault(check, "redis_full", "the server takes nothing more (maxmemory)", hint)
     elif not facts.group:
         hint = "the gateway makes it when it connects: is it running? Then see its log"

@@ -1,3 +1,4 @@
+#!lua flags=allow-oom
 -- Record whose ledger the source belongs to, unless the fence or the former owner has changed.
 -- KEYS: fence, ledger.  ARGV: fence, expected uuid or '', uuid, sequence, incarnation.
 -- Answers 'ok', 'fenced' or 'changed'.

@@ -66,8 +66,12 @@ if acks > 0 then
 end
 local seen = tonumber(redis.call('HGET', KEYS[2], 'sequence') or '0')
 if tonumber(ARGV[3]) > seen then
-  -- A full server refuses this only when nothing above was done: then there is nothing to record.
-  redis.pcall('HSET', KEYS[2], 'sequence', ARGV[3])
+  if type(redis.pcall('HSET', KEYS[2], 'sequence', ARGV[3])) == 'table' then
+    -- Turns run while the server is full, and only this tells an older copy of the ledger so. A
+    -- script that has written is not refused: deleting a field that is not there counts.
+    redis.pcall('HDEL', KEYS[2], '-')
+    redis.pcall('HSET', KEYS[2], 'sequence', ARGV[3])
+  end
 end
 if gone > 0 then
   redis.call('HDEL', KEYS[4], unpack(ARGV, first_gone, first_gone + gone - 1))
