@@ -1,6 +1,6 @@
 """Fixtures of the contract tests: which servers and protocols a test runs with."""
 
-import tempfile
+import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -9,6 +9,7 @@ from blockbuster import BlockBuster
 
 from corral.core import crashpoints
 from corral.local.servers import find_servers
+from corral.local.topology import passable_base
 from tests.contract import once
 from tests.contract.kit import EVERY, PAIRS, Backend
 
@@ -47,9 +48,9 @@ def one_backend(request: pytest.FixtureRequest) -> Backend:
 @pytest.fixture
 def reachable() -> Iterator[Path]:
     """A folder that other users can enter; what is above `tmp_path`, every other pytest closes."""
-    with tempfile.TemporaryDirectory(prefix="corral-") as name:
-        Path(name).chmod(0o755)
-        yield Path(name)
+    folder = passable_base("corral-")
+    yield folder
+    shutil.rmtree(folder)
 
 
 AtPoint = Callable[[str, Callable[[], object]], None]

@@ -87,6 +87,13 @@ async def _until_noted(homeserver: Synapse, what: str, condition: str, *values: 
     await asyncio.to_thread(wait.until, noted, DELIVERED_S, f"the homeserver to {what}")
 
 
+async def passed_on(homeserver: Synapse, event_id: str) -> None:
+    """Waits until an event is noted as handed to the homeserver's appservice sender."""
+    passed = """SELECT noted.stream_ordering >= events.stream_ordering
+        FROM appservice_stream_position AS noted, events WHERE event_id = ?"""
+    await _until_noted(homeserver, "hand the event over", passed, event_id)
+
+
 async def held_back(homeserver: Synapse, event_id: str) -> None:
     """Waits until an event is in a transaction that was not answered."""
     stored = "SELECT count(*) FROM application_services_txns WHERE instr(event_ids, ?)"

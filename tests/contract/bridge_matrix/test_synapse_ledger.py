@@ -1,8 +1,6 @@
 """A real Synapse against the real ledger: retries, restarts, and on which database it runs."""
 
 import asyncio
-import sqlite3
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -26,6 +24,7 @@ from tests.harness.homeserver import (
     Ledgered,
     client_options,
     delivered,
+    passed_on,
     registration,
     restart_delivered,
 )
@@ -111,15 +110,6 @@ async def test_f40_rejected_they_wedge_the_homeserver_and_the_ledger_shows_it(
     await strict.close()
 
 
-def passed_on(homeserver: Synapse, event_id: str) -> bool:
-    """Whether the homeserver has noted that an event was handed to its appservice sender."""
-    with closing(sqlite3.connect(homeserver.directory / "synapse.db")) as database:
-        asked = "SELECT stream_ordering FROM events WHERE event_id = ?"
-        (place,) = database.execute(asked, (event_id,)).fetchone()
-        noted = database.execute("SELECT stream_ordering FROM appservice_stream_position")
-        return bool(noted.fetchone()[0] >= place)
-
-
 async def test_what_a_killed_homeserver_never_delivers_is_found_and_admitted_once(
     homeserver: Synapse,
     endpoint: Endpoint,
@@ -142,9 +132,7 @@ async def test_what_a_killed_homeserver_never_delivers_is_found_and_admitted_onc
         first = await alice.say(room_id, "one", mention=[SCOUT])
         await asyncio.wait_for(held.came_in.wait(), TIMEOUT_S)
         lost = await alice.say(room_id, "two", mention=[SCOUT])
-        await asyncio.to_thread(
-            wait.until, lambda: passed_on(homeserver, lost), TIMEOUT_S, "it to be handed over"
-        )
+        await passed_on(homeserver, lost)
         homeserver.kill()
         held.go.set()
         homeserver.start()
