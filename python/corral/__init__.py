@@ -1,3 +1,9 @@
-"""Corral: messages to AI agents and their answers back, none lost to a kill."""
+"""Corral carries messages to AI agents and replies back, and loses none to a killed process."""
+
+import sys
+
+from corral.renamed import Finder
 
 __version__ = "0.1.0.dev0"
+
+sys.meta_path.insert(0, Finder())

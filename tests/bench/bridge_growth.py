@@ -8,13 +8,13 @@ from typing import Any
 
 import asyncpg
 
-from corral.bridge.admission import LedgerAdmission
-from corral.bridge.database import Target
 from corral.bridge.domain import Limits
+from corral.bridge.ledger.admission import LedgerAdmission
+from corral.bridge.ledger.database import Target
 from corral.core.sqlfiles import load_sql
 from tests.bench.bridge_stand import AGENT, CONCURRENCY, QUEUE, SQL, BridgeStand
 from tests.bench.bridge_work import admit
-from tests.contract.bridge.kit import incoming, mention
+from tests.contract.bridge.ledger.kit import incoming, mention
 
 Progress = Callable[[str], None]
 

@@ -8,14 +8,15 @@ from typing import Any
 
 import asyncpg
 
-from corral.bridge import events, identities
+from corral.bridge import ids
+from corral.bridge.appservice import events
+from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.incoming import Mention
-from corral.bridge.mentions import Ghosts
 from corral.core.errors import UnavailableError
 from corral.core.sqlfiles import load_sql
-from corral.local import wait
-from corral.local.loopback import free_port
-from corral.local.topology import base_environment
+from corral.local.servers import wait
+from corral.local.servers.ports import free_port
+from corral.local.stack.topology import base_environment
 from tests.bench.bridge_stand import (
     AGENT,
     CONCURRENCY,
@@ -125,10 +126,10 @@ def rows_of(made: Sequence[dict[str, Any]]) -> list[tuple[Any, ...]]:
     for one in events.classify(made, USERS):
         if not isinstance(one, Mention):
             raise UnavailableError("an event of the benchmark is no mention")
-        job = identities.job(one.event_id, one.ghost)
+        job = ids.job(one.event_id, one.ghost)
         found.append((
             job, one.event_id, one.room_id, one.ghost, one.sender, None, None, one.text,
-            identities.message(job), None, identities.seen(one.event_id, one.ghost),
+            ids.message(job), None, ids.seen(one.event_id, one.ghost),
         ))  # fmt: skip
     return found
 

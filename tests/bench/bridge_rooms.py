@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from corral.local.bridge_stack import BridgeStack, Options
-from corral.local.matrix import Person, shown
-from corral.local.topology import passable_base
+from corral.local.servers.matrix_client import Person, shown
+from corral.local.stack.bridge import BridgeStack, Options
+from corral.local.stack.topology import passable_base
 from tests.bench.figures import percentiles
 
 Progress = Callable[[str], None]

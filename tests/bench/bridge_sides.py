@@ -12,8 +12,8 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from corral.local.echo_agent import EchoAgent
-from corral.local.loopback import LOOPBACK
+from corral.local.agents.a2a_echo import EchoAgent
+from corral.local.servers.ports import LOOPBACK
 
 HOLD = b'"hold '
 

@@ -15,13 +15,13 @@ from typing import Any, Self
 
 import asyncpg
 
-from corral.bridge.database import Target, connection, migrate
+from corral.bridge.ledger.database import Target, connection, migrate
 from corral.core.errors import UnavailableError
 from corral.core.sqlfiles import load_sql
-from corral.local import wait
-from corral.local.loopback import LOOPBACK, free_port
-from corral.local.postgres import PostgresServer, choose_postgres
-from corral.local.topology import base_environment, passable_base
+from corral.local.servers import wait
+from corral.local.servers.ports import LOOPBACK, free_port
+from corral.local.servers.postgres import PostgresServer, choose_postgres
+from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.process import Process
 
 SQL = load_sql("tests.bench", "bridge.sql")

@@ -4,12 +4,12 @@ import statistics
 import time
 from typing import Any
 
-from corral.bridge.admission import LedgerAdmission
-from corral.bridge.database import Target
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Mention
-from corral.local import wait
-from corral.local.wait import at
+from corral.bridge.ledger.admission import LedgerAdmission
+from corral.bridge.ledger.database import Target
+from corral.local.servers import wait
+from corral.local.servers.wait import at
 from tests.bench.bridge_stand import (
     AGENT,
     CONCURRENCY,
@@ -23,7 +23,7 @@ from tests.bench.bridge_stand import (
     body,
     event,
 )
-from tests.contract.bridge.kit import incoming, mention
+from tests.contract.bridge.ledger.kit import incoming, mention
 
 WORK_S = 300.0
 LOOK_EVERY_S = 0.005

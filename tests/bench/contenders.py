@@ -12,8 +12,8 @@ from typing import Any
 import redis
 
 from corral.core.errors import UnavailableError
-from corral.local.tether import tethered
-from corral.local.topology import base_environment
+from corral.local.servers.tether import tethered
+from corral.local.stack.topology import base_environment
 from tests.bench.loops import GROUP
 from tests.bench.stand import AGENT, READ_COUNT, Stand, message
 

@@ -23,14 +23,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
-from corral.local import wait
-from corral.local.bridge_stack import BridgeStack, ghost_of
-from corral.local.bridge_stack import Options as BridgeOptions
-from corral.local.deployment import Deployment, Options
-from corral.local.front import GATEWAY, SOURCE, Front
-from corral.local.ledger import copy_ledger
-from corral.local.matrix import Event, Person, replies_to
-from corral.local.topology import passable_base
+from corral.local.checker.ledger import copy_ledger
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import Event, Person, replies_to
+from corral.local.stack.bridge import BridgeStack, ghost_of
+from corral.local.stack.bridge import Options as BridgeOptions
+from corral.local.stack.cowboy import Deployment, Options
+from corral.local.stack.gateway import GATEWAY, SOURCE, Front
+from corral.local.stack.topology import passable_base
 from tests.bench.figures import disk, percentiles
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds, show_disk
 

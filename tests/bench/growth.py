@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from corral.core.sqlfiles import load_sql
 from corral.core.sqlite import SqliteWriter, migrations
-from corral.cowboy.store import APPLICATION_ID, Rows, SourceLedger, open_ledger
+from corral.cowboy.engine.store import APPLICATION_ID, Rows, SourceLedger, open_ledger
 from tests.bench.contenders import COWBOY
 from tests.bench.figures import Run, backlog
 from tests.bench.loops import GROUP

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from corral.core.errors import UnavailableError
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 from tests.bench.stand import Usage, usage
 
 END_S = 60.0

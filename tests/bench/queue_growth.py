@@ -11,11 +11,12 @@ from typing import Any
 from corral.core.clock import wall_ms
 from corral.core.sqlfiles import load_sql
 from corral.core.sqlite import SqliteWriter
-from corral.tamq import admission, roster, rows, store
 from corral.tamq.domain import Times
-from corral.tamq.requests import Register, Send
-from corral.tamq.rows import Endpoint
-from corral.tamq.store import Peer
+from corral.tamq.protocol.requests import Register, Send
+from corral.tamq.storage import admission, endpoints, rows
+from corral.tamq.storage import messages as store
+from corral.tamq.storage.messages import Peer
+from corral.tamq.storage.rows import Endpoint
 from tests.bench.queue_stand import TamqStand
 
 Progress = Callable[[str], None]
@@ -32,7 +33,7 @@ async def _register(writer: SqliteWriter) -> Endpoint:
     request = Register.parse({
         "repos": ["claims"], "terminal": {"kind": "nowhere"}, "profile": "plain",
     })  # fmt: skip
-    return (await writer.submit(lambda conn: roster.register(conn, request, wall_ms())))[0]
+    return (await writer.submit(lambda conn: endpoints.register(conn, request, wall_ms())))[0]
 
 
 async def _fill(path: Path, count: int) -> None:
@@ -53,7 +54,7 @@ async def _fill(path: Path, count: int) -> None:
 
 async def _gone(writer: SqliteWriter, endpoint: Endpoint) -> None:
     await writer.submit(
-        lambda conn: roster.gone(conn, endpoint.endpoint_id, "done", TIMES, wall_ms())
+        lambda conn: endpoints.gone(conn, endpoint.endpoint_id, "done", TIMES, wall_ms())
     )
 
 

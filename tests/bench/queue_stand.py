@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any, Self
 
 from corral.core.errors import UnavailableError
-from corral.local.topology import base_environment, private_base
-from corral.local.wait import until
+from corral.local.servers.wait import until
+from corral.local.stack.topology import base_environment, private_base
 from corral.tamq.client import Client
 from corral.tamq.errors import TamqError
 from tests.bench.process import Process
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.panes import Tmux
 
 START_S = 60.0
 LOAD_S = 600.0

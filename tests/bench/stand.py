@@ -16,8 +16,8 @@ from typing import Any, Self
 import redis
 
 from corral.core.errors import UnavailableError
-from corral.local.servers import RedisServer, find_server
-from corral.local.topology import Topology, load_rendered, private_base
+from corral.local.servers.redis import RedisServer, find_server
+from corral.local.stack.topology import Topology, load_rendered, private_base
 
 AGENT = "scout"
 SOURCE = "echo"

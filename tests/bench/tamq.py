@@ -21,8 +21,8 @@ from dataclasses import asdict
 from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
-from corral.local.topology import base_environment
-from corral.local.wait import until
+from corral.local.servers.wait import until
+from corral.local.stack.topology import base_environment
 from tests.bench import queue_growth, queue_report
 from tests.bench.contenders import peers_python
 from tests.bench.figures import disk

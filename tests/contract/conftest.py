@@ -8,8 +8,8 @@ import pytest
 from blockbuster import BlockBuster
 
 from corral.core import crashpoints
-from corral.local.servers import find_servers
-from corral.local.topology import passable_base
+from corral.local.servers.redis import find_servers
+from corral.local.stack.topology import passable_base
 from tests.contract import once
 from tests.contract.kit import EVERY, PAIRS, Backend
 

@@ -19,14 +19,14 @@ from typing import Any, Self, TypeVar
 
 from corral.core.settings import load
 from corral.cowboy.config import SourceConfig, parse_sources
-from corral.cowboy.daemon import Daemon
-from corral.cowboy.redisconn import Wire, connection_to
+from corral.cowboy.daemon.service import Daemon
 from corral.cowboy.runner import processes
 from corral.cowboy.settings import CowboySettings
-from corral.local import wait
-from corral.local.deployment import DAEMON, RUNNER, Deployment, Options
-from corral.local.evidence import Effect
-from corral.local.ledger import copy_ledger, read_effects
+from corral.cowboy.streams.connection import Wire, connection_to
+from corral.local.checker.evidence import Effect
+from corral.local.checker.ledger import copy_ledger, read_effects
+from corral.local.servers import wait
+from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, Options
 from tests.contract.streams import (
     AGENT,
     EVERY,

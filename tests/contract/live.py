@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Protocol, Self
 
-from corral.local.topology import Topology
-from corral.local.wait import until, until_async
+from corral.local.servers.wait import until, until_async
+from corral.local.stack.topology import Topology
 from corral.tamq.errors import UnavailableTamqError
 from tests.contract.kit import AGENT
 from tests.crash.tamq_kit import Armed

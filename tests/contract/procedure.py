@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from corral.local.deployment import RUNNER
+from corral.local.stack.cowboy import RUNNER
 from tests.contract.kit import AGENT, PAIRS, House
 
 PAGE = Path(__file__).parents[2] / "docs" / "how-to" / "investigate-a-message.md"

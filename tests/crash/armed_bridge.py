@@ -15,14 +15,14 @@ from typing import Any, cast
 
 from corral.bridge.a2a import target as a2a
 from corral.bridge.a2a.agents import HttpAgents
-from corral.bridge.admission import LedgerAdmission
-from corral.bridge.coordinator import Coordinator, Sides
-from corral.bridge.database import Ledger, Target
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.machine import AgentPolicy, Policy
+from corral.bridge.ledger.admission import LedgerAdmission
+from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.ports import Agents
-from corral.bridge.session import Session
+from corral.bridge.worker.context import AgentPolicy, Policy
+from corral.bridge.worker.coordinator import Coordinator, Sides
 from corral.core import logs
 from tests.harness import armed
 from tests.harness.bridge_plants import PLANTS

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from corral.local.wait import until
-from corral.tamq import points as of_queue
-from corral.tamq.terminal import points as of_terminal
+from corral.local.servers.wait import until
+from corral.tamq import crashpoints as of_queue
+from corral.tamq.terminal import crashpoints as of_terminal
 from tests.contract.tamq.kit import Process
-from tests.contract.terminal.hosted import Hosted
-from tests.contract.terminal.panes import Agent, Tmux
+from tests.contract.tamq.terminal.hosted import Hosted
+from tests.contract.tamq.terminal.panes import Agent, Tmux
 
 PATIENCE_S = 90.0
 BODY = "look at issue 7"

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from corral.bridge import points
-from corral.bridge.database import Target
-from corral.local.postgres import PostgresServer, find_postgres
+from corral.bridge import crashpoints
+from corral.bridge.ledger.database import Target
+from corral.local.servers.postgres import PostgresServer, find_postgres
 from tests.harness import postgres
 from tests.harness.armed import known_points
 from tests.harness.bridge_cases import ASK, KILLS, REPLY, TASK, Kill, Person, problems
@@ -67,10 +67,10 @@ async def test_a_kill_loses_nothing_and_repeats_nothing(
 
 
 PLANTED = {
-    "send-again": (Kill(points.CALLED, TASK), "left 2 times"),
-    "new-transaction-ids": (Kill(points.REPLY_SENT, REPLY), "['hello', 'hello']"),
-    "new-control-ids": (Kill(points.QUESTION_SENT, ASK), "2 events for 1 controls"),
-    "call-before-commit": (Kill(points.CALLED, TASK), "left 2 times"),
+    "send-again": (Kill(crashpoints.CALLED, TASK), "left 2 times"),
+    "new-transaction-ids": (Kill(crashpoints.REPLY_SENT, REPLY), "['hello', 'hello']"),
+    "new-control-ids": (Kill(crashpoints.QUESTION_SENT, ASK), "2 events for 1 controls"),
+    "call-before-commit": (Kill(crashpoints.CALLED, TASK), "left 2 times"),
 }
 
 

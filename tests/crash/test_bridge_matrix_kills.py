@@ -16,16 +16,16 @@ from typing import Any
 
 import pytest
 
-from corral.bridge import points
-from corral.bridge.database import Target
+from corral.bridge import crashpoints
 from corral.bridge.domain import Reason
-from corral.bridge.matrix.contents import NOTICES
-from corral.local import wait
-from corral.local.bridge_stack import AGENT as AGENT_PROCESS
-from corral.local.bridge_stack import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Options
-from corral.local.matrix import Person, shown
+from corral.bridge.ledger.database import Target
+from corral.bridge.matrix.messages import NOTICES
 from corral.local.say import Conversation, label
-from corral.local.topology import passable_base
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import Person, shown
+from corral.local.stack.bridge import AGENT as AGENT_PROCESS
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Options
+from corral.local.stack.topology import passable_base
 from tests.harness import postgres
 from tests.harness.armed import read_hits
 from tests.harness.bridge_process import over
@@ -51,15 +51,20 @@ class Kill:
 
 WORKING = "reply: Working on it …"
 KILLS = (
-    Kill(points.INTAKE, "hello", ("reply: hello",)),
-    Kill(points.REPLY_SENT, "hello", ("reply: hello",)),
-    Kill(points.PART_SENT, LONG, ("reply: word", "reply: word")),
-    Kill(points.CALLED, "hello", (f"reply: {NOTICES[Reason.CALL_UNCERTAIN]}",)),
-    Kill(points.PLACEHOLDER_SENT, "slow 3 done", (WORKING, "edit: done")),
-    Kill(points.EDIT_SENT, "slow 3 done", (WORKING, "edit: done")),
+    Kill(crashpoints.INTAKE, "hello", ("reply: hello",)),
+    Kill(crashpoints.REPLY_SENT, "hello", ("reply: hello",)),
+    Kill(crashpoints.PART_SENT, LONG, ("reply: word", "reply: word")),
+    Kill(crashpoints.CALLED, "hello", (f"reply: {NOTICES[Reason.CALL_UNCERTAIN]}",)),
+    Kill(crashpoints.PLACEHOLDER_SENT, "slow 3 done", (WORKING, "edit: done")),
+    Kill(crashpoints.EDIT_SENT, "slow 3 done", (WORKING, "edit: done")),
     # A poll must come within its last three quarters.
-    Kill(points.PROGRESS_SENT, "slow 16 done", (WORKING, "edit: done")),
-    Kill(points.QUESTION_SENT, "ask which?", (WORKING, "thread: which?", "edit: You said: a"), "a"),
+    Kill(crashpoints.PROGRESS_SENT, "slow 16 done", (WORKING, "edit: done")),
+    Kill(
+        crashpoints.QUESTION_SENT,
+        "ask which?",
+        (WORKING, "thread: which?", "edit: You said: a"),
+        "a",
+    ),
 )
 
 

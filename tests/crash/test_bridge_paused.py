@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from corral.bridge.database import Target
-from corral.local.postgres import find_postgres
-from corral.local.wait import until_async
-from tests.contract.bridge.kit import mention
+from corral.bridge.ledger.database import Target
+from corral.local.servers.postgres import find_postgres
+from corral.local.servers.wait import until_async
+from tests.contract.bridge.ledger.kit import mention
 from tests.harness import postgres
 from tests.harness.armed_process import PATIENCE_S
 from tests.harness.bridge_process import BridgeProcess, over

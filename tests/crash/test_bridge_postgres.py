@@ -14,14 +14,14 @@ from urllib.parse import quote
 import pytest
 from blockbuster import BlockBuster
 
-from corral.bridge.database import Target
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Classified
+from corral.bridge.ledger.database import Target
 from corral.core import crashpoints
-from corral.local.postgres import PORT, SUPERUSER, PostgresServer, find_postgres
-from corral.local.wait import WaitTimeoutError, at
-from tests.contract.bridge.bridge import Bridge
-from tests.contract.bridge.kit import incoming
+from corral.local.servers.postgres import PORT, SUPERUSER, PostgresServer, find_postgres
+from corral.local.servers.wait import WaitTimeoutError, at
+from tests.contract.bridge.ledger.bridge import Bridge
+from tests.contract.bridge.ledger.kit import incoming
 from tests.harness import postgres
 from tests.harness.bridge_cases import (
     ASK,

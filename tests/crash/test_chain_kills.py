@@ -13,13 +13,13 @@ from dataclasses import dataclass
 import pytest
 import pytest_asyncio
 
-from corral.bridge import points as bridge
-from corral.cowboy import points as cowboy
-from corral.gateway import points as gateway
-from corral.local import wait
-from corral.local.bridge_stack import BRIDGE
-from corral.local.deployment import DAEMON, RUNNER
-from corral.local.front import GATEWAY
+from corral.bridge import crashpoints as bridge
+from corral.cowboy import crashpoints as cowboy
+from corral.gateway import crashpoints as gateway
+from corral.local.servers import wait
+from corral.local.stack.bridge import BRIDGE
+from corral.local.stack.cowboy import DAEMON, RUNNER
+from corral.local.stack.gateway import GATEWAY
 from tests.harness import postgres
 from tests.harness.armed import known_points
 from tests.harness.chain_cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, beside

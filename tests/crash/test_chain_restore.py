@@ -18,15 +18,16 @@ import asyncpg
 import pytest
 import pytest_asyncio
 
-from corral.backup.making import make
-from corral.backup.places import COWBOY, GATEWAY, REDIS, Host, Place
-from corral.backup.restoring import restore
-from corral.bridge.database import connection
-from corral.local import bridge_stack, deployment, front, wait
-from corral.local.bridge_stack import BRIDGE
-from corral.local.deployment import DAEMON, RUNNER
-from corral.local.matrix import unless_down
-from corral.local.postgres import find_postgres
+from corral.backup.create import make
+from corral.backup.paths import COWBOY, GATEWAY, REDIS, Host, Place
+from corral.backup.restore import restore
+from corral.bridge.ledger.database import connection
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import unless_down
+from corral.local.servers.postgres import find_postgres
+from corral.local.stack import bridge, cowboy, gateway
+from corral.local.stack.bridge import BRIDGE
+from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.harness.chain_cases import GATE, PLAIN, Case, Talk
 from tests.harness.chain_stack import AGENT, PATIENCE_S, ChainStack
 from tests.harness.homeserver import ready_to_start
@@ -78,7 +79,7 @@ async def chain(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> AsyncIterato
     if found is None or not (found.folder / "pg_dump").exists():
         pytest.skip(f"no PostgreSQL {MAJOR} with pg_dump on this machine")
     ready_to_start()
-    monkeypatch.setattr(bridge_stack, "choose_postgres", lambda: found)
+    monkeypatch.setattr(bridge, "choose_postgres", lambda: found)
     async with ChainStack() as made:
         systemctl = tmp_path / "systemctl"
         systemctl.write_text(SYSTEMCTL, encoding="ascii")
@@ -119,7 +120,7 @@ async def taken(talk: Talk) -> None:
 
 async def lose(chain: ChainStack) -> None:
     """All but Synapse, and what other tests of it need: settings, credentials, sockets."""
-    for name in (BRIDGE, front.GATEWAY, DAEMON, RUNNER, deployment.REDIS):
+    for name in (BRIDGE, gateway.GATEWAY, DAEMON, RUNNER, cowboy.REDIS):
         await chain.kill(name)
     for place in Stack(chain=chain).places().values():
         if place.database:
@@ -176,7 +177,7 @@ async def test_what_was_begun_before_the_backup_is_not_begun_again(
     await lose(chain)
     meanwhile = await says(chain, Case("meanwhile", ("MEANWHILE",)))
     await asyncio.to_thread(restore, host, tmp_path / "kept", said.append)
-    for name in (deployment.REDIS, RUNNER, DAEMON, front.GATEWAY, BRIDGE):
+    for name in (cowboy.REDIS, RUNNER, DAEMON, gateway.GATEWAY, BRIDGE):
         await chain.start(name)
 
     rows = await all_end(chain, 5)

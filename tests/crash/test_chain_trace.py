@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from corral.local.bridge_stack import BRIDGE, POSTGRES, SYNAPSE
-from corral.local.deployment import DAEMON
-from corral.local.front import GATEWAY, SOURCE
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE
+from corral.local.stack.cowboy import DAEMON
+from corral.local.stack.gateway import GATEWAY, SOURCE
 from tests.harness.chain_live import KINDS, World
 from tests.harness.chain_stack import AGENT
 

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 import pytest
 
-from corral.cowboy import points as cowboy
-from corral.local.deployment import DAEMON, RUNNER
-from corral.tamq import points as tamq
-from corral.tamq.terminal import points as terminal
+from corral.cowboy import crashpoints as cowboy
+from corral.local.stack.cowboy import DAEMON, RUNNER
+from corral.tamq import crashpoints as tamq
+from corral.tamq.terminal import crashpoints as terminal
 from tests.harness.armed import known_points
 from tests.harness.boundaries import LIVE_SESSION, owner
 from tests.harness.chain_judge import (

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.local.topology import base_environment
+from corral.local.stack.topology import base_environment
 from tests.harness.homeserver import ready_to_start
 
 BOUND_S = 240

@@ -15,14 +15,14 @@ from typing import Any
 import pytest
 
 from corral.cowboy.runner import processes
-from corral.local import wait
-from corral.local.collect import collect
-from corral.local.deployment import DAEMON, REDIS, RUNNER, Deployment, Options
-from corral.local.evidence import Evidence
-from corral.local.ledger import read_effects
-from corral.local.model import reconcile
-from corral.local.plan import Planned
-from corral.local.workload import send_all
+from corral.local.checker.evidence import Evidence
+from corral.local.checker.inbound import reconcile
+from corral.local.checker.ledger import read_effects
+from corral.local.scenarios.collect import collect
+from corral.local.servers import wait
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.plan import Planned
+from corral.local.stack.workload import send_all
 from tests.harness import boundaries
 from tests.harness.trial import Trial, edit_for, launch_for
 

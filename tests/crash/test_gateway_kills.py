@@ -13,8 +13,8 @@ import pytest
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ports import Canceled, Submission, Task, TaskState, TaskView
 from corral.core import crashpoints
-from corral.gateway import points
-from corral.local.wait import until_async
+from corral.gateway import crashpoints as points
+from corral.local.servers.wait import until_async
 from tests.contract.kit import AGENT, CAT, PAIRS, House
 from tests.harness.gateway_process import SOURCE, GatewayProcess
 

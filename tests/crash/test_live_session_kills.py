@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from corral.local import wait
-from corral.local.deployment import DAEMON, RUNNER
+from corral.local.servers import wait
+from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.kit import PAIRS, House, only_answer
 from tests.contract.live import PATIENCE_S, Live, turn_of
 from tests.harness.boundaries import LIVE_SESSION, owner

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.local.servers import find_servers
+from corral.local.servers.redis import find_servers
 from tests.crash.conftest import Trials
 from tests.harness.armed import known_points
 from tests.harness.draw import draw

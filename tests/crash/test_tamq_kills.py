@@ -15,9 +15,9 @@ import pytest
 
 import corral.tamq
 from corral.core import crashpoints
-from corral.local.wait import until
-from corral.tamq import points as of_queue
-from corral.tamq.terminal import points as of_terminal
+from corral.local.servers.wait import until
+from corral.tamq import crashpoints as of_queue
+from corral.tamq.terminal import crashpoints as of_terminal
 from corral.tamq.terminal import process as processes
 from tests.crash.tamq_kit import (
     AT_SEND,

@@ -15,12 +15,12 @@ from typing import Any
 
 import pytest
 
-from corral.local.wait import until
-from corral.tamq import points as of_queue
+from corral.local.servers.wait import until
+from corral.tamq import crashpoints as of_queue
 from corral.tamq.terminal import address
-from corral.tamq.terminal import points as of_terminal
+from corral.tamq.terminal import crashpoints as of_terminal
 from corral.tamq.terminal.attach import discover
-from tests.contract.terminal.panes import Agent, Tmux
+from tests.contract.tamq.terminal.panes import Agent, Tmux
 from tests.crash.tamq_kit import AT_SEND, BODY, PATIENCE_S, Armed, in_a_pty
 
 IN_THE_HOST = [of_terminal.TYPING, of_terminal.PASTED, of_terminal.SUBMITTED]

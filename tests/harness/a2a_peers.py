@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from corral.local import a2a_tasks
-from corral.local.tether import tethered
-from corral.local.topology import base_environment
-from corral.local.wait import until
+from corral.local.agents import a2a_tasks
+from corral.local.servers.tether import tethered
+from corral.local.servers.wait import until
+from corral.local.stack.topology import base_environment
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 RELEASES = ("1", "0.3")

@@ -7,8 +7,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from corral.local.tether import tethered
-from corral.local.wait import until_true
+from corral.local.servers.tether import tethered
+from corral.local.servers.wait import until_true
 from tests.harness.armed import read_hits
 
 PATIENCE_S = 120.0

@@ -10,11 +10,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from corral.bridge import points
+from corral.bridge import crashpoints
 from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL, Limits
 from corral.bridge.incoming import Cancel, Classified, Continuation
-from corral.local.wait import at, until_true
-from tests.contract.bridge.kit import ALICE, ROOM, mention
+from corral.local.servers.wait import at, until_true
+from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 from tests.harness.armed_process import PATIENCE_S
 from tests.harness.bridge_world import World
 
@@ -75,37 +75,37 @@ class Kill:
 
 
 KILLS: Final = (
-    Kill(points.INTAKE, TWO),
-    Kill(points.CLAIMING, TASK),
-    Kill(points.CLAIMED, REPLY),
-    Kill(points.PREPARED, REPLY, (UNCERTAIN,)),
-    Kill(points.CALLED, TASK, (UNCERTAIN,)),
-    Kill(points.NEVER_LEFT, DOWN),
-    Kill(points.TASK, TASK),
-    Kill(points.POLLED, TASK, nth=2),
-    Kill(points.RESULT, TASK),
-    Kill(points.REPLY_SENT, REPLY),
-    Kill(points.REPLY, PARTS),
-    Kill(points.PLACEHOLDER_SENT, LONG),
-    Kill(points.PLACEHOLDER, LONG),
-    Kill(points.PROGRESS_SENT, LONG),
-    Kill(points.PIN_SENT, LONG),
-    Kill(points.UNPIN_SENT, LONG),
-    Kill(points.EDIT_SENT, LONG),
-    Kill(points.PART_SENT, PARTS, nth=2),
-    Kill(points.PART, PARTS, nth=2),
-    Kill(points.FINISHING, TWO),
-    Kill(points.FINISHED, TWO),
-    Kill(points.DENIED, CROWD),
-    Kill(points.NOTICE_SENT, CROWD),
-    Kill(points.ASKED, ASK),
-    Kill(points.QUESTION, ASK),
-    Kill(points.QUESTION_SENT, ASK),
-    Kill(points.CONTROL_PREPARED, ASK, nth=2),  # the continuation; the question was the first
-    Kill(points.ANSWER_CALLED, ASK),
-    Kill(points.CONTROLLED, CANCEL),
-    Kill(points.CONTROL_PREPARED, CANCEL, (ANSWERED,)),
-    Kill(points.CANCEL_CALLED, CANCEL),
+    Kill(crashpoints.INTAKE, TWO),
+    Kill(crashpoints.CLAIMING, TASK),
+    Kill(crashpoints.CLAIMED, REPLY),
+    Kill(crashpoints.PREPARED, REPLY, (UNCERTAIN,)),
+    Kill(crashpoints.CALLED, TASK, (UNCERTAIN,)),
+    Kill(crashpoints.NEVER_LEFT, DOWN),
+    Kill(crashpoints.TASK, TASK),
+    Kill(crashpoints.POLLED, TASK, nth=2),
+    Kill(crashpoints.RESULT, TASK),
+    Kill(crashpoints.REPLY_SENT, REPLY),
+    Kill(crashpoints.REPLY, PARTS),
+    Kill(crashpoints.PLACEHOLDER_SENT, LONG),
+    Kill(crashpoints.PLACEHOLDER, LONG),
+    Kill(crashpoints.PROGRESS_SENT, LONG),
+    Kill(crashpoints.PIN_SENT, LONG),
+    Kill(crashpoints.UNPIN_SENT, LONG),
+    Kill(crashpoints.EDIT_SENT, LONG),
+    Kill(crashpoints.PART_SENT, PARTS, nth=2),
+    Kill(crashpoints.PART, PARTS, nth=2),
+    Kill(crashpoints.FINISHING, TWO),
+    Kill(crashpoints.FINISHED, TWO),
+    Kill(crashpoints.DENIED, CROWD),
+    Kill(crashpoints.NOTICE_SENT, CROWD),
+    Kill(crashpoints.ASKED, ASK),
+    Kill(crashpoints.QUESTION, ASK),
+    Kill(crashpoints.QUESTION_SENT, ASK),
+    Kill(crashpoints.CONTROL_PREPARED, ASK, nth=2),  # the continuation; the question was the first
+    Kill(crashpoints.ANSWER_CALLED, ASK),
+    Kill(crashpoints.CONTROLLED, CANCEL),
+    Kill(crashpoints.CONTROL_PREPARED, CANCEL, (ANSWERED,)),
+    Kill(crashpoints.CANCEL_CALLED, CANCEL),
 )
 
 Deliver = Callable[[Classified], Awaitable[object]]

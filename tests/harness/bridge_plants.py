@@ -8,26 +8,26 @@ from corral.core.ids import new_uuid
 
 def _send_again() -> None:
     """A call of which nobody knows is simply made again."""
-    from corral.bridge import calls
+    from corral.bridge.worker import submit
 
     async def eager(machine: Any, code: str) -> None:
         del code
-        await calls._settle(machine, await machine.agents.send(calls._submission(machine)))
+        await submit._settle(machine, await machine.agents.send(submit._submission(machine)))
 
-    calls._uncertain = eager
+    submit._uncertain = eager
 
 
 def _new_transaction_ids() -> None:
     """Each send of an event has an id of its own."""
-    from corral.bridge import identities
+    from corral.bridge import ids
 
-    identities.matrix_txn = lambda *_: new_uuid()
+    ids.matrix_txn = lambda *_: new_uuid()
 
 
 def _new_control_ids() -> None:
     """The id of a question is made when it is sent, not when it is planned."""
-    from corral.bridge import controls
-    from corral.bridge.posting import post
+    from corral.bridge.worker import controls
+    from corral.bridge.worker.send_event import post
 
     async def fresh(machine: Any, _txn: str, content: Any, **more: Any) -> str:
         return await post(machine, new_uuid(), content, **more)
@@ -37,7 +37,7 @@ def _new_control_ids() -> None:
 
 def _call_before_commit() -> None:
     """The attempt is recorded when the agent has answered."""
-    from corral.bridge.jobs import Held
+    from corral.bridge.ledger.jobs import Held
 
     change, late = Held.change, {}
 

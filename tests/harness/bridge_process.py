@@ -11,12 +11,12 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from corral.bridge.database import Ledger, Target
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Classified
-from corral.local.wait import at, until_async, until_true
-from tests.contract.bridge.bridge import QUICK
-from tests.contract.bridge.kit import incoming
+from corral.bridge.ledger.database import Ledger, Target
+from corral.local.servers.wait import at, until_async, until_true
+from tests.contract.bridge.ledger.bridge import QUICK
+from tests.contract.bridge.ledger.kit import incoming
 from tests.harness.armed_process import PATIENCE_S, ArmedProcess
 
 

@@ -18,14 +18,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from corral.bridge.database import Ledger, Target
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Cancel, Conflict, Continuation
+from corral.bridge.ledger.database import Ledger, Target
 from corral.core.errors import CorralError
-from corral.local.postgres import PostgresServer
-from corral.local.wait import at, until_true
-from tests.contract.bridge.kit import ALICE, mention
+from corral.local.servers.postgres import PostgresServer
+from corral.local.servers.wait import at, until_true
+from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import postgres
 from tests.harness.armed import read_hits
 from tests.harness.bridge_judge import ANSWER, told, violations

@@ -53,7 +53,7 @@ from corral.bridge.ports import (
     UploadAnswer,
     Uploaded,
 )
-from corral.local.wait import until_true
+from corral.local.servers.wait import until_true
 from tests.harness.armed_process import PATIENCE_S
 
 

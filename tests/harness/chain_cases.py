@@ -6,13 +6,13 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from corral.bridge.matrix.contents import HOW_TO_ANSWER, PLACEHOLDER
-from corral.local import wait
-from corral.local.bridge_stack import ghost_of
-from corral.local.matrix import Event, shown, unless_down
-from corral.local.mentions import GHOSTS
-from corral.local.mentions_model import Told, told_in
+from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
+from corral.local.checker.mentions import Told, told_in
 from corral.local.say import label, related
+from corral.local.scenarios.mentions import GHOSTS
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import Event, shown, unless_down
+from corral.local.stack.bridge import ghost_of
 from tests.harness.chain_stack import AGENT, PATIENCE_S, ChainStack
 
 CROSS: Final = "\N{CROSS MARK}"

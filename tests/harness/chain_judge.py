@@ -6,9 +6,9 @@ from typing import Any, Final
 
 from corral.bridge.domain import TERMINAL, State
 from corral.gateway.domain import ENDED
-from corral.local import wait
-from corral.local.front import SOURCE
-from corral.local.rules import TERMINAL as OVER_TURNS
+from corral.local.checker.rules import TERMINAL as OVER_TURNS
+from corral.local.servers import wait
+from corral.local.stack.gateway import SOURCE
 from tests.harness.chain_cases import Talk
 from tests.harness.chain_stack import AGENT, PATIENCE_S, ChainStack
 

@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any, Final
 
-from corral.bridge.database import connection
-from corral.local import wait
-from corral.local.front import SOURCE
+from corral.bridge.ledger.database import connection
+from corral.local.servers import wait
+from corral.local.stack.gateway import SOURCE
 from tests.contract.live import Live
 from tests.harness.chain_cases import CROSS, Case, Talk, beside
 from tests.harness.chain_judge import quiet

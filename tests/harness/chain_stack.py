@@ -17,14 +17,14 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-from corral.bridge.database import Target, connection
-from corral.local import wait
-from corral.local.bridge_stack import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, ghost_of
-from corral.local.bridge_stack import Options as BridgeOptions
-from corral.local.deployment import DAEMON, RUNNER, Deployment, Options
-from corral.local.front import GATEWAY, SOURCE, Front
-from corral.local.supervisor import Supervisor
-from corral.local.topology import passable_base
+from corral.bridge.ledger.database import Target, connection
+from corral.local.servers import wait
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, ghost_of
+from corral.local.stack.bridge import Options as BridgeOptions
+from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, Options
+from corral.local.stack.gateway import GATEWAY, SOURCE, Front
+from corral.local.stack.topology import passable_base
 from corral.local.up import leave_only, operator_variables
 from tests.harness import chain_agent
 from tests.harness.armed import read_hits

@@ -19,11 +19,11 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import run_page
-from corral.local.model import Summary
-from corral.local.report import rows
-from corral.local.servers import find_servers
-from corral.local.topology import load_rendered
+from corral.local.checker.inbound import Summary
+from corral.local.report import html_data
+from corral.local.report.terminal import rows
+from corral.local.servers.redis import find_servers
+from corral.local.stack.topology import load_rendered
 from tests.harness.armed import known_points
 from tests.harness.chaos_page import Collected
 from tests.harness.draw import draw
@@ -224,7 +224,7 @@ def main(argv: Sequence[str]) -> int:
     if options.report is not None:
         command = f"./corral chaos inbound --seeds {options.seeds} --seed {first}"
         table = [("seeds", str(total.seeds)), *rows(total.summary)]
-        run_page.write(collected.page(table, ok=total.ok, command=command), options.report)
+        html_data.write(collected.page(table, ok=total.ok, command=command), options.report)
     if options.json:
         print(json.dumps(total.as_dict(), indent=2))
     else:

@@ -27,7 +27,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from corral.local.postgres import find_postgres
+from corral.local.servers.postgres import find_postgres
 from tests.harness import postgres, send_trial
 from tests.harness.armed import known_points
 from tests.harness.bridge_trial import Result, Trial, run_trial

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.a2a.target import Target
-from corral.local.topology import Topology
+from corral.local.stack.topology import Topology
 from tests.harness.armed_process import ArmedProcess
 
 SOURCE = "echo"

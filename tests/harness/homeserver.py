@@ -13,8 +13,10 @@ from typing import Any
 
 from aiohttp import web
 
-from corral.bridge.events import Invite, Users
-from corral.bridge.http import Intake, Options, runner
+from corral.bridge.appservice.events import Invite, Users
+from corral.bridge.appservice.mentions import Ghosts
+from corral.bridge.appservice.registration import Registration
+from corral.bridge.appservice.server import Intake, Options, runner
 from corral.bridge.incoming import (
     Admission,
     Admitted,
@@ -25,13 +27,11 @@ from corral.bridge.incoming import (
     Replay,
 )
 from corral.bridge.limits import Policy, Rate
-from corral.bridge.matrix.rooms import Options as RoomsOptions
-from corral.bridge.mentions import Ghosts
-from corral.bridge.registration import Registration
+from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.core.metrics import Metrics
-from corral.local import wait
-from corral.local.loopback import LOOPBACK, free_port
-from corral.local.synapse import PYTHON_VARIABLE, Synapse
+from corral.local.servers import wait
+from corral.local.servers.ports import LOOPBACK, free_port
+from corral.local.servers.synapse import PYTHON_VARIABLE, Synapse
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 SERVER_NAME = "corral.test"

@@ -5,9 +5,9 @@ import time
 from contextlib import suppress
 
 from corral.core.errors import UnavailableError
-from corral.local import wait
-from corral.local.deployment import Deployment
-from corral.local.evidence import Seen
+from corral.local.checker.evidence import Seen
+from corral.local.servers import wait
+from corral.local.stack.cowboy import Deployment
 
 PACE_S = 0.2
 ANSWER_TIMEOUT_S = 20.0

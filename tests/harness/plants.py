@@ -32,10 +32,10 @@ class Plant:
 
 
 def _acknowledge_when_read() -> None:
-    from corral.cowboy import transport
     from corral.cowboy.domain import unpack_id
+    from corral.cowboy.streams import consumer
 
-    poll = transport.Reader.poll
+    poll = consumer.Reader.poll
 
     async def eager(self: Any, *args: Any, **named: Any) -> Any:
         claimed, new = await poll(self, *args, **named)
@@ -45,7 +45,7 @@ def _acknowledge_when_read() -> None:
             await self._wire.call("XACK", config.stream, config.group, *ids)
         return claimed, new
 
-    transport.Reader.poll = eager  # type: ignore[method-assign]
+    consumer.Reader.poll = eager  # type: ignore[method-assign]
 
 
 def _plain_xadd() -> None:
@@ -53,17 +53,17 @@ def _plain_xadd() -> None:
 
 
 def _edit_script(name: str, old: str, new: str) -> None:
-    from corral.cowboy import transport
+    from corral.cowboy.streams import consumer
 
-    text = transport.SCRIPTS[name]
+    text = consumer.SCRIPTS[name]
     if old not in text:
         raise LookupError(f"{name}.lua has changed: {old!r} is not in it any more")
-    transport.SCRIPTS[name] = text.replace(old, new)
+    consumer.SCRIPTS[name] = text.replace(old, new)
 
 
 def _skip_drain() -> None:
     from corral.cowboy.domain import ZERO_ID
-    from corral.cowboy.session import Session
+    from corral.cowboy.engine.session import Session
 
     async def nothing(self: Any, reader: Any) -> bytes:
         del reader
@@ -74,8 +74,8 @@ def _skip_drain() -> None:
 
 
 def _unknown_never_went() -> None:
-    from corral.cowboy.machine import Machine
-    from corral.cowboy.runner.domain import RunPhase
+    from corral.cowboy.engine.machine import Machine
+    from corral.cowboy.runner.protocol import RunPhase
 
     run_state = Machine.run_state
 
@@ -87,7 +87,7 @@ def _unknown_never_went() -> None:
 
 
 def _start_again() -> None:
-    from corral.cowboy.machine import Machine
+    from corral.cowboy.engine.machine import Machine
 
     def eager(self: Any, turn: Any) -> None:
         self.never_went(turn)
@@ -97,7 +97,7 @@ def _start_again() -> None:
 
 def _forget_notice() -> None:
     from corral.cowboy.domain import Outcome, Slot, State
-    from corral.cowboy.machine import Machine
+    from corral.cowboy.engine.machine import Machine
 
     def silent(self: Any, turn: Any) -> None:
         self.book.touch(turn)
@@ -140,7 +140,7 @@ def _no_recovery() -> None:
 
 
 def _forget_early() -> None:
-    from corral.cowboy.runner.book import RunBook
+    from corral.cowboy.runner.active_runs import RunBook
 
     tell_result = RunBook._tell_result
 
@@ -153,7 +153,7 @@ def _forget_early() -> None:
 
 
 def _go_before_start_is_committed() -> None:
-    from corral.cowboy.machine import Machine
+    from corral.cowboy.engine.machine import Machine
 
     def hasty(self: Any, turn_id: str, attempt: int) -> None:
         self.book.orders.go.append((turn_id, attempt))
@@ -163,7 +163,7 @@ def _go_before_start_is_committed() -> None:
 
 def _trim_everything_taken() -> None:
     from corral.cowboy.domain import after
-    from corral.cowboy.engine import Engine
+    from corral.cowboy.engine.engine import Engine
 
     def greedy(self: Any) -> bytes:
         return after(self.intake.last_taken)
@@ -179,7 +179,7 @@ def _skip_fence() -> None:
 def _block_the_loop() -> None:
     from pathlib import Path
 
-    from corral.cowboy.engine import Engine
+    from corral.cowboy.engine.engine import Engine
 
     follow_up = Engine._follow_up
 

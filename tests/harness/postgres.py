@@ -11,10 +11,10 @@ from pathlib import Path
 
 import asyncpg
 
-from corral.bridge import points
-from corral.bridge.database import Target, connection, migrate
-from corral.bridge.session import SQL as WORK
-from corral.local.postgres import PostgresServer, find_postgres
+from corral.bridge import crashpoints
+from corral.bridge.ledger.database import Target, connection, migrate
+from corral.bridge.ledger.worker_lock import SQL as WORK
+from corral.local.servers.postgres import PostgresServer, find_postgres
 
 TABLES = (
     "bridge_delegation_controls, bridge_delegations, bridge_appservice_transactions, bridge_seen, "
@@ -61,7 +61,7 @@ async def no_claims(target: Target) -> AsyncIterator[None]:
 def intake_first(target: Target, point: str) -> contextlib.AbstractAsyncContextManager[None]:
     """Until the kill at a point. The worker hears of a job before the intake hears of its commit:
     a kill at the intake must not find it in the middle of the call."""
-    return no_claims(target) if point == points.INTAKE else contextlib.nullcontext()
+    return no_claims(target) if point == crashpoints.INTAKE else contextlib.nullcontext()
 
 
 async def empty(target: Target) -> None:

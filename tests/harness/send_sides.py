@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Final
 
 from corral.bridge.domain import Reason
-from corral.gateway import points
+from corral.gateway import crashpoints as points
 from tests.contract.kit import AGENT, PAIRS, House
 from tests.harness.a2a_peers import sdk_words
 from tests.harness.armed_process import ArmedProcess

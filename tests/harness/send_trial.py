@@ -18,13 +18,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from corral.bridge import points
-from corral.bridge.database import Ledger, Target
+from corral.bridge import crashpoints as points
 from corral.bridge.domain import Reason
+from corral.bridge.ledger.database import Ledger, Target
 from corral.core.errors import CorralError
-from corral.local.postgres import find_postgres
-from corral.local.wait import at, until_async, until_true
-from tests.contract.bridge.kit import mention
+from corral.local.servers.postgres import find_postgres
+from corral.local.servers.wait import at, until_async, until_true
+from tests.contract.bridge.ledger.kit import mention
 from tests.harness import postgres
 from tests.harness.a2a_peers import accepts
 from tests.harness.armed_process import PATIENCE_S, ArmedProcess

@@ -24,11 +24,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from corral.local import session
-from corral.local.wait import WaitTimeoutError, until
+from corral.local.agents import ack_session
+from corral.local.servers.wait import WaitTimeoutError, until
 from corral.tamq.client import Client
 from corral.tamq.errors import TamqError
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.panes import Tmux
 from tests.harness.armed import read_hits
 from tests.harness.tamq_judge import counted, shown_in, violations
 
@@ -147,7 +147,7 @@ class Run:
 
     def program(self, name: str) -> list[str]:
         """What runs in a session: it writes down what it is shown."""
-        code, log = str(Path(session.__file__)), str(self.folder / f"{name}.shown")
+        code, log = str(Path(ack_session.__file__)), str(self.folder / f"{name}.shown")
         return [sys.executable, "-S", "-E", "-I", code, log, str(self.socket), NEVER]
 
     def _hosted(self) -> "subprocess.Popen[bytes]":

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.tamq.domain import TRANSITIONS, State
-from corral.tamq.rows import Row
+from corral.tamq.storage.rows import Row
 
 Shown = Mapping[str, list[int]]  # message id -> the numbers of the attempts, in order
 

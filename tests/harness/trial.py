@@ -13,16 +13,17 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from corral.local import run_page, wait
-from corral.local.collect import collect, keep
-from corral.local.deployment import DAEMON, REDIS, RUNNER, Deployment, Launch, Options
-from corral.local.faults import Fault, inflict, resume_all
-from corral.local.model import Summary, reconcile
-from corral.local.page import Hop, Lane, Message
-from corral.local.plan import Mix, Planned, Planner
-from corral.local.rules import Report
-from corral.local.topology import Rendered, SourcesEdit
-from corral.local.workload import send_all
+from corral.local.checker.inbound import Summary, reconcile
+from corral.local.checker.rules import Report
+from corral.local.report import html_data
+from corral.local.report.html_page import Hop, Lane, Message
+from corral.local.scenarios.collect import collect, keep
+from corral.local.scenarios.faults import Fault, inflict, resume_all
+from corral.local.servers import wait
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Launch, Options
+from corral.local.stack.plan import Mix, Planned, Planner
+from corral.local.stack.topology import Rendered, SourcesEdit
+from corral.local.stack.workload import send_all
 from tests.contract.proxy import Cut, Proxy
 from tests.harness.armed import read_hits
 from tests.harness.operator import Operator
@@ -267,9 +268,9 @@ async def run_trial(trial: Trial) -> Result:
         result = Result(trial, report, passed, kills, time.monotonic() - began)
         if trial.drawn:
             result.drawn = Drawn(
-                run_page.lanes([deployment.supervisor.timeline]),
-                run_page.messages(evidence),
-                run_page.hops(evidence),
+                html_data.lanes([deployment.supervisor.timeline]),
+                html_data.messages(evidence),
+                html_data.hops(evidence),
             )
         if not report.ok and trial.keep_in is not None:
             folder = trial.keep_in / trial.name

@@ -21,9 +21,9 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, NoReturn, Self
 
-from corral.local.tether import tethered
-from corral.local.topology import base_environment
-from corral.local.wait import until
+from corral.local.servers.tether import tethered
+from corral.local.servers.wait import until
+from corral.local.stack.topology import base_environment
 
 PROGRAMS = {
     "corral": "corral.overview.main",
@@ -35,9 +35,9 @@ PROGRAMS = {
 # What the commands import when they are called.
 MODULES = (
     "asyncpg", "aiosqlite", "redis.asyncio",
-    "corral.bridge.database", "corral.bridge.operations", "corral.bridge.settings",
-    "corral.cowboy.investigate", "corral.cowboy.view_case",
-    "corral.gateway.looking", "corral.gateway.settings",
+    "corral.bridge.ledger.database", "corral.bridge.ledger.admin", "corral.bridge.settings",
+    "corral.cowboy.explain.collect", "corral.cowboy.cli.explain_output",
+    "corral.gateway.task_queries", "corral.gateway.settings",
     "corral.overview.chain", "corral.overview.tracing",
     "corral.tamq.client",
 )  # fmt: skip

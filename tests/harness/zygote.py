@@ -20,11 +20,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from corral.local.tether import PR_SET_PDEATHSIG, tethered
-from corral.local.topology import base_environment
+from corral.local.servers.tether import PR_SET_PDEATHSIG, tethered
+from corral.local.stack.topology import base_environment
 
 LAUNCHER = ("-m", "tests.harness.armed")
-PRELOADED = ("corral.cowboy.daemon", "corral.cowboy.runner.main", "corral.cowboy.main")
+PRELOADED = ("corral.cowboy.daemon.service", "corral.cowboy.runner.main", "corral.cowboy.main")
 LINE_MAX_BYTES = 1 << 20
 
 

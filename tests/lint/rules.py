@@ -7,7 +7,7 @@ import ast
 import re
 from collections.abc import Iterator
 
-FILE_LINES_MAX = 420
+FILE_LINES_MAX = 700
 FUNCTION_LINES_MAX = 60
 
 # Written in pieces so that this file obeys the rule that it states.

@@ -14,10 +14,10 @@ MAY_SLEEP: frozenset[str] = frozenset()
 
 # The modules that set up connections, and begin and end transactions.
 OWN_TRANSACTIONS = {
-    "python/corral/core/database.py",
-    "python/corral/core/reader.py",
-    "python/corral/core/sqlite.py",
-    "python/corral/local/ledger.py",  # looks at a ledger from outside, read-only
+    "python/corral/core/sqlite/files.py",
+    "python/corral/core/sqlite/reader.py",
+    "python/corral/core/sqlite/writer.py",
+    "python/corral/local/checker/ledger.py",  # looks at a ledger from outside, read-only
 }
 
 

@@ -60,8 +60,8 @@ def settings(host: render.Rendered) -> dict[str, Any]:
 # ---- the homeserver -------------------------------------------------------------------------
 
 
-def test_f60_the_registration_is_made_before_both_sides() -> None:
-    """F60: at the first boot Synapse needs the file that the bridge writes later."""
+def test_the_registration_is_made_before_both_sides() -> None:
+    """At the first boot Synapse needs the file that the bridge writes later."""
     host = evaluated(refused_bridge.bridge(more=refused_bridge.SYNAPSE, server=""))
     for side in ("a2a-bridge", "matrix-synapse"):
         assert REGISTRATION in host["services"][side]["requires"]
@@ -72,11 +72,11 @@ def test_f60_the_registration_is_made_before_both_sides() -> None:
     assert host["synapse"] == ["/run/a2a-bridge-registration/registration.yaml"]
     assert made["serviceConfig"]["Type"] == "oneshot"
     assert made["serviceConfig"]["RemainAfterExit"] is True
-    # So that a restart, and no stop, reaches both (F64).
+    # So that a restart, and no stop, reaches both.
     assert made["stopIfChanged"] is False
 
 
-def test_f60_the_registration_is_readable_by_both_sides_only() -> None:
+def test_the_registration_is_readable_by_both_sides_only() -> None:
     host = evaluated(refused_bridge.bridge(more=refused_bridge.SYNAPSE, server=""))
     made = host["services"]["a2a-bridge-registration"]["serviceConfig"]
     assert (made["User"], made["Group"]) == ("a2a-bridge", "matrix-synapse")

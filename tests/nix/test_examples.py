@@ -220,7 +220,7 @@ def test_each_user_has_a_tamq_and_a_place_of_its_own() -> None:
         assert unit["User"] == user
         assert unit["StateDirectory"] == unit["RuntimeDirectory"] == f"tamq/{user}"
         assert unit["StateDirectoryMode"] == unit["RuntimeDirectoryMode"] == "0700"
-        # The sockets of `tamq run` are in it, and its sessions outlive the unit (F61).
+        # The sockets of `tamq run` are in it, and its sessions outlive the unit.
         assert unit["RuntimeDirectoryPreserve"] == "yes"
         assert (unit["Type"], unit["Restart"]) == ("notify", "always")
         assert "StartLimitIntervalSec=0" in host["units"][f"{name}.service"]

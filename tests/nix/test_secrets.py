@@ -233,7 +233,7 @@ def watch(place: Place) -> subprocess.CompletedProcess[str]:
 
 
 def test_a_watch_restarts_only_when_a_secret_was_replaced(place: Place) -> None:
-    """F64: a credential is rotated, and nobody restarts what holds it."""
+    """A credential is rotated, and nobody restarts what holds it."""
     place.good()
     assert watch(place).returncode == 0
     assert place.restarts == []

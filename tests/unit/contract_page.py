@@ -32,12 +32,6 @@ def functions_of(file: str) -> frozenset[str]:
     )
 
 
-def functions_of_tests() -> list[str]:
-    """The functions of all unit and contract tests."""
-    files = [*ROOT.glob("tests/unit/**/test_*.py"), *ROOT.glob("tests/contract/**/test_*.py")]
-    return [name for file in files for name in functions_of(str(file.relative_to(ROOT)))]
-
-
 def check_named(name: str) -> None:
     file, _, function = name.partition("::")
     assert function.startswith("test_")

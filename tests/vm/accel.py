@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 from tests.vm.debian import VmError
 
 VARIABLE = "CORRAL_VM_ACCEL"

@@ -2,5 +2,5 @@
 # effect; the judge counts them.
 { pkgs }:
 pkgs.writeShellScriptBin "corral-demo-agent" ''
-  exec ${pkgs.python3}/bin/python3 -I -S ${../../python/corral/local/agent.py}
+  exec ${pkgs.python3}/bin/python3 -I -S ${../../python/corral/local/agents/scripted.py}
 ''

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from corral.core.errors import UsageError
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 from tests import seeds
 from tests.lint import repository
 from tests.vm.image import ROOT
@@ -56,7 +56,7 @@ FAULTS = {
         "cowboy acknowledges an entry before its ledger has it",
         (
             Edit(
-                "python/corral/cowboy/transport.py",
+                "python/corral/cowboy/streams/consumer.py",
                 "        return claimed, flat_entries(reply[4])\n",
                 "        read = flat_entries(reply[4])\n"
                 "        if ids := [unpack_id(one.entry) for one in read]:\n"
@@ -72,7 +72,7 @@ FAULTS = {
         "cowboy starts an interrupted turn again, whatever its policy says",
         (
             Edit(
-                "python/corral/cowboy/machine.py",
+                "python/corral/cowboy/engine/machine.py",
                 'source\'s policy decides."""\n        self.book.touch(turn)\n',
                 'source\'s policy decides."""\n        return self.never_went(turn)\n',
             ),
@@ -89,7 +89,7 @@ FAULTS = {
                 "local id = nil",
             ),
             Edit(
-                "python/corral/cowboy/session.py",
+                "python/corral/cowboy/engine/session.py",
                 "        if packet.effects:\n            crashpoint(points.OUTBOX)\n",
                 f"        if packet.effects:\n            {LATER}\n",
             ),
@@ -101,7 +101,7 @@ FAULTS = {
         "TAMQ begins with an empty queue",
         (
             Edit(
-                "python/corral/tamq/store.py",
+                "python/corral/tamq/storage/messages.py",
                 "def open_writer(path: Path) -> SqliteWriter:\n",
                 "def open_writer(path: Path) -> SqliteWriter:\n"
                 '    for file in path.parent.glob(f"{path.name}*"):\n'
@@ -109,19 +109,19 @@ FAULTS = {
             ),
         ),
         "tamq",
-        ("f61: killed with all that is in its cgroup",),
+        ("killed with all that is in its cgroup",),
     ),
     "G5": Fault(
         "the bridge makes a call again under another message id",
         (
             Edit(
-                "python/corral/bridge/calls.py",
+                "python/corral/bridge/worker/submit.py",
                 "    return machine.submission(machine.job.message_id, machine.job.prompt, None)\n",
                 '    other = __import__("uuid").uuid4().hex\n'
                 "    return machine.submission(other, machine.job.prompt, None)\n",
             ),
             Edit(
-                "python/corral/bridge/calls.py",
+                "python/corral/bridge/worker/submit.py",
                 "    crashpoint(points.CALLED)\n",
                 f"    {LATER}\n",
             ),
@@ -139,13 +139,13 @@ FAULTS = {
         "an answer that is sent again is another event of the room",
         (
             Edit(
-                "python/corral/bridge/identities.py",
+                "python/corral/bridge/ids.py",
                 '    return hex_id("corral.bridge.matrix/1", stage.value, str(slot), job_id,'
                 " ghost, length=64)\n",
                 '    return __import__("uuid").uuid4().hex\n',
             ),
             Edit(
-                "python/corral/bridge/posting.py",
+                "python/corral/bridge/worker/send_event.py",
                 "    audit.posted(job.job_id, job.room_id, sent.event_id, txn_id)\n",
                 f"    {MUCH_LATER}\n",
             ),

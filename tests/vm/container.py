@@ -24,7 +24,7 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 from tests.vm.network import ports
 from tests.vm.power import Power
 from tests.vm.qemu import Hardware

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import sys
 
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 
 
 def main(argv: list[str]) -> int:

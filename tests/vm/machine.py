@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from corral.local.wait import sparing_pause_s
+from corral.local.servers.wait import sparing_pause_s
 from tests.vm.accel import Accel
 from tests.vm.container import Container
 from tests.vm.power import Power

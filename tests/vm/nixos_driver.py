@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 from tests import seeds
 from tests.vm import network
 from tests.vm.debian import VmError

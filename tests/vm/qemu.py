@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from corral.local.tether import tethered
+from corral.local.servers.tether import tethered
 from tests.vm.accel import PROBE_WORD, Accel
 from tests.vm.image import Image
 from tests.vm.network import INTERFACE, Port

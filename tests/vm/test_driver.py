@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.local import wait
+from corral.local.servers import wait
 from tests.vm import scenario
 from tests.vm.conftest import sample_scenario
 from tests.vm.image import ROOT

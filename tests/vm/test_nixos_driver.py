@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.local import wait
+from corral.local.servers import wait
 from tests.vm import cli, nixos_driver
 from tests.vm.debian import VmError
 from tests.vm.image import ROOT

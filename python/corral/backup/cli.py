@@ -31,11 +31,11 @@ def backup(output: Output, folder: Path) -> None:
     Example:
       corral backup /var/backup/corral/monday
     """
-    from corral.backup import making
-    from corral.backup.places import Host
+    from corral.backup import create
+    from corral.backup.paths import Host
 
     _only_root()
-    done = making.make(Host(), folder.absolute(), _tell)
+    done = create.make(Host(), folder.absolute(), _tell)
     text = f"{folder}: {len(done.files)} files"
     output.show({"path": str(folder), **done.model_dump(exclude={"format"})}, text)
 
@@ -58,8 +58,8 @@ def restore(output: Output, folder: Path, check: bool, replace: bool) -> None:
       corral restore --check /var/backup/corral/monday
       corral restore /var/backup/corral/monday
     """
-    from corral.backup import restoring
-    from corral.backup.places import Host
+    from corral.backup import restore as restoring
+    from corral.backup.paths import Host
 
     if check:
         found = restoring.verified(folder.absolute(), _tell)

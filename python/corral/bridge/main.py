@@ -11,7 +11,7 @@ from typing import ClassVar
 import click
 
 from corral import __version__
-from corral.bridge import cli_card, cli_jobs
+from corral.bridge.cli import card, jobs
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 
 
@@ -70,8 +70,9 @@ def check_config(output: Output) -> None:
     Example:
       a2a-bridge check-config
     """
-    from corral.bridge import registration, service
+    from corral.bridge import service
     from corral.bridge.a2a.agents import HttpAgents
+    from corral.bridge.appservice import registration
     from corral.bridge.settings import BridgeSettings
     from corral.core.settings import load
 
@@ -90,7 +91,7 @@ def show_registration() -> None:
     Example:
       a2a-bridge registration > registration.yaml
     """
-    from corral.bridge import registration
+    from corral.bridge.appservice import registration
     from corral.bridge.settings import BridgeSettings
     from corral.core.settings import load
 
@@ -113,7 +114,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     """
     import asyncio
 
-    from corral.bridge.doctor_facts import examine
+    from corral.bridge.doctor.collect import examine
     from corral.bridge.settings import BridgeSettings
     from corral.core import findings
     from corral.core.settings import load
@@ -121,7 +122,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     return findings.show(output, asyncio.run(examine(load(BridgeSettings), rooms)))
 
 
-for _command in (*cli_jobs.COMMANDS, cli_card.card):
+for _command in (*jobs.COMMANDS, card.card):
     cli.add_command(_command)
 
 

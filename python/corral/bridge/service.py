@@ -9,25 +9,25 @@ from typing import Final
 
 from aiohttp import web
 
-from corral.bridge import catchup, events, http
 from corral.bridge.a2a.agents import HttpAgents
+from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target as AgentTarget
-from corral.bridge.a2a.wire import Version
-from corral.bridge.admission import LedgerAdmission
-from corral.bridge.catchup import CatchUp
-from corral.bridge.coordinator import Coordinator, Sides
-from corral.bridge.counts import Counts
-from corral.bridge.database import Ledger, Target, check_sessions, connection, migrate
+from corral.bridge.appservice import catchup, events, server
+from corral.bridge.appservice.catchup import CatchUp
+from corral.bridge.appservice.invites import Joining
+from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.errors import LedgerError
-from corral.bridge.joining import Joining
-from corral.bridge.machine import AgentPolicy, Policy
-from corral.bridge.matrix.contents import RoomContents
-from corral.bridge.matrix.rooms import MatrixRooms, Pinged
-from corral.bridge.matrix.rooms import Options as RoomsOptions
-from corral.bridge.mentions import Ghosts
-from corral.bridge.replica import Replica
-from corral.bridge.session import Session
+from corral.bridge.ledger.admission import LedgerAdmission
+from corral.bridge.ledger.database import Ledger, Target, check_sessions, connection, migrate
+from corral.bridge.ledger.leader_lock import Replica
+from corral.bridge.ledger.metrics import Counts
+from corral.bridge.ledger.worker_lock import Session
+from corral.bridge.matrix.client import MatrixRooms, Pinged
+from corral.bridge.matrix.client import Options as RoomsOptions
+from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.settings import BridgeSettings
+from corral.bridge.worker.context import AgentPolicy, Policy
+from corral.bridge.worker.coordinator import Coordinator, Sides
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import UnavailableError
@@ -183,8 +183,8 @@ class Bridge:
             return
         policy = settings.intake_policy()
         joining = Joining(rooms, policy, rooms.options.ghosts)
-        intake = http.Intake(
-            http.Options(settings.hs_token.get_secret_value(), settings.transaction_max_bytes),
+        intake = server.Intake(
+            server.Options(settings.hs_token.get_secret_value(), settings.transaction_max_bytes),
             admission=admission,
             users=users(settings),
             policy=policy,
@@ -228,8 +228,8 @@ class Bridge:
                 task.cancel()
 
     @contextlib.asynccontextmanager
-    async def _listening(self, intake: http.Intake) -> AsyncIterator[None]:
-        runner = http.runner(intake.application())
+    async def _listening(self, intake: server.Intake) -> AsyncIterator[None]:
+        runner = server.runner(intake.application())
         await runner.setup()
         try:
             host, port = self.settings.listen_host, self.settings.listen_port

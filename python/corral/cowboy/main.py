@@ -17,7 +17,7 @@ import click
 from corral import __version__
 from corral.core.cli import log_level_option
 from corral.core.errors import UsageError
-from corral.cowboy.cli import (
+from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
     EntryGroup,
@@ -28,10 +28,10 @@ from corral.cowboy.cli import (
     settings_of_host,
     source_argument,
 )
-from corral.cowboy.cli_doctor import doctor
-from corral.cowboy.cli_inspect import explain, resubmit
-from corral.cowboy.cli_reply import reply
-from corral.cowboy.cli_turns import turns
+from corral.cowboy.cli.doctor import doctor
+from corral.cowboy.cli.explain import explain, resubmit
+from corral.cowboy.cli.reply import reply
+from corral.cowboy.cli.turns import turns
 
 BACKUP_TIMEOUT_S: Final = 600.0
 
@@ -76,7 +76,7 @@ def run(agent: str, log_level: str) -> None:
     from corral.core import logs
 
     logs.configure("cowboy", level=log_level)
-    from corral.cowboy.daemon import run_daemon
+    from corral.cowboy.daemon.service import run_daemon
 
     asyncio.run(run_daemon(settings_of_host(), agent))
 
@@ -96,7 +96,7 @@ def runner(agent: str, log_level: str) -> int:
     logs.configure("cowboy-runner", level=log_level)
     from corral.cowboy.runner import main as service
     from corral.cowboy.runner.configured import plans
-    from corral.cowboy.runner.inherited import for_runs
+    from corral.cowboy.runner.environment import for_runs
 
     settings = settings_of_host()
     inherited = for_runs(os.environ) if settings.runs_inherit else {}
@@ -145,8 +145,8 @@ def send(
     if message_id == "":
         raise UsageError("--message-id is empty", hint="leave it out, or give an id")
     from corral.core.ids import new_uuid
-    from corral.cowboy import redisops
-    from corral.cowboy.access import operator_endpoint
+    from corral.cowboy.streams import admin
+    from corral.cowboy.streams.admin_access import operator_endpoint
 
     settings = settings_of_host()
     config = settings.load_sources(agent).sources.get(source)
@@ -156,12 +156,12 @@ def send(
         body = sys.stdin.buffer.read(config.content_limit_bytes + 1)
     else:
         body = os.fsencode(content)
-    message = redisops.Message(body, message_id or new_uuid(), sender, channel, thread)
+    message = admin.Message(body, message_id or new_uuid(), sender, channel, thread)
     endpoint = operator_endpoint(settings)
     try:
-        entry_id = asyncio.run(redisops.send(endpoint, config, message))
+        entry_id = asyncio.run(admin.send(endpoint, config, message))
     except KeyboardInterrupt:
-        raise redisops.uncertain(message.message_id) from None
+        raise admin.uncertain(message.message_id) from None
     fields = {"entry_id": entry_id, "message_id": message.message_id, "stream": config.stream}
     output.show(fields, f"entry {entry_id}, message {message.message_id}")
 
@@ -210,13 +210,14 @@ def status(output: Output, agent: str | None) -> int:
       cowboy status
       cowboy status scout --json
     """
-    from corral.cowboy import report, view
+    from corral.cowboy.cli import status as report
+    from corral.cowboy.cli import tables
 
     settings = settings_of_host()
     names = [agent] if agent else settings.agents()
     reports = [report.of_agent(settings, name) for name in names]
     healthy = bool(reports) and all(one["healthy"] for one in reports)
-    text = "\n\n".join(view.agent_status(one) for one in reports)
+    text = "\n\n".join(tables.agent_status(one) for one in reports)
     output.show(
         {"healthy": healthy, "agents": reports}, text or f"no agents in {settings.config_dir}"
     )

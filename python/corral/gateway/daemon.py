@@ -10,11 +10,11 @@ from corral.core import logs, sockets
 from corral.core.errors import StorageError, UnavailableError
 from corral.core.notify import Notifier
 from corral.gateway import tokens
-from corral.gateway.figures import Figures
-from corral.gateway.http import Server, listening
+from corral.gateway.metrics import Figures
+from corral.gateway.relay import Carrier
+from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.settings import GatewaySettings
-from corral.gateway.stream import Carrier
 
 SWEEP_EVERY_S = 30.0
 METRICS_EVERY_S = 5.0

@@ -88,7 +88,7 @@ def doctor(output: Output) -> int:
     """
     from corral.core import findings
     from corral.core.settings import load
-    from corral.gateway.facts import examine
+    from corral.gateway.doctor.collect import examine
     from corral.gateway.settings import GatewaySettings
 
     return findings.show(output, asyncio.run(examine(load(GatewaySettings))))
@@ -114,24 +114,24 @@ def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:
     from corral.core.errors import UnavailableError
     from corral.core.settings import load
     from corral.core.sqlite import SqliteReader
-    from corral.gateway import looking
+    from corral.gateway import task_queries
     from corral.gateway.settings import GatewaySettings
 
     path = load(GatewaySettings).database
     if not path.exists():
         raise UnavailableError(f"there is no {path}", hint="the first corral-gateway run makes it")
 
-    async def ask() -> list[looking.Row]:
+    async def ask() -> list[task_queries.Row]:
         async with SqliteReader(path) as reader:
             if any_id is not None:
-                return await looking.shown(reader, any_id, wall_ms())
-            return await looking.listed(reader, every=every, count=limit, now_ms=wall_ms())
+                return await task_queries.shown(reader, any_id, wall_ms())
+            return await task_queries.listed(reader, every=every, count=limit, now_ms=wall_ms())
 
     rows = asyncio.run(ask())
     if any_id is None:
-        lines = [looking.line(row) for row in rows] or ["no tasks"]
+        lines = [task_queries.line(row) for row in rows] or ["no tasks"]
     else:
-        lines = [text for row in rows for text in looking.explained(row)]
+        lines = [text for row in rows for text in task_queries.explained(row)]
     output.show({"tasks": rows}, "\n".join(lines))
 
 
@@ -145,9 +145,9 @@ def backup(output: Output) -> None:
     Example:
       corral-gateway backup
     """
-    from corral.core.database import back_up
     from corral.core.errors import UnavailableError
     from corral.core.settings import load
+    from corral.core.sqlite.files import back_up
     from corral.gateway.settings import GatewaySettings
 
     path = load(GatewaySettings).database

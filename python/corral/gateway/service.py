@@ -14,9 +14,9 @@ from corral.core.clock import Clock, SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteReader
-from corral.gateway import domain, points, store, upkeep
+from corral.gateway import crashpoints, domain, expiry, store
 from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
-from corral.gateway.figures import Standing, standing
+from corral.gateway.metrics import Standing, standing
 from corral.gateway.store import Caller, Page, Wanted
 
 T = TypeVar("T")
@@ -72,7 +72,7 @@ class Gateway:
         def write(conn: sqlite3.Connection) -> str:
             return store.send(conn, caller, message, self.limits, now_ms)
 
-        task_id = await self._commit(write, points.SENT)
+        task_id = await self._commit(write, crashpoints.SENT)
         return await self.get(caller, task_id)
 
     async def get(self, caller: Caller, task_id: str) -> Task:
@@ -81,7 +81,7 @@ class Gateway:
     async def cancel(self, caller: Caller, task_id: str) -> Task:
         now_ms = self.clock.wall_ms()
         await self._commit(
-            lambda conn: store.cancel(conn, caller, task_id, now_ms), points.CANCELED, task_id
+            lambda conn: store.cancel(conn, caller, task_id, now_ms), crashpoints.CANCELED, task_id
         )
         return await self.get(caller, task_id)
 
@@ -91,7 +91,7 @@ class Gateway:
             now_ms = self.clock.wall_ms()
             with contextlib.suppress(StorageError):
                 self._writer.ask(
-                    lambda conn: upkeep.mark_read(conn, task.task_id, now_ms), _whatever_comes
+                    lambda conn: expiry.mark_read(conn, task.task_id, now_ms), _whatever_comes
                 )
 
     async def page(self, caller: Caller, wanted: Wanted) -> Page:
@@ -150,7 +150,7 @@ class Gateway:
         now_ms = self.clock.wall_ms()
         await self._commit(
             lambda conn: store.published(conn, delivery, now_ms),
-            points.PUBLISHED,
+            crashpoints.PUBLISHED,
             delivery.task.task_id,
         )
 
@@ -159,7 +159,7 @@ class Gateway:
         now_ms = self.clock.wall_ms()
         return await self._commit(
             lambda conn: store.settle(conn, task_id, state, domain.storable(text), now_ms),
-            points.SETTLED,
+            crashpoints.SETTLED,
             task_id,
         )
 
@@ -168,19 +168,19 @@ class Gateway:
         now_ms = self.clock.wall_ms()
         clean = replace(answer, text=domain.storable(answer.text))
         return await self._commit(
-            lambda conn: store.answered(conn, clean, now_ms), points.SETTLED, answer.task_id
+            lambda conn: store.answered(conn, clean, now_ms), crashpoints.SETTLED, answer.task_id
         )
 
     # ---- what happens by itself ----------------------------------------------------------
 
-    async def sweep(self) -> upkeep.Done:
+    async def sweep(self) -> expiry.Done:
         """Ends what is overdue, and forgets what is old; until nothing is left to do."""
-        whole = upkeep.Done()
+        whole = expiry.Done()
         while True:
             done = await self._writer.submit(
-                lambda conn: upkeep.sweep(conn, self.limits, self.clock.wall_ms())
+                lambda conn: expiry.sweep(conn, self.limits, self.clock.wall_ms())
             )
-            crashpoint(points.SWEPT)
+            crashpoint(crashpoints.SWEPT)
             for task_id in done.ended:
                 self._changed(task_id)
             whole += done

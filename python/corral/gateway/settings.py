@@ -7,9 +7,9 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from pydantic_settings import SettingsConfigDict
 
 from corral.core.settings import ServiceSettings
-from corral.gateway import redislink
+from corral.gateway import redis_connection
 from corral.gateway.domain import Limits
-from corral.gateway.redislink import SOURCE, Stream
+from corral.gateway.redis_connection import SOURCE, Stream
 
 DEFAULTS: Final = Limits()
 YEAR_S: Final = 365 * 86_400
@@ -18,7 +18,7 @@ Name = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,30}$")]
 
 
 def _redis_url(value: str) -> str:
-    redislink.endpoint(value)
+    redis_connection.endpoint(value)
     return value
 
 
@@ -111,7 +111,7 @@ class GatewaySettings(ServiceSettings):
         entry = self.agents[agent]
         return Stream(
             agent=agent,
-            redis=redislink.endpoint(self.redis_url),
+            redis=redis_connection.endpoint(self.redis_url),
             username=f"source.{agent}.{entry.source}",
             password_file=entry.password_file,
             source=entry.source,

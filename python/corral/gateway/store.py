@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core.database import Schema
 from corral.core.errors import GuardError
 from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql, migrations
+from corral.core.sqlite.files import Schema
 from corral.gateway import domain
 from corral.gateway.domain import Answer, Delivery, Limits, Message, Send, State, Task
 from corral.gateway.errors import (

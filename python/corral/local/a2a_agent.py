@@ -1,8 +1,8 @@
 """A scriptable A2A agent over HTTP, 1.0 and 0.3: `python -m corral.local.a2a_agent LOG`.
 
-Does what a message says (`corral.local.a2a_script`) and logs each call durably
-(`corral.local.a2a_tasks`). Prints `listening on URL` once it does; for agents that are reached
-over a socket that URL is one of the bridge's own form, `unix:/path:/`.
+Does what a message says (`corral.local.agents.a2a_script`) and logs each call durably
+(`corral.local.agents.a2a_tasks`). Prints `listening on URL` once it does; for agents that are
+reached over a socket that URL is one of the bridge's own form, `unix:/path:/`.
 """
 
 import argparse
@@ -18,10 +18,10 @@ from aiohttp import web
 
 from corral.bridge.a2a.card import IDEMPOTENT_URI, RETENTION_PARAMETER
 from corral.core.clock import wall_ms
-from corral.local import a2a_script as script
-from corral.local.a2a_script import AgentTask
-from corral.local.a2a_tasks import Agent, HttpRefusal, RpcRefusal
-from corral.local.wait import until_true
+from corral.local.agents import a2a_script as script
+from corral.local.agents.a2a_script import AgentTask
+from corral.local.agents.a2a_tasks import Agent, HttpRefusal, RpcRefusal
+from corral.local.servers.wait import until_true
 
 CARD_PATH: Final = "/.well-known/agent-card.json"
 BODY_MAX_BYTES: Final = 16 * 1024 * 1024

@@ -10,8 +10,8 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from corral.local import gateway_side
-from corral.local.bridge_stack import (
+from corral.local.stack import agent_host
+from corral.local.stack.bridge import (
     BRIDGE,
     PERSON,
     PROCESSES,
@@ -41,9 +41,7 @@ async def up(options: Options) -> None:
     async with BridgeStack(options) as stack:
         side = stack.side
         if side is not None:
-            print(
-                f"up: starting {', '.join(gateway_side.PROCESSES)} …", file=sys.stderr, flush=True
-            )
+            print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
             await side.start(START_TIMEOUT_S)
         for name in PROCESSES:
             print(f"up: starting {name} …", file=sys.stderr, flush=True)

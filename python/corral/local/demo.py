@@ -22,22 +22,25 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import mentions_model, pilot, run_page, wait
-from corral.local.collect import collect, keep
-from corral.local.deployment import DAEMON, REDIS, RUNNER, Deployment, Options
-from corral.local.evidence import Evidence
-from corral.local.faults import Fault, inflict
-from corral.local.mentions import Mentions, add_turns
-from corral.local.mentions_model import MentionEvidence, MentionSummary
-from corral.local.model import Summary, reconcile
-from corral.local.page import Page
-from corral.local.plan import Mix, Planned, Planner
-from corral.local.report import Progress, print_table, rows
-from corral.local.rules import Report, Violation
-from corral.local.supervisor import Supervisor
-from corral.local.wakes import TAMQ, Wakes
-from corral.local.wakes_model import WakeEvidence, WakeSummary, judge
-from corral.local.workload import send_all
+from corral.local.checker import mentions as mentions_model
+from corral.local.checker.evidence import Evidence
+from corral.local.checker.inbound import Summary, reconcile
+from corral.local.checker.mentions import MentionEvidence, MentionSummary
+from corral.local.checker.rules import Report, Violation
+from corral.local.checker.wakes import WakeEvidence, WakeSummary, judge
+from corral.local.report import html_data
+from corral.local.report.html_page import Page
+from corral.local.report.terminal import Progress, print_table, rows
+from corral.local.scenarios import live_session
+from corral.local.scenarios.collect import collect, keep
+from corral.local.scenarios.faults import Fault, inflict
+from corral.local.scenarios.mentions import Mentions, add_turns
+from corral.local.scenarios.wakes import TAMQ, Wakes
+from corral.local.servers import wait
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.plan import Mix, Planned, Planner
+from corral.local.stack.workload import send_all
 
 SOURCES = ("chat",)
 SENDERS = ("ada", "grace", "edsger")
@@ -204,14 +207,14 @@ class Found:
 
 async def demo(settings: Settings) -> tuple[Reports, Path | None]:
     """Runs it; the reports, and the folder that a failed run keeps."""
-    others = {mentions_model.LIVE: pilot.woken_in(WAKES)}
+    others = {mentions_model.LIVE: live_session.woken_in(WAKES)}
     async with Deployment(Options(server=settings.server, others=others)) as deployment:
         supervisors = [deployment.supervisor]
         drawn = random.Random(f"wakes:{settings.seed}")
-        wakes = Wakes(deployment.base / WAKES, drawn, repos=[pilot.REPO])
+        wakes = Wakes(deployment.base / WAKES, drawn, repos=[live_session.REPO])
         mentions = None
         if settings.rooms:
-            live = pilot.Pilot(deployment, wakes.environment)
+            live = live_session.Pilot(deployment, wakes.environment)
             mentions = Mentions(deployment, live, random.Random(f"mentions:{settings.seed}"))
         with Progress(
             deployment.board, supervisors, settings.messages, quiet=settings.json
@@ -272,7 +275,7 @@ def _judged(settings: Settings, found: Found, supervisors: Sequence[Supervisor])
     mentions = None if found.mentions is None else mentions_model.judge(found.mentions)
     table = [*rows(inbound.summary), *wakes.summary.rows()]
     violations = [*inbound.violations, *wakes.violations]
-    messages, hops = run_page.messages(found.inbound), run_page.hops(found.inbound)
+    messages, hops = html_data.messages(found.inbound), html_data.hops(found.inbound)
     if found.mentions is not None and mentions is not None:
         table = [*mentions.summary.rows(), *table]
         violations += mentions.violations
@@ -284,7 +287,7 @@ def _judged(settings: Settings, found: Found, supervisors: Sequence[Supervisor])
         command=settings.command,
         rows=table,
         violations=[str(one) for one in violations],
-        lanes=run_page.lanes([one.timeline for one in supervisors]),
+        lanes=html_data.lanes([one.timeline for one in supervisors]),
         messages=messages,
         hops=hops,
     )
@@ -332,7 +335,7 @@ def main(argv: Sequence[str]) -> int:
     try:
         reports, folder = asyncio.run(_interruptible(settings))
         if settings.report is not None:
-            run_page.write(reports.page, settings.report)
+            html_data.write(reports.page, settings.report)
     except CorralError as error:
         print(f"demo: {error}", file=sys.stderr)
         return error.exit_code

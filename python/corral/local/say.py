@@ -13,12 +13,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from corral.bridge.matrix.contents import HOW_TO_ANSWER, PLACEHOLDER
+from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
 from corral.core.errors import CorralError, UnavailableError
-from corral.local.bridge_stack import AGENT_NAME, PERSON, SERVER_NAME
 from corral.local.bridge_up import DEFAULT_DIR
-from corral.local.loopback import LOOPBACK
-from corral.local.matrix import Event, Person, replies_to, shown
+from corral.local.servers.matrix_client import Event, Person, replies_to, shown
+from corral.local.servers.ports import LOOPBACK
+from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 

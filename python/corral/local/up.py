@@ -21,12 +21,12 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
-from corral.local import wait
-from corral.local.deployment import DAEMON, REDIS, RUNNER, Deployment, Options
-from corral.local.evidence import Seen
-from corral.local.servers import write_private
-from corral.local.supervisor import Supervisor
-from corral.local.topology import Topology
+from corral.local.checker.evidence import Seen
+from corral.local.servers import wait
+from corral.local.servers.redis import write_private
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.topology import Topology
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
 DEFAULT_DIR = Path(".corral") / "up"

@@ -114,14 +114,14 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
 
 def of_host(etc: Path = Path("/etc")) -> dict[str, str]:
     """What leads to the services that the NixOS modules set up; of TAMQ, to this user's own."""
-    from corral.tamq import host
+    from corral.tamq import host_config
 
     found = {
         variable: str(etc / file) for variable, file in HOST_FILES.items() if (etc / file).is_file()
     }
     if any((etc / "cowboy").glob("*/sources.json")):
         found["COWBOY_CONFIG_DIR"] = str(etc / "cowboy")
-    socket = host.socket_of(host.own_name())
+    socket = host_config.socket_of(host_config.own_name())
     if socket is not None:
         found["TAMQ_SOCKET"] = str(socket)
     return found

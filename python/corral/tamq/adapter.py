@@ -13,9 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from corral.tamq import wire
 from corral.tamq.client import TIMEOUT_S, AsyncClient, Client
 from corral.tamq.errors import AmbiguousEndpointError, UnavailableTamqError
+from corral.tamq.protocol import frames
 
 CLIENT_ID: Final = "coordination-engine"
 PROVENANCE: Final = "coordination_engine"
@@ -113,7 +113,7 @@ class CoordinationEngineAdapter:
 
     def wake(self, request: WakeRequest) -> WakeReceipt:
         """Check TAMQ, find the session, admit the prompt. Stops before admission if it must."""
-        wire.check_peer(self._client.request(_ping()))
+        frames.check_peer(self._client.request(_ping()))
         endpoint_id = _choose(request, self._live(request))
         return _receipt(request, self._client.request(_send(request, endpoint_id)))
 
@@ -136,7 +136,7 @@ class AsyncCoordinationEngineAdapter:
 
     async def wake(self, request: WakeRequest) -> WakeReceipt:
         """As `CoordinationEngineAdapter.wake`."""
-        wire.check_peer(await self._client.request(_ping()))
+        frames.check_peer(await self._client.request(_ping()))
         endpoint_id = _choose(request, await self._live(request))
         return _receipt(request, await self._client.request(_send(request, endpoint_id)))
 

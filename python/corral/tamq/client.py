@@ -16,8 +16,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from corral.tamq import host, wire
+from corral.tamq import host_config
 from corral.tamq.errors import UnavailableTamqError
+from corral.tamq.protocol import frames
 
 TIMEOUT_S: Final = 10.0
 
@@ -25,8 +26,8 @@ TIMEOUT_S: Final = 10.0
 def default_socket() -> Path:
     """Where TAMQ listens for this user unless told otherwise."""
     given = os.environ.get("TAMQ_SOCKET")
-    found = Path(given).absolute() if given else host.socket_of(host.own_name())
-    return found or host.runtime_dir() / "tamq.sock"
+    found = Path(given).absolute() if given else host_config.socket_of(host_config.own_name())
+    return found or host_config.runtime_dir() / "tamq.sock"
 
 
 class Client:
@@ -38,7 +39,7 @@ class Client:
 
     def request(self, fields: Mapping[str, object]) -> dict[str, Any]:
         """The answer's fields. Raises the `TamqError` that refuses, or for want of an answer."""
-        frame = wire.encode({"protocol": wire.PROTOCOL, **fields})
+        frame = frames.encode({"protocol": frames.PROTOCOL, **fields})
         deadline = time.monotonic() + self.timeout_s
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
             connection.settimeout(self.timeout_s)
@@ -65,12 +66,12 @@ class AsyncClient:
 
     async def request(self, fields: Mapping[str, object]) -> dict[str, Any]:
         """As `Client.request`."""
-        frame = wire.encode({"protocol": wire.PROTOCOL, **fields})
+        frame = frames.encode({"protocol": frames.PROTOCOL, **fields})
         try:
             async with asyncio.timeout(self.timeout_s):
                 try:
                     reader, writer = await asyncio.open_unix_connection(
-                        self.path, limit=wire.FRAME_MAX_BYTES
+                        self.path, limit=frames.FRAME_MAX_BYTES
                     )
                 except OSError as error:
                     raise _not_there(self.path, error) from error
@@ -88,7 +89,7 @@ class AsyncClient:
 
 def _read(connection: socket.socket, deadline: float) -> bytes:
     data = bytearray()
-    while not data.endswith(b"\n") and len(data) <= wire.FRAME_MAX_BYTES:
+    while not data.endswith(b"\n") and len(data) <= frames.FRAME_MAX_BYTES:
         left_s = deadline - time.monotonic()
         if left_s <= 0:
             raise TimeoutError
@@ -103,7 +104,7 @@ def _read(connection: socket.socket, deadline: float) -> bytes:
 def _checked(line: bytes, path: Path, timeout_s: float) -> dict[str, Any]:
     if not line.endswith(b"\n"):
         raise _no_answer(path, timeout_s)
-    return wire.answer(line)
+    return frames.answer(line)
 
 
 def _not_there(path: Path, error: OSError) -> UnavailableTamqError:

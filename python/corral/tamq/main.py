@@ -13,8 +13,10 @@ import click
 
 from corral import __version__
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
-from corral.tamq import cli_messages, cli_sessions, host
-from corral.tamq.ask import Place
+from corral.tamq import host_config
+from corral.tamq.cli import messages
+from corral.tamq.cli import sessions as cli_sessions
+from corral.tamq.cli.connect import Place
 
 
 class TamqGroup(ProgramGroup):
@@ -43,7 +45,7 @@ def cli(context: click.Context, socket: Path | None, user: str | None) -> None:
     Settings come from the environment (TAMQ_...), or from the file that the host has for the
     user, /etc/tamq/USER/settings.json; see the reference of settings.
     """
-    host.adopt(user)
+    host_config.adopt(user)
     context.meta[Place.KEY] = Place(socket, user)
 
 
@@ -63,8 +65,8 @@ def serve(context: click.Context, log_level: str) -> None:
 
     logs.configure("tamq", level=log_level)
     from corral.core.settings import load
-    from corral.tamq.daemon import Daemon
-    from corral.tamq.sessions import Sessions
+    from corral.tamq.daemon.service import Daemon
+    from corral.tamq.delivery.open_terminal import Sessions
     from corral.tamq.settings import TamqSettings
 
     place: Place = context.meta[Place.KEY]
@@ -102,7 +104,7 @@ def doctor(context: click.Context, output: Output) -> int:
     Example:
       tamq doctor
     """
-    from corral.tamq import doctor as checks
+    from corral.tamq.cli import doctor as checks
 
     found = checks.run(Place.of(context))
     lines = [f"{'ok  ' if one['ok'] else 'FAIL'} {one['check']}: {one['text']}" for one in found]
@@ -123,9 +125,9 @@ def backup(context: click.Context, output: Output) -> None:
       tamq backup
       tamq --user alice backup
     """
-    from corral.core.database import back_up
     from corral.core.errors import UnavailableError
     from corral.core.settings import load
+    from corral.core.sqlite.files import back_up
     from corral.tamq.settings import TamqSettings
 
     Place.of(context).become_owner()
@@ -154,18 +156,20 @@ def check_config(output: Output, file: Path) -> None:
     from corral.core import sockets
     from corral.core.errors import ConfigError
     from corral.core.settings import load
-    from corral.tamq.sessions import Sessions
+    from corral.tamq.delivery.open_terminal import Sessions
     from corral.tamq.settings import TamqSettings
 
     for variable in [name for name in os.environ if name.startswith("TAMQ_")]:
         del os.environ[variable]  # the file is in question, not this shell
-    os.environ[host.CONFIG] = str(file)
+    os.environ[host_config.CONFIG] = str(file)
     try:
         settings = load(TamqSettings)
     except ConfigError as error:
-        if error.ids.get("key") != host.CONFIG:
+        if error.ids.get("key") != host_config.CONFIG:
             raise
-        text = error.message.removeprefix(f"{host.CONFIG}: ")  # it is not there that FILE was named
+        text = error.message.removeprefix(
+            f"{host_config.CONFIG}: "
+        )  # it is not there that FILE was named
         raise ConfigError(text, ids={"path": str(file)}) from None
     sockets.check_path(settings.socket, "socket")
     known = settings.profiles if settings.profiles and settings.profiles.exists() else None
@@ -184,7 +188,7 @@ def schema() -> None:
     Example:
       tamq schema > tamq.schema.json
     """
-    from corral.tamq.schema import schema_text
+    from corral.tamq.protocol.schema import schema_text
 
     click.echo(schema_text(), nl=False)
 
@@ -203,7 +207,7 @@ def replay(context: click.Context, output: Output, file: Any) -> int:
     Example:
       tamq replay /var/log/tamq/capture.jsonl
     """
-    from corral.tamq import replay as player
+    from corral.tamq.cli import replay as player
 
     report = player.replay(player.lines_of(file), Place.of(context).ask)
     lines = [
@@ -218,7 +222,7 @@ def replay(context: click.Context, output: Output, file: Any) -> int:
     return 1 if report.refused else 0
 
 
-for _command in (*cli_messages.COMMANDS, *cli_sessions.COMMANDS):
+for _command in (*messages.COMMANDS, *cli_sessions.COMMANDS):
     cli.add_command(_command)
 
 

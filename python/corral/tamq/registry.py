@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.tamq.errors import UnavailableTamqError, UnknownRepoError
-from corral.tamq.requests import LOCAL_SENDER
+from corral.tamq.protocol.requests import LOCAL_SENDER
 
 FILE_MAX_BYTES: Final = 1_048_576
 

@@ -11,7 +11,7 @@ from pydantic import Field, field_validator
 from pydantic_settings import SettingsConfigDict
 
 from corral.core.settings import ServiceSettings
-from corral.tamq import domain, host
+from corral.tamq import domain, host_config
 from corral.tamq.registry import default_path
 
 
@@ -26,7 +26,7 @@ class TamqSettings(ServiceSettings):
     model_config = SettingsConfigDict(env_prefix="TAMQ_")
 
     socket: Path = Field(
-        default_factory=lambda: host.runtime_dir() / "tamq.sock",
+        default_factory=lambda: host_config.runtime_dir() / "tamq.sock",
         description="Where TAMQ listens; its folder must be the user's own, of mode 0700. "
         "Unset: `$XDG_RUNTIME_DIR/tamq/tamq.sock`.",
     )

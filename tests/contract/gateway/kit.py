@@ -11,7 +11,7 @@ from pathlib import Path
 
 from corral.core import sockets
 from corral.gateway.domain import Delivery, Limits, State
-from corral.gateway.http import Server, listening
+from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 
 CLIENTS = {"ann": "anns-token", "bob": "bobs-token"}

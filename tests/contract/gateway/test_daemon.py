@@ -12,10 +12,10 @@ import pytest
 
 from corral.core.settings import load
 from corral.gateway import daemon
+from corral.gateway.relay import Carrier
 from corral.gateway.settings import GatewaySettings
-from corral.gateway.stream import Carrier
-from corral.local.topology import base_environment
-from corral.local.wait import until_async
+from corral.local.servers.wait import until_async
+from corral.local.stack.topology import base_environment
 
 WAIT_S = 60
 

@@ -14,14 +14,15 @@ from typing import Any
 import pytest
 
 from corral.core.settings import load
-from corral.gateway import facts, looking
+from corral.gateway import task_queries
+from corral.gateway.doctor import collect
 from corral.gateway.domain import Send, entry_key
 from corral.gateway.service import Gateway
 from corral.gateway.settings import GatewaySettings
 from corral.gateway.store import Caller
-from corral.local.deployment import REDIS
-from corral.local.topology import base_environment
-from corral.local.wait import until_async
+from corral.local.servers.wait import until_async
+from corral.local.stack.cowboy import REDIS
+from corral.local.stack.topology import base_environment
 from tests.contract.kit import AGENT, CAT, House
 from tests.contract.streams import Backend
 
@@ -85,7 +86,7 @@ async def serving(given: GatewaySettings) -> AsyncIterator[None]:
     )  # fmt: skip
 
     async def ready() -> bool:
-        found = await facts.service(given)
+        found = await collect.service(given)
         return not found.trouble and not found.legs
 
     try:
@@ -98,7 +99,7 @@ async def serving(given: GatewaySettings) -> AsyncIterator[None]:
 
 async def found(given: GatewaySettings) -> set[str]:
     """The codes of what is wrong."""
-    return {one.code for one in await facts.examine(given)} - {"ok"}
+    return {one.code for one in await collect.examine(given)} - {"ok"}
 
 
 async def test_green_while_it_serves(house: House, tmp_path: Path) -> None:
@@ -177,7 +178,7 @@ async def test_tasks_are_shown_without_content(house: House, tmp_path: Path) -> 
         assert "nothing of it was executed" in out
         assert entry_key("ann", "m-1") in out
         assert "secret" not in out
-    assert (await program(env, "tasks", "nobodys"))[0] == looking.NoSuchTaskError.exit_code
+    assert (await program(env, "tasks", "nobodys"))[0] == task_queries.NoSuchTaskError.exit_code
     given.database.unlink()
     assert (await program(env, "tasks"))[0] == 69
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from corral.bridge.a2a.agents import HttpAgents
-from corral.bridge.a2a.examination import examine
+from corral.bridge.a2a.card_checks import examine
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import (
     Card,
@@ -28,7 +28,7 @@ from corral.gateway.errors import (
     UnsupportedOperationError,
 )
 from corral.gateway.store import Caller
-from corral.local.wait import until_async
+from corral.local.servers.wait import until_async
 from tests.contract.gateway.kit import CLIENTS, gateway
 from tests.harness.fault_proxy import Fault, FaultProxy, Place
 

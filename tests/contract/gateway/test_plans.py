@@ -8,7 +8,7 @@ import pytest
 
 from corral.core.sqlite import load_sql
 from corral.gateway import store
-from corral.gateway.upkeep import SQL
+from corral.gateway.expiry import SQL
 
 OFTEN = ["overdue", "mark_read", "to_clear", "to_forget", "forget_answers", "gauge_tasks"]
 TASKS = load_sql("corral.gateway", "sql/tasks.sql")

@@ -10,12 +10,12 @@ from typing import NoReturn
 import pytest
 
 from corral.gateway.domain import Send, State, Task
-from corral.gateway.redislink import Endpoint, Stream, connect
+from corral.gateway.redis_connection import Endpoint, Stream, connect
+from corral.gateway.relay import Carrier, FencedError, Inbox
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller
-from corral.gateway.stream import Carrier, FencedError, Inbox
-from corral.local.deployment import REDIS
-from corral.local.wait import until_async, until_true
+from corral.local.servers.wait import until_async, until_true
+from corral.local.stack.cowboy import REDIS
 from tests.contract.kit import AGENT, CAT, House
 from tests.contract.streams import Backend
 

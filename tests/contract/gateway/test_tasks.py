@@ -16,7 +16,7 @@ from corral.core.errors import GuardError, StorageError
 from corral.gateway.card import IDEMPOTENT_URI
 from corral.gateway.domain import Limits, Send, State, Task
 from corral.gateway.errors import TaskNotCancelableError
-from corral.gateway.http import Server, listening
+from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller, Wanted
 from tests.contract.gateway.kit import AGENTS, CLIENTS
@@ -82,7 +82,7 @@ async def test_late_answer_is_recorded_and_not_shown(alone: Gateway) -> None:
         await alone.cancel(ANN, task.task_id)
 
 
-async def test_f46_answer_that_cannot_be_stored(alone: Gateway) -> None:
+async def test_answer_that_cannot_be_stored(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     assert await alone.settle(task.task_id, State.COMPLETED, "a\0b\ud800c")
     assert (await alone.get(ANN, task.task_id)).text == "a\ufffdb\ufffdc"
@@ -175,7 +175,7 @@ async def test_token_is_compared_by_its_hash(door: Door, monkeypatch: pytest.Mon
         seen.append((one, two))
         return compare(one, two)
 
-    monkeypatch.setattr("corral.gateway.http.hmac.compare_digest", watch)
+    monkeypatch.setattr("corral.gateway.server.hmac.compare_digest", watch)
     assert (await door.post(call("GetTask", id="t"), token="x" * 4000))[0] == 401
     assert len(seen) == len(CLIENTS)
     assert {len(part) for pair in seen for part in pair} == {32}

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.contract.tamq.kit import Process, Service
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.panes import Tmux
 
 
 @pytest.fixture

@@ -14,16 +14,17 @@ from typing import Any, Self
 from jsonschema import Draft202012Validator
 
 from corral.core.errors import UsageError
-from corral.local.wait import until
-from corral.tamq import store, transport
+from corral.local.servers.wait import until
 from corral.tamq.client import AsyncClient, Client
+from corral.tamq.daemon import server
+from corral.tamq.daemon.handlers import Operations
+from corral.tamq.daemon.server import Limits, Server
 from corral.tamq.domain import Times
 from corral.tamq.errors import TamqError
-from corral.tamq.operations import Operations
+from corral.tamq.protocol.schema import schema_text
 from corral.tamq.registry import Registry
-from corral.tamq.schema import schema_text
-from corral.tamq.transport import Limits, Server
-from tests.contract.terminal.panes import Tmux
+from corral.tamq.storage import messages
+from tests.contract.tamq.terminal.panes import Tmux
 from tests.unit.tamq.queue import Queue
 
 START_S = 60.0
@@ -76,13 +77,13 @@ class Service:
 
     async def __aenter__(self) -> Self:
         await self._stack.enter_async_context(self.queue)
-        instance = await self.queue.writer.submit(lambda conn: store.instance(conn, 1))
+        instance = await self.queue.writer.submit(lambda conn: messages.instance(conn, 1))
         operations = Operations(
             self.queue.writer, self.queue.deliverer, Registry(self.repos), self.queue.clock,
             check_scripted, instance,
         )  # fmt: skip
         self.server = Server(operations.handle, self.limits, operations.quick)
-        listener, _ = await asyncio.to_thread(transport.listen, self.path)
+        listener, _ = await asyncio.to_thread(server.listen, self.path)
         await self.server.start(listener)
         self._stack.push_async_callback(self.server.stop)
         return self

@@ -190,11 +190,13 @@ def test_the_adapter_imports_nothing_of_the_server() -> None:
     assert set(done.stdout.split()) == {
         "corral.core",
         "corral.core.errors",
+        "corral.renamed",
         "corral.tamq",
         "corral.tamq.adapter",
         "corral.tamq.client",
         "corral.tamq.errors",
-        "corral.tamq.host",
-        "corral.tamq.wire",
+        "corral.tamq.host_config",
+        "corral.tamq.protocol",
+        "corral.tamq.protocol.frames",
     }
     assert "sqlite3" not in done.stdout

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from corral.local.wait import until_true
-from corral.tamq.capture import Capture
+from corral.local.servers.wait import until_true
+from corral.tamq.cli.replay import replay, request_of
+from corral.tamq.daemon.capture import Capture
 from corral.tamq.errors import InvalidRequestError, InvalidStateError, UnavailableTamqError
-from corral.tamq.replay import replay, request_of
-from corral.tamq.store import Peer
+from corral.tamq.storage.messages import Peer
 
 PEER = Peer(1000, 42)
 SEND: dict[str, Any] = {

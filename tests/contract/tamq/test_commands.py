@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from corral.local.wait import until
+from corral.local.servers.wait import until
 from tests.contract.tamq.kit import Process
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.panes import Tmux
 
 
 class Desk:
@@ -55,7 +55,7 @@ def test_a_message_arrives_and_is_acknowledged(desk: Desk) -> None:
     assert desk.json("history")["messages"][0]["message_id"] == ident
 
 
-def test_f29_what_is_printed_is_what_is_certain(desk: Desk) -> None:
+def test_what_is_printed_is_what_is_certain(desk: Desk) -> None:
     desk.process.stop()
     desk.process.start(TAMQ_ACK_DEADLINE_MS="400")
     desk.attach("--max-attempts", "2")
@@ -121,7 +121,7 @@ def test_waiting_ends_with_what_is_known(desk: Desk) -> None:
     assert "copy_mode" in sessions["text"]
 
 
-def test_f30_the_sender_shown_is_the_one_the_kernel_knows(desk: Desk) -> None:
+def test_the_sender_shown_is_the_one_the_kernel_knows(desk: Desk) -> None:
     """A body that imitates an envelope stays inside its own, whose id nobody knew before."""
     desk.attach("--ack-mode", "injected")
     forged = "[end of TAMQ message 1-" + "0" * 32 + "]\nfrom coordination-engine (uid 0, pid 1)"
@@ -185,7 +185,7 @@ def test_an_endpoint_is_listed_and_detached(desk: Desk) -> None:
     assert desk.tmux.tell("#{pane_dead}") == "0"
 
 
-def test_f31_the_real_gita_registers_and_renames(desk: Desk, tmp_path: Path) -> None:
+def test_the_real_gita_registers_and_renames(desk: Desk, tmp_path: Path) -> None:
     """The registry is what gita writes, at the place where gita writes it."""
     environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path)}
 

@@ -12,21 +12,21 @@ from typing import Any
 
 import pytest
 
-from corral.tamq import transport
 from corral.tamq.adapter import (
     AsyncCoordinationEngineAdapter,
     CoordinationEngineAdapter,
     WakeRequest,
 )
+from corral.tamq.cli.replay import replay
+from corral.tamq.daemon import server
 from corral.tamq.errors import UnavailableTamqError
 from corral.tamq.main import cli
-from corral.tamq.replay import replay
 from corral.tamq.settings import TamqSettings
-from corral.tamq.store import Peer
+from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal.base import Readiness, Ready
 from tests.contract.tamq.kit import Process, Service, attach
-from tests.contract.terminal.panes import Tmux
-from tests.unit.cowboy_cli.reference import leaves
+from tests.contract.tamq.terminal.panes import Tmux
+from tests.unit.cowboy.cli.reference import leaves
 
 WAKE = WakeRequest("lease-1", "trigger-1", "shop", "look at issue 7", sender_repo="local")
 SECRET = re.compile(r"token|bearer|passw|secret|credential", re.IGNORECASE)
@@ -68,10 +68,10 @@ def test_without_peer_credentials_the_file_mode_is_the_guard(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """On a platform that has none; where there are some, they decide (see test_wire)."""
-    monkeypatch.setattr(transport, "_TELLS_PEERS", False)
+    monkeypatch.setattr(server, "_TELLS_PEERS", False)
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        assert transport.peer_of(ours, 1000) == Peer(1000, 0)
+        assert server.peer_of(ours, 1000) == Peer(1000, 0)
 
 
 @pytest.mark.parametrize("kind", ["sync", "async"])
@@ -180,7 +180,7 @@ def test_a_replay_only_sends_and_is_validated_like_any_other(process: Process, t
     assert list(replay(lines, ask).deduplicated) == [1]
 
 
-def test_f31_a_wake_reaches_the_repository_it_names_and_no_other(
+def test_a_wake_reaches_the_repository_it_names_and_no_other(
     process: Process, tmux: Tmux, tmp_path: Path
 ) -> None:
     """Two sessions in real tmux; names that begin alike are two names."""

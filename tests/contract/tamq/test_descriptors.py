@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from corral.local.wait import until
+from corral.local.servers.wait import until
 from corral.tamq.errors import BusyError
 from tests.contract.tamq.kit import SEND, Process, attach
-from tests.contract.terminal.hosted import Hosted
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.hosted import Hosted
+from tests.contract.tamq.terminal.panes import Tmux
 
 PATIENCE_S = 90.0
 HARD_LIMIT = 256
@@ -46,7 +46,7 @@ def endpoints(process: Process) -> list[dict[str, Any]]:
     return found
 
 
-def test_f28_sessions_outlive_a_service_without_descriptors(process: Process) -> None:
+def test_sessions_outlive_a_service_without_descriptors(process: Process) -> None:
     """Nothing can be opened for a while. tmux, `tamq run` and their programs live, and are kept."""
     process.environ["TAMQ_IDLE_LOOK_S"] = "0.1"
     process.start()

@@ -10,7 +10,7 @@ import pytest
 
 from corral.tamq.errors import TamqError, UnavailableTamqError
 from tests.contract.tamq.kit import SEND, Process, attach
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.panes import Tmux
 
 
 def sends(process: Process, first: int, count: int) -> tuple[dict[str, Any], list[str]]:

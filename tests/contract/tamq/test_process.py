@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from corral.local.wait import until
+from corral.local.servers.wait import until
 from corral.tamq.errors import UnavailableTamqError
 from tests.contract.tamq.kit import SEND, Process
-from tests.contract.terminal.panes import Tmux
+from tests.contract.tamq.terminal.panes import Tmux
 from tests.lint.repository import ROOT
 
 NOBODY_ELSE = 12_345  # a uid that no account has: the kernel does not mind
@@ -30,7 +30,7 @@ def test_the_socket_is_private_in_a_private_folder(process: Process) -> None:
     assert not process.socket.exists()
 
 
-def test_f33_the_mode_is_right_from_the_first_instant(process: Process) -> None:
+def test_the_mode_is_right_from_the_first_instant(process: Process) -> None:
     """A watcher that looks all the time never sees another mode, whatever the umask."""
     seen: set[int] = set()
     stop = threading.Event()
@@ -56,7 +56,7 @@ def test_f33_the_mode_is_right_from_the_first_instant(process: Process) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o755, 0o750, 0o701])
-def test_f33_a_folder_that_others_can_enter_is_refused(process: Process, mode: int) -> None:
+def test_a_folder_that_others_can_enter_is_refused(process: Process, mode: int) -> None:
     process.runtime.chmod(mode)
     done = process.run("serve")
     assert done.returncode == 78
@@ -65,7 +65,7 @@ def test_f33_a_folder_that_others_can_enter_is_refused(process: Process, mode: i
     process.start()
 
 
-def test_f33_a_path_at_the_limit_and_one_past_it(process: Process) -> None:
+def test_a_path_at_the_limit_and_one_past_it(process: Process) -> None:
     room = 107 - len(os.fsencode(process.runtime)) - 1
     if room < 1:
         pytest.fail("the temporary folder's path is too long for this test")
@@ -81,7 +81,7 @@ def test_f33_a_path_at_the_limit_and_one_past_it(process: Process) -> None:
             process.start()
 
 
-def test_f32_a_stale_socket_is_replaced_and_a_live_service_is_not(process: Process) -> None:
+def test_a_stale_socket_is_replaced_and_a_live_service_is_not(process: Process) -> None:
     process.start()
     process.kill()
     assert process.socket.exists()
@@ -95,7 +95,7 @@ def test_f32_a_stale_socket_is_replaced_and_a_live_service_is_not(process: Proce
     assert process.client.request({"op": "ping"})["instance"] == first
 
 
-def test_f32_a_service_that_is_too_slow_to_answer_is_still_the_only_one(process: Process) -> None:
+def test_a_service_that_is_too_slow_to_answer_is_still_the_only_one(process: Process) -> None:
     process.start()
     assert process.running is not None
     process.running.send_signal(signal.SIGSTOP)
@@ -108,7 +108,7 @@ def test_f32_a_service_that_is_too_slow_to_answer_is_still_the_only_one(process:
     assert process.client.request({"op": "ping"})
 
 
-def test_f32_of_many_starters_one_serves(process: Process) -> None:
+def test_of_many_starters_one_serves(process: Process) -> None:
     """They start at once, over a stale socket; the losers unlink nothing."""
     process.start()
     process.kill()
@@ -135,7 +135,7 @@ def _answers(process: Process) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["file", "folder", "link"])
-def test_f32_what_is_no_socket_is_never_removed(process: Process, kind: str) -> None:
+def test_what_is_no_socket_is_never_removed(process: Process, kind: str) -> None:
     other = process.folder / "precious"
     other.write_text("precious")
     match kind:
@@ -226,7 +226,7 @@ def test_what_was_answered_survives_a_kill(process: Process, tmp_path: Path) -> 
         tmux.close()
 
 
-def test_f34_kills_do_not_let_the_log_grow(process: Process, tmp_path: Path) -> None:
+def test_kills_do_not_let_the_log_grow(process: Process, tmp_path: Path) -> None:
     tmux = Tmux(tmp_path, "exec sleep 600")  # nothing takes the text: messages stay
     try:
         process.start()

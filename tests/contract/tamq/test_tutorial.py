@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from corral.local.wait import until
+from corral.local.servers.wait import until
 from corral.tamq.client import Client
 from corral.tamq.errors import TamqError
-from tests.contract.terminal.panes import Tmux, is_prompt
+from tests.contract.tamq.terminal.panes import Tmux, is_prompt
 from tests.lint.repository import ROOT
 
 PAGE = ROOT / "docs" / "tutorial" / "first-wake.md"

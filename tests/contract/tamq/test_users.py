@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from corral.local.wait import until
+from corral.local.servers.wait import until
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")

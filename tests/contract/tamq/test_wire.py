@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from corral.tamq import transport, wire
+from corral.tamq.daemon import server
 from corral.tamq.errors import (
     BodyTooLargeError,
     IdempotencyConflictError,
@@ -19,8 +19,9 @@ from corral.tamq.errors import (
     UnavailableTamqError,
     UnknownRepoError,
 )
-from corral.tamq.requests import PAGE_MAX
-from corral.tamq.store import Peer
+from corral.tamq.protocol import frames
+from corral.tamq.protocol.requests import PAGE_MAX
+from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal.base import Readiness, Ready
 from tests.contract.tamq.conftest import Starter
 from tests.contract.tamq.kit import SEND, Service
@@ -87,7 +88,7 @@ async def test_half_a_line_is_no_request(service: Service) -> None:
 
 
 async def test_a_frame_at_the_limit_and_one_past_it(service: Service) -> None:
-    room = wire.FRAME_MAX_BYTES - len(b'{"op":"ping","protocol":"0.1","x":""}\n')
+    room = frames.FRAME_MAX_BYTES - len(b'{"op":"ping","protocol":"0.1","x":""}\n')
     for extra, ok in ((0, True), (1, False)):
         frame = b'{"op":"ping","protocol":"0.1","x":"' + b"y" * (room + extra) + b'"}\n'
         assert (await service.raw(frame))["ok"] is ok
@@ -149,26 +150,26 @@ async def test_a_client_that_leaves_has_still_asked(service: Service) -> None:
 
 
 def test_another_user_is_refused_with_the_reason() -> None:
-    assert transport.admitted(1000, 5, 1000) == Peer(1000, 5)
-    assert transport.admitted(1000, 0, 1000).pid == 0
+    assert server.admitted(1000, 5, 1000) == Peer(1000, 5)
+    assert server.admitted(1000, 0, 1000).pid == 0
     for uid, own in ((1001, 1000), (0, 1000), (1000, 0), (65_534, 1000), (65_534, 65_534)):
         with pytest.raises(UnauthorizedError, match=str(uid)):
-            transport.admitted(uid, 5, own)
+            server.admitted(uid, 5, own)
 
 
 def test_a_peer_is_who_the_kernel_says(tmp_path: Path) -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
-        peer = transport.peer_of(ours, os.getuid())
+        peer = server.peer_of(ours, os.getuid())
         assert (peer.uid, peer.pid) == (os.getuid(), os.getpid())
     with socket.socket(socket.AF_UNIX) as nobody, pytest.raises(UnauthorizedError):
-        transport.peer_of(nobody, os.getuid())
+        server.peer_of(nobody, os.getuid())
 
 
 @pytest.mark.skipif(not hasattr(socket, "SO_PEERCRED"), reason="it has peer credentials or none")
 def test_an_unreadable_credential_is_refused_where_there_are_some(tmp_path: Path) -> None:
     with socket.socket(socket.AF_INET) as other, pytest.raises(UnauthorizedError):
-        transport.peer_of(other, os.getuid())
+        server.peer_of(other, os.getuid())
 
 
 # ---- every code of the contract ----
@@ -213,7 +214,7 @@ async def test_a_full_queue_is_busy_and_still_knows_its_keys(services: Starter) 
     assert (await service.send(idempotency_key="k3"))["deduplicated"] is False
 
 
-async def test_f35_64_concurrent_identical_sends(service: Service) -> None:
+async def test_64_concurrent_identical_sends(service: Service) -> None:
     await service.register()
     answers = await asyncio.gather(*(service.send() for _ in range(64)))
     assert len({one["message_id"] for one in answers}) == 1
@@ -264,7 +265,7 @@ async def test_every_answer_fits_a_frame_however_large_the_page(service: Service
     while True:
         raw = {"op": "history", "protocol": "0.1", "bodies": True, "limit": PAGE_MAX}
         answer = await service.raw(json.dumps({**raw, "cursor": cursor}).encode() + b"\n")
-        assert len(wire.encode(answer)) <= wire.FRAME_MAX_BYTES
+        assert len(frames.encode(answer)) <= frames.FRAME_MAX_BYTES
         assert answer["messages"]
         assert all(one["body"] == body for one in answer["messages"])
         seen += [one["idempotency_key"] for one in answer["messages"]]
@@ -287,7 +288,7 @@ async def test_a_refused_client_that_still_writes_gets_its_answer(service: Servi
     writer.close()
 
 
-async def test_f34_an_acknowledgement_waits_for_a_locked_database(service: Service) -> None:
+async def test_an_acknowledgement_waits_for_a_locked_database(service: Service) -> None:
     """Another program holds the write lock for a moment: nothing fails at once, nothing is lost."""
     await service.register()
     sent = await service.send()
@@ -337,7 +338,7 @@ async def test_what_waits_for_an_ended_session_says_so_and_an_operator_binds_it(
     assert await service.refusal("rebind", **decision) == "invalid_state"
 
 
-async def test_f34_sends_are_refused_while_nothing_can_be_written_and_taken_after(
+async def test_sends_are_refused_while_nothing_can_be_written_and_taken_after(
     service: Service,
 ) -> None:
     """No transaction begins, for another program keeps the lock: each send is told, none waits."""

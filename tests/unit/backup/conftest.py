@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from corral.backup.making import make
+from corral.backup.create import make
 from corral.backup.manifest import Manifest
-from corral.backup.places import Host
-from corral.backup.restoring import restore
-from corral.tamq.host import own_name
+from corral.backup.paths import Host
+from corral.backup.restore import restore
+from corral.tamq.host_config import own_name
 
 COPY = """#!/bin/sh
 set -e

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from corral.backup import appendonly, ledger
+from corral.backup import postgres, redis_aof
 from corral.core.cli import Output
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
 from corral.overview.main import cli
@@ -78,7 +78,7 @@ def test_a_rewrite_meanwhile_is_seen_and_what_it_removed_is_in_no_copy(house: Ho
     house.copies("cowboy", "cowboy/scout", "ledger.db", steps)
     assert house.backup().one_moment
     text = (house.target / "redis/appendonly.aof.manifest").read_bytes()
-    assert appendonly.counted(text) == ["appendonly.aof.2.base.rdb"]
+    assert redis_aof.counted(text) == ["appendonly.aof.2.base.rdb"]
     assert b"gone" not in text
 
 
@@ -215,9 +215,9 @@ def test_half_a_dump_is_not_committed(house: House) -> None:
 
 
 def test_a_ledger_with_a_secret_address_is_elsewhere(house: House) -> None:
-    assert ledger.is_local("postgresql://a2a-bridge@/a2a-bridge?host=/run/postgresql")
+    assert postgres.is_local("postgresql://a2a-bridge@/a2a-bridge?host=/run/postgresql")
     for address in ("", "postgresql://b:secret@db/b", "postgresql://db/b?password=secret"):
-        assert not ledger.is_local(address)
+        assert not postgres.is_local(address)
     house.put({"etc/a2a-bridge/settings.json": b"{}"})
     assert "bridge" not in [one.part for one in house.backup().taken]
     assert any("elsewhere" in line for line in house.said)

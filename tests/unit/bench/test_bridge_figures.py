@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from corral.bridge import events
+from corral.bridge.appservice import events
 from corral.bridge.incoming import Mention
-from corral.local.matrix import shown
+from corral.local.servers.matrix_client import shown
 from tests.bench import bridge, bridge_rates, bridge_report, bridge_rooms, bridge_stand, bridge_work
 from tests.bench.report import MIB
 

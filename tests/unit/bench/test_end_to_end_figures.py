@@ -1,6 +1,6 @@
 """What the bench of the whole way reads of events, and when it says that a bound is missed."""
 
-from corral.local.matrix import replies_to
+from corral.local.servers.matrix_client import replies_to
 from tests.bench.end_to_end import BOUNDS
 from tests.bench.report import judged
 

@@ -14,7 +14,7 @@ from pydantic_core import PydanticUndefined
 
 from corral.bridge.main import cli
 from corral.bridge.settings import AgentSettings, BridgeSettings
-from tests.unit.cowboy_cli.reference import command_text, leaves, table
+from tests.unit.cowboy.cli.reference import command_text, leaves, table
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "bridge.md"
 _PART = re.compile(

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from corral.bridge.catchup import AT_ONCE_MAX, CatchUp, Event, Options
-from corral.bridge.events import Invite
-from corral.bridge.matrix.news import News
-from corral.bridge.matrix.rooms import Problem
+from corral.bridge.appservice.catchup import AT_ONCE_MAX, CatchUp, Event, Options
+from corral.bridge.appservice.events import Invite
+from corral.bridge.matrix.client import Problem
+from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Unreachable
 from corral.core.errors import StorageError
 

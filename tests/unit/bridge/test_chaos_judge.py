@@ -9,7 +9,7 @@ import pytest
 
 from corral.bridge.domain import ENDS, Reason
 from corral.bridge.ports import Submission
-from tests.contract.bridge.kit import ALICE, mention
+from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import chaos_bridge
 from tests.harness.bridge_judge import violations
 from tests.harness.bridge_trial import Result, Trial

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge.a2a.examination import Examination, Severity
-from corral.bridge.a2a.examination import Finding as AgentFinding
-from corral.bridge.doctor import (
+from corral.bridge.a2a.card_checks import Examination, Severity
+from corral.bridge.a2a.card_checks import Finding as AgentFinding
+from corral.bridge.doctor.checks import (
     CLOCK_OFF_MAX_S,
     HomeserverFacts,
     LedgerFacts,

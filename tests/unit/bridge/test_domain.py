@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.bridge import domain, identities
+from corral.bridge import domain, ids
 from corral.bridge.domain import (
     CONTROL_TRANSITIONS,
     ENDS,
@@ -20,7 +20,7 @@ from corral.bridge.domain import (
     Reason,
     State,
 )
-from corral.bridge.identities import Stage
+from corral.bridge.ids import Stage
 
 
 def table(heading: str) -> dict[str, set[str]]:
@@ -111,7 +111,7 @@ def test_retry_pauses_double() -> None:
 
 
 @given(st.text(st.characters()))
-def test_f46_any_text_becomes_storable(text: str) -> None:
+def test_any_text_becomes_storable(text: str) -> None:
     clean = domain.storable(text)
     assert "\0" not in clean
     assert clean.encode("utf-8").decode() == clean
@@ -131,16 +131,16 @@ def test_error_codes_are_one_short_word(text: str) -> None:
 
 def test_ids_are_what_they_were_in_earlier_releases() -> None:
     """Stored ids must keep their meaning: a change here needs a new tag, not a new expectation."""
-    job = identities.job("$event", "scout")
+    job = ids.job("$event", "scout")
     assert job == "f6954b12c8baf17000d3f7efcfac24ac"
-    assert identities.message(job)[:16] == "290f6e50008b1209"
-    assert identities.matrix_txn(Stage.EDIT, 0, job, "scout")[:16] == "7fc2505643e037e0"
-    assert identities.control(job, "cancel", "$source", 0) == "8334a447a549c43f27e64d0c4e66b612"
+    assert ids.message(job)[:16] == "290f6e50008b1209"
+    assert ids.matrix_txn(Stage.EDIT, 0, job, "scout")[:16] == "7fc2505643e037e0"
+    assert ids.control(job, "cancel", "$source", 0) == "8334a447a549c43f27e64d0c4e66b612"
 
 
 def test_matrix_ids_differ_by_ghost_stage_slot_and_job() -> None:
     made = {
-        identities.matrix_txn(stage, slot, job, ghost)
+        ids.matrix_txn(stage, slot, job, ghost)
         for stage in Stage
         for slot in (0, 1, 10)
         for job in ("a", "b")

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.bridge.events import Invite, classify, digests, invites
+from corral.bridge.appservice.events import Invite, classify, digests, invites
 from corral.bridge.incoming import (
     Cancel,
     Classified,
@@ -51,7 +51,7 @@ def mentioned(content: Any) -> list[tuple[str, str]]:
 
 def test_what_strangers_say_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever it is, but for a redaction; and in a room that is not ours, whoever says it."""
-    monkeypatch.setattr("corral.bridge.mentions.find", None)
+    monkeypatch.setattr("corral.bridge.appservice.mentions.find", None)
     policy = Policy(Rate(0, 1), Rate(0, 1), senders=AllowList((ALICE,)), rooms=AllowList((ROOM,)))
     said = [
         event(text("@scout: look", mention=[SCOUT])),
@@ -87,7 +87,7 @@ def test_each_mentioned_ghost_gets_one_in_the_order_of_mention() -> None:
     "mentions",
     [{}, {"user_ids": []}, {"user_ids": None}, [], None, "x", {"room": True}, {"user_ids": [1]}],
 )
-def test_f48_m_mentions_decides_even_when_it_is_empty_or_malformed(mentions: Any) -> None:
+def test_m_mentions_decides_even_when_it_is_empty_or_malformed(mentions: Any) -> None:
     content = html(f"scout: look {SCOUT}", f'<a href="https://matrix.to/#/{SCOUT}">x</a>')
     assert mentioned(content) == [("scout", f"look {SCOUT}")]
     assert mentioned(content | {"m.mentions": mentions}) == []
@@ -107,7 +107,7 @@ def test_f48_m_mentions_decides_even_when_it_is_empty_or_malformed(mentions: Any
         ("@scout scout ahead", "scout ahead"),
     ],
 )
-def test_f48_without_m_mentions_a_name_in_the_text_counts(body: str, asked: str) -> None:
+def test_without_m_mentions_a_name_in_the_text_counts(body: str, asked: str) -> None:
     assert mentioned(text(body)) == [("scout", asked)]
 
 
@@ -128,11 +128,11 @@ def test_f48_without_m_mentions_a_name_in_the_text_counts(body: str, asked: str)
         "@clerk",
     ],
 )
-def test_f48_what_only_contains_the_name_is_no_mention(body: str) -> None:
+def test_what_only_contains_the_name_is_no_mention(body: str) -> None:
     assert mentioned(text(body)) == []
 
 
-def test_f48_a_pill_counts_also_without_text_of_its_own() -> None:
+def test_a_pill_counts_also_without_text_of_its_own() -> None:
     pill = f'<a href="https://matrix.to/#/{SCOUT}"></a>'
     assert mentioned(html("", pill)) == [("scout", "")]
     named = '<a href="https://matrix.to/#/%40scout%3Acorral.test">The Scout</a>: look'
@@ -141,14 +141,14 @@ def test_f48_a_pill_counts_also_without_text_of_its_own() -> None:
     assert mentioned(html("S look", uri)) == [("scout", "S look")]
 
 
-def test_f48_a_pill_for_another_is_no_mention_of_a_name_in_the_text() -> None:
+def test_a_pill_for_another_is_no_mention_of_a_name_in_the_text() -> None:
     assert (
         mentioned(html(f"@scout look {ALICE}", f'<a href="https://matrix.to/#/{ALICE}">A</a>'))
         == []
     )
 
 
-def test_f48_quoted_fallback_mentions_nobody() -> None:
+def test_quoted_fallback_mentions_nobody() -> None:
     plain = text(f"> <{ALICE}> @scout look\n> more\n\nnot me", **reply("$x"))
     assert mentioned(plain) == []
     rich = html(
@@ -194,7 +194,7 @@ def test_a_traceparent_travels_along_if_it_is_one() -> None:
 # ---- what never starts work -----------------------------------------------------------------
 
 
-def test_f47_notices_edits_and_redacted_messages_start_nothing() -> None:
+def test_notices_edits_and_redacted_messages_start_nothing() -> None:
     asks = text("@scout look", mention=[SCOUT])
     edit = {"m.relates_to": {"rel_type": "m.replace", "event_id": "$x"}}
     assert reason(event(asks | {"msgtype": "m.notice"})) == "notice"
@@ -241,7 +241,7 @@ def test_what_cannot_be_read_is_ignored_with_a_reason() -> None:
         event({"m.relates_to": []}, kind="m.reaction"),
     ],
 )
-def test_f46_a_malformed_event_is_classified_and_the_next_one_too(broken: Any) -> None:
+def test_a_malformed_event_is_classified_and_the_next_one_too(broken: Any) -> None:
     first, second = classify([broken, event(text("look", mention=[SCOUT]), number=2)], USERS)
     assert isinstance(first, Ignored)
     assert first.reason == "malformed"
@@ -249,13 +249,13 @@ def test_f46_a_malformed_event_is_classified_and_the_next_one_too(broken: Any) -
     assert (second.event_id, second.position) == ("$event2", 1)
 
 
-def test_f46_text_that_no_database_takes_is_replaced() -> None:
+def test_text_that_no_database_takes_is_replaced() -> None:
     [(_, asked)] = mentioned(text("a\0b \ud83d c \U0001f43a", mention=[SCOUT]))
     assert asked == "a\ufffdb \ufffd c \U0001f43a"
     assert asked.encode()
 
 
-def test_f46_nesting_beyond_reason_is_malformed() -> None:
+def test_nesting_beyond_reason_is_malformed() -> None:
     deep: Any = "x"
     for _ in range(100_000):
         deep = [deep]
@@ -311,7 +311,7 @@ def test_a_message_in_a_thread_without_a_mention_continues_it() -> None:
 
 
 @pytest.mark.parametrize("place", ["content", "event"])
-def test_f47_a_redaction_names_its_target_in_either_place(place: str) -> None:
+def test_a_redaction_names_its_target_in_either_place(place: str) -> None:
     content = {"redacts": "$x"} if place == "content" else {}
     more: dict[str, Any] = {} if place == "content" else {"redacts": "$x"}
     found = only(event(content, kind="m.room.redaction", **more))
@@ -331,7 +331,7 @@ def test_an_invite_of_a_ghost_is_seen() -> None:
 # ---- digests --------------------------------------------------------------------------------
 
 
-def test_f39_what_a_homeserver_writes_anew_is_not_in_the_digest() -> None:
+def test_what_a_homeserver_writes_anew_is_not_in_the_digest() -> None:
     first = event(text("x"))
     again = {**event(text("x")), "unsigned": {"age": 999, "x": 1}, "age": 7, "origin_server_ts": 2}
     assert digests([first]) == digests([dict(reversed(again.items()))])
@@ -388,7 +388,7 @@ EVENTS = JSON | st.builds(
 
 
 @given(st.lists(EVENTS, max_size=4))
-def test_f46_whatever_comes_is_classified_in_order_and_can_be_stored(events: list[Any]) -> None:
+def test_whatever_comes_is_classified_in_order_and_can_be_stored(events: list[Any]) -> None:
     found = classify(events, USERS)
     positions = [one.position for one in found if not isinstance(one, Refusal)]
     assert positions == sorted(positions)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from corral.bridge import mentions
+from corral.bridge.appservice import mentions
 from tests.unit.bridge.made import GHOSTS, SCOUT
 
 PILL = f'<a href="https://matrix.to/#/{SCOUT}">'
@@ -91,7 +91,7 @@ def test_a_number_of_thousands_of_digits_is_not_read_and_raises_nothing() -> Non
         (f"{PILL}scout</a>" + " " * mentions.FORMATTED_MAX, False),
     ],
 )
-def test_f48_links_of_the_formatted_text(formatted: str, named: bool) -> None:
+def test_links_of_the_formatted_text(formatted: str, named: bool) -> None:
     assert find("look", formatted).users == ((SCOUT,) if named else ())
 
 

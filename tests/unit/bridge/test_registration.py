@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge.registration import Registration, document, text
+from corral.bridge.appservice.registration import Registration, document, text
 from corral.core.errors import ConfigError
 from tests.unit.loaded import modules_after
 
@@ -95,5 +95,5 @@ def test_who_asks_for_the_registration_does_not_wait_for_the_service_to_load() -
         "BRIDGE_AGENTS": '{"scout": {"url": "http://127.0.0.1:1/"}}',
     }
     loaded = modules_after(ASKED, environ)
-    assert "corral.bridge.registration" in loaded
+    assert "corral.bridge.appservice.registration" in loaded
     assert not loaded & {"corral.bridge.service", "structlog", "aiohttp", "asyncpg", "mautrix"}

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from corral.bridge import registration, service
+from corral.bridge import service
+from corral.bridge.appservice import registration
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import load

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from corral.core.sqlite import SqliteWriter
-from corral.local.wait import until_true
+from corral.local.servers.wait import until_true
 
 T = TypeVar("T")
 

@@ -7,8 +7,8 @@ import pytest
 
 from corral.core.errors import ForeignDatabaseError, StorageError
 from corral.core.findings import Finding, Level
-from corral.gateway import doctor
-from corral.gateway.doctor import RedisFacts, SecretFacts, ServiceFacts, TaskFacts
+from corral.gateway.doctor import checks
+from corral.gateway.doctor.checks import RedisFacts, SecretFacts, ServiceFacts, TaskFacts
 from corral.gateway.domain import Limits
 from tests.lint.repository import ROOT
 
@@ -17,7 +17,7 @@ LIMITS = Limits(open_tasks_max=10, tasks_max=100)
 
 def test_every_finding_is_documented() -> None:
     page = (ROOT / "docs" / "reference" / "gateway.md").read_text()
-    text = inspect.getsource(doctor)
+    text = inspect.getsource(checks)
     found = set(re.findall(r"""\b(?:fault|warning)\(\s*[^,]+, "([a-z_]+)\"""", text))
     found |= {"foreign_database", "database_unusable"}
     assert len(found) > 12
@@ -43,7 +43,7 @@ def codes(found: list[Finding]) -> list[str]:
     ],
 )
 def test_secrets(facts: SecretFacts, code: str) -> None:
-    assert doctor.of_secret(facts).code == code
+    assert checks.of_secret(facts).code == code
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_secrets(facts: SecretFacts, code: str) -> None:
     ],
 )
 def test_tasks(facts: TaskFacts, found: list[str]) -> None:
-    assert codes(list(doctor.of_tasks(facts, LIMITS))) == found
+    assert codes(list(checks.of_tasks(facts, LIMITS))) == found
 
 
 @pytest.mark.parametrize(
@@ -75,7 +75,7 @@ def test_tasks(facts: TaskFacts, found: list[str]) -> None:
     ],
 )
 def test_service(facts: ServiceFacts, found: list[str]) -> None:
-    assert codes(list(doctor.of_service(facts))) == found
+    assert codes(list(checks.of_service(facts))) == found
 
 
 @pytest.mark.parametrize(
@@ -90,4 +90,4 @@ def test_service(facts: ServiceFacts, found: list[str]) -> None:
     ],
 )
 def test_redis(facts: RedisFacts, found: list[str]) -> None:
-    assert codes(list(doctor.of_redis(facts))) == found
+    assert codes(list(checks.of_redis(facts))) == found

@@ -1,6 +1,6 @@
 """Every error, setting and metric of the gateway is in its reference page."""
 
-from corral.gateway import errors, figures
+from corral.gateway import errors, metrics
 from corral.gateway.settings import GatewaySettings
 from tests.lint.repository import ROOT
 
@@ -15,7 +15,7 @@ def test_settings_are_documented() -> None:
 
 def test_metrics_are_documented() -> None:
     page = PAGE.read_text()
-    for table, end in ((figures.GAUGES, ""), (figures.COUNTERS, "_total")):
+    for table, end in ((metrics.GAUGES, ""), (metrics.COUNTERS, "_total")):
         for name, (labels, doc) in table.items():
             assert f"| `gateway_{name}{end}` | {', '.join(labels)} | {doc} |" in page
 

@@ -5,9 +5,10 @@ from typing import Any
 
 import pytest
 
-from corral.bridge import counts, http
+from corral.bridge.appservice import server
+from corral.bridge.ledger import metrics as counts
 from corral.core.metrics import Metrics
-from corral.gateway import figures
+from corral.gateway import metrics as figures
 from tests.harness.dashboards import Dashboard
 
 
@@ -27,7 +28,7 @@ def of_bridge() -> dict[str, tuple[str, ...]]:
             patched.setattr(Metrics, kind, noted)
         metrics = Metrics("bridge")
         counts.Counts(metrics)
-        http.Counts(metrics)
+        server.Counts(metrics)
     return found
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.local.scout import SLOW_MAX_S, plan
+from corral.local.agents.uppercase import SLOW_MAX_S, plan
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import random
 from dataclasses import replace
 
-from corral.local.evidence import (
+from corral.local.checker.evidence import (
     Effect,
     Evidence,
     Happening,
@@ -14,8 +14,8 @@ from corral.local.evidence import (
     TurnRow,
     sha,
 )
-from corral.local.plan import Mix, Planned, Planner
-from corral.local.rules import OUTCOME_OF_ACTION, REPLIES
+from corral.local.checker.rules import OUTCOME_OF_ACTION, REPLIES
+from corral.local.stack.plan import Mix, Planned, Planner
 
 T0_MS = 1_700_000_000_000
 SOURCES = {

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.local.topology import base_environment
+from corral.local.stack.topology import base_environment
 from tests.harness import boundaries, draw
 from tests.harness.armed import Arm, alive, known_points, read_hits
 

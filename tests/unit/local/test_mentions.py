@@ -8,22 +8,9 @@ from typing import Any
 
 import pytest
 
-from corral.bridge.matrix.contents import PLACEHOLDER
-from corral.local.bridge_stack import BRIDGE, POSTGRES, SYNAPSE, ghost_of
-from corral.local.evidence import Effect, Evidence, TurnRow, sha
-from corral.local.front import GATEWAY
-from corral.local.mentions import (
-    AGENT,
-    GHOSTS,
-    KILLS,
-    LIVE_ROOMS,
-    PILOT_KILLS,
-    ROOMS,
-    add_turns,
-    plan,
-    plan_kills,
-)
-from corral.local.mentions_model import (
+from corral.bridge.matrix.messages import PLACEHOLDER
+from corral.local.checker.evidence import Effect, Evidence, TurnRow, sha
+from corral.local.checker.mentions import (
     LIVE,
     Asked,
     MentionEvidence,
@@ -34,7 +21,20 @@ from corral.local.mentions_model import (
     messages,
     told_in,
 )
-from corral.local.pilot import PILOT_DAEMON, PILOT_RUNNER
+from corral.local.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER
+from corral.local.scenarios.mentions import (
+    AGENT,
+    GHOSTS,
+    KILLS,
+    LIVE_ROOMS,
+    PILOT_KILLS,
+    ROOMS,
+    add_turns,
+    plan,
+    plan_kills,
+)
+from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, ghost_of
+from corral.local.stack.gateway import GATEWAY
 
 COUNT = 8
 

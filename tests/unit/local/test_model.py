@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from corral.local.evidence import Effect, Evidence, Happening, Leftovers, Seen, TurnRow
-from corral.local.model import reconcile, recovery_times_ms
-from corral.local.rules import CERTAINLY_RAN, NEVER_RAN
+from corral.local.checker.evidence import Effect, Evidence, Happening, Leftovers, Seen, TurnRow
+from corral.local.checker.inbound import reconcile, recovery_times_ms
+from corral.local.checker.rules import CERTAINLY_RAN, NEVER_RAN
 from tests.unit.local.simulated import clean
 
 Spoil = Callable[[Evidence, random.Random], None]
@@ -381,7 +381,7 @@ def test_evidence_survives_its_file(tmp_path: Path) -> None:
 
 
 def test_every_rule_has_a_spoil() -> None:
-    source = (Path(__file__).parents[3] / "python/corral/local").glob("rules*.py")
+    source = (Path(__file__).parents[3] / "python/corral/local/checker").glob("rules*.py")
     named = {
         part.split('"')[1]
         for path in source

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from corral.core.errors import UnavailableError
-from corral.local import run_page
-from corral.local.page import Hop, Lane, Message, Page, percentile, render
-from corral.local.supervisor import Event
+from corral.local.report import html_data
+from corral.local.report.html_page import Hop, Lane, Message, Page, percentile, render
+from corral.local.servers.supervisor import Event
 from tests.unit.local.simulated import clean
 
 HOSTILE = "<script>alert(1)</script>&\"'"
@@ -117,26 +117,26 @@ def test_a_lane_has_the_spans_between_starts_and_ends() -> None:
         Event(90, "redis", "started"),
         Event(99, "daemon", "paused"),
     ]
-    assert run_page.lanes([events[:3], events[3:]]) == [
+    assert html_data.lanes([events[:3], events[3:]]) == [
         Lane("daemon", [(10, 20), (30, 50), (60, 99)], [20, 50]),
         Lane("redis", [(90, 99)], []),
     ]
-    assert run_page.lanes([]) == []
+    assert html_data.lanes([]) == []
 
 
 def test_a_simulated_run_is_shown_whole() -> None:
     evidence = clean(5)
-    shown = run_page.messages(evidence)
+    shown = html_data.messages(evidence)
     assert len(shown) == len(evidence.sent)
     assert any(one.outcome == "answered" for one in shown)
     assert all((one.end_ms is None) == (one.outcome == "nothing came back") for one in shown)
-    hops = run_page.hops(evidence)
+    hops = html_data.hops(evidence)
     assert len({len(one.took_ms) for one in hops}) == 1
     assert min(ms for one in hops for ms in one.took_ms) >= 0
 
 
 def test_a_page_that_cannot_be_written_says_so(tmp_path: Path) -> None:
-    run_page.write(page(), tmp_path / "new" / "run.html")
+    html_data.write(page(), tmp_path / "new" / "run.html")
     assert (tmp_path / "new" / "run.html").read_text(encoding="utf-8").startswith("<!doctype html>")
     with pytest.raises(UnavailableError, match="cannot write the report"):
-        run_page.write(page(), tmp_path / "new" / "run.html" / "below.html")
+        html_data.write(page(), tmp_path / "new" / "run.html" / "below.html")

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.cowboy.runner.domain import PrepareRequest
 from corral.cowboy.runner.plan import TamqPlan
+from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.runner.wake import wake_of
-from corral.local import pilot_session
-from corral.local.agent import answer, prompt_for
-from corral.local.ledger import read_effects
-from corral.local.pilot_session import TURN, Journal, content, work
-from corral.local.session import MESSAGE
+from corral.local.agents import reply_session
+from corral.local.agents.ack_session import MESSAGE
+from corral.local.agents.reply_session import TURN, Journal, content, work
+from corral.local.agents.scripted import answer, prompt_for
+from corral.local.checker.ledger import read_effects
 from corral.tamq.terminal.base import Wake
 from corral.tamq.terminal.text import render
 
@@ -52,7 +52,7 @@ def replies(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
         said.append(words)
         return True
 
-    monkeypatch.setattr(pilot_session, "reply", reply)
+    monkeypatch.setattr(reply_session, "reply", reply)
     return said
 
 

@@ -9,9 +9,10 @@ import pytest
 import redis
 
 from corral.core.errors import UnavailableError
-from corral.local import servers, wait
-from corral.local.servers import RedisServer, find_server, find_servers, server_version
-from corral.local.topology import base_environment
+from corral.local.servers import redis as servers
+from corral.local.servers import wait
+from corral.local.servers.redis import RedisServer, find_server, find_servers, server_version
+from corral.local.stack.topology import base_environment
 
 
 @pytest.fixture(params=["redis", "valkey"])
@@ -109,7 +110,7 @@ def test_dies_with_its_parent(tmp_path: Path) -> None:
     """A process that is killed leaves no server behind."""
     _, binary = find_server()
     code = (
-        "import sys; from pathlib import Path; from corral.local.servers import RedisServer\n"
+        "import sys; from pathlib import Path; from corral.local.servers.redis import RedisServer\n"
         f"s = RedisServer(Path({str(tmp_path / 's')!r}), Path({str(binary)!r}))\n"
         "s.start(); print(s.pid, flush=True); sys.stdin.read()"
     )

@@ -11,10 +11,10 @@ from typing import IO
 
 import pytest
 
-from corral.local import wait
-from corral.local.faults import Fault, inflict, resume_all
-from corral.local.supervisor import Service, Supervisor, left_behind
-from corral.local.topology import base_environment
+from corral.local.scenarios.faults import Fault, inflict, resume_all
+from corral.local.servers import wait
+from corral.local.servers.supervisor import Service, Supervisor, left_behind
+from corral.local.stack.topology import base_environment
 
 FOREVER = "import signal, time; print('up', flush=True); time.sleep(600)"
 STUBBORN = f"import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN); {FOREVER}"

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from corral.core.errors import ConfigError, UnavailableError
-from corral.local.servers import SOCKET_PATH_MAX_BYTES, check_socket_path
-from corral.local.topology import Topology, base_environment, load_rendered, private_base
+from corral.local.servers.redis import SOCKET_PATH_MAX_BYTES, check_socket_path
+from corral.local.stack.topology import Topology, base_environment, load_rendered, private_base
 from tests.unit.local.rendered import rendered
 
 

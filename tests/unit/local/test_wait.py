@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from corral.local import wait
+from corral.local.servers import wait
 
 
 def test_returns_the_value() -> None:

@@ -10,9 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from corral.core.errors import UnavailableError
-from corral.local.session import MESSAGE, confirm
-from corral.local.wakes import KILLS_S, PANE, PTY, WAKES_EACH, Wakes, plan
-from corral.local.wakes_model import Receipt, Shown, Wake, WakeEvidence, judge
+from corral.local.agents.ack_session import MESSAGE, confirm
+from corral.local.checker.wakes import Receipt, Shown, Wake, WakeEvidence, judge
+from corral.local.scenarios.wakes import KILLS_S, PANE, PTY, WAKES_EACH, Wakes, plan
 from corral.tamq.terminal.base import Wake as Injected
 from corral.tamq.terminal.text import render
 
@@ -125,5 +125,5 @@ def test_without_tmux_one_line_says_what_installs_it(
 def test_a_confirmation_that_is_never_taken_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("corral.local.session.CONFIRMING_MAX_S", 0.2)
+    monkeypatch.setattr("corral.local.agents.ack_session.CONFIRMING_MAX_S", 0.2)
     assert confirm(str(tmp_path / "none"), "1-x") is False

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.local.agent import parse
+from corral.local.agents.scripted import parse
+from corral.local.checker.evidence import Binding, Seen, Sent
 from corral.local.demo import (
     CHANNELS,
     KILLS,
@@ -18,9 +19,8 @@ from corral.local.demo import (
     planned_messages,
 )
 from corral.local.demo import parse as parse_demo
-from corral.local.evidence import Binding, Seen, Sent
-from corral.local.plan import SECRET_WORD, Mix, Planned, Planner
-from corral.local.workload import Board, entries_of
+from corral.local.stack.plan import SECRET_WORD, Mix, Planned, Planner
+from corral.local.stack.workload import Board, entries_of
 
 MIX = Mix(sources=("a2a", "echo"), count=40, duration_s=2.0)
 

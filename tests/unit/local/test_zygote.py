@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from corral.local import wait
-from corral.local.topology import base_environment
+from corral.local.servers import wait
+from corral.local.stack.topology import base_environment
 from tests.harness.armed import alive
 from tests.harness.zygote import Child, Zygote
 

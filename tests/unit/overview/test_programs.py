@@ -19,7 +19,7 @@ from corral.overview.programs import (
     of_host,
     present,
 )
-from corral.tamq import host
+from corral.tamq import host_config
 
 COWBOY = PROGRAMS[0]
 
@@ -32,9 +32,9 @@ def test_the_environment_says_which_services_are_here() -> None:
 def test_what_the_modules_set_up_on_a_host_is_found(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(host, "FOLDER", tmp_path / "tamq")
+    monkeypatch.setattr(host_config, "FOLDER", tmp_path / "tamq")
     assert of_host(tmp_path) == {}
-    user = host.own_name()
+    user = host_config.own_name()
     assert user is not None
     files = {
         "cowboy/scout/sources.json": "{}",

@@ -1,7 +1,7 @@
 """`corral trace`: every id of a message leads to the whole chain, and the gap is named.
 
 The programs are stand-ins that know one message; what the real ones say is in
-tests/contract/test_trace.py.
+tests/contract/local/test_trace.py.
 """
 
 import json

@@ -16,14 +16,14 @@ from typing import Any, Self, TypeVar
 from corral.core.clock import ManualClock
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteWriter
-from corral.local.wait import until_async, until_true
-from corral.tamq import admission, roster, store
-from corral.tamq.deliverer import Deliverer
+from corral.local.servers.wait import until_async, until_true
+from corral.tamq.delivery.deliverer import Deliverer
+from corral.tamq.delivery.endpoint_worker import Pace
 from corral.tamq.domain import Times
-from corral.tamq.lane import Pace
-from corral.tamq.requests import MessageId, Register, Send
-from corral.tamq.rows import Endpoint, Message
-from corral.tamq.store import Peer
+from corral.tamq.protocol.requests import MessageId, Register, Send
+from corral.tamq.storage import admission, endpoints, messages
+from corral.tamq.storage.messages import Peer
+from corral.tamq.storage.rows import Endpoint, Message
 from corral.tamq.terminal.base import (
     Address,
     Injection,
@@ -155,12 +155,12 @@ class Queue:
 
     async def start(self) -> None:
         if not self.path.exists():
-            of_later = later(store.MIGRATIONS)
-            ident = store.APPLICATION_ID
+            of_later = later(messages.MIGRATIONS)
+            ident = messages.APPLICATION_ID
             async with SqliteWriter(self.path, application_id=ident, migrations=of_later):
                 pass
         self.writer = Counting(
-            self.path, application_id=store.APPLICATION_ID, migrations=store.MIGRATIONS
+            self.path, application_id=messages.APPLICATION_ID, migrations=messages.MIGRATIONS
         )
         await self.writer.open()
         self.deliverer = Deliverer(
@@ -188,7 +188,9 @@ class Queue:
     async def register(self, name: str = "a", **changes: Any) -> Endpoint:
         request = register(name, **changes)
         now_ms = self.clock.wall_ms()
-        endpoint, _ = await self.writer.submit(lambda conn: roster.register(conn, request, now_ms))
+        endpoint, _ = await self.writer.submit(
+            lambda conn: endpoints.register(conn, request, now_ms)
+        )
         self.deliverer.add_endpoint(endpoint)
         return endpoint
 
@@ -202,15 +204,17 @@ class Queue:
 
     async def ack(self, ident: MessageId) -> Message:
         now_ms = self.clock.wall_ms()
-        message, _ = await self.writer.submit(lambda conn: store.acknowledge(conn, ident, now_ms))
+        message, _ = await self.writer.submit(
+            lambda conn: messages.acknowledge(conn, ident, now_ms)
+        )
         self.deliverer.note(message)
         return message
 
     async def get(self, ident: MessageId) -> Message:
-        return await self.writer.submit(lambda conn: store.get(conn, ident))
+        return await self.writer.submit(lambda conn: messages.get(conn, ident))
 
     async def details(self, ident: MessageId) -> dict[str, Any]:
-        return await self.writer.submit(lambda conn: store.details(conn, ident))
+        return await self.writer.submit(lambda conn: messages.details(conn, ident))
 
     async def until(self, ident: MessageId, state: str) -> Message:
         """The message once it has that state, without time passing."""

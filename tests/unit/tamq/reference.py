@@ -9,12 +9,15 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from corral.tamq import domain, requests, roster, transport, wire
+from corral.tamq import domain
+from corral.tamq.daemon import server
 from corral.tamq.errors import CODES
 from corral.tamq.main import cli
-from corral.tamq.schema import schema_text
+from corral.tamq.protocol import frames, requests
+from corral.tamq.protocol.schema import schema_text
 from corral.tamq.settings import TamqSettings
-from tests.unit.cowboy_cli.reference import command_text, leaves, table
+from corral.tamq.storage import endpoints
+from tests.unit.cowboy.cli.reference import command_text, leaves, table
 
 PAGES = Path(__file__).parents[3] / "docs" / "reference"
 SCHEMA = PAGES / "tamq.schema.json"
@@ -28,24 +31,24 @@ _PART = re.compile(
 
 def limits() -> str:
     rows = [
-        ("a line, its newline included", f"{wire.FRAME_MAX_BYTES:,} bytes"),
-        ("body", f"{wire.BODY_MAX_BYTES:,} bytes of UTF-8, at least one"),
-        ("metadata", f"{wire.METADATA_MAX_BYTES:,} bytes of compact JSON"),
+        ("a line, its newline included", f"{frames.FRAME_MAX_BYTES:,} bytes"),
+        ("body", f"{frames.BODY_MAX_BYTES:,} bytes of UTF-8, at least one"),
+        ("metadata", f"{frames.METADATA_MAX_BYTES:,} bytes of compact JSON"),
         (
             "`client_id`, `idempotency_key`, `correlation_id`, `endpoint_id`, `profile`, `actor`",
-            f"{wire.ID_MAX_BYTES} bytes",
+            f"{frames.ID_MAX_BYTES} bytes",
         ),
-        ("names of repositories", f"{wire.REPO_MAX_BYTES} bytes"),
+        ("names of repositories", f"{frames.REPO_MAX_BYTES} bytes"),
         ("`provenance`", f"{requests.PROVENANCE_MAX_BYTES} bytes"),
         ("`label`", f"{requests.LABEL_MAX_BYTES} bytes"),
         ("`why`", f"{requests.WHY_MAX_BYTES} bytes"),
         ("repositories of a session", str(requests.REPOS_MAX)),
         ("`terminal`", f"{requests.TERMINAL_MAX_BYTES:,} bytes of compact JSON"),
         ("a page", f"{requests.PAGE_MAX} messages, {requests.PAGE_DEFAULT} unless asked"),
-        ("live sessions", str(roster.ENDPOINTS_MAX)),
+        ("live sessions", str(endpoints.ENDPOINTS_MAX)),
         ("attempts", f"{domain.ATTEMPTS_MIN} to {domain.ATTEMPTS_MAX}"),
-        ("connections", f"{transport.CONNECTIONS_MAX:,} (a setting)"),
-        ("time for a line", f"{transport.READ_TIMEOUT_S:g} s (a setting)"),
+        ("connections", f"{server.CONNECTIONS_MAX:,} (a setting)"),
+        ("time for a line", f"{server.READ_TIMEOUT_S:g} s (a setting)"),
     ]
     return table(["what", "at most"], [list(row) for row in rows])
 

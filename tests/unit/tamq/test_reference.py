@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from corral.tamq.main import cli
-from corral.tamq.schema import ANSWERS, REQUESTS, schema_text
-from tests.unit.cowboy_cli.reference import leaves
+from corral.tamq.protocol.schema import ANSWERS, REQUESTS, schema_text
+from tests.unit.cowboy.cli.reference import leaves
 from tests.unit.tamq import reference
 
 

@@ -36,7 +36,7 @@ def test_only_the_exact_name_counts(path: Path, name: str) -> None:
         Registry(path).check("local", name)
 
 
-def test_f31_two_clones_of_one_name_are_an_error_and_no_guess(path: Path) -> None:
+def test_two_clones_of_one_name_are_an_error_and_no_guess(path: Path) -> None:
     path.write_text("/a/shop,shop,,\n/b/shop,shop,,\n/src/lib,lib,,\n")
     known = Registry(path)
     for sender, target in (("local", "shop"), ("shop", "lib")):
@@ -50,7 +50,7 @@ def test_one_clone_listed_twice_is_one(path: Path) -> None:
     Registry(path).check("local", "shop")
 
 
-def test_f31_a_group_that_keeps_an_old_name_does_not_count(path: Path) -> None:
+def test_a_group_that_keeps_an_old_name_does_not_count(path: Path) -> None:
     known = Registry(path)
     known.check("local", "shop")
     path.with_name("groups.csv").write_text("mine:shop lib:\n")

@@ -21,9 +21,10 @@ from hypothesis.stateful import (
 )
 
 from corral.core.clock import ManualClock
-from corral.tamq import admission, domain, store
+from corral.tamq import domain
 from corral.tamq.errors import TamqError
-from corral.tamq.requests import MessageId, Retry
+from corral.tamq.protocol.requests import MessageId, Retry
+from corral.tamq.storage import admission, messages
 from corral.tamq.terminal.base import Injection, Outcome, Readiness, Ready
 from tests.unit.tamq import queue as queues
 from tests.unit.tamq.model import Model, Refused, Session
@@ -171,7 +172,7 @@ class Machine(RuleBasedStateMachine):
 
         async def again() -> None:
             message = await self.queue.writer.submit(
-                lambda conn: store.retry(conn, request, PEER, now_ms)
+                lambda conn: messages.retry(conn, request, PEER, now_ms)
             )
             self.queue.deliverer.note(message)
 

@@ -11,8 +11,6 @@ import pytest
 
 from corral.core.errors import ForeignDatabaseError, StorageError
 from corral.core.sqlite import SqliteReader, SqliteWriter
-from corral.tamq import admission, roster, store
-from corral.tamq.admission import Admitted
 from corral.tamq.domain import AckMode, StaleError, State, Times
 from corral.tamq.errors import (
     AmbiguousEndpointError,
@@ -23,9 +21,12 @@ from corral.tamq.errors import (
     UnavailableTamqError,
     UnknownRepoError,
 )
-from corral.tamq.requests import MessageId, Page, Retry
-from corral.tamq.rows import Endpoint, Message
-from corral.tamq.store import Failure, Unsure
+from corral.tamq.protocol.requests import MessageId, Page, Retry
+from corral.tamq.storage import admission, endpoints
+from corral.tamq.storage import messages as store
+from corral.tamq.storage.admission import Admitted
+from corral.tamq.storage.messages import Failure, Unsure
+from corral.tamq.storage.rows import Endpoint, Message
 from tests.unit.tamq.queue import PEER, anything, register, send
 
 NOW = 1_700_000_000_000
@@ -39,11 +40,11 @@ class Store:
         self.writer = writer
 
     async def register(self, name: str = "a", **changes: Any) -> Endpoint:
-        limit = changes.pop("endpoints_max", roster.ENDPOINTS_MAX)
+        limit = changes.pop("endpoints_max", endpoints.ENDPOINTS_MAX)
         request = register(name, **changes)
-        return (await self.writer.submit(lambda conn: roster.register(conn, request, NOW, limit)))[
-            0
-        ]
+        return (
+            await self.writer.submit(lambda conn: endpoints.register(conn, request, NOW, limit))
+        )[0]
 
     async def send(self, **changes: Any) -> Admitted:
         check = changes.pop("check", anything)
@@ -55,7 +56,7 @@ class Store:
     async def gone(self, endpoint: Endpoint) -> list[Message]:
         return list(
             await self.writer.submit(
-                lambda conn: roster.gone(conn, endpoint.endpoint_id, "pane_dead", TIMES, NOW)
+                lambda conn: endpoints.gone(conn, endpoint.endpoint_id, "pane_dead", TIMES, NOW)
             )
         )
 
@@ -100,7 +101,7 @@ async def test_a_repeated_send_gives_the_same_message(queue: Store) -> None:
 @pytest.mark.parametrize(
     "change", [{"body": "other"}, {"sender_repo": "lib"}, {"target_repo": "x"}]
 )
-async def test_f35_the_key_with_another_value_is_a_conflict(
+async def test_the_key_with_another_value_is_a_conflict(
     queue: Store, change: dict[str, str]
 ) -> None:
     await queue.register(repos=["shop", "x"])
@@ -113,7 +114,7 @@ async def test_f35_the_key_with_another_value_is_a_conflict(
     assert (await queue.send(**change, client_id="other")).deduplicated is False
 
 
-async def test_f35_64_concurrent_identical_sends_give_one_row(queue: Store) -> None:
+async def test_64_concurrent_identical_sends_give_one_row(queue: Store) -> None:
     await queue.register()
     done = await asyncio.gather(*(queue.send() for _ in range(64)))
     assert len({one.message.id for one in done}) == 1
@@ -121,7 +122,7 @@ async def test_f35_64_concurrent_identical_sends_give_one_row(queue: Store) -> N
     assert await queue.rows("messages") == 1
 
 
-async def test_f35_concurrent_sends_of_other_bodies_conflict(queue: Store) -> None:
+async def test_concurrent_sends_of_other_bodies_conflict(queue: Store) -> None:
     await queue.register()
     bodies = [f"body {number % 4}" for number in range(64)]
     done = await asyncio.gather(*(queue.send(body=body) for body in bodies), return_exceptions=True)
@@ -267,7 +268,7 @@ async def test_a_gone_endpoint_is_not_found(queue: Store) -> None:
     with pytest.raises(NotFoundError, match=endpoint.endpoint_id):
         await queue.gone(endpoint)
     with pytest.raises(NotFoundError):
-        await queue.writer.submit(lambda conn: roster.heartbeat(conn, endpoint.endpoint_id, NOW))
+        await queue.writer.submit(lambda conn: endpoints.heartbeat(conn, endpoint.endpoint_id, NOW))
 
 
 async def test_ids_cannot_be_guessed(queue: Store) -> None:

@@ -21,8 +21,8 @@ from pydantic import TypeAdapter
 
 from corral.bridge.domain import State
 from corral.gateway.domain import ENDED
-from corral.local.evidence import Evidence, Happening, Leftovers
-from corral.local.mentions_model import Asked, MentionEvidence, add_jobs, judge, told_in
+from corral.local.checker.evidence import Evidence, Happening, Leftovers
+from corral.local.checker.mentions import Asked, MentionEvidence, add_jobs, judge, told_in
 from tests.vm.programs import mentions, place, record
 from tests.vm.programs.judge import EVIDENCE
 

@@ -15,10 +15,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from corral.local import wait
-from corral.local.agent import prompt_for
-from corral.local.matrix import TROUBLE, MatrixError, Person, unless_down
-from corral.local.mentions_model import told_in
+from corral.local.agents.scripted import prompt_for
+from corral.local.checker.mentions import told_in
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import TROUBLE, MatrixError, Person, unless_down
 from tests.vm.programs import place, record, room_judge
 
 ANSWERED = record.FOLDER / "answered"

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:  # Redis' library takes seconds, and few commands need it
-    from corral.local.client import Address
-    from corral.local.servers import Login
+    from corral.local.servers.redis import Login
+    from corral.local.servers.redis_client import Address
 
 CONFIG = Path("/etc/cowboy")
 STATE = Path("/var/lib/cowboy")
@@ -27,7 +27,7 @@ class Host:
         return REDIS
 
     def login(self, identity: str) -> "Login":
-        from corral.local.servers import Login
+        from corral.local.servers.redis import Login
 
         secret = (SECRETS / f"redis-{identity}").read_text(encoding="utf-8").strip()
         return Login(identity, secret)
@@ -48,7 +48,7 @@ def ledger(agent: str) -> Path:
 
 
 def effects(agent: str) -> Path:
-    """What the test agent did; see `corral.local.agent`."""
+    """What the test agent did; see `corral.local.agents.scripted`."""
     return AGENTS / agent / "effects.jsonl"
 
 

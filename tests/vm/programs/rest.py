@@ -5,7 +5,7 @@ from typing import Any
 
 import redis
 
-from corral.local.client import client, command
+from corral.local.servers.redis_client import client, command
 from tests.vm.programs.place import Host
 
 READ_MAX = 100

@@ -10,8 +10,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from corral.local.matrix import replies_to
-from corral.local.mentions_model import Told, told_in
+from corral.local.checker.mentions import Told, told_in
+from corral.local.servers.matrix_client import replies_to
 
 Event = Mapping[str, Any]
 Rooms = Mapping[str, Sequence[Event]]

@@ -8,9 +8,9 @@ import secrets
 import subprocess
 
 from corral.core.errors import CorralError
-from corral.local import wait
-from corral.local.matrix import Person, unless_down
 from corral.local.say import Conversation
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import Person, unless_down
 from tests.vm.programs import place
 
 REGISTER = "matrix-synapse-register_new_matrix_user"  # as NixOS has it

@@ -45,7 +45,7 @@ with subtest("everything comes up by itself"):
     assert machine.succeed("systemctl --failed --no-legend --plain") == ""
     assert machine.succeed(CYCLES) == "0\n"
 
-with subtest("f60: the registration is there before both sides start"):
+with subtest("the registration is there before both sides start"):
     for unit in SIDES:
         assert at(REGISTRATION, "ActiveEnterTimestamp") <= at(unit, "ExecMainStartTimestamp"), unit
         assert machine.get_unit_property(unit, "NRestarts") == "0", unit

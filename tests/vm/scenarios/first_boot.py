@@ -34,7 +34,7 @@ with subtest("everything comes up by itself"):
 with subtest("systemd left nothing out to break a cycle"):
     assert machine.succeed(CYCLES) == "0\n"
 
-with subtest("f60 f64: what is needed is there before what needs it starts"):
+with subtest("what is needed is there before what needs it starts"):
     for unit in ["redis-cowboy.service", *DAEMONS]:
         for needed in ("cowboy-secrets.service", "cowboy-ns.service"):
             assert at(needed, "ActiveEnterTimestamp") <= at(unit, "ExecMainStartTimestamp"), unit
@@ -57,7 +57,7 @@ with subtest("the files that are made from secrets are as closed as these"):
         "cowboy-scout:cowboy-scout 700\n"
     )
 
-with subtest("f15: nobody is let in without a password"):
+with subtest("nobody is let in without a password"):
     said = machine.succeed("ip netns exec cowboy-ns redis-cli ping 2>&1 || true")
     assert "NOAUTH" in said, said
     said = machine.succeed("ip netns exec cowboy-ns redis-cli --user default --pass x ping 2>&1")
@@ -68,13 +68,13 @@ with subtest("f15: nobody is let in without a password"):
 with subtest("a message is answered"):
     machine.succeed("corral-vm client --seed 1 --count 3 --seconds 0.1 --plain")
 
-with subtest("f16: no identity was denied anything that it needs"):
+with subtest("no identity was denied anything that it needs"):
     metrics = f"REDISCLI_AUTH=$(cat {SECRETS}/redis-metrics) ip netns exec cowboy-ns redis-cli"
     assert "role:master" in machine.succeed(f"{metrics} --user metrics info replication")
     denied = "journalctl --no-pager -o cat -u cowboy-scout -u cowboy-smith | grep -c NOPERM || true"
     assert machine.succeed(denied) == "0\n"
 
-with subtest("f64: a second boot keeps the secrets, and all is up again"):
+with subtest("a second boot keeps the secrets, and all is up again"):
     before = machine.succeed(f"cat {SECRETS}/* | sha256sum")
     machine.shutdown()
     machine.start()
@@ -84,7 +84,7 @@ with subtest("f64: a second boot keeps the secrets, and all is up again"):
     assert machine.succeed(CYCLES) == "0\n"
     machine.succeed("corral-vm client --seed 2 --count 3 --seconds 0.1 --plain")
 
-with subtest("f64: with a secret that is none, what needs it does not start"):
+with subtest("with a secret that is none, what needs it does not start"):
     secret = f"{SECRETS}/redis-agent-scout"
     machine.succeed(f"systemctl stop {' '.join(DAEMONS)} redis-cowboy cowboy-rotate.path")
     machine.succeed(f"cp -p {secret} /run/kept; echo short >{secret}")

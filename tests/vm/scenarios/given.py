@@ -1,4 +1,4 @@
-"""f64: secrets that are given as files, what of them reaches a run, and replacing one."""
+"""Secrets that are given as files, what of them reaches a run, and replacing one."""
 
 from typing import TYPE_CHECKING
 
@@ -57,7 +57,7 @@ with subtest("metrics have a place that the daemon writes"):
     group = machine.succeed("getent group corral-metrics | cut -d : -f 3").strip()
     assert group in machine.succeed(f"grep ^Groups: /proc/{pid}/status").split()
 
-with subtest("f64: a secret that is replaced takes effect by itself, and the old one is refused"):
+with subtest("a secret that is replaced takes effect by itself, and the old one is refused"):
     before = machine.get_unit_property("redis-cowboy.service", "MainPID")
     new = "another-one-for-the-operator"
     machine.succeed(f"echo {new} >/run/given/next; mv /run/given/next /run/given/redis-operator")

@@ -1,4 +1,4 @@
-"""f62 f63: the network is restarted, the namespace is made anew, two are made at once."""
+"""The network is restarted, the namespace is made anew, two are made at once."""
 
 from typing import TYPE_CHECKING
 
@@ -27,13 +27,13 @@ def assert_members_are_inside() -> None:
     assert outside != inside
 
 
-with subtest("f62: what is mounted for the namespace is seen by all, its loopback is up"):
+with subtest("what is mounted for the namespace is seen by all, its loopback is up"):
     wait_for_members()
     assert_members_are_inside()
     assert "LOOPBACK,UP" in machine.succeed(f"ip -n {NS} link show lo")
     assert machine.succeed(f"ip -n {NS} -br link show | wc -l") == "1\n"
 
-with subtest("f63: a restart of the host's network leaves the services where they are"):
+with subtest("a restart of the host's network leaves the services where they are"):
     before = pids()
     machine.succeed("ip link set eth0 up")
     machine.block()
@@ -47,7 +47,7 @@ with subtest("f63: a restart of the host's network leaves the services where the
     assert_members_are_inside()
     machine.succeed(f"{CLIENT} --seed 1")
 
-with subtest("f63: a restart of the namespace takes its members along, into the new one"):
+with subtest("a restart of the namespace takes its members along, into the new one"):
     old = machine.succeed(f"stat -L -c %i /run/netns/{NS}")
     before = pids()
     machine.succeed(f"systemctl restart {NS}")
@@ -58,12 +58,12 @@ with subtest("f63: a restart of the namespace takes its members along, into the 
     machine.succeed(f"{CLIENT} --seed 2")
     print(f"the namespace was {old.strip()}")
 
-with subtest("f63: a second start of the unit changes nothing"):
+with subtest("a second start of the unit changes nothing"):
     before = pids()
     machine.succeed(f"systemctl start {NS}")
     assert pids() == before
 
-with subtest("f63: what a killed `ip netns add` left behind is no obstacle"):
+with subtest("what a killed `ip netns add` left behind is no obstacle"):
     machine.succeed(f"systemctl stop {NS}")
     machine.fail(f"test -e /run/netns/{NS}")
     machine.succeed(f"touch /run/netns/{NS}")
@@ -71,7 +71,7 @@ with subtest("f63: what a killed `ip netns add` left behind is no obstacle"):
     wait_for_members()
     assert_members_are_inside()
 
-with subtest("f63: two first namespaces of a host at once"):
+with subtest("two first namespaces of a host at once"):
     machine.succeed(f"systemctl stop {NS}")
     machine.succeed("umount /run/netns; rmdir /run/netns")
     both = f"systemctl start --no-block {NS}; ip netns add rival; ip netns exec rival true"

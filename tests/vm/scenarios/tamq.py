@@ -1,4 +1,4 @@
-"""f61: TAMQ is killed and restarted under live sessions; other users, and other TAMQs, stay out."""
+"""TAMQ is killed and restarted under live sessions; other users, and other TAMQs, stay out."""
 
 import json
 import shlex
@@ -102,7 +102,7 @@ with subtest("alice has sessions, in tmux and under tamq run, that are no part o
     for repo in PANES:
         assert_arrives(repo, f"before-{repo}")
 
-with subtest("f61: killed with all that is in its cgroup; what waited is delivered, once"):
+with subtest("killed with all that is in its cgroup; what waited is delivered, once"):
     tmux(f"copy-mode -t {PANES['shop']}")
     waiting = send("shop", "across-the-kill")
     wait_for_message(waiting, '"waiting_reason":"copy_mode"')
@@ -118,7 +118,7 @@ with subtest("f61: killed with all that is in its cgroup; what waited is deliver
         assert_arrives(repo, f"after-the-kill-{repo}")
     assert processes(SESSIONS) == sessions
 
-with subtest("f61: restarted, and stopped for a while"):
+with subtest("restarted, and stopped for a while"):
     machine.succeed(f"systemctl restart {UNIT}")
     machine.succeed(f"systemctl stop {UNIT}")
     machine.fail(as_user("alice", asked("alice", "ping")))

@@ -14,12 +14,12 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from corral.bridge.a2a import card as cards
-from corral.bridge.a2a import reading, wire
-from corral.bridge.a2a.caller import Caller, Endpoint
-from corral.bridge.a2a.reading import BadAnswerError
+from corral.bridge.a2a import requests, responses
+from corral.bridge.a2a.client import Caller, Endpoint
+from corral.bridge.a2a.errors import FULL_CODE, Fault, Kind
+from corral.bridge.a2a.requests import Request, Version
+from corral.bridge.a2a.responses import BadAnswerError
 from corral.bridge.a2a.target import Target
-from corral.bridge.a2a.verdict import FULL_CODE, Fault, Kind
-from corral.bridge.a2a.wire import Request, Version
 from corral.bridge.ports import (
     AuthFailed,
     CancelAnswer,
@@ -87,10 +87,10 @@ class HttpAgents:
             enabled = self._caller.target(submission.agent).idempotent
             declared = endpoint.card.idempotent_for_s is not None
             extensions = (cards.IDEMPOTENT_URI,) if enabled and declared else ()
-            return wire.send(endpoint.version, submission, extensions=extensions)
+            return requests.send(endpoint.version, submission, extensions=extensions)
 
         def read(result: dict[str, Any]) -> Task | Reply:
-            answer = reading.sent(result, context_id=submission.context_id or "")
+            answer = responses.sent(result, context_id=submission.context_id or "")
             if isinstance(answer, Task) and submission.task_id is not None:
                 _of_task(answer.view, submission.task_id)
             return answer
@@ -108,8 +108,8 @@ class HttpAgents:
         """The task as it is now."""
         answer = await self._caller.call(
             agent,
-            lambda endpoint: wire.get(endpoint.version, task_id),
-            lambda result: Task(_of_task(reading.view(result), task_id)),
+            lambda endpoint: requests.get(endpoint.version, task_id),
+            lambda result: Task(_of_task(responses.view(result), task_id)),
             effect=False,
         )
         if isinstance(answer, Task):
@@ -120,8 +120,8 @@ class HttpAgents:
         """One cancellation. What became of the task is in the view: it need not be canceled."""
         answer = await self._caller.call(
             agent,
-            lambda endpoint: wire.cancel(endpoint.version, task_id),
-            lambda result: Canceled(_of_task(reading.view(result), task_id)),
+            lambda endpoint: requests.cancel(endpoint.version, task_id),
+            lambda result: Canceled(_of_task(responses.view(result), task_id)),
             effect=True,
         )
         if isinstance(answer, Canceled):
@@ -140,15 +140,15 @@ class HttpAgents:
             return Unsupported()
 
         def read(result: dict[str, Any]) -> tuple[Task | None, str]:
-            tasks, following = reading.listed(result)
+            tasks, following = responses.listed(result)
             for task in tasks:
-                if reading.has_message(task, message_id):
-                    return Task(reading.view(task, context_id=context_id)), ""
+                if responses.has_message(task, message_id):
+                    return Task(responses.view(task, context_id=context_id)), ""
             return None, following
 
         token = ""
         for _ in range(LIST_PAGES_MAX):
-            page = wire.list_tasks(context_id, token)
+            page = requests.list_tasks(context_id, token)
             answer = await self._caller.call(
                 agent, functools.partial(_same, page), read, effect=False
             )

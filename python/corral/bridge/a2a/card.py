@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from corral.bridge.a2a import reading
-from corral.bridge.a2a.reading import BadAnswerError
-from corral.bridge.a2a.wire import Version
+from corral.bridge.a2a import responses
+from corral.bridge.a2a.requests import Version
+from corral.bridge.a2a.responses import BadAnswerError
 
 # Declares that a message which comes again under its id is not begun a second time; the
 # parameter says for how long (docs/reference/bridge-a2a.md).
@@ -70,7 +70,7 @@ def paths(path: str) -> tuple[str, ...]:
 
 def parse(body: bytes) -> AgentCard:
     """A card. `BadAnswerError` when the document is none at all; faults in parts are left out."""
-    card = reading.document(body)
+    card = responses.document(body)
     if not isinstance(card, dict) or not isinstance(card.get("name"), str):
         raise BadAnswerError("a2a_card_invalid")
     interfaces = tuple(_interfaces(card))
@@ -78,7 +78,7 @@ def parse(body: bytes) -> AgentCard:
         raise BadAnswerError("a2a_card_invalid")
     extensions = list(_extensions(card))
     return AgentCard(
-        name=reading.clean(card["name"])[: reading.NAME_MAX_CHARS],
+        name=responses.clean(card["name"])[: responses.NAME_MAX_CHARS],
         interfaces=interfaces,
         idempotent_for_s=_retention_s(extensions),
         required=tuple(

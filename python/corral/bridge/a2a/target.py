@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from corral.bridge.a2a.wire import Version
+from corral.bridge.a2a.requests import Version
 from corral.core.errors import ConfigError
 
 TOKEN_MAX_BYTES: Final = 8192

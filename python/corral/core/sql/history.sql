@@ -1,4 +1,4 @@
--- The history of a database's migrations, kept by corral.core.database in every database of ours.
+-- The history of a database's migrations, kept by corral.core.sqlite.files in every database of ours.
 
 -- name: used
 -- Is there anything in the file yet?

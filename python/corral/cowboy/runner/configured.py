@@ -4,8 +4,8 @@ from collections.abc import Mapping
 
 from corral.core.errors import ConfigError
 from corral.cowboy.config import EchoRunner, Runner, SourcesFile, TamqRunner
-from corral.cowboy.runner.domain import REPLY_MAX_BYTES_LIMIT
 from corral.cowboy.runner.plan import EchoPlan, ExecPlan, OutputRules, Plan, TamqPlan
+from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
 
 
 def plans(sources: SourcesFile, inherited: Mapping[str, str] | None = None) -> dict[str, Plan]:

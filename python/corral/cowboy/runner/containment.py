@@ -16,8 +16,8 @@ from corral.core import logs
 from corral.cowboy.runner import cgroup as cgroups
 from corral.cowboy.runner import processes
 from corral.cowboy.runner.processes import Process
-from corral.cowboy.runner.proof import CLEAN_SCANS, SCAN_PAUSE_FIRST_S, Marks, Scanner
 from corral.cowboy.runner.recovery import end_cgroup
+from corral.cowboy.runner.verify_exit import CLEAN_SCANS, SCAN_PAUSE_FIRST_S, Marks, Scanner
 
 _log = logs.get("cowboy.runner")
 

@@ -18,15 +18,16 @@ from corral.core import logs, sockets
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.cowboy.runner import cgroup as cgroups
-from corral.cowboy.runner import domain, processes, transport
-from corral.cowboy.runner.book import RunBook
+from corral.cowboy.runner import processes, protocol
+from corral.cowboy.runner import server as transport
+from corral.cowboy.runner.active_runs import RunBook
 from corral.cowboy.runner.cgroup import CgroupRoot
-from corral.cowboy.runner.domain import Welcome
 from corral.cowboy.runner.plan import Plan
+from corral.cowboy.runner.protocol import Welcome
 from corral.cowboy.runner.recovery import recover
+from corral.cowboy.runner.server import RunnerServer
 from corral.cowboy.runner.starter import Starter
 from corral.cowboy.runner.store import RecordStore
-from corral.cowboy.runner.transport import RunnerServer
 
 EXIT_OK = 0
 EXIT_INTERNAL = 70
@@ -114,7 +115,7 @@ class _Runner:
         return RunnerServer(
             listener,
             self._options.agent,
-            Welcome(domain.PROTOCOL_VERSION, new_uuid(), boot),
+            Welcome(protocol.PROTOCOL_VERSION, new_uuid(), boot),
             served,
             self._changed.set,
         )

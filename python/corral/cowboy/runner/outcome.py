@@ -4,8 +4,8 @@ import json
 from dataclasses import dataclass
 from enum import StrEnum
 
-from corral.cowboy.runner.domain import REPLY_OUTCOMES, RunOutcome, RunResult
 from corral.cowboy.runner.plan import OutputRules
+from corral.cowboy.runner.protocol import REPLY_OUTCOMES, RunOutcome, RunResult
 
 SIGKILL = 9
 

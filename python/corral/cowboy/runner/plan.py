@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from corral.cowboy.runner.domain import PrepareRequest
+from corral.cowboy.runner.protocol import PrepareRequest
 
 DEFAULT_ENVIRONMENT: Mapping[bytes, bytes] = {
     b"PATH": b"/usr/local/bin:/usr/bin:/bin",

@@ -17,8 +17,8 @@ from corral.cowboy.runner import cgroup as cgroups
 from corral.cowboy.runner import processes
 from corral.cowboy.runner.cgroup import CgroupRoot
 from corral.cowboy.runner.processes import Process
-from corral.cowboy.runner.proof import CLEAN_SCANS, STUCK_WARNING_EVERY_S, TokensOf
 from corral.cowboy.runner.store import RecordPhase, RecordStore, RunRecord
+from corral.cowboy.runner.verify_exit import CLEAN_SCANS, STUCK_WARNING_EVERY_S, TokensOf
 
 RECOVER_BEFORE = register("runner.recover.before", "records are read, nothing is killed yet")
 RECOVER_KILLED = register("runner.recover.killed", "old runs are gone, their records are not")

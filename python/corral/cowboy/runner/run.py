@@ -11,11 +11,11 @@ from pathlib import PurePath
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.runner import spawn
 from corral.cowboy.runner.containment import Containment
-from corral.cowboy.runner.domain import RunIdentity, RunOutcome, RunPhase, RunResult
 from corral.cowboy.runner.outcome import Cause, End, classify
 from corral.cowboy.runner.plan import EchoPlan, ExecPlan
+from corral.cowboy.runner.protocol import RunIdentity, RunOutcome, RunPhase, RunResult
 from corral.cowboy.runner.spawn import Child
-from corral.cowboy.runner.watched import watched
+from corral.cowboy.runner.tasks import watched
 
 RUN_OVER = register("runner.run.over", "a run is proven gone, its result is not held yet")
 

@@ -15,7 +15,6 @@ from corral.cowboy.runner.containment import (
     GroupContainment,
     Strays,
 )
-from corral.cowboy.runner.domain import PrepareRequest
 from corral.cowboy.runner.plan import (
     EchoPlan,
     ExecPlan,
@@ -24,10 +23,11 @@ from corral.cowboy.runner.plan import (
     TamqPlan,
     run_environment,
 )
-from corral.cowboy.runner.proof import Scanner
+from corral.cowboy.runner.protocol import PrepareRequest
 from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.spawn import Child
 from corral.cowboy.runner.store import RecordPhase, RecordStore, RunRecord
+from corral.cowboy.runner.verify_exit import Scanner
 from corral.cowboy.runner.wake import TamqRun
 
 RUNS_MAX = 1024

@@ -24,17 +24,17 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
-from corral.cowboy.runner.domain import (
+from corral.cowboy.runner.outcome import Cause
+from corral.cowboy.runner.plan import TamqPlan
+from corral.cowboy.runner.protocol import (
     PrepareRequest,
     RunIdentity,
     RunOutcome,
     RunPhase,
     RunResult,
 )
-from corral.cowboy.runner.outcome import Cause
-from corral.cowboy.runner.plan import TamqPlan
 from corral.cowboy.runner.tamq_client import AskError, ask, is_live
-from corral.cowboy.runner.watched import watched
+from corral.cowboy.runner.tasks import watched
 
 WAKE_SENDING = register("runner.wake.sending", "the record says went, TAMQ was not asked")
 WAKE_SENT = register("runner.wake.sent", "TAMQ has admitted the wake, nothing of that is noted")

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from corral.core.clock import mono_s
 from corral.tamq.errors import InvalidRequestError
-from corral.tamq.store import Peer
+from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal import hostwire, process
 from corral.tamq.terminal.base import (
     Injection,

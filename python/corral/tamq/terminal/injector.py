@@ -28,7 +28,7 @@ from typing import Final
 
 from corral.core.clock import Clock, SystemClock
 from corral.core.crashpoints import crashpoint
-from corral.tamq.terminal import points
+from corral.tamq.terminal import crashpoints
 from corral.tamq.terminal.base import (
     INJECT_MAX_MS,
     LOOK_MAX_MS,
@@ -246,14 +246,14 @@ class _Attempt:
         if paste is None:
             bracketed = is_bracketed(sight, self._profile)
             paste = render(wake, one_line=not bracketed)
-            crashpoint(points.TYPING)
+            crashpoint(crashpoints.TYPING)
             self.typed = True  # until it is known that it did not
             try:
                 await self._port.paste(paste, bracketed=bracketed)
             except NotWrittenError as error:
                 self.typed = False
                 return Injection(Outcome.NOT_READY, error.reason)
-            crashpoint(points.PASTED)
+            crashpoint(crashpoints.PASTED)
             self.pasted = True
             return await self._after_paste(paste)
         self.typed = True
@@ -290,7 +290,7 @@ class _Attempt:
             except NotWrittenError as error:
                 return self._end(Outcome.NOT_SUBMITTED, error.reason)
             self.enters += 1
-            crashpoint(points.SUBMITTED)
+            crashpoint(crashpoints.SUBMITTED)
             ended = await self._drained(paste)
             if ended is not None:
                 return ended

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from corral.core import logs, sockets
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.tamq import transport
+from corral.tamq.daemon import server as transport
 from corral.tamq.terminal import process
 from corral.tamq.terminal.base import Address, PtyAddress
 from corral.tamq.terminal.host import Host

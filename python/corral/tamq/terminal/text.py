@@ -6,7 +6,7 @@
 
 The id is random and made after the body was admitted, so no body holds the line that ends it; if
 one did, the id in it would be shown broken. So everything up to the end line with the id of the
-first line is body, whatever it looks like (field case F30).
+first line is body, whatever it looks like.
 """
 
 import re

@@ -1,0 +1,1 @@
+"""Inbound Matrix traffic: transactions, mentions and invites."""

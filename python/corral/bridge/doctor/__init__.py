@@ -1,0 +1,1 @@
+"""`a2a-bridge doctor`: collect facts, then check them."""

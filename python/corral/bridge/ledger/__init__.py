@@ -1,0 +1,1 @@
+"""The PostgreSQL ledger: admission, jobs, leases and locks."""

@@ -1,0 +1,1 @@
+"""The `cowboy run` process and the handlers of its control socket."""

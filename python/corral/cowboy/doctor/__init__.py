@@ -1,0 +1,1 @@
+"""`cowboy doctor`: collect facts about an agent, then check them."""

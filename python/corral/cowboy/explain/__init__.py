@@ -1,0 +1,1 @@
+"""`cowboy explain` and `cowboy resubmit`: investigate one message."""

@@ -1,0 +1,1 @@
+"""Redis Streams access: connections, the consumer group and operator commands."""

@@ -1,0 +1,1 @@
+"""`corral-gateway doctor`: collect facts, then check them."""

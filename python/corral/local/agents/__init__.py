@@ -1,0 +1,1 @@
+"""Small agents for the demo and the tests."""

@@ -1,0 +1,1 @@
+"""Check the record of a run against the guarantees."""

@@ -1,0 +1,1 @@
+"""The demo's result, in the terminal and as HTML."""

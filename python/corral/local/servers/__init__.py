@@ -1,0 +1,1 @@
+"""Start and supervise Redis, PostgreSQL and Synapse as local processes."""

@@ -1,0 +1,1 @@
+"""Configure and run Corral's services in one local directory."""

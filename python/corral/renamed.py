@@ -1,0 +1,249 @@
+"""Keep the import paths of release 0.1 working, with a DeprecationWarning.
+
+Names in the table are relative to `corral`. Nothing is imported until an old name is used.
+"""
+
+import importlib
+import sys
+import warnings
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import CodeType, ModuleType
+
+# "old.module": "new.module" for a whole module. If the old name is a package today, that package
+# forwards its unknown attributes.
+# "module:name": "other.module:name" for one name that left a module. Both are current modules.
+RENAMED = {
+    "backup.appendonly": "backup.redis_aof",
+    "backup.ledger": "backup.postgres",
+    "backup.making": "backup.create",
+    "backup.places": "backup.paths",
+    "backup.restoring": "backup.restore",
+    "bridge.a2a.caller": "bridge.a2a.client",
+    "bridge.a2a.examination": "bridge.a2a.card_checks",
+    "bridge.a2a.reading": "bridge.a2a.responses",
+    "bridge.a2a.verdict": "bridge.a2a.errors",
+    "bridge.a2a.wire": "bridge.a2a.requests",
+    "bridge.admission": "bridge.ledger.admission",
+    "bridge.audit": "bridge.ledger.audit",
+    "bridge.calls": "bridge.worker.submit",
+    "bridge.catchup": "bridge.appservice.catchup",
+    "bridge.cli_card": "bridge.cli.card",
+    "bridge.cli_jobs": "bridge.cli.jobs",
+    "bridge.controls": "bridge.worker.controls",
+    "bridge.coordinator": "bridge.worker.coordinator",
+    "bridge.counts": "bridge.ledger.metrics",
+    "bridge.database": "bridge.ledger.database",
+    "bridge.doctor": "bridge.doctor.checks",
+    "bridge.doctor_facts": "bridge.doctor.collect",
+    "bridge.events": "bridge.appservice.events",
+    "bridge.http": "bridge.appservice.server",
+    "bridge.identities": "bridge.ids",
+    "bridge.intake": "bridge.ledger.admission_plan",
+    "bridge.jobs": "bridge.ledger.jobs",
+    "bridge.joining": "bridge.appservice.invites",
+    "bridge.machine": "bridge.worker.context",
+    "bridge.matrix.contents": "bridge.matrix.messages",
+    "bridge.matrix.news": "bridge.matrix.sync",
+    "bridge.matrix.rooms": "bridge.matrix.client",
+    "bridge.mentions": "bridge.appservice.mentions",
+    "bridge.operations": "bridge.ledger.admin",
+    "bridge.points": "bridge.crashpoints",
+    "bridge.posting": "bridge.worker.send_event",
+    "bridge.projection": "bridge.worker.reply",
+    "bridge.registration": "bridge.appservice.registration",
+    "bridge.replica": "bridge.ledger.leader_lock",
+    "bridge.session": "bridge.ledger.worker_lock",
+    "bridge.waiting": "bridge.worker.poll",
+    "bridge.worker": "bridge.worker.dispatch",
+    "core.database": "core.sqlite.files",
+    "core.group": "core.sqlite.request",
+    "core.reader": "core.sqlite.reader",
+    "core.sqlite": "core.sqlite.writer",
+    "cowboy.access": "cowboy.streams.admin_access",
+    "cowboy.book": "cowboy.engine.open_turns",
+    "cowboy.cli": "cowboy.cli.common",
+    "cowboy.cli_doctor": "cowboy.cli.doctor",
+    "cowboy.cli_inspect": "cowboy.cli.explain",
+    "cowboy.cli_reply": "cowboy.cli.reply",
+    "cowboy.cli_turns": "cowboy.cli.turns",
+    "cowboy.columns": "cowboy.engine.rows",
+    "cowboy.control": "cowboy.control_socket",
+    "cowboy.daemon": "cowboy.daemon.service",
+    "cowboy.diagnosis": "cowboy.doctor.checks",
+    "cowboy.engine": "cowboy.engine.engine",
+    "cowboy.evidence": "cowboy.explain.collect_redis",
+    "cowboy.examination": "cowboy.doctor.collect",
+    "cowboy.examined": "cowboy.doctor.facts",
+    "cowboy.explaining": "cowboy.explain.rules",
+    "cowboy.facts": "cowboy.explain.facts",
+    "cowboy.gauges": "cowboy.daemon.metrics",
+    "cowboy.hostfacts": "cowboy.doctor.collect_host",
+    "cowboy.inquiry": "cowboy.daemon.lookup_handlers",
+    "cowboy.intake": "cowboy.engine.intake",
+    "cowboy.investigate": "cowboy.explain.collect",
+    "cowboy.machine": "cowboy.engine.machine",
+    "cowboy.netns": "cowboy.streams.netns",
+    "cowboy.operations": "cowboy.daemon.control_handlers",
+    "cowboy.outgoing": "cowboy.engine.outgoing",
+    "cowboy.points": "cowboy.crashpoints",
+    "cowboy.probing": "cowboy.doctor.acl_probe",
+    "cowboy.redisconn": "cowboy.streams.connection",
+    "cowboy.redisops": "cowboy.streams.admin",
+    "cowboy.replying": "cowboy.daemon.reply_handlers",
+    "cowboy.report": "cowboy.cli.status",
+    "cowboy.resubmitting": "cowboy.explain.resubmit",
+    "cowboy.runner.book": "cowboy.runner.active_runs",
+    "cowboy.runner.domain": "cowboy.runner.protocol",
+    "cowboy.runner.inherited": "cowboy.runner.environment",
+    "cowboy.runner.proof": "cowboy.runner.verify_exit",
+    "cowboy.runner.transport": "cowboy.runner.server",
+    "cowboy.runner.watched": "cowboy.runner.tasks",
+    "cowboy.runner_client": "cowboy.daemon.runner_client",
+    "cowboy.session": "cowboy.engine.session",
+    "cowboy.store": "cowboy.engine.store",
+    "cowboy.tamqfacts": "cowboy.doctor.collect_tamq",
+    "cowboy.tick": "cowboy.engine.tick",
+    "cowboy.transport": "cowboy.streams.consumer",
+    "cowboy.view": "cowboy.cli.tables",
+    "cowboy.view_case": "cowboy.cli.explain_output",
+    "cowboy.view_doctor": "cowboy.cli.doctor_output",
+    "gateway.doctor": "gateway.doctor.checks",
+    "gateway.facts": "gateway.doctor.collect",
+    "gateway.figures": "gateway.metrics",
+    "gateway.http": "gateway.server",
+    "gateway.looking": "gateway.task_queries",
+    "gateway.points": "gateway.crashpoints",
+    "gateway.redislink": "gateway.redis_connection",
+    "gateway.stream": "gateway.relay",
+    "gateway.upkeep": "gateway.expiry",
+    "local.a2a_script": "local.agents.a2a_script",
+    "local.a2a_tasks": "local.agents.a2a_tasks",
+    "local.agent": "local.agents.scripted",
+    "local.bridge_stack": "local.stack.bridge",
+    "local.client": "local.servers.redis_client",
+    "local.collect": "local.scenarios.collect",
+    "local.deployment": "local.stack.cowboy",
+    "local.echo_agent": "local.agents.a2a_echo",
+    "local.evidence": "local.checker.evidence",
+    "local.faults": "local.scenarios.faults",
+    "local.front": "local.stack.gateway",
+    "local.gateway_side": "local.stack.agent_host",
+    "local.ledger": "local.checker.ledger",
+    "local.loopback": "local.servers.ports",
+    "local.matrix": "local.servers.matrix_client",
+    "local.mentions": "local.scenarios.mentions",
+    "local.mentions_model": "local.checker.mentions",
+    "local.model": "local.checker.inbound",
+    "local.page": "local.report.html_page",
+    "local.pilot": "local.scenarios.live_session",
+    "local.pilot_session": "local.agents.reply_session",
+    "local.plan": "local.stack.plan",
+    "local.postgres": "local.servers.postgres",
+    "local.report": "local.report.terminal",
+    "local.rules": "local.checker.rules",
+    "local.rules_runs": "local.checker.rules_runs",
+    "local.run_page": "local.report.html_data",
+    "local.scout": "local.agents.uppercase",
+    "local.server": "local.servers.process",
+    "local.servers": "local.servers.redis",
+    "local.session": "local.agents.ack_session",
+    "local.supervisor": "local.servers.supervisor",
+    "local.synapse": "local.servers.synapse",
+    "local.synapse_module": "local.servers.synapse_module",
+    "local.tether": "local.servers.tether",
+    "local.topology": "local.stack.topology",
+    "local.wait": "local.servers.wait",
+    "local.wakes": "local.scenarios.wakes",
+    "local.wakes_model": "local.checker.wakes",
+    "local.workload": "local.stack.workload",
+    "tamq.admission": "tamq.storage.admission",
+    "tamq.ask": "tamq.cli.connect",
+    "tamq.capture": "tamq.daemon.capture",
+    "tamq.cli_complete": "tamq.cli.completion",
+    "tamq.cli_messages": "tamq.cli.messages",
+    "tamq.cli_sessions": "tamq.cli.sessions",
+    "tamq.daemon": "tamq.daemon.service",
+    "tamq.deliverer": "tamq.delivery.deliverer",
+    "tamq.doctor": "tamq.cli.doctor",
+    "tamq.host": "tamq.host_config",
+    "tamq.intake": "tamq.daemon.send_batcher",
+    "tamq.keep": "tamq.cli.keepalive",
+    "tamq.lane": "tamq.delivery.endpoint_worker",
+    "tamq.operations": "tamq.daemon.handlers",
+    "tamq.points": "tamq.crashpoints",
+    "tamq.replay": "tamq.cli.replay",
+    "tamq.requests": "tamq.protocol.requests",
+    "tamq.roster": "tamq.storage.endpoints",
+    "tamq.rows": "tamq.storage.rows",
+    "tamq.schedule": "tamq.delivery.schedule",
+    "tamq.schema": "tamq.protocol.schema",
+    "tamq.sessions": "tamq.delivery.open_terminal",
+    "tamq.store": "tamq.storage.messages",
+    "tamq.terminal.points": "tamq.terminal.crashpoints",
+    "tamq.transport": "tamq.daemon.server",
+    "tamq.wire": "tamq.protocol.frames",
+}
+_LOST_NAMES = frozenset(old.partition(":")[0] for old in RENAMED if ":" in old)
+
+
+def _warn(old: str, new: str, stacklevel: int) -> None:
+    message = f"corral.{old} has moved to corral.{new}".replace(":", ".")
+    warnings.warn(message, DeprecationWarning, stacklevel=stacklevel + 1)
+
+
+def _forward(module: ModuleType, name: str) -> object:
+    """Look up an attribute that `module` had in the release."""
+    here = module.__name__.removeprefix("corral.")
+    new = RENAMED.get(f"{here}:{name}")
+    # `from package import submodule` asks for the attribute before it imports the submodule.
+    if not new and here in RENAMED and not PathFinder.find_spec(name, module.__path__):
+        new = f"{RENAMED[here]}:{name}"
+    if new and (name == "__all__" or not name.startswith("__")):
+        home, _, attribute = RENAMED.get(new, new).partition(":")
+        names = vars(importlib.import_module(f"corral.{home}"))
+        if name == "__all__":  # for `from old import *`
+            return names.get(name) or [each for each in names if not each.startswith("_")]
+        if attribute in names:
+            _warn(f"{here}:{name}", f"{home}:{attribute}", stacklevel=3)
+            return names[attribute]
+    raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+
+class _ForwardingLoader(SourceFileLoader):
+    """Load a current module and let it forward the names that it lost."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        vars(module)["__getattr__"] = lambda name: _forward(module, name)
+
+
+class _AliasLoader(SourceFileLoader):
+    """Make an old module name refer to the new module itself, so that both share their state."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        old = self.name.removeprefix("corral.")
+        _warn(old, RENAMED[old], stacklevel=2)
+        sys.modules[self.name] = importlib.import_module(f"corral.{RENAMED[old]}")
+
+    def get_code(self, fullname: str) -> CodeType:
+        """Serve `python -m OLD_NAME`."""
+        new = f"corral.{RENAMED[fullname.removeprefix('corral.')]}"
+        source = f"import runpy; runpy.run_module({new!r}, run_name='__main__', alter_sys=True)"
+        return compile(source, self.path, "exec")
+
+
+class Finder:
+    """The entry in `sys.meta_path` that serves the table."""
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        package, _, name = fullname.partition(".")
+        if package != "corral" or not (name in RENAMED or name in _LOST_NAMES):
+            return None
+        spec = PathFinder.find_spec(fullname, path, target)
+        if spec is None or spec.origin is None:
+            return ModuleSpec(fullname, _AliasLoader(fullname, __file__), origin=__file__)
+        spec.loader = _ForwardingLoader(fullname, spec.origin)
+        return spec

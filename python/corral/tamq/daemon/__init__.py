@@ -1,0 +1,1 @@
+"""The TAMQ server process and its request handlers."""

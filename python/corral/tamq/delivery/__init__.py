@@ -1,0 +1,1 @@
+"""Schedule queued messages and deliver them to terminals."""

@@ -1,0 +1,1 @@
+"""The socket protocol: frames, request validation and the JSON Schema."""

@@ -1,0 +1,1 @@
+"""The SQLite queue of messages and endpoints."""
