@@ -135,7 +135,7 @@ def test_the_text_of_a_foreign_exception_is_withheld_wherever_it_stands(
     assert held not in told
     assert "not stored" in told
     assert "KeyError" in told
-    assert told.count("test_core_logs.py") >= 3
+    assert told.count("test_logs.py") >= 3
 
 
 def test_the_level_is_a_threshold(stderr: Stderr) -> None:
