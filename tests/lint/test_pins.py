@@ -55,7 +55,8 @@ def test_floor_is_the_lower_bound_and_ceiling_is_in_the_range(name: str) -> None
 @pytest.mark.parametrize("name", ["floor", "ceiling"])
 def test_only_dependencies_and_test_tools_are_asked_for(name: str) -> None:
     tools = asked_for(REQUIREMENTS / "test.in")
-    assert set(asked_for(REQUIREMENTS / f"{name}.in")) == set(dependencies()) | set(tools)
+    linters = {"import-linter"} if name == "ceiling" else set()
+    assert set(asked_for(REQUIREMENTS / f"{name}.in")) == set(dependencies()) | set(tools) | linters
 
 
 @pytest.mark.parametrize("name", PINNED)
