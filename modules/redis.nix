@@ -2,7 +2,7 @@
 { config, lib, ... }:
 let
   cfg = config.services.cowboy;
-  derived = import ./derived.nix { inherit lib cfg; };
+  derived = import ./cowboy/derived.nix { inherit lib cfg; };
   settings = derived.topology.redis.settings;
 
   # Options of nixpkgs' module; the other settings are written as they are.

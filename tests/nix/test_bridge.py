@@ -17,7 +17,7 @@ from tests.nix.render.outputs import BuildError
 
 EXAMPLE = nix.EXAMPLES / "bridge-remote-postgres.nix"
 SCRIPTS = [
-    nix.ROOT / "services" / name for name in ("make-tokens.sh", "a2a-bridge/registration.sh")
+    nix.ROOT / "modules" / name for name in ("common/make-tokens.sh", "bridge/registration.sh")
 ]
 BRIDGE, REGISTRATION = "a2a-bridge.service", "a2a-bridge-registration.service"
 EXPOSURE_MAX = 2.0

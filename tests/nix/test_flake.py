@@ -50,7 +50,7 @@ def edit(file: str, old: str, new: str) -> Callable[[Path], None]:
             id="an example's option",
         ),
         pytest.param(
-            edit("services/cowboy/package.nix", "structlog,", "structlog,\n    absent,"),
+            edit("services/corral/package.nix", "structlog,", "structlog,\n    absent,"),
             "absent",
             id="the package's dependencies",
         ),
@@ -113,7 +113,7 @@ def test_the_package_needs_what_the_distribution_needs() -> None:
     """Both lists are written by hand: a package that lacks one fails only when it is built."""
     project = tomllib.loads((nix.ROOT / "python" / "pyproject.toml").read_text(encoding="utf-8"))
     needed = {re.split(r"[\[<>=]", one)[0] for one in project["project"]["dependencies"]}
-    text = (nix.ROOT / "services" / "cowboy" / "package.nix").read_text(encoding="utf-8")
+    text = (nix.ROOT / "services" / "corral" / "package.nix").read_text(encoding="utf-8")
     listed = re.search(r"dependencies = \[([^\]]*)\]", text)
     assert listed is not None
     assert set(listed[1].split()) == needed

@@ -16,7 +16,7 @@ from tests.nix.render.outputs import BuildError
 EXAMPLE = nix.EXAMPLES / "bridge-and-gateway.nix"
 OTHER_HOST = nix.EXAMPLES / "two-hosts" / "agents.nix"
 PROXY = "a2a-gateway-listen.service"
-SCRIPT = nix.ROOT / "services" / "make-tokens.sh"
+SCRIPT = nix.ROOT / "modules" / "common" / "make-tokens.sh"
 GATEWAY, TOKENS = "a2a-gateway.service", "a2a-gateway-tokens.service"
 EXPOSURE_MAX = 2.0
 

@@ -123,7 +123,9 @@ def test_a_session_is_woken_through_the_tamq_of_the_runners_user() -> None:
         'services.tamq = { runtimeDir = "/run/queues"; users.alice = { }; }; '
         "users.users.alice.isNormalUser = true; } ]"
     )
-    derived = "(import ../../modules/derived.nix { inherit lib; cfg = config.services.cowboy; })"
+    derived = (
+        "(import ../../modules/cowboy/derived.nix { inherit lib; cfg = config.services.cowboy; })"
+    )
     found = hosts.one(
         modules,
         "{ file = builtins.fromJSON "

@@ -11,7 +11,7 @@ import pytest
 from tests.nix import nix, rendered_hosts
 
 EXAMPLE = nix.EXAMPLES / "bridge-remote-postgres.nix"
-SCRIPT = nix.ROOT / "services" / "operator.sh"
+SCRIPT = nix.ROOT / "modules" / "common" / "operator.sh"
 only_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root is let through")
 
 

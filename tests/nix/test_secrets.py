@@ -13,7 +13,7 @@ import pytest
 
 from tests.nix import nix
 
-SCRIPT = nix.ROOT / "modules" / "secrets.sh"
+SCRIPT = nix.ROOT / "modules" / "secrets" / "secrets.sh"
 ACL = (
     "user default off resetpass ~* resetchannels -@all +@write\n"
     "user agent-a on #@redis-agent-a@ resetchannels -@all ~a:* +get\n"

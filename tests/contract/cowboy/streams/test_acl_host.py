@@ -26,7 +26,7 @@ from tests.contract import acl_policy as policy
 
 ROOT = Path(__file__).resolve().parents[4]
 ACL = ROOT / "tests" / "nix" / "samples" / "meeting-names.acl"
-SCRIPT = ROOT / "modules" / "secrets.sh"
+SCRIPT = ROOT / "modules" / "secrets" / "secrets.sh"
 SOURCES = {"a": "b-c", "a-b": "c", "operator": "a", "source": "a"}
 OWNERS = [f"{agent}:{source}" for agent, source in SOURCES.items()]
 # What the names could be taken for.

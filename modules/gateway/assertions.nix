@@ -3,12 +3,12 @@
 { config, lib, ... }:
 let
   cfg = config.services.a2a-gateway;
-  derived = import ./gateway-derived.nix { inherit lib config; };
-  cowboy = import ./derived.nix {
+  derived = import ./derived.nix { inherit lib config; };
+  cowboy = import ../cowboy/derived.nix {
     inherit lib;
     cfg = config.services.cowboy;
   };
-  checks = (import ./lib).checks;
+  checks = (import ../lib).checks;
 
   at = path: "services.a2a-gateway.${path}";
   problem = message: {

@@ -8,10 +8,10 @@
 let
   inherit (lib) mkEnableOption mkOption types;
   format = pkgs.formats.json { };
-  optionTypes = import ./option-types.nix { inherit lib; };
-  derived = import ./gateway-derived.nix { inherit lib config; };
+  optionTypes = import ../common/option-types.nix { inherit lib; };
+  derived = import ./derived.nix { inherit lib config; };
 
-  inherit (import ./settings-options.nix { inherit lib; }) setting count time;
+  inherit (import ../common/settings-options.nix { inherit lib; }) setting count time;
   nameOf =
     name: what:
     mkOption {
@@ -94,8 +94,8 @@ in
     package = mkOption {
       type = types.package;
       default =
-        pkgs.corral-gateway or (pkgs.callPackage ../services/gateway/package.nix {
-          corral = pkgs.callPackage ../services/cowboy/package.nix { };
+        pkgs.corral-gateway or (pkgs.callPackage ../../services/gateway/package.nix {
+          corral = pkgs.callPackage ../../services/corral/package.nix { };
         });
       defaultText = lib.literalExpression "pkgs.corral-gateway, from the overlay or built here";
       description = "The package with the program `corral-gateway`.";
@@ -148,7 +148,7 @@ in
       '';
     };
 
-    metrics.rules = optionTypes.ourFile ../monitoring/gateway.rules.yml ''
+    metrics.rules = optionTypes.ourFile ../../monitoring/gateway.rules.yml ''
       Alert rules on the gateway's metrics, each with a runbook, for
       `services.prometheus.ruleFiles`. They are written where those of the agents are.
     '';

@@ -6,7 +6,7 @@ let
   inherit (config) services;
   gateway = services.a2a-gateway;
   bridge = services.a2a-bridge;
-  derived = import ./derived.nix {
+  derived = import ./cowboy/derived.nix {
     inherit lib;
     cfg = services.cowboy;
   };

@@ -2,7 +2,7 @@
 { lib, format }:
 let
   inherit (lib) mkOption types;
-  optionTypes = import ./option-types.nix { inherit lib; };
+  optionTypes = import ../common/option-types.nix { inherit lib; };
   sourceOptions = import ./source-options.nix { inherit lib; };
 
   settings = types.submodule {

@@ -8,7 +8,7 @@
 }:
 let
   cfg = config.services.cowboy;
-  derived = import ./derived.nix { inherit lib cfg; };
+  derived = import ../cowboy/derived.nix { inherit lib cfg; };
   inherit (derived) paths;
   server = config.services.redis.servers.cowboy;
 
@@ -37,7 +37,7 @@ let
   };
 
   # What a root unit that reads secrets and writes two files needs not have.
-  hardening = import ../services/hardening.nix // {
+  hardening = import ../common/hardening.nix // {
     CapabilityBoundingSet = [
       "CAP_CHOWN"
       "CAP_DAC_READ_SEARCH"

@@ -2,7 +2,7 @@
 # file take everything that is a name, a path or a table from here.
 { lib, cfg }:
 let
-  corral = import ./lib;
+  corral = import ../lib;
   inherit (corral) names;
 
   withoutNulls = lib.filterAttrs (_: value: value != null);

@@ -3,7 +3,7 @@
 let
   inherit (lib) mkEnableOption mkOption types;
   format = pkgs.formats.json { };
-  optionTypes = import ./option-types.nix { inherit lib; };
+  optionTypes = import ../common/option-types.nix { inherit lib; };
   agentOptions = import ./agent-options.nix { inherit lib format; };
 
   destination = types.submodule {
@@ -112,7 +112,7 @@ in
 
     package = mkOption {
       type = types.package;
-      default = pkgs.corral or (pkgs.callPackage ../services/cowboy/package.nix { });
+      default = pkgs.corral or (pkgs.callPackage ../../services/corral/package.nix { });
       defaultText = lib.literalExpression "pkgs.corral, from the overlay or built here";
       description = "The package with the program `cowboy`.";
     };
@@ -151,12 +151,12 @@ in
       '';
     };
 
-    metrics.rules = optionTypes.ourFile ../monitoring/cowboy.rules.yml ''
+    metrics.rules = optionTypes.ourFile ../../monitoring/cowboy.rules.yml ''
       Alert rules on these metrics, each with a runbook:
       `services.prometheus.ruleFiles = [ config.services.cowboy.metrics.rules ];`
     '';
 
-    metrics.dashboard = optionTypes.ourFile ../monitoring/cowboy.dashboard.json ''
+    metrics.dashboard = optionTypes.ourFile ../../monitoring/cowboy.dashboard.json ''
       A dashboard of these metrics for Grafana: the `options.path` of a provider in
       `services.grafana.provision.dashboards.settings`.
     '';

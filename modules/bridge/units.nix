@@ -9,7 +9,7 @@
 let
   cfg = config.services.a2a-bridge;
   synapse = config.services.matrix-synapse;
-  derived = import ../../modules/bridge-derived.nix { inherit lib config; };
+  derived = import ./derived.nix { inherit lib config; };
   hardening = import ./hardening.nix;
   inherit (derived) user;
 
@@ -37,7 +37,7 @@ let
   config' = "/etc/a2a-bridge/settings.json";
   program = lib.getExe' cfg.package "a2a-bridge";
 
-  operator = import ../operator.nix {
+  operator = import ../common/operator.nix {
     inherit config lib pkgs;
     inherit (cfg) package;
     name = "a2a-bridge";
@@ -102,7 +102,7 @@ in
             lib.genAttrs derived.made derived.tokenFile
           );
           unitConfig.RequiresMountsFor = [ derived.state ];
-          script = builtins.readFile ../make-tokens.sh + builtins.readFile ./registration.sh;
+          script = builtins.readFile ../common/make-tokens.sh + builtins.readFile ./registration.sh;
           serviceConfig = hardening // {
             Type = "oneshot";
             RemainAfterExit = true;
@@ -120,7 +120,7 @@ in
         };
 
         ${derived.unit} = lib.mkMerge [
-          (import ../unit.nix)
+          (import ../common/unit.nix)
           holder
           {
             description = "Bridge from Matrix rooms to A2A agents";

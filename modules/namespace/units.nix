@@ -8,7 +8,7 @@
 }:
 let
   cfg = config.services.cowboy;
-  derived = import ./derived.nix { inherit lib cfg; };
+  derived = import ../cowboy/derived.nix { inherit lib cfg; };
   inherit (cfg.namespace) egress;
 
   allow =
@@ -60,8 +60,8 @@ in
         INSIDE_ADDRESS = cfg.namespace.insideAddress;
       };
       restartTriggers = [ rules ];
-      script = builtins.readFile ./namespace-up.sh;
-      preStop = builtins.readFile ./namespace-down.sh;
+      script = builtins.readFile ./up.sh;
+      preStop = builtins.readFile ./down.sh;
       serviceConfig = {
         Type = "oneshot";
         RemainAfterExit = true;

@@ -1,6 +1,6 @@
 # What a TAMQ may not do, although it is a person's process and reaches that person's terminals.
 # docs/explanation/hardening.md says why each line is as it is, and why lines are missing.
-import ../hardening.nix
+import ../common/hardening.nix
 // {
   CapabilityBoundingSet = "";
   IPAddressDeny = "any";

@@ -2,7 +2,7 @@
 # option, where the mistake would else be found by a service at run time, or never.
 { lib }:
 let
-  names = import ./lib/names.nix;
+  names = import ../lib/names.nix;
   inherit (lib) types;
   matches =
     max_bytes: pattern: value:

@@ -9,7 +9,7 @@
 }:
 let
   cfg = config.services.a2a-gateway;
-  derived = import ../../modules/gateway-derived.nix { inherit lib config; };
+  derived = import ./derived.nix { inherit lib config; };
   hardening = import ./hardening.nix;
   inherit (derived) user metricsDirectory;
   hasMetrics = metricsDirectory != null;
@@ -34,7 +34,7 @@ let
   proxy = "${config.systemd.package}/lib/systemd/systemd-socket-proxyd";
 
   # Its settings name the secrets that the running service has.
-  operator = import ../operator.nix {
+  operator = import ../common/operator.nix {
     inherit config lib pkgs;
     inherit (cfg) package;
     name = "corral-gateway";
@@ -120,7 +120,7 @@ in
           stopIfChanged = false;
           environment.TOKENS = lib.concatStringsSep " " derived.made;
           unitConfig.RequiresMountsFor = [ derived.tokens ];
-          script = builtins.readFile ../make-tokens.sh;
+          script = builtins.readFile ../common/make-tokens.sh;
           # The kernel's random numbers are below /proc/sys.
           serviceConfig = removeAttrs hardening [ "ProcSubset" ] // {
             Type = "oneshot";
@@ -135,7 +135,7 @@ in
         };
 
         ${derived.unit} = lib.mkMerge [
-          (import ../unit.nix)
+          (import ../common/unit.nix)
           holder
           {
             description = "A2A server in front of agents";

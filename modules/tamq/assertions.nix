@@ -4,12 +4,12 @@
 let
   cfg = config.services.tamq;
   cowboy = config.services.cowboy;
-  derived = import ./tamq-derived.nix { inherit lib cfg; };
-  agents = import ./derived.nix {
+  derived = import ./derived.nix { inherit lib cfg; };
+  agents = import ../cowboy/derived.nix {
     inherit lib;
     cfg = cowboy;
   };
-  checks = (import ./lib).checks;
+  checks = (import ../lib).checks;
   inherit (derived) users;
 
   longest = checks.socket_path_max_bytes;

@@ -1,7 +1,7 @@
 # What the units of an agent may not do. docs/explanation/hardening.md says why each line of
 # the runner's profile is as it is.
 {
-  daemon = import ../strict.nix // {
+  daemon = import ../common/strict.nix // {
     IPAddressAllow = "localhost";
     IPAddressDeny = "any";
     ProcSubset = "pid";
@@ -12,7 +12,7 @@
   };
 
   # Its processes are the agent's work, which may be anything that the agent's user may do.
-  runner = import ../hardening.nix // {
+  runner = import ../common/hardening.nix // {
     CapabilityBoundingSet = "";
     Delegate = true;
     InaccessiblePaths = [ "-/nix/var/nix/daemon-socket" ];

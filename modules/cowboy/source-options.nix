@@ -3,7 +3,7 @@
 { lib }:
 let
   inherit (lib) mkOption types;
-  optionTypes = import ./option-types.nix { inherit lib; };
+  optionTypes = import ../common/option-types.nix { inherit lib; };
 
   limit =
     description: example:

@@ -1,5 +1,5 @@
 # What the gateway may not do. docs/explanation/hardening.md says why.
-import ../strict.nix
+import ../common/strict.nix
 // {
   IPAddressAllow = "localhost";
   IPAddressDeny = "any";

@@ -2,7 +2,7 @@
 { lib, config }:
 let
   cfg = config.services.a2a-gateway;
-  cowboy = import ./derived.nix {
+  cowboy = import ../cowboy/derived.nix {
     inherit lib;
     cfg = config.services.cowboy;
   };
@@ -32,7 +32,7 @@ rec {
 
   identity = agent: options: names.credential (names.identity.source agent options.source);
 
-  # The passwords of the agents' sources are given by modules/clients.nix.
+  # The passwords of the agents' sources are given by modules/cowboy/clients.nix.
   loadCredential = lib.mapAttrsToList (
     client: options: "client-${client}:${tokenFile client options}"
   ) clients;

@@ -8,7 +8,7 @@
 }:
 let
   cfg = config.services.cowboy;
-  derived = import ../../modules/derived.nix { inherit lib cfg; };
+  derived = import ./derived.nix { inherit lib cfg; };
   hardening = import ./hardening.nix;
   inherit (derived) agents names paths;
 
@@ -48,7 +48,7 @@ let
     )
     + "\n";
 
-  common = import ../unit.nix;
+  common = import ../common/unit.nix;
 
   daemon =
     agent: options:

@@ -8,7 +8,7 @@
 }:
 let
   cfg = config.services.tamq;
-  derived = import ../../modules/tamq-derived.nix { inherit lib cfg; };
+  derived = import ./derived.nix { inherit lib cfg; };
   hardening = import ./hardening.nix;
   inherit (derived) users;
 
@@ -32,7 +32,7 @@ let
 
   unit = user: options: {
     ${derived.unitName user} = lib.mkMerge [
-      (import ../unit.nix)
+      (import ../common/unit.nix)
       {
         description = "TAMQ, the message queue of ${user}'s sessions";
         restartTriggers = [ (settingsFile user options) ];

@@ -53,7 +53,7 @@ python3Packages.callPackage (
     ];
 
     # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
-    # operator's programs (../operator.nix), and runs and sessions their own python3. So the
+    # operator's programs (operator.nix), and runs and sessions their own python3. So the
     # programs are only told where their libraries are, and to leave the user's alone (-s).
     dontWrapPythonPrograms = true;
     postFixup = ''

@@ -4,12 +4,12 @@
 let
   cfg = config.services.a2a-bridge;
   cowboy = config.services.cowboy;
-  derived = import ./bridge-derived.nix { inherit lib config; };
-  agents = import ./derived.nix {
+  derived = import ./derived.nix { inherit lib config; };
+  agents = import ../cowboy/derived.nix {
     inherit lib;
     cfg = cowboy;
   };
-  checks = (import ./lib).checks;
+  checks = (import ../lib).checks;
 
   at = path: "services.a2a-bridge.${path}";
   problem = message: {

@@ -8,10 +8,10 @@
 let
   inherit (lib) mkOption types;
   format = pkgs.formats.json { };
-  optionTypes = import ./option-types.nix { inherit lib; };
+  optionTypes = import ../common/option-types.nix { inherit lib; };
   host = config;
 
-  inherit (import ./settings-options.nix { inherit lib; }) setting count;
+  inherit (import ../common/settings-options.nix { inherit lib; }) setting count;
 
   settings =
     user:
@@ -99,8 +99,8 @@ in
     package = mkOption {
       type = types.package;
       default =
-        pkgs.tamq or (pkgs.callPackage ../services/tamq/package.nix {
-          corral = pkgs.callPackage ../services/cowboy/package.nix { };
+        pkgs.tamq or (pkgs.callPackage ../../services/tamq/package.nix {
+          corral = pkgs.callPackage ../../services/corral/package.nix { };
         });
       defaultText = lib.literalExpression "pkgs.tamq, from the overlay or built here";
       description = "The package with the program `tamq`.";

@@ -8,11 +8,11 @@
 let
   inherit (lib) mkEnableOption mkOption types;
   format = pkgs.formats.json { };
-  optionTypes = import ./option-types.nix { inherit lib; };
-  derived = import ./bridge-derived.nix { inherit lib config; };
+  optionTypes = import ../common/option-types.nix { inherit lib; };
+  derived = import ./derived.nix { inherit lib config; };
   synapse = config.services.matrix-synapse;
 
-  inherit (import ./settings-options.nix { inherit lib; }) setting count time;
+  inherit (import ../common/settings-options.nix { inherit lib; }) setting count time;
   list =
     example: description:
     mkOption {
@@ -166,8 +166,8 @@ in
     package = mkOption {
       type = types.package;
       default =
-        pkgs.a2a-bridge or (pkgs.callPackage ../services/a2a-bridge/package.nix {
-          corral = pkgs.callPackage ../services/cowboy/package.nix { };
+        pkgs.a2a-bridge or (pkgs.callPackage ../../services/a2a-bridge/package.nix {
+          corral = pkgs.callPackage ../../services/corral/package.nix { };
         });
       defaultText = lib.literalExpression "pkgs.a2a-bridge, from the overlay or built here";
       description = "The package with the program `a2a-bridge`.";
@@ -242,7 +242,7 @@ in
       '';
     };
 
-    metrics.rules = optionTypes.ourFile ../monitoring/bridge.rules.yml ''
+    metrics.rules = optionTypes.ourFile ../../monitoring/bridge.rules.yml ''
       Alert rules on the bridge's metrics, each with a runbook, for
       `services.prometheus.ruleFiles`. The bridge shows them at `/metrics` of its port.
     '';
