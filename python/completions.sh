@@ -4,7 +4,7 @@
 completions() {
     local words="$commands --help --version" after
     # One list of words a command; both shells choose by the same case.
-    after="test) candidates='$stages -k' ;;
+    after="test) candidates='$stages --full --quick -k' ;;
         bench) candidates='inbound tamq bridge end-to-end --quick --check --json' ;;
         chaos) candidates='inbound tamq bridge --seeds --seed' ;;
         completions) candidates='bash zsh' ;;
@@ -13,7 +13,7 @@ completions() {
         status) candidates='--dir --watch --json' ;;
         doctor) candidates='--dir --all --json' ;;
         setup) candidates='--test' ;;
-        up) candidates='redis runner daemon --dir --agent --server' ;;
+        up) candidates='redis runner daemon --bridge --acp --preset --a2a --model-url --model --env --env-file --dir --agent --server' ;;
         vm) candidates='list image run prove debug host --seed --container --driver --side-by-side' ;;"
     case ${1-} in
         bash)

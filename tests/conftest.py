@@ -1,6 +1,5 @@
 """What every test gets: one printed seed, and a check that nothing blocks the event loop."""
 
-import os
 import random
 from collections.abc import Iterator
 
@@ -8,25 +7,45 @@ import hypothesis
 import pytest
 from blockbuster import BlockBuster
 
-from tests import seeds
+from tests import seeds, suites
 
 _seed = pytest.StashKey[int]()
 
 # A machine that stalls says nothing about a test: neither of an example, nor of drawing one.
 _untimed = hypothesis.settings(
-    deadline=None, print_blob=True, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+    deadline=None,
+    derandomize=False,
+    print_blob=True,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.register_profile("local", _untimed)
-hypothesis.settings.register_profile("corral-ci", _untimed, database=None, max_examples=200)
+hypothesis.settings.register_profile("oldest", _untimed, database=None)
+hypothesis.settings.register_profile("full", _untimed, database=None, max_examples=200)
+hypothesis.settings.register_profile(
+    "quick",
+    _untimed,
+    database=None,
+    max_examples=25,
+    phases=[hypothesis.Phase.explicit, hypothesis.Phase.generate],
+)
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    in_ci = os.environ.get("CI") == "true"
-    hypothesis.settings.load_profile("corral-ci" if in_ci else "local")
+    hypothesis.settings.load_profile(suites.current() or "local")
     config.stash[_seed] = seeds.choose()
     if config.option.hypothesis_seed is None:
         config.option.hypothesis_seed = str(config.stash[_seed])
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    selected, deselected = [], []
+    for item in items:
+        markers = {marker.name for marker in item.iter_markers()}
+        included = suites.includes(suites.current(), item.nodeid, markers)
+        (selected if included else deselected).append(item)
+    items[:] = selected
+    config.hook.pytest_deselected(items=deselected)
 
 
 def pytest_report_header(config: pytest.Config) -> str:

@@ -1,7 +1,6 @@
-"""Processes side by side: at most so many at a time, begun in their order, shown one at a time.
+"""Run jobs in parallel, one per core, and print their output in order.
 
-Tests wait more than they work, so three stages at once end sooner than one after the other, or two.
-What the oldest that still runs prints is shown as it comes; what the others print waits in a file.
+The oldest running job prints as it goes. The output of the others waits in a file.
 """
 
 import os
@@ -14,7 +13,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO
 
-SIDE_BY_SIDE = 3
+from tests import suites
+
+SIDE_BY_SIDE = suites.cores()
 LOOK_EVERY_S = 0.2
 
 

@@ -1,15 +1,11 @@
-"""The stages of `./corral test`: `python -m tests.stages [STAGE | TEST]… [-k EXPR] [-- …]`.
+"""The command `./corral test [--full | --quick] [STAGE | TEST]… [-k EXPR] [-- PYTEST_OPTION…]`.
 
-Each stage is a pytest run of one folder, in its own process group and within a time bound; fast
-stages come first. When all are run, three of them run side by side (tests/lanes.py), and after them
-`vm`, which needs the whole machine; `--one-by-one` is without that. `contract` is two halves: the
-files in its folder, and its folders. `unit` and `contract` run again with the oldest supported
-dependencies, in an environment of their own, less the tests in which these have no part
-(tests/contract/once.py). What was started and left running fails a stage, and so does a stage in
-which nothing was found to run. With CI=true a skipped test is a failure, too.
+Without arguments it runs the quick suite (tests/suites.py). A named stage or test runs in full.
+A stage is one pytest run of one folder, in its own process group and with a timeout. It fails if it
+leaves a process running or finds no test. With CI=true a skipped test fails too.
 
-The last line is `N passed, N failed, N skipped`. Exit status: 0, 1 (a failure), 64 (usage), 69 (not
-root, and root has not built the image of the test machine).
+The last line is `N passed, N failed, N skipped`. Exit status: 0, 1 (a failure), 64 (usage), 69 (the
+VM image is missing and only root can build it).
 """
 
 import argparse
@@ -22,28 +18,20 @@ import tempfile
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from tests import seeds
+from tests import seeds, suites
 from tests.bounded import Bounded, Ending
 from tests.lanes import Job, Lanes
 from tests.vm import image
 from tests.vm.debian import VmError
 
 ROOT = Path(__file__).resolve().parent.parent
-TOTAL_BOUND_CI_S = 78 * 60
+TOTAL_BOUND_CI_S = 3 * 3600
 NOTHING_COLLECTED = 5
 EXIT_USAGE = 64
 EXIT_UNAVAILABLE = 69
-
-
-class Half(Enum):
-    """Of a folder's tests: the files in it, or what is in its own folders."""
-
-    FILES = ""
-    FOLDERS = "folders"
 
 
 @dataclass(frozen=True)
@@ -51,42 +39,27 @@ class Stage:
     folder: str
     bound_s: int
     floor: bool = False
-    half: Half | None = None
     alone: bool = False
 
     @property
     def name(self) -> str:
-        of_it = [*(["floor"] if self.floor else []), *([self.half.value] if self.half else [])]
-        said = ", ".join(filter(None, of_it))
-        return f"{self.folder} ({said})" if said else self.folder
-
-    def paths(self) -> list[str]:
-        """What pytest is told to run."""
-        whole = Path("tests") / self.folder
-        match self.half:
-            case None:
-                return [str(whole)]
-            case Half.FILES:
-                return [str(path) for path in sorted(whole.glob("test_*.py"))]
-            case Half.FOLDERS:
-                return [str(path.parent) for path in sorted(whole.glob("*/__init__.py"))]
+        return f"{self.folder} (floor)" if self.floor else self.folder
 
 
-# As they run one by one. `./corral --help` and its completions list the folders, too.
+# "floor" stages use the oldest supported dependencies. `./corral --help` lists the folders too.
 STAGES = (
     Stage("lint", bound_s=600),
-    Stage("unit", bound_s=900),
+    Stage("unit", bound_s=1200),
     Stage("unit", bound_s=900, floor=True),
-    Stage("nix", bound_s=900),
-    Stage("contract", bound_s=2400, half=Half.FILES),
-    Stage("contract", bound_s=2400, half=Half.FOLDERS),
-    Stage("contract", bound_s=2400, floor=True, half=Half.FILES),
-    Stage("contract", bound_s=2400, floor=True, half=Half.FOLDERS),
-    Stage("crash", bound_s=2400),
-    Stage("vm", bound_s=3000, alone=True),
+    Stage("nix", bound_s=1200),
+    Stage("contract", bound_s=5400),
+    Stage("contract", bound_s=2400, floor=True),
+    Stage("crash", bound_s=3600),
+    Stage("vm", bound_s=3600, alone=True),
 )
-# Side by side the long ones begin early, so that none is left to run on its own.
-EARLY = ("lint", "unit", "unit (floor)", "crash")
+ALIASES = {"contract (folders)": "contract", "contract (floor, folders)": "contract (floor)"}
+# In parallel the longest stages start first, so that no core is idle at the end.
+EARLY = ("crash", "contract", "unit")
 
 
 @dataclass
@@ -119,6 +92,7 @@ class Selection:
     one_by_one: bool = False
     results: Path | None = None
     until: float | None = None
+    quick: bool = False
 
 
 class UsageError(Exception):
@@ -133,20 +107,25 @@ def parse(arguments: Sequence[str]) -> Selection:
     parser = argparse.ArgumentParser(prog="./corral test", allow_abbrev=False)
     parser.add_argument("what", nargs="*", metavar="STAGE|TEST", help=_names())
     parser.add_argument("-k", metavar="EXPR", help="only tests whose name matches, as in pytest")
+    suite = parser.add_mutually_exclusive_group()
+    suite.add_argument("--full", action="store_true", help="every test, with a fresh seed")
+    suite.add_argument("--quick", action="store_true", help="only the quick tests of those named")
     parser.add_argument("--one-by-one", action="store_true", help="one stage after the other")
     parser.add_argument("--lane", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--until", type=float, help=argparse.SUPPRESS)
     parsed, unknown = parser.parse_known_args(own)
     if parsed.lane is not None:
         lane = tuple(stage for stage in STAGES if stage.name in parsed.what)
-        told, until = parsed.lane, parsed.until
-        return Selection(lane, {}, [*unknown, *rest], narrowed=False, results=told, until=until)
+        return Selection(
+            lane, {}, [*unknown, *rest], narrowed=False, results=parsed.lane, until=parsed.until,
+            quick=parsed.quick,
+        )  # fmt: skip
     options = [*unknown, *rest, *(["-k", parsed.k] if parsed.k else [])]
     folders = {stage.folder for stage in STAGES}
     stages: list[Stage] = []
     tests: dict[str, list[str]] = {}
     for what in parsed.what:
-        named = [stage for stage in STAGES if what in {stage.folder, stage.name}]
+        named = [stage for stage in STAGES if ALIASES.get(what, what) in {stage.folder, stage.name}]
         parts = Path(what.split("::")[0]).parts
         if named:
             stages += named
@@ -155,12 +134,18 @@ def parse(arguments: Sequence[str]) -> Selection:
         else:
             raise UsageError(f"no stage or test {what}; the stages are: {_names()}")
     narrowed = bool(tests or parsed.k)
-    whole = [one for one in STAGES if not one.floor and one.half is not Half.FOLDERS]
+    whole = [one for one in STAGES if not one.floor]
     wanted = [*stages, *(stage for stage in whole if stage.folder in tests)]
     chosen = tuple(stage for stage in STAGES if stage in wanted) if wanted else STAGES
     if narrowed and not any(stage.floor and stage.name in parsed.what for stage in STAGES):
         chosen = tuple(stage for stage in chosen if not stage.floor)
-    return Selection(chosen, tests, options, narrowed, parsed.one_by_one)
+    quick = parsed.quick or not (parsed.full or parsed.what or parsed.k)
+    if quick:
+        chosen = tuple(stage for stage in chosen if not stage.floor and stage.folder != "vm")
+    if not chosen:
+        raise UsageError("the quick suite has no such stage; leave out --quick")
+    one_by_one = parsed.one_by_one or bool(parsed.what or parsed.k)
+    return Selection(chosen, tests, options, narrowed, one_by_one, quick=quick)
 
 
 def _split(arguments: list[str]) -> tuple[list[str], str, list[str]]:
@@ -201,19 +186,20 @@ class Runner:
             return result
         with tempfile.TemporaryDirectory(prefix="corral-test-") as scratch:
             tally = Path(scratch) / "tally"
+            suite = "quick" if self._selection.quick else "oldest" if stage.floor else "full"
             ending = self._bounded.run(
-                self._argv(python, stage, tally), bound_s=bound_s, env=self._env
+                self._argv(python, stage, tally),
+                bound_s=bound_s,
+                env=self._env | {suites.VARIABLE: suite},
             )
             count(tally, result, ended_by_itself=ending.status >= 0 and not ending.timed_out)
         judge(result, ending, self._selection, bound_s=bound_s, ci=self._ci)
         return result
 
     def _argv(self, python: Path, stage: Stage, tally: Path) -> list[str]:
-        tests = self._selection.tests.get(stage.folder) or stage.paths()
+        tests = self._selection.tests.get(stage.folder) or [f"tests/{stage.folder}"]
         own = ["-q", "--no-header", "-p", "tests.tally", "--tally", str(tally)]
         python_argv = [str(python), "-P", "-m", "pytest"]
-        if stage.floor:
-            own += left_out(python)
         return [*python_argv, *own, *self._selection.options, *tests]
 
     def _floor_python(self, result: Result) -> Path | None:
@@ -229,16 +215,6 @@ class Runner:
 def deadline(*, ci: bool) -> float:
     """By the monotonic clock: when all stages must have ended, if they begin now."""
     return time.monotonic() + (TOTAL_BOUND_CI_S if ci else 24 * 3600)
-
-
-def left_out(python: Path) -> list[str]:
-    """The options that leave out what runs once: none where the floor's Python is an older one."""
-    asked = "import sys; print(sys.version_info[:2])"
-    versions = [
-        subprocess.run([each, "-c", asked], capture_output=True, text=True, check=True).stdout
-        for each in (python, sys.executable)
-    ]
-    return ["-m", "not once"] if versions[0] == versions[1] else []
 
 
 def judge(
@@ -297,13 +273,13 @@ def main(arguments: Sequence[str]) -> int:
     if selection.results is None and (missing := unprepared(selection)):
         print(f"corral: {missing}", file=sys.stderr)
         return EXIT_UNAVAILABLE
-    seed = seeds.choose()
+    seed = seeds.choose(fresh=not selection.quick)
     if selection.results is not None:
         results = _run_all(selection, Runner(selection, seed, ci=ci))
         selection.results.write_text(json.dumps(_as_fields(results[0])))
         return 0
     print(f"{seeds.VARIABLE}={seed} (set it to repeat this run)", flush=True)
-    if selection.stages == STAGES and not selection.narrowed and not selection.one_by_one:
+    if not selection.one_by_one:
         results = _run_side_by_side(selection, seed, deadline(ci=ci))
     else:
         results = _run_all(selection, Runner(selection, seed, ci=ci))
@@ -340,17 +316,20 @@ def _run_side_by_side(selection: Selection, seed: int, until: float) -> list[Res
     with tempfile.TemporaryDirectory(prefix="corral-lanes-") as scratch:
         told = {stage.name: Path(scratch) / f"{n}.json" for n, stage in enumerate(STAGES)}
         this = [sys.executable, "-P", "-m", "tests.stages", "--until", str(until)]
+        this += ["--quick"] if selection.quick else []
         jobs = [
             Job(
                 stage.name,
                 [*this, "--lane", str(told[stage.name]), stage.name, "--", *selection.options],
                 stage.alone,
             )
-            for stage in sorted(STAGES, key=_turn)
+            for stage in sorted(selection.stages, key=_turn)
         ]
         lanes = Lanes(Path(scratch), os.environ | {seeds.VARIABLE: str(seed)})
         statuses = lanes.run(jobs)
-        return [told_of(stage, told[stage.name], statuses.get(stage.name)) for stage in STAGES]
+        return [
+            told_of(stage, told[stage.name], statuses.get(stage.name)) for stage in selection.stages
+        ]
 
 
 def _turn(stage: Stage) -> tuple[bool, int]:

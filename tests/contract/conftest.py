@@ -10,15 +10,7 @@ from blockbuster import BlockBuster
 from corral.core import crashpoints
 from corral.local.servers.redis import find_servers
 from corral.local.stack.topology import passable_base
-from tests.contract import once
 from tests.contract.kit import EVERY, PAIRS, Backend
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    folder = Path(__file__).parent
-    for item in items:
-        if once.is_once(item.path, folder):
-            item.add_marker(pytest.mark.once)
 
 
 def _found(backend: Backend) -> Backend:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests import suites
 from tests.crash.conftest import Trials
 from tests.harness import boundaries
 from tests.harness.armed import known_points
@@ -33,3 +34,12 @@ def test_servers_protocols_and_victims_are_spread() -> None:
     for who in ("daemon", "runner", "redis"):
         met = {(t.server, t.protocol) for t in found if t.name.endswith(f"-{who}")}
         assert met == set(boundaries.SERVERS), who
+
+
+def test_every_point_is_killed_in_the_quick_suite() -> None:
+    killed = {
+        trial.name.rpartition("-")[0]
+        for trial in boundaries.trials()
+        if suites.includes("quick", f"tests/crash/test_boundaries.py::test_kill[{trial.name}]")
+    }
+    assert killed == {point for boundary in boundaries.BOUNDARIES for point in boundary.points}

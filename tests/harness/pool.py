@@ -1,16 +1,16 @@
 """Runs trials side by side, each in a worker process of its own."""
 
 import multiprocessing
-import os
 from collections.abc import Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
 
+from tests import suites
 from tests.harness.trial import Result, Trial, run_blocking
 
 
 def default_jobs() -> int:
-    """Trials wait more than they work: two for each processor."""
-    return 2 * len(os.sched_getaffinity(0))
+    """One per core, but one in all in the quick suite, whose other stages use the other cores."""
+    return 1 if suites.current() == "quick" else suites.cores()
 
 
 class Pool:

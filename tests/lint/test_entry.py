@@ -139,7 +139,7 @@ def test_without_root_one_line_names_the_command_that_installs(bare: Bare) -> No
         69,
         f"corral: missing: python tmux; install as root with: {install} python3-venv tmux\n",
     )
-    status, err = bare.run("test")
+    status, err = bare.run("test", "--full")
     assert status == 69
     tools = "git gita python3-pkg-resources nix-bin redis-tools socat systemd tmux"
     for_machines = "qemu-system-x86 qemu-utils mmdebstrap e2fsprogs busybox-static zstd lz4 python3"
@@ -175,6 +175,7 @@ def test_random_kills_of_the_inbound_path_need_no_terminal(bare: Bare) -> None:
 
 def test_one_stage_needs_only_its_own_packages(bare: Bare) -> None:
     bare.add("apt-get", "#!/bin/sh\nexit 1\n")
+    assert "qemu" not in bare.run("test")[1]
     assert "python3-venv" in bare.run("test", "unit")[1]
     assert "nix-bin" not in bare.run("test", "unit")[1]
     assert "nix-bin" in bare.run("test", "nix", "-k", "contract")[1]

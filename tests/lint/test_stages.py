@@ -9,9 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import stages
+from tests import seeds, stages, suites
 from tests.bounded import Ending
-from tests.contract import once
 from tests.lint.repository import ROOT
 from tests.vm.debian import VmError
 
@@ -20,16 +19,23 @@ def names(selection: stages.Selection) -> list[str]:
     return [stage.name for stage in selection.stages]
 
 
-def test_everything_by_default_with_floor_after_ceiling() -> None:
-    assert names(stages.parse([])) == [
+def test_the_default_is_the_quick_suite_with_a_fixed_seed(monkeypatch) -> None:
+    selection = stages.parse([])
+    assert selection.quick
+    assert names(selection) == ["lint", "unit", "nix", "contract", "crash"]
+    assert not stages.parse(["crash"]).quick
+    monkeypatch.delenv(seeds.VARIABLE, raising=False)
+    assert seeds.choose(fresh=False) == seeds.FIXED
+
+
+def test_the_full_suite_has_every_stage() -> None:
+    assert names(stages.parse(["--full"])) == [
         "lint",
         "unit",
         "unit (floor)",
         "nix",
         "contract",
-        "contract (folders)",
         "contract (floor)",
-        "contract (floor, folders)",
         "crash",
         "vm",
     ]
@@ -40,53 +46,32 @@ def test_every_folder_of_a_stage_exists() -> None:
 
 
 def test_named_stages_run_in_their_own_order() -> None:
-    of_floor = ["contract (floor)", "contract (floor, folders)"]
-    contract = ["contract", "contract (folders)", *of_floor]
+    contract = ["contract", "contract (floor)"]
+    assert names(stages.parse(["contract (folders)"])) == contract
     assert names(stages.parse(["contract", "lint"])) == ["lint", *contract]
     assert names(stages.parse(["unit (floor)"])) == ["unit (floor)"]
 
 
-def test_what_runs_once_is_there_and_is_not_left_out_with_another_python(tmp_path: Path) -> None:
-    folder = ROOT / "tests" / "contract"
-    for name, why in once.ONCE.items():
-        assert (folder / name).exists(), name
-        assert why
-    assert once.is_once(folder / "terminal" / "test_run.py", folder)
-    assert once.is_once(folder / "tamq" / "test_fuzz.py", folder)
-    assert not once.is_once(folder / "tamq" / "test_wire.py", folder)
-    assert not once.is_once(folder / "test_transport.py", folder)
-    assert not once.is_once(ROOT / "tests" / "unit" / "terminal" / "test_x.py", folder)
-    assert stages.left_out(Path(sys.executable)) == ["-m", "not once"]
-    other = tmp_path / "python"
-    other.write_text("#!/bin/sh\necho '(3, 99)'\n")
-    other.chmod(0o755)
-    assert stages.left_out(other) == []
-
-
-@pytest.mark.parametrize("floor", [False, True])
-def test_the_halves_of_a_folder_are_all_of_it_once(floor: bool) -> None:
-    both = [stage for stage in stages.STAGES if stage.half and stage.floor is floor]
-    halves = [path for stage in both for path in stage.paths()]
-    found = [
-        test
-        for path in map(Path, halves)
-        for test in ([path] if path.is_file() else sorted(path.rglob("test_*.py")))
-    ]
-    assert len(found) > len(halves)
-    assert sorted(found) == sorted(Path("tests/contract").rglob("test_*.py"))
+def test_markers_override_the_lists_of_the_quick_suite() -> None:
+    unit, contract = "tests/unit/test_x.py::test_y", "tests/contract/test_x.py::test_y"
+    assert suites.includes("quick", unit)
+    assert not suites.includes("quick", unit, {"full"})
+    assert not suites.includes("quick", contract)
+    assert suites.includes("quick", contract, {"quick"})
+    assert suites.includes("full", contract)
 
 
 def test_what_works_alone_comes_last_and_the_order_names_stages() -> None:
     assert set(stages.EARLY) <= {stage.name for stage in stages.STAGES}
     order = [stage.name for stage in sorted(stages.STAGES, key=stages._turn)]
-    assert order[:3] == ["lint", "unit", "unit (floor)"]
+    assert order[:3] == ["crash", "contract", "unit"]
     assert order[-1] == "vm"
     assert [stage.name for stage in stages.STAGES if stage.alone] == ["vm"]
 
 
 def test_a_stage_beside_others_is_given_its_time_and_tells_what_came_of_it() -> None:
-    one = stages.parse(["--until", "5.5", "--lane", "told", "contract (folders)", "--", "-x"])
-    assert names(one) == ["contract (folders)"]
+    one = stages.parse(["--until", "5.5", "--lane", "told", "contract", "--", "-x"])
+    assert names(one) == ["contract"]
     assert (one.results, one.until, one.options) == (Path("told"), 5.5, ["-x"])
     assert stages.Runner(one, 1, ci=True)._deadline == 5.5
 
@@ -138,10 +123,10 @@ def test_what_only_root_prepares_is_missed_at_once(
 
     monkeypatch.setattr("tests.vm.image.image", missing)
     monkeypatch.setattr("os.geteuid", lambda: 0)
-    assert stages.unprepared(stages.parse([])) is None
+    assert stages.unprepared(stages.parse(["--full"])) is None
     monkeypatch.setattr("os.geteuid", lambda: 1000)
-    assert stages.unprepared(stages.parse(["lint", "crash"])) is None
-    assert stages.main([]) == stages.EXIT_UNAVAILABLE
+    assert stages.unprepared(stages.parse([])) is None
+    assert stages.main(["--full"]) == stages.EXIT_UNAVAILABLE
     assert capsys.readouterr().err == "corral: no image (as root: make it)\n"
 
 

@@ -6,7 +6,6 @@ CI, a moment elsewhere.
 
 import asyncio
 import json
-import os
 import random
 import time
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from corral.tamq.errors import CODES
+from tests import suites
 from tests.contract.tamq.conftest import Starter
 from tests.contract.tamq.kit import Service
 
@@ -22,7 +22,7 @@ CORPUS: dict[str, bytes] = {
     name: text.encode("latin-1")
     for name, text in json.loads(Path(__file__).with_name("corpus.json").read_text()).items()
 }
-FUZZ_S = 60.0 if os.environ.get("CI") == "true" else 4.0
+FUZZ_S = 60.0 if suites.current() == "full" else 4.0
 WRITERS = 8
 PATIENCE_S = 20.0  # for one answer to the client that behaves
 

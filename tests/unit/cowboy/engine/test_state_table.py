@@ -1,5 +1,6 @@
 """The state table of `domain`'s docstring, against the code; and what each outcome is for."""
 
+import itertools
 import re
 
 import pytest
@@ -73,18 +74,17 @@ def test_every_state_can_be_reached_and_can_end() -> None:
         assert reach(state) & TERMINAL
 
 
-@pytest.mark.parametrize("to", list(State))
-@pytest.mark.parametrize("start", list(State))
-def test_a_turn_moves_along_the_table_only(start: State, to: State) -> None:
-    moving = turn(state=start, generation=7)
-    if to in TRANSITIONS[start]:
-        moving.move(to)
-        assert (moving.state, moving.generation) == (to, 8)
-    else:
-        with pytest.raises(TransitionError) as error:
+def test_a_turn_moves_along_the_table_only() -> None:
+    for start, to in itertools.product(State, State):
+        moving = turn(state=start, generation=7)
+        if to in TRANSITIONS[start]:
             moving.move(to)
-        assert error.value.ids == {"turn_id": moving.id}
-        assert (moving.state, moving.generation) == (start, 7)
+            assert (moving.state, moving.generation) == (to, 8)
+        else:
+            with pytest.raises(TransitionError) as error:
+                moving.move(to)
+            assert error.value.ids == {"turn_id": moving.id}
+            assert (moving.state, moving.generation) == (start, 7)
 
 
 def test_every_outcome_is_a_reply_or_has_the_words_of_a_notice() -> None:

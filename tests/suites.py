@@ -1,0 +1,65 @@
+"""Assign tests to suites. Plain `pytest` runs every test that it is given.
+
+The quick suite has the tests that match QUICK and not SLOW. The markers `quick` and `full` override
+both lists. The full suite has every test, and runs those that match OLDEST a second time with the
+oldest supported dependencies. A pattern is a regular expression for the start of a test id.
+"""
+
+import os
+import re
+from collections.abc import Collection, Sequence
+
+VARIABLE = "CORRAL_SUITE"  # quick, full or oldest; set by tests/stages.py
+
+QUICK = (
+    "lint/test_(pins|rules|tools).py",
+    "unit/",
+    "nix/test_(evaluation|flake|golden|names|options_page).py",
+    "contract/compat/",
+    r"contract/cowboy/streams/test_(acl|consumer).py(?!.*valkey)",
+    "contract/tamq/test_contract.py",
+    "contract/tamq/terminal/test_injection.py::test_a_draft_defers",
+    "contract/bridge/ledger/test_(admission|machine).py",
+    "contract/gateway/test_stream.py(?!.*valkey)",
+    # Each crash point, killing the process that owns it.
+    r"crash/test_boundaries.py::test_kill\[((cowboy|core)\..*-daemon|runner\..*-runner)\]",
+    r"crash/test_live_session_kills.py::test_killed\[.*-self\]",
+    "crash/test_(bridge|gateway|tamq)_kills.py",
+    r"crash/\w+.py::test_every_\w*point",
+    "crash/test_demo.py",
+)
+SLOW = (
+    "unit/(bench|local)/",
+    ".*::test_a_planted_",  # mutations
+    "lint/test_tools.py::test_mypy_catches_it",
+)
+# Stores, protocols and command lines: the places where a library's version matters.
+OLDEST = (
+    "unit/(backup|bridge|core|gateway|overview)/",
+    "unit/cowboy/(cli|config|engine/test_store|runner/test_protocol)",
+    "unit/tamq/(?!test_stateful)",
+    "contract/cowboy/(streams/test_consumer.py|test_ledger.py|test_operator_commands.py)",
+    "contract/tamq/test_(commands|contract|mcp).py",
+    "contract/bridge/(appservice/|ledger/test_(admission|schema).py)",
+    "contract/gateway/test_(stream|tasks).py",
+)
+
+
+def current() -> str:
+    return os.environ.get(VARIABLE, "")
+
+
+def cores() -> int:
+    return len(os.sched_getaffinity(0))
+
+
+def includes(suite: str, test_id: str, markers: Collection[str] = ()) -> bool:
+    if suite == "oldest":
+        return _matches(OLDEST, test_id)
+    if suite != "quick" or "quick" in markers:
+        return True
+    return "full" not in markers and _matches(QUICK, test_id) and not _matches(SLOW, test_id)
+
+
+def _matches(patterns: Sequence[str], test_id: str) -> bool:
+    return any(re.match(pattern, test_id.removeprefix("tests/")) for pattern in patterns)
