@@ -11,6 +11,7 @@ it is committed; whatever fails on the way is 5xx, and the homeserver sends it a
 | 401 | `M_MISSING_TOKEN` | no token |
 | 403 | `M_FORBIDDEN` | a wrong one |
 | 404, 405 | `M_NOT_FOUND`, `M_UNRECOGNIZED` | no such user or alias of ours; no such endpoint |
+| 408 | `M_UNKNOWN` | the upload stalled |
 | 409 | `CORRAL_TRANSACTION_CONFLICT` | the id was used for other events |
 | 413 | `M_TOO_LARGE` | above `body_max_bytes` |
 | 500, 503 | `M_UNKNOWN` | a fault of ours; the ledger cannot be reached |
@@ -26,7 +27,7 @@ import hmac
 import json
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
@@ -50,11 +51,12 @@ from corral.bridge.incoming import (
 from corral.bridge.limits import Policy
 from corral.core import logs
 from corral.core.errors import CorralError
+from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.core.metrics import Metrics
-from corral.core.weblog import wire_logger
 
 TXN_ID_MAX_BYTES: Final = 255
-AT_ONCE_MAX: Final = 4  # transactions that are held in memory together
+AT_ONCE_MAX: Final = 4  # transactions that are parsed and stored concurrently
+HTTP_LIMITS: Final = HttpLimits(connections_max=256)
 PROBE_TIMEOUT_S: Final = 5.0
 POWER_TIMEOUT_S: Final = 2.0  # in a transaction, which the homeserver waits for
 CONFLICT: Final = "CORRAL_TRANSACTION_CONFLICT"
@@ -129,6 +131,7 @@ class Intake:
         self.heard: Callable[[Sequence[Any]], None] = lambda _: None  # what is committed
         self._counts = Counts(metrics)
         self._at_once = asyncio.Semaphore(AT_ONCE_MAX)
+        self._bodies = BodyReader(options.body_max_bytes, HTTP_LIMITS)
         self._token = _fingerprint(options.hs_token)
         self._last_s = options.clock()
         self._counts.age.set_function(lambda: options.clock() - self._last_s)
@@ -171,8 +174,7 @@ class Intake:
         if not self._accepting():
             raise _Refused(503, "M_UNKNOWN", "not the one that takes transactions now")
         txn_id = _transaction_id(request.match_info["txn_id"])
-        async with self._at_once:
-            body = await self._body(request)
+        async with self._body(request) as body, self._at_once:
             received = _events_of(body)
             incoming = await self._understood(txn_id, body, received)
             del body
@@ -216,19 +218,14 @@ class Intake:
         for meaning, count in meanings.items():
             self._counts.events.labels(meaning).inc(count)
 
-    async def _body(self, request: web.Request) -> bytes:
-        """The exact bytes, which are never more than the limit in memory."""
-        limit = self._options.body_max_bytes
-        too_large = _Refused(413, "M_TOO_LARGE", f"at most {limit} bytes are taken")
-        if (request.content_length or 0) > limit:
-            raise too_large
-        parts, size = [], 0
-        async for part in request.content.iter_any():
-            size += len(part)
-            if size > limit:
-                raise too_large
-            parts.append(part)
-        return b"".join(parts)
+    @contextlib.asynccontextmanager
+    async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
+        try:
+            async with self._bodies.read(request) as body:
+                yield body
+        except BodyError as error:
+            errcode = "M_TOO_LARGE" if error.status == 413 else "M_UNKNOWN"
+            raise _Refused(error.status, errcode, error.message) from None
 
     def _authorize(self, request: web.Request) -> None:
         header = request.headers.get("Authorization")
@@ -269,8 +266,8 @@ class Intake:
 
     async def _ping(self, request: web.Request) -> web.Response:
         self._authorize(request)
-        await self._body(request)
-        return web.json_response({})
+        async with self._body(request):
+            return web.json_response({})
 
     async def _user(self, request: web.Request) -> web.Response:
         self._authorize(request)
@@ -300,7 +297,7 @@ class Intake:
 
 def runner(app: web.Application) -> web.AppRunner:
     """Serves the application and logs no request line: the token may stand in it."""
-    return web.AppRunner(app, access_log=None, logger=wire_logger("corral.bridge.wire"))
+    return LimitedRunner(app, HTTP_LIMITS, logger="corral.bridge.wire")
 
 
 async def _healthy(_request: web.Request) -> web.Response:

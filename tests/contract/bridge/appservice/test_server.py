@@ -149,6 +149,23 @@ async def test_a_body_at_the_limit_is_taken_and_one_byte_more_is_not(
     assert [one.txn_id for one in endpoint.admission.came] == ["1"]
 
 
+async def test_stalled_uploads_do_not_block_intake(http, endpoint):
+    head = (
+        f"PUT /transactions/stalled HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {TOKEN}\r\n"
+        "Content-Length: 100\r\nExpect: 100-continue\r\n\r\n"
+    )
+    async with endpoint.serving() as url:
+        stalled = [await asyncio.open_connection("127.0.0.1", endpoint.port) for _ in range(8)]
+        for reader, writer in stalled:
+            writer.write(head.encode())
+            assert b" 100 " in await reader.readuntil(b"\r\n\r\n")
+        assert await put(http, url, {"events": [message(1)]}) == (200, {})
+        for reader, writer in stalled:  # still open, so the transaction did not wait for them
+            writer.write(b'{"events": []}'.ljust(100))
+            assert b" 200 " in await reader.readline()
+            writer.close()
+
+
 async def test_a_transaction_of_several_megabytes_is_taken(
     http: aiohttp.ClientSession, endpoint: Endpoint
 ) -> None:
