@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO
 
+from corral.core import procfs
 from tests import suites
 
 SIDE_BY_SIDE = suites.cores()
@@ -97,7 +98,7 @@ class Lanes:
                 stderr=subprocess.STDOUT,
                 process_group=0,
             )
-        self._begun.append(_Running(job, process, path.open("rb"), os.pidfd_open(process.pid)))
+        self._begun.append(_Running(job, process, path.open("rb"), procfs.pidfd_open(process.pid)))
 
     def _show(self, shown: int) -> int:
         """Of those from number `shown` on: the first that runs, and all that ended before it."""

@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 
+from corral.core import procfs
 from corral.local.servers.tether import tethered
 
 
@@ -18,11 +19,11 @@ def main(argv: list[str]) -> int:
     """The program's exit status. The program ends when this process, its parent or the run does."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     try:
-        watched = [os.pidfd_open(pid) for pid in (int(argv[1]), os.getppid())]
+        watched = [procfs.pidfd_open(pid) for pid in (int(argv[1]), os.getppid())]
     except ProcessLookupError:
         return 1
     with subprocess.Popen(tethered(argv[2:])) as program:
-        select.select([os.pidfd_open(program.pid), *watched], [], [])
+        select.select([procfs.pidfd_open(program.pid), *watched], [], [])
         program.kill()  # does nothing to one that has ended
     return exit_status(program.returncode)
 

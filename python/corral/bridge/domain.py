@@ -36,6 +36,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from corral.core.text import storable as storable  # noqa: PLC0414  public here too
+
 NUL_REPLACEMENT: Final = "�"
 POLL_FIRST_S: Final = 0.05
 POLL_SHARE: Final = 0.1  # of the time elapsed since the agent took the task
@@ -227,14 +229,6 @@ def retry_pause_s(failures: int, initial_s: float, max_s: float, rng: random.Ran
     """The pause after the `failures`-th failure in a row (from 1): doubled each time, capped."""
     doubled = initial_s * 2.0 ** min(failures - 1, 62)
     return min(doubled, max_s) * (1 - POLL_JITTER * rng.random())
-
-
-def storable(text: str) -> str:
-    """`text` as PostgreSQL can store it: NUL and lone surrogates are replaced."""
-    if "\0" not in text and text.isascii():
-        return text
-    clean = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
-    return clean.replace("\0", NUL_REPLACEMENT)
 
 
 def error_code(text: str) -> str:

@@ -1,27 +1,25 @@
-"""How a service is configured: one model, five sources, errors that name the key.
+"""Load a service's settings from five sources, with errors that name the key.
 
 The first source that has a value wins:
 
-1. arguments of `load` (options of the command line);
+1. arguments of `load` (command-line options);
 2. the environment: `<PREFIX><FIELD>`;
-3. a file named by the environment: `<PREFIX><FIELD>_FILE` (less one trailing newline);
-4. systemd credentials: `$CREDENTIALS_DIRECTORY/<field>`, with `-` for `_` (less one newline);
-5. the configuration file named by `<PREFIX>CONFIG`: TOML when its name ends in `.toml`, else
-   JSON. A key that the model does not have is refused.
+3. a file named by `<PREFIX><FIELD>_FILE`;
+4. systemd credentials: `$CREDENTIALS_DIRECTORY/<field>`, with `-` for `_`;
+5. the TOML or JSON file named by `<PREFIX>CONFIG`. Unknown keys are refused.
 
-Secrets are fields of the type `SecretStr` and belong in 3 or 4. A value of a list or an object is
-JSON in 2, 3 and 4.
+Secrets are `SecretStr` fields and belong in 3 or 4, where white space around a value is ignored.
+Lists and objects are written as JSON in 2, 3 and 4.
 """
 
-import json
 import os
 import re
-import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Annotated, Any, Final, TypeVar, get_args
 
-from pydantic import ValidationError
+from pydantic import BeforeValidator, SecretStr, ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_settings import (
     BaseSettings,
@@ -30,11 +28,28 @@ from pydantic_settings import (
     SettingsError,
 )
 
+from corral.core import files
 from corral.core.errors import ConfigError
 
-FILE_MAX_BYTES: Final = 1_048_576  # of a configuration file, and of each file with one value
+FILE_MAX_BYTES: Final = files.FILE_MAX_BYTES
 
 Settings = TypeVar("Settings", bound="ServiceSettings")
+
+
+def _file_mode(value: object) -> int:
+    """Read `0660` and `0o660` as octal. A bare number is decimal unless that is out of range.
+
+    JSON has no octal, so generated files say 432. People type 660, which can only be octal.
+    """
+    text = str(value).strip().lower().removesuffix(".0")
+    if re.fullmatch("[1-9][0-9]{0,2}", text) and int(text) <= 0o777:
+        return int(text)
+    if re.fullmatch("(0o?)?[0-7]{1,3}", text):
+        return int(text, 8)
+    raise ValueError("must be permission bits in octal, such as 0660")
+
+
+FileMode = Annotated[int, BeforeValidator(_file_mode)]
 
 
 class ServiceSettings(BaseSettings):
@@ -163,7 +178,11 @@ class _FieldFiles(PydanticBaseSettingsSource):
         if found is None:
             return None, field_name, False
         variable, path = found
-        text = _read_text(path, key=field_name, named_by=variable).removesuffix("\n")
+        with _named(field_name, variable):
+            if SecretStr in (field.annotation, *get_args(field.annotation)):
+                text = files.read_secret(path, allow_empty=True)
+            else:
+                text = files.read_text(path).strip(files.PADDING)
         try:
             return self.prepare_field_value(field_name, field, text, False), field_name, False
         except ValueError:
@@ -189,50 +208,15 @@ class _ConfigFile(PydanticBaseSettingsSource):
     def __call__(self) -> dict[str, Any]:
         variable = f"{_prefix(self.settings_cls)}CONFIG"
         name = os.environ.get(variable)
-        return _parsed(Path(name), variable) if name else {}
+        with _named(variable, variable):
+            return files.read_config(Path(name)) if name else {}
 
 
-def _parsed(path: Path, variable: str) -> dict[str, Any]:
-    text = _read_text(path, key=variable, named_by=variable)
+@contextmanager
+def _named(key: str, variable: str) -> Iterator[None]:
+    """Add the setting, and the variable that named the file, to a file error."""
     try:
-        if path.suffix == ".toml":
-            return tomllib.loads(text)
-        content = json.loads(text, object_pairs_hook=_unique_keys)
-    except ConfigError as error:
-        raise ConfigError(error.message, hint=f"in {path}", ids=error.ids) from None
-    except json.JSONDecodeError as error:
-        problem = f"not valid JSON: {error.msg} at line {error.lineno}, column {error.colno}"
-    except tomllib.TOMLDecodeError as error:
-        problem = f"not valid TOML: {error}"
-    except RecursionError:
-        problem = "nested too deeply"
-    else:
-        if isinstance(content, dict):
-            return content
-        problem = "must be an object with the settings as its keys"
-    raise ConfigError(f"{variable}: {path}: {problem}", ids={"key": variable})
-
-
-def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    content = dict(pairs)
-    if len(content) != len(pairs):
-        names = [name for name, _ in pairs]
-        twice = next(name for name in names if names.count(name) > 1)
-        raise ConfigError(f"{twice}: appears twice", ids={"key": twice})
-    return content
-
-
-def _read_text(path: Path, *, key: str, named_by: str) -> str:
-    """The text of a file of at most `FILE_MAX_BYTES`; `ConfigError` says why there is none."""
-    try:
-        with path.open("rb") as file:
-            content = file.read(FILE_MAX_BYTES + 1)
-        if len(content) > FILE_MAX_BYTES:
-            problem = f"is longer than {FILE_MAX_BYTES} bytes"
-        else:
-            return content.decode()
-    except OSError as error:
-        problem = f"cannot be read: {error.strerror or error}"
-    except UnicodeDecodeError:
-        problem = "is not UTF-8 text"
-    raise ConfigError(f"{key}: {path} {problem}", hint=f"named by {named_by}", ids={"key": key})
+        yield
+    except files.FileError as error:
+        hint = "; ".join(filter(None, [f"named by {variable}", error.hint]))
+        raise ConfigError(f"{key}: {error.message}", hint=hint, ids={"key": key}) from None

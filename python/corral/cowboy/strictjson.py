@@ -16,6 +16,7 @@ from typing import Any, NoReturn, TypeVar
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
+from corral.core import files
 from corral.core.errors import ConfigError
 
 ModelT = TypeVar("ModelT", bound=BaseModel)
@@ -67,19 +68,9 @@ class KeyPathError(ValueError):
 def read_text(path: Path, *, max_bytes: int) -> str:
     """The text of a file of at most `max_bytes`. Raises RefusedError that begins with its path."""
     try:
-        with path.open("rb") as file:
-            data = file.read(max_bytes + 1)
-    except OSError as error:
-        problem = Problem(str(path), f"cannot be read: {error.strerror}")
-        raise RefusedError(
-            [problem], hint="is the name right, and may this user read it?"
-        ) from None
-    if len(data) > max_bytes:
-        _refuse(str(path), f"is longer than {max_bytes} bytes")
-    try:
-        return data.decode()
-    except UnicodeDecodeError as error:
-        _refuse(str(path), f"is not UTF-8 at byte {error.start}")
+        return files.read_text(path, max_bytes)
+    except files.FileError as error:
+        raise RefusedError([Problem(str(path), error.problem)], hint=error.hint) from None
 
 
 def parse(model: type[ModelT], text: str, *, unions: Collection[KeyPath] = ()) -> ModelT:
@@ -107,7 +98,8 @@ def _refuse_loose_json(text: str) -> None:
         document = json.loads(text, object_pairs_hook=_Pairs, parse_constant=_no_constant)
         _refuse_loose_parts(document, ())
     except json.JSONDecodeError as error:
-        _refuse("", f"not JSON: {error.msg}, line {error.lineno} column {error.colno}")
+        problem = f"not JSON: {error.msg}, line {error.lineno} column {error.colno}"
+        _refuse("", "; ".join(filter(None, [problem, files.syntax_hint(text)])))
     except RecursionError:
         _refuse("", "not JSON that can be read: nested too deeply")
     except ValueError as error:

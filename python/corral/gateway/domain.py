@@ -14,15 +14,14 @@ A task is `submitted` from its message's commit on, and `working` once the messa
 answer to a question makes it `submitted` again. What comes after an end is recorded, not shown.
 """
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
 from corral.core.ids import digest, hex_id
+from corral.core.text import storable as storable  # noqa: PLC0414  public here too
 
-_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
 DAY_S: Final = 86_400
 
 
@@ -168,11 +167,6 @@ def fingerprint(agent: str, send: Send) -> bytes:
 
 def _optional(text: str | None) -> str:
     return "-" if text is None else f"+{text}"
-
-
-def storable(text: str) -> str:
-    """The text with U+FFFD for what JSON clients and databases choke on: NUL, lone surrogates."""
-    return _UNSTORABLE.sub("\N{REPLACEMENT CHARACTER}", text)
 
 
 # Outcomes of the stream's contract; a task of any other one has failed.

@@ -1,10 +1,12 @@
 """The bearer tokens of the clients, a file each. Blocks. No message quotes what a file holds."""
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from corral.core.errors import ConfigError
+from corral.core.files import FileError, read_secret
 
 TOKEN_MAX_BYTES: Final = 4_096
 
@@ -25,17 +27,15 @@ def read(files: Mapping[str, Path]) -> dict[str, str]:
 def one(name: str, path: Path) -> str:
     """`ConfigError` for a file that cannot be read, or that holds no token."""
     try:
-        with path.open("rb") as file:
-            token = file.read(TOKEN_MAX_BYTES).decode("ascii").rstrip("\r\n")
-    except (OSError, UnicodeDecodeError) as error:
+        token = read_secret(path, 4 * TOKEN_MAX_BYTES, allow_empty=True)
+    except FileError as error:
         raise ConfigError(
-            f"clients.{name}: {path} cannot be read ({type(error).__name__})",
-            ids={"client": name},
+            f"clients.{name}: {path} {error.problem}", hint=error.hint, ids={"client": name}
         ) from None
-    if not token or not token.isprintable() or " " in token:
+    if len(token) > TOKEN_MAX_BYTES or not re.fullmatch("[!-~]+", token):
         raise ConfigError(
             f"clients.{name}: {path} holds no token",
-            hint="one line of visible characters",
+            hint=f"a token is one line of 1 to {TOKEN_MAX_BYTES} visible ASCII characters",
             ids={"client": name},
         )
     return token

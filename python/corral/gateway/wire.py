@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final, NoReturn
 
+from corral.core.text import has_control, is_storable, without_control
 from corral.gateway import domain
 from corral.gateway.domain import Limits, Message, Send, State, Task
 from corral.gateway.errors import (
@@ -27,8 +28,6 @@ from corral.gateway.errors import (
 
 VERSION_HEADER: Final = "A2A-Version"
 TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
-_CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
-_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
 
 
 class Method(StrEnum):
@@ -185,7 +184,7 @@ def _text(parts: object, limits: Limits) -> str:
         text = part.get("text")
         if not isinstance(text, str):
             raise ContentTypeError("only text parts can be carried to this agent")
-        if _UNSTORABLE.search(text):
+        if not is_storable(text):
             raise InvalidParamsError("the text holds NUL or half a character")
         texts.append(text)
     if not any(text.strip() for text in texts):
@@ -229,7 +228,7 @@ def _instant_ms(text: object) -> int:
 def _ident(holder: dict[str, Any], name: str, limits: Limits) -> str:
     value = holder.get(name)
     fits = isinstance(value, str) and 0 < len(value) <= limits.id_max_chars
-    if not isinstance(value, str) or not fits or _CONTROL.search(value):
+    if not isinstance(value, str) or not fits or has_control(value):
         raise InvalidParamsError(
             f"{name} must be text of 1 to {limits.id_max_chars} characters without control ones"
         )
@@ -251,7 +250,7 @@ def _no_constant(name: str) -> NoReturn:
 
 def printable(text: str) -> str:
     """A header's text without what cannot be stored or shown."""
-    return _CONTROL.sub("\N{REPLACEMENT CHARACTER}", text)
+    return without_control(text)
 
 
 # ---- answering ------------------------------------------------------------------------------

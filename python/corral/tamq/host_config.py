@@ -4,11 +4,13 @@ The NixOS module makes that file for the unit of the user. Commands and clients 
 where the environment says nothing else, so that they ask the service that the host runs.
 """
 
-import json
 import os
 import pwd
 from pathlib import Path
 from typing import Final
+
+from corral.core import files
+from corral.core.errors import ConfigError
 
 FOLDER: Final = Path("/etc/tamq")
 CONFIG: Final = "TAMQ_CONFIG"
@@ -43,8 +45,8 @@ def socket_of(user: str | None) -> Path | None:
     if file is None:
         return None
     try:
-        return Path(json.loads(file.read_text(encoding="utf-8"))["socket"])
-    except (OSError, ValueError, KeyError, TypeError):
+        return Path(files.read_config(file)["socket"])
+    except (ConfigError, KeyError, TypeError):
         return None  # the service itself says what is wrong with its file
 
 

@@ -9,6 +9,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from corral.core import files
 from corral.tamq.errors import UnavailableTamqError, UnknownRepoError
 from corral.tamq.protocol.requests import LOCAL_SENDER
 
@@ -93,7 +94,11 @@ def _parse(path: Path) -> dict[str, list[str]]:
     if len(content) > FILE_MAX_BYTES:
         raise ValueError(f"is longer than {FILE_MAX_BYTES} bytes")
     found: dict[str, list[str]] = {}
-    for row in csv.reader(content.decode("utf-8", "surrogateescape").splitlines()):
+    lines = files.decode(content, "surrogateescape").split("\n")
+    for number, cells in enumerate(csv.reader(lines, skipinitialspace=True), 1):
+        row = [cell.strip() for cell in cells]
+        if len(row) == 1 and not row[0].startswith("#") and set(row[0]) & set(";\t|"):
+            raise ValueError(f"line {number} must separate its columns with commas")
         if len(row) > 1 and row[1] and row[0] not in found.setdefault(row[1], []):
             found[row[1]].append(row[0])
     return found

@@ -101,9 +101,9 @@ def test_the_first_source_that_has_a_value_wins(sources: Sources, first: int) ->
 @pytest.mark.parametrize("source", ORDER[2:4])
 @pytest.mark.parametrize(
     ("content", "value"),
-    [("hush\n", "hush"), ("hush\n\n", "hush\n"), ("hush", "hush"), (" h ", " h "), ("\n", "")],
+    [("hush\n", "hush"), ("hush\n\n", "hush"), ("hush", "hush"), (" h h ", "h h"), ("\n", "")],
 )
-def test_a_file_with_one_value_loses_one_trailing_newline(
+def test_a_file_with_one_value_loses_surrounding_white_space(
     sources: Sources, source: str, content: str, value: str
 ) -> None:
     getattr(sources, source)("redis_password", content)
@@ -212,10 +212,10 @@ def test_a_file_that_is_missing_or_not_text_is_named(
     monkeypatch.setenv(variable, str(path))
     key = "redis_password" if variable.endswith("_FILE") else variable
     error = refused(sources)
-    assert error.message == f"{key}: {path} cannot be read: No such file or directory"
-    assert error.hint == f"named by {variable}"
+    assert error.message == f"{key}: {path}: cannot be read: No such file or directory"
+    assert error.hint == f"named by {variable}; check the path and its permissions"
     path.write_bytes(b"\xff\xfe")
-    assert refused(sources).message == f"{key}: {path} is not UTF-8 text"
+    assert refused(sources).message == f"{key}: {path}: is not UTF-8 at byte 0"
 
 
 def test_a_file_with_a_value_may_have_the_largest_size_and_no_byte_more(sources: Sources) -> None:

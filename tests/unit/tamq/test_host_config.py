@@ -116,7 +116,7 @@ def test_check_config_names_the_key(etc: Path, change: dict[str, object], said: 
 
 def test_check_config_says_what_is_wrong_with_the_file_itself(tmp_path: Path) -> None:
     missing = tmp_path / "none.json"
-    assert check(missing) == (78, f"tamq: {missing} cannot be read: No such file or directory\n")
+    assert check(missing) == (78, f"tamq: {missing}: cannot be read: No such file or directory\n")
     missing.write_text("[]")
     status, said = check(missing)
     assert (status, "TAMQ_CONFIG" in said, str(missing) in said) == (78, False, True)

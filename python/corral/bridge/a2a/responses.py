@@ -15,13 +15,12 @@ from dataclasses import dataclass
 from typing import Any, Final, NoReturn
 
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
+from corral.core.text import has_control, storable, without_control
 
 ID_MAX_CHARS: Final = 512
 NAME_MAX_CHARS: Final = 255
 URL_MAX_CHARS: Final = 2048
 
-_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
-_CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
 _REASON: Final = re.compile(r"[A-Za-z0-9_]{1,64}\Z", re.ASCII)
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}\Z", re.ASCII)
 _STATES: Final = {state.value: state for state in TaskState}
@@ -45,9 +44,7 @@ class RpcError:
     reason: str = ""
 
 
-def clean(text: str) -> str:
-    """The text with U+FFFD for what cannot be stored: NUL and lone surrogates."""
-    return _UNSTORABLE.sub("\N{REPLACEMENT CHARACTER}", text)
+clean = storable
 
 
 def document(body: bytes) -> Any:
@@ -152,7 +149,7 @@ def _state(name: object) -> TaskState | None:
 
 def _ident(value: object) -> str:
     """An id that can be stored and sent back as it is."""
-    if not isinstance(value, str) or not 0 < len(value) <= ID_MAX_CHARS or _CONTROL.search(value):
+    if not isinstance(value, str) or not 0 < len(value) <= ID_MAX_CHARS or has_control(value):
         raise BadAnswerError("a2a_answer_bad_id")
     return value
 
@@ -213,7 +210,7 @@ def _attachment(part: dict[str, Any], ident: str, name: str) -> Artifact | None:
 
 def _link(url: str, ident: str, title: str, media_type: str) -> Artifact | None:
     """Only web addresses become links: what a reader clicks is not for an agent to choose."""
-    if len(url) > URL_MAX_CHARS or _CONTROL.search(url):
+    if len(url) > URL_MAX_CHARS or has_control(url):
         return None
     if url.startswith(("https://", "http://")):
         return Artifact(ident, title, None, None, media_type, url)
@@ -238,7 +235,7 @@ def _bytes(text: str) -> bytes | None:
 def _label(value: object, max_chars: int) -> str:
     if not isinstance(value, str):
         return ""
-    return _CONTROL.sub("\N{REPLACEMENT CHARACTER}", value[:max_chars])
+    return without_control(value[:max_chars])
 
 
 def _no_constant(name: str) -> NoReturn:

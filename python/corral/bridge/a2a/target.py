@@ -1,6 +1,5 @@
 """Where an agent is, and how the bridge shows who it is."""
 
-import os
 import re
 import urllib.parse
 from dataclasses import dataclass
@@ -8,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.bridge.a2a.requests import Version
+from corral.core import files
 from corral.core.errors import ConfigError
 
 TOKEN_MAX_BYTES: Final = 8192
@@ -107,17 +107,16 @@ class Target:
 
 
 def read_token(path: Path) -> bytes:
-    """The bearer token of a file, less the line's end. Blocks: for another thread.
+    """The bearer token of a file, without surrounding white space. Blocks: for another thread.
 
     `ConfigError` when the file cannot be read or holds something else than one token; it never
     quotes what the file holds.
     """
     try:
-        with path.open("rb") as file:
-            token = file.read(TOKEN_MAX_BYTES + 1).rstrip(b"\r\n")
-    except OSError as error:
-        reason = os.strerror(error.errno) if error.errno else "cannot be read"
-        raise ConfigError(f"token file {path}: {reason}", ids={"path": str(path)}) from None
+        # The margin is for a byte order mark and white space.
+        token = files.read_text(path, 4 * TOKEN_MAX_BYTES).strip(files.PADDING).encode()
+    except files.FileError as error:
+        raise ConfigError(f"token file {error.message}", hint=error.hint, ids=error.ids) from None
     if len(token) > TOKEN_MAX_BYTES or not _TOKEN.match(token):
         raise ConfigError(
             f"token file {path}: holds no bearer token",

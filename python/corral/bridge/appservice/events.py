@@ -23,7 +23,6 @@ from typing import Any, Final, NamedTuple
 
 from corral.bridge.appservice import mentions
 from corral.bridge.appservice.mentions import Ghosts
-from corral.bridge.domain import storable
 from corral.bridge.incoming import (
     Cancel,
     Classified,
@@ -34,6 +33,7 @@ from corral.bridge.incoming import (
     Redaction,
 )
 from corral.core.ids import digest
+from corral.core.text import is_storable, storable
 
 ID_MAX_BYTES: Final = 255  # of event, room and user ids, by the specification
 CANCEL_WORD: Final = "!cancel"
@@ -44,7 +44,6 @@ _TEXT_TYPES: Final = frozenset({"m.text", "m.emote"})
 _TRACEPARENT: Final = re.compile(r"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _ENCODER: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 # Text that neither a database nor UTF-8 takes.
-_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
 
 
 @dataclass(frozen=True)
@@ -283,7 +282,7 @@ def _id(value: object) -> str | None:
 
 def _text(value: object) -> str | None:
     """A string that can be stored; nothing else is an id or a key."""
-    return value if isinstance(value, str) and not _UNSTORABLE.search(value) else None
+    return value if isinstance(value, str) and is_storable(value) else None
 
 
 def _mapping(value: object) -> Mapping[str, Any]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Target, close, connect, faults_named
-from corral.core import logs
+from corral.core import logs, procfs
 from corral.core.backoff import Backoff
 from corral.core.ids import new_uuid
 from corral.core.sqlfiles import load_sql
@@ -43,7 +43,7 @@ class Process:
     def this(cls) -> Self:
         pid = os.getpid()
         return cls(
-            boot_id=_boot_id(),
+            boot_id=procfs.boot_id(),
             pid_namespace=_namespace(),
             pid=pid,
             start_ticks=_start_ticks(pid) or 0,
@@ -51,13 +51,9 @@ class Process:
 
     def gone(self) -> bool:
         """Whether it was a process of this host, in sight of this one, and is no more."""
-        if (self.boot_id, self.pid_namespace) != (_boot_id(), _namespace()):
+        if (self.boot_id, self.pid_namespace) != (procfs.boot_id(), _namespace()):
             return False
         return _start_ticks(self.pid) != self.start_ticks
-
-
-def _boot_id() -> str:
-    return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 
 
 def _namespace() -> str:
@@ -65,12 +61,8 @@ def _namespace() -> str:
 
 
 def _start_ticks(pid: int) -> int | None:
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8")
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    fields = stat.rpartition(")")[2].split()
-    return None if fields[0] in {"Z", "X"} else int(fields[19])
+    stat = procfs.read_stat(pid)
+    return stat.start_ticks if stat is not None and stat.alive else None
 
 
 class Session:

@@ -8,17 +8,9 @@ from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
+from corral.core.text import printable as printable  # noqa: PLC0414  public here too
+
 Fields = Mapping[str, Any]
-
-
-def printable(value: object) -> str:
-    """One line without control characters; None is a dash."""
-    if value is None:
-        return "-"
-    text = value if isinstance(value, str) else str(value)
-    return "".join(
-        char if char.isprintable() else char.encode("unicode_escape").decode() for char in text
-    )
 
 
 def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> str:

@@ -5,21 +5,18 @@ import ctypes
 import os
 import re
 import signal
-from pathlib import Path
 from typing import NamedTuple
 
-from corral.core.errors import UnavailableError
+from corral.core import procfs
 from corral.cowboy.runner.plan import TOKEN_VARIABLE
 
 _READ_BYTES = 128 * 1024
-_STAT_MAX_BYTES = 4096  # the kernel gives the line at once; it has some fifty numbers
-_PF_KTHREAD = 0x00200000  # include/linux/sched.h; /proc shows it as a bit of "flags"
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
 _LIBC = ctypes.CDLL(None, use_errno=True)
 _TOKEN = re.compile(rb"(?:^|\0)" + TOKEN_VARIABLE + rb"=([0-9a-f]+)(?=\0|$)")
-# State letters of a process that executes nothing any more.
-_DEAD_STATES = frozenset({b"Z", b"X", b"x"})
+
+boot_id = procfs.boot_id
 
 
 class Process(NamedTuple):
@@ -39,31 +36,18 @@ class Process(NamedTuple):
 
 
 def parse_stat(text: bytes) -> Process:
-    """A line of /proc/PID/stat (proc(5)). The command in it may contain anything but its end."""
-    fields = text[text.rindex(b")") + 2 :].split(None, 20)
-    return Process(
-        int(text[: text.index(b" ")]),
-        int(fields[1]),
-        int(fields[2]),
-        int(fields[3]),
-        int(fields[19]),
-        fields[0] not in _DEAD_STATES or int(fields[17]) > 1,
-        bool(int(fields[6]) & _PF_KTHREAD),
-    )
+    """Parse one line of /proc/PID/stat."""
+    return _process(procfs.parse_stat(text))
 
 
 def read(pid: int) -> Process | None:
     """The process with this pid now, or None."""
-    try:
-        fd = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC)
-    except FileNotFoundError:
-        return None
-    try:
-        return parse_stat(os.read(fd, _STAT_MAX_BYTES))
-    except ProcessLookupError:
-        return None
-    finally:
-        os.close(fd)
+    stat = procfs.read_stat(pid)
+    return None if stat is None else _process(stat)
+
+
+def _process(stat: procfs.Stat) -> Process:
+    return Process(*stat[:4], stat.start_ticks, stat.alive, stat.kernel_thread)
 
 
 def table() -> dict[int, Process]:
@@ -97,13 +81,13 @@ def kill(process: Process) -> bool:
     A pid that was given to another process in the meantime is left alone.
     """
     try:
-        pidfd = os.pidfd_open(process.pid)
+        pidfd = procfs.pidfd_open(process.pid)
     except ProcessLookupError:
         return True
     try:
         now = read(process.pid)
         if now is not None and now.start_ticks == process.start_ticks:
-            signal.pidfd_send_signal(pidfd, signal.SIGKILL)
+            procfs.pidfd_send_signal(pidfd, signal.SIGKILL)
     except ProcessLookupError:
         pass
     except PermissionError:
@@ -131,17 +115,6 @@ def adopt_orphans() -> None:
 def die_with_parent() -> None:
     """Asks for SIGKILL when the parent dies. Lost by a program that changes its uid (setuid)."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-
-
-def boot_id() -> str:
-    """Identifies this boot of the machine. Raises `UnavailableError` when /proc hides it."""
-    path = Path("/proc/sys/kernel/random/boot_id")
-    try:
-        return path.read_text("ascii").strip()
-    except OSError as error:
-        raise UnavailableError(
-            f"{path}: {error.strerror}", hint="the runner needs the whole of /proc"
-        ) from error
 
 
 def _prctl(option: int, value: int) -> None:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NoReturn
 
+from corral.core import procfs
 from corral.cowboy.runner import cgroup as cgroups
 from corral.cowboy.runner import processes
 
@@ -135,7 +136,7 @@ def _pipe(undo: contextlib.ExitStack) -> tuple[int, int]:
 
 def _parent(pid: int, ours: list[int]) -> Child:
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = procfs.pidfd_open(pid)
         leader = processes.read(pid)
         if leader is None:
             raise OSError(errno.EIO, "/proc does not show a child")

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
+from corral.core import procfs
 from corral.core.errors import UnavailableError
 from corral.local.servers import wait
 from corral.local.servers.tether import tethered
@@ -200,7 +201,7 @@ class Supervisor:
             process = await self._execute(argv, service)
         service.process = process
         with suppress(ProcessLookupError):
-            service.pidfd = os.pidfd_open(process.pid)
+            service.pidfd = procfs.pidfd_open(process.pid)
         self._note_pid(service.name, process.pid)
         self.record(service.name, "started", pid=process.pid)
         return process
@@ -313,7 +314,7 @@ class Supervisor:
         """By pidfd: it can hit nobody else, and takes no exit status from whoever waits for it."""
         if service.pidfd >= 0:
             with suppress(ProcessLookupError):
-                signal.pidfd_send_signal(service.pidfd, number)
+                procfs.pidfd_send_signal(service.pidfd, number)
 
     @staticmethod
     def _close_pidfd(service: Service) -> None:

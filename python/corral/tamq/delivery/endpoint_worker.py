@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from corral.core import logs
+from corral.core import logs, procfs
 from corral.core.backoff import Backoff
 from corral.core.clock import Clock
 from corral.core.crashpoints import crashpoint
@@ -260,7 +260,7 @@ class Lane:
     def _watch_process(self) -> int | None:
         """Be told when the registered process ends; what is there to see is left to `_look`."""
         try:
-            fd = os.pidfd_open(self._terminal.address.process.pid)
+            fd = procfs.pidfd_open(self._terminal.address.process.pid)
         except OSError:  # it ended already, or the kernel lets nobody watch
             self.wake()
             return None

@@ -6,20 +6,17 @@ example): the process may well live.
 
 import errno
 import fcntl
-import functools
 import os
 import struct
 import termios
 from typing import NamedTuple
 
-from corral.core.errors import UnavailableError
+from corral.core import procfs
 from corral.tamq.terminal.base import ProcessId
 
-_STAT_MAX_BYTES = 4096
-_DEAD_STATES = frozenset({b"Z", b"X", b"x"})
-_BOOT_ID = "/proc/sys/kernel/random/boot_id"
-_NOBODY = frozenset({errno.ENOENT, errno.ESRCH})
 _NO_LOOK = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
+
+boot_id = procfs.boot_id
 
 
 class Stat(NamedTuple):
@@ -43,19 +40,14 @@ class LineMode(NamedTuple):
 
 
 def parse_stat(text: bytes) -> Stat:
-    """A line of /proc/PID/stat (proc(5)). The command in it may contain anything but its end."""
-    fields = text[text.rindex(b")") + 2 :].split(None, 20)
-    ppid, pgid, session, tty, foreground = (int(one) for one in fields[1:6])
-    alive = fields[0] not in _DEAD_STATES or int(fields[17]) > 1
-    pid = int(text[: text.index(b" ")])
-    return Stat(pid, ppid, pgid, session, tty, foreground, int(fields[19]), alive)
+    """Parse one line of /proc/PID/stat."""
+    return Stat(*procfs.parse_stat(text)[:-1])
 
 
 def read(pid: int) -> Stat | None:
     """The process with this pid now; `None` when there is none, or only its remains. `OSError`."""
-    text = _contents(f"/proc/{pid}/stat")
-    stat = parse_stat(text) if text else None
-    return stat if stat is not None and stat.alive else None
+    stat = procfs.read_stat(pid)
+    return Stat(*stat[:-1]) if stat is not None and stat.alive else None
 
 
 def identify(pid: int) -> ProcessId | None:
@@ -75,18 +67,10 @@ def find(process: ProcessId) -> Stat | None:
 def command(pid: int) -> str:
     """What the process calls itself (15 bytes at most); empty when there is none."""
     try:
-        return _contents(f"/proc/{pid}/comm").decode(errors="replace").removesuffix("\n")
+        with os.fdopen(os.open(f"/proc/{pid}/comm", os.O_RDONLY), "rb") as file:
+            return file.read().decode(errors="replace").removesuffix("\n")
     except OSError:
         return ""
-
-
-@functools.cache
-def boot_id() -> str:
-    """Identifies this boot of the machine. `UnavailableError` when /proc hides it; `OSError`."""
-    text = _contents(_BOOT_ID).decode("ascii").strip()
-    if not text:
-        raise UnavailableError(f"{_BOOT_ID}: cannot be read", hint="TAMQ needs the whole of /proc")
-    return text
 
 
 class Tty(NamedTuple):
@@ -118,16 +102,3 @@ def line_mode(fd: int) -> LineMode:
     """Of an open terminal, or the master of a pseudo-terminal. `termios.error` for other files."""
     flags = termios.tcgetattr(fd)[3]
     return LineMode(bool(flags & termios.ICANON), bool(flags & termios.ECHO))
-
-
-def _contents(path: str) -> bytes:
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
-        try:
-            return os.read(fd, _STAT_MAX_BYTES)
-        finally:
-            os.close(fd)
-    except OSError as error:
-        if error.errno in _NOBODY:  # perhaps it ended between the two
-            return b""
-        raise

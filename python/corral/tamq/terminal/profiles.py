@@ -9,13 +9,13 @@ never makes them go astray.
 """
 
 import re
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
+from corral.core import files
 from corral.core.errors import ConfigError
 
 PATTERN_MAX_CHARS: Final = 500
@@ -128,16 +128,7 @@ def load(path: Path) -> dict[str, Profile]:
     `ConfigError`, which names the key, for a file that cannot be read or a profile that is wrong.
     A built-in profile cannot be replaced: its name stands for what the documentation says.
     """
-    try:
-        with path.open("rb") as file:
-            content = file.read(FILE_MAX_BYTES + 1)
-        if len(content) > FILE_MAX_BYTES:
-            raise ConfigError(f"{path}: is longer than {FILE_MAX_BYTES} bytes")
-        tables = tomllib.loads(content.decode())
-    except OSError as error:
-        raise ConfigError(f"{path}: cannot be read: {error.strerror or error}") from None
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
-        raise ConfigError(f"{path}: not valid TOML: {error}") from None
+    tables = files.read_toml(path, FILE_MAX_BYTES)
     return dict(BUILT_IN) | {name: parse(name, table) for name, table in tables.items()}
 
 
@@ -162,18 +153,19 @@ def parse(name: str, table: object) -> Profile:
 
 def _value(name: str, key: str, value: object) -> object:
     match key, value:
-        case "layout", str():
-            if value in set(Layout):
+        case "layout", _:
+            if isinstance(value, str) and value in set(Layout):
                 return Layout(value)
             problem = f"must be one of {', '.join(Layout)}"
         case (("submits" | "bracketed"), bool()):
             return value
         case (("submits" | "bracketed"), _):
             problem = "must be true or false"
-        case "submit_delay_ms", int() if not isinstance(value, bool):
-            if 0 <= value <= SUBMIT_DELAY_MAX_MS:
-                return value
-            problem = f"must be 0 to {SUBMIT_DELAY_MAX_MS}"
+        case "submit_delay_ms", _:
+            digits = str(value).strip()
+            if re.fullmatch("[0-9]{1,9}", digits) and int(digits) <= SUBMIT_DELAY_MAX_MS:
+                return int(digits)
+            problem = f"must be 0 to {SUBMIT_DELAY_MAX_MS}, a whole number of milliseconds"
         case _, str() if len(value) <= PATTERN_MAX_CHARS:
             try:
                 return re.compile(value, re.MULTILINE)

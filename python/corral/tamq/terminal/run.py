@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core import logs, sockets
+from corral.core import logs, procfs, sockets
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.tamq.daemon import server as transport
 from corral.tamq.terminal import process
@@ -119,7 +119,7 @@ async def _registered(session: Session, register: Register) -> None:
 async def _ended(pid: int) -> int:
     """The exit status, when the process has ended and was reaped."""
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = procfs.pidfd_open(pid)
     except OSError as error:
         raise UnavailableError(f"process {pid} cannot be watched: {error.strerror}") from error
     over = asyncio.Event()

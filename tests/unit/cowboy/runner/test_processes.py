@@ -7,6 +7,7 @@ import sys
 
 import pytest
 
+from corral.core import procfs
 from corral.cowboy.runner import processes
 from corral.cowboy.runner.processes import Process
 from corral.local.servers.wait import until
@@ -134,7 +135,7 @@ def test_kill_sends_nothing_to_another_process_with_the_same_pid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     sent: list[int] = []
-    monkeypatch.setattr(signal, "pidfd_send_signal", lambda _, number: sent.append(number))
+    monkeypatch.setattr(procfs, "pidfd_send_signal", lambda _, number: sent.append(number))
     now = processes.read(os.getpid())
     assert now is not None
     assert processes.kill(now._replace(start_ticks=now.start_ticks - 1))
@@ -147,7 +148,7 @@ def test_a_kill_that_is_not_allowed_says_so(monkeypatch: pytest.MonkeyPatch) -> 
     def refused(*_: object) -> None:
         raise PermissionError
 
-    monkeypatch.setattr(signal, "pidfd_send_signal", refused)
+    monkeypatch.setattr(procfs, "pidfd_send_signal", refused)
     own = processes.read(os.getpid())
     assert own is not None
     assert processes.kill(own) is False

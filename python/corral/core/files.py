@@ -1,0 +1,144 @@
+"""Read configuration and secret files as editors save them: with a BOM, CRLF or as UTF-16.
+
+Errors name the file and the cause. They never quote a value.
+"""
+
+import codecs
+import json
+import os
+import shlex
+import tomllib
+from collections import Counter
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core.errors import ConfigError
+
+FILE_MAX_BYTES: Final = 1_048_576
+# Stripped from both ends of a secret. The NixOS modules' scripts strip the same characters.
+PADDING: Final = " \t\r\n"
+# UTF-32 comes first because its little-endian mark starts with UTF-16's.
+_WIDE_MARKS: Final = (
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_SAVE_AS_UTF8: Final = "save the file as UTF-8"
+
+
+class FileError(ConfigError):
+    """An unusable file. `problem` is the message without the path."""
+
+    def __init__(self, path: Path, problem: str, hint: str = "") -> None:
+        super().__init__(f"{path}: {problem}", hint=hint, ids={"path": str(path)})
+        self.problem = problem
+
+
+def decode(data: bytes, errors: str = "strict") -> str:
+    """Decode text, drop its byte order mark and convert line endings to LF."""
+    marked = (name for mark, name in _WIDE_MARKS if data.startswith(mark) and data != mark)
+    text = data.decode(next(marked, "utf-8-sig"), errors)
+    return text.replace("\r\n", "\n").replace("\r", "\n")
+
+
+def read_text(path: Path, max_bytes: int = FILE_MAX_BYTES) -> str:
+    """Read a text file. Raises `FileError`; its `__cause__` is the `OSError`, if there was one."""
+    try:
+        with path.open("rb") as file:
+            data = file.read(max_bytes + 1)
+    except OSError as error:
+        reason = os.strerror(error.errno) if error.errno else type(error).__name__
+        raise FileError(
+            path, f"cannot be read: {reason}", "check the path and its permissions"
+        ) from error
+    if len(data) > max_bytes:
+        raise FileError(path, f"is longer than {max_bytes} bytes")
+    try:
+        text = decode(data)
+    except UnicodeDecodeError as error:
+        raise FileError(path, f"is not UTF-8 at byte {error.start}", _SAVE_AS_UTF8) from None
+    if "\0" in text:
+        raise FileError(path, "contains NUL bytes: it is binary or UTF-16", _SAVE_AS_UTF8)
+    return text
+
+
+def read_secret(path: Path, max_bytes: int = FILE_MAX_BYTES, *, allow_empty: bool = False) -> str:
+    """Read a password or token: one line, without the white space around it."""
+    secret = read_text(path, max_bytes).strip(PADDING)
+    hint = "the file must hold only the secret, on one line"
+    if not secret and not allow_empty:
+        raise FileError(path, "is empty", hint)
+    if "\n" in secret:
+        raise FileError(path, "has more than one line", hint)
+    if not (secret[:1] + secret[-1:]).isprintable():
+        problem = "starts or ends with an invisible character, such as a no-break space"
+        raise FileError(path, problem, hint)
+    return secret
+
+
+def read_toml(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
+    """Read a TOML file, whatever its name."""
+    return _parse(path, read_text(path, max_bytes), toml=True)
+
+
+def read_config(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
+    """Read a TOML or JSON object. If the suffix names neither, a leading `{` means JSON."""
+    text = read_text(path, max_bytes)
+    suffix = path.suffix.lower()
+    braced = text.lstrip().startswith("{")
+    if suffix in {".yaml", ".yml"} and not braced:
+        raise FileError(path, "YAML is not supported", "write the file as TOML or JSON")
+    return _parse(path, text, toml=not braced and suffix != ".json")
+
+
+def syntax_hint(text: str) -> str:
+    """Name a hard-to-see character that may explain a syntax error, or return ""."""
+    suspects = {
+        "typographic quotes": "\u201c\u201d\u201e\u2018\u2019",
+        "a no-break or zero-width space": "\u00a0\u202f\u200b\ufeff",
+    }
+    for number, line in enumerate(text.split("\n"), 1):
+        for name, characters in suspects.items():
+            if any(character in line for character in characters):
+                return f"line {number} contains {name}; retype it in a plain text editor"
+    return ""
+
+
+def _parse(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
+    def unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+        for key, count in Counter(key for key, _ in pairs).items():
+            if count > 1:
+                raise ConfigError(f"{key}: appears twice", hint=f"in {path}", ids={"key": key})
+        return dict(pairs)
+
+    try:
+        content = tomllib.loads(text) if toml else json.loads(text, object_pairs_hook=unique_keys)
+    except json.JSONDecodeError as error:
+        problem = f"not valid JSON: {error.msg} at line {error.lineno}, column {error.colno}"
+    except tomllib.TOMLDecodeError as error:
+        problem = f"not valid TOML: {error}"
+    except ValueError:
+        problem = "contains a number with too many digits"
+    except RecursionError:
+        problem = "nested too deeply"
+    else:
+        if isinstance(content, dict):
+            return content
+        problem = "must be an object with the settings as its keys"
+    raise FileError(path, problem, syntax_hint(text))
+
+
+def parse_env(text: str) -> dict[str, str]:
+    """Parse `[export] NAME=value` lines with shell quoting. Other lines are ignored."""
+    found = {}
+    for line in text.splitlines():
+        try:
+            words = shlex.split(line, comments=True)
+        except ValueError:
+            continue
+        for word in words[1:] if words[:1] == ["export"] else words[:1]:
+            name, equals, value = word.partition("=")
+            if equals:
+                found[name] = value
+    return found

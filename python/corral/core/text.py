@@ -1,0 +1,41 @@
+"""Sanitise untrusted text for databases, identifiers and terminals."""
+
+import re
+from typing import Final
+
+REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
+_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
+_CONTROL: Final = re.compile("[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+
+
+def is_storable(text: str) -> bool:
+    """Whether the text is free of NUL and surrogates, which databases and JSON clients reject."""
+    return "\0" not in text if text.isascii() else _UNSTORABLE.search(text) is None
+
+
+def storable(text: str) -> str:
+    """Replace NUL and lone surrogates with U+FFFD. A surrogate pair becomes its character."""
+    if is_storable(text):
+        return text
+    paired = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+    return paired.replace("\0", REPLACEMENT)
+
+
+def has_control(text: str) -> bool:
+    """Whether the text contains a control character (newline included) or a surrogate."""
+    return _CONTROL.search(text) is not None
+
+
+def without_control(text: str) -> str:
+    """Replace control characters and surrogates with U+FFFD."""
+    return _CONTROL.sub(REPLACEMENT, text)
+
+
+def printable(value: object) -> str:
+    """Format a value as one line that is safe to print in a terminal. None becomes a dash."""
+    if value is None:
+        return "-"
+    return "".join(
+        char if char.isprintable() else char.encode("unicode_escape").decode()
+        for char in str(value)
+    )
