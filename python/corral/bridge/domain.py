@@ -137,6 +137,9 @@ class Reason(StrEnum):
     INPUT_TIMEOUT = "input_timeout"
     TASK_TIMEOUT = "task_timeout"
     TASK_LOST = "task_lost"
+    TASK_UNREACHABLE = "task_unreachable"
+    RESULT_TOO_LARGE = "result_too_large"
+    ANSWER_NOT_DELIVERED = "answer_not_delivered"
     CALL_UNCERTAIN = "call_uncertain"
     AGENT_UNREACHABLE = "agent_unreachable"
     AGENT_UNKNOWN = "agent_unknown"
@@ -164,6 +167,9 @@ ENDS: Final[Mapping[Reason, State]] = {
     Reason.INPUT_TIMEOUT: State.DENIED,
     Reason.TASK_TIMEOUT: State.AMBIGUOUS,
     Reason.TASK_LOST: State.AMBIGUOUS,
+    Reason.TASK_UNREACHABLE: State.DEAD,
+    Reason.RESULT_TOO_LARGE: State.DEAD,
+    Reason.ANSWER_NOT_DELIVERED: State.DENIED,
     Reason.CALL_UNCERTAIN: State.AMBIGUOUS,
     Reason.AGENT_UNREACHABLE: State.DEAD,
     Reason.AGENT_UNKNOWN: State.DENIED,
@@ -185,7 +191,7 @@ class Limits:
 
     room_queue_capacity: int = 32
     global_queue_capacity: int = 256
-    control_capacity_per_job: int = 16
+    control_capacity_per_job: int = 128
     progress_posts_max: int = 3
 
 

@@ -15,6 +15,7 @@ class Stage(StrEnum):
 
     PRIMARY = "primary"  # the direct reply, or the placeholder
     EDIT = "edit"  # of the placeholder, into the result
+    PARTIAL = "partial"  # an edit of the placeholder with the output so far
     PART = "part"  # a further part of a long answer
     ARTIFACT = "artifact"
     NOTICE = "notice"  # of a job that was denied at admission

@@ -7,8 +7,8 @@ Implementations answer with one of the listed types and raise nothing but `async
 and metrics. Times are seconds unless the name says otherwise.
 """
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final, Protocol
 
@@ -43,6 +43,7 @@ class Artifact:
     data: bytes | None = None
     media_type: str = "text/plain"
     url: str | None = None
+    structured: bool = field(default=False, compare=False)  # `data` is the JSON of a data part
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +55,16 @@ class TaskView:
     state: TaskState
     text: str = ""
     artifacts: tuple[Artifact, ...] = ()
+    # The status message's id and the status timestamp, if given: they identify a question.
+    status_id: str = field(default="", compare=False)
+    status_time: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)
 class Submission:
     """A message to an agent. `task_id` is set when it continues a task that asked for input.
 
-    `context_id` is the conversation's, or one of our choice when it is new. `user` is the MXID.
+    Without a `context_id`, the agent chooses one. `user` is the sender's MXID.
     """
 
     agent: str
@@ -70,14 +74,13 @@ class Submission:
     text: str
     user: str
     traceparent: str | None = None
+    files: tuple[Artifact, ...] = ()
+    question_id: str | None = None  # the status message that this message answers
 
 
 @dataclass(frozen=True, slots=True)
 class NeverLeft:
-    """Nothing was begun: no byte of the request was written, or the agent had no room for it.
-
-    It may be tried again with the same identity. `full`: the agent lives, and had no room.
-    """
+    """Not sent, or rejected for lack of capacity (`full`). Safe to retry with the same id."""
 
     code: str
     full: bool = False
@@ -85,7 +88,7 @@ class NeverLeft:
 
 @dataclass(frozen=True, slots=True)
 class MayHaveLeft:
-    """The agent may have it: never sent again, unless idempotent or reconciled."""
+    """Possibly sent. Retried only if the agent is idempotent."""
 
     code: str
 
@@ -130,7 +133,7 @@ class TaskGone:
 
 @dataclass(frozen=True, slots=True)
 class Unreachable:
-    """No answer, or none that says anything; asking again does no harm."""
+    """No usable response. Safe to retry."""
 
     code: str
 
@@ -167,12 +170,13 @@ FindAnswer = Task | NotFound | Unsupported | Unreachable | AuthFailed
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """What an agent says of itself. `idempotent_for_s`: how long it knows a message id again."""
+    """An agent card. `idempotent_for_s` is how long the agent deduplicates a message id."""
 
     name: str
     protocol: str  # "1.0" or "0.3"
     idempotent_for_s: float | None = None
     lists_tasks: bool = False
+    streams: bool = field(default=False, compare=False)  # `Subscriptions.watch` can be used
 
 
 CardAnswer = Card | Unreachable | AuthFailed | Refused
@@ -194,6 +198,13 @@ class Agents(Protocol):
 
     async def find(self, agent: str, context_id: str, message_id: str) -> FindAnswer:
         """The task that our message made, by what the agent lists for the context."""
+
+
+class Subscriptions(Protocol):
+    """Implemented by `Agents` whose cards can have `streams` set."""
+
+    async def watch(self, agent: str, task_id: str, changed: Callable[[bool], None]) -> None:
+        """Call `changed` for each event until the stream ends; True if the task stopped working."""
 
 
 # ---- Matrix -----------------------------------------------------------------------------------

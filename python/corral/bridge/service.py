@@ -74,6 +74,8 @@ def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
             token_file=one.token_file,
             request_timeout_s=one.request_timeout_s or settings.request_timeout_s,
             idempotent=one.idempotent,
+            answer_max_bytes=one.answer_max_bytes,
+            task_timeout_s=one.task_timeout_s or settings.task_timeout_s,
         )
         for key, one in settings.agents.items()
     }
@@ -97,6 +99,8 @@ def job_policy(settings: BridgeSettings) -> Policy:
         reconcile_timeout_s=settings.reconcile_timeout_s,
         placeholder_after_s=settings.placeholder_after_s,
         pin=settings.pin_placeholders,
+        poll_attempts_max=settings.poll_attempts,
+        partial_output_interval_s=settings.partial_output_interval_s,
     )
 
 

@@ -45,7 +45,13 @@ class AgentSettings(BaseModel):
         description="Send a lost message again, if the agent's card declares that it knows it.",
     )
     request_timeout_s: float | None = Field(default=None, gt=0, le=3_600)
-    task_timeout_s: float | None = Field(default=None, gt=0, le=86_400)
+    task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
+    answer_max_bytes: int = Field(
+        default=8 * 1024 * 1024,
+        ge=1_024,
+        le=268_435_456,
+        description="Largest response from the agent. Files count in base64.",
+    )
 
 
 class BridgeSettings(ServiceSettings):
@@ -88,13 +94,26 @@ class BridgeSettings(ServiceSettings):
     concurrency: int = Field(default=16, ge=1, le=1_000, description="Jobs in work.")
     room_queue_capacity: int = Field(default=32, ge=1, le=100_000, description="Open, of a room.")
     global_queue_capacity: int = Field(default=256, ge=1, le=1_000_000, description="Open jobs.")
-    control_capacity_per_job: int = Field(default=16, ge=2, le=1_000)
+    control_capacity_per_job: int = Field(default=128, ge=2, le=1_000)
     max_task_progress_posts: int = Field(default=3, ge=0, le=100)
     claim_interval_s: float = Field(default=1.0, gt=0, le=60)
     lease_s: float = Field(default=30.0, ge=3, le=3_600)
     retry_initial_s: float = Field(default=1.0, gt=0, le=3_600)
     retry_max_s: float = Field(default=30.0, gt=0, le=3_600)
     attempts_max: int = Field(default=5, ge=1, le=100, description="Failures in a row.")
+    poll_attempts_max: int | None = Field(
+        default=None,
+        ge=1,
+        le=100_000,
+        description="Consecutive failed polls that end a job. Unset: `attempts_max` if you set "
+        "that, otherwise 20 (about seven minutes).",
+    )
+    partial_output_interval_s: float = Field(
+        default=2.0,
+        ge=0,
+        le=3_600,
+        description="Minimum time between edits that show partial output. 0: no such edits.",
+    )
     request_timeout_s: float = Field(default=60.0, gt=0, le=3_600, description="One HTTP call.")
     task_timeout_s: float = Field(default=600.0, gt=0, le=86_400)
     input_wait_timeout_s: float = Field(default=600.0, gt=0, le=604_800)
@@ -157,6 +176,12 @@ class BridgeSettings(ServiceSettings):
     @property
     def appservice_url(self) -> str:
         return self.url or f"http://{self.listen_host}:{self.listen_port}"
+
+    @property
+    def poll_attempts(self) -> int:
+        """The poll failure budget. The default outlasts a reboot of the agent's host."""
+        explicit = "attempts_max" in self.model_fields_set
+        return self.poll_attempts_max or (self.attempts_max if explicit else 20)
 
     @property
     def limits(self) -> domain.Limits:

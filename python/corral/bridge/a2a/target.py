@@ -104,6 +104,7 @@ class Target:
     connect_timeout_s: float = 10.0
     answer_max_bytes: int = 8 * 1024 * 1024
     idempotent: bool = False
+    task_timeout_s: float | None = None  # only compared with the card, by `card_checks`
 
 
 def read_token(path: Path) -> bytes:

@@ -42,6 +42,11 @@ NOTICES: Final[Mapping[Reason, str]] = {
     Reason.TASK_LOST: (
         "The agent does not know this request any more. Whether it did what was asked is not known."
     ),
+    Reason.TASK_UNREACHABLE: "The agent stopped responding. The outcome is unknown.",
+    Reason.RESULT_TOO_LARGE: "The agent's result is too large to deliver. Ask for a smaller one.",
+    Reason.ANSWER_NOT_DELIVERED: (
+        "This message was not applied: the question was not open, or the agent did not accept it."
+    ),
     Reason.CALL_UNCERTAIN: (
         "The connection to the agent broke at a moment when it may have begun. It is not asked "
         "again; whether it did what was asked is not known."

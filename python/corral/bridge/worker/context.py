@@ -59,6 +59,8 @@ class Policy:
     reconcile_timeout_s: float = 60.0
     placeholder_after_s: float = 2.0
     pin: bool = False
+    poll_attempts_max: int | None = None  # None: `attempts_max`
+    partial_output_interval_s: float = 2.0
 
 
 class Pauses:
@@ -110,6 +112,7 @@ class Machine:
     policy: Policy
     pauses: Pauses
     rng: random.Random
+    files: tuple[Artifact, ...] = ()  # attachments of the first message
 
     @property
     def job(self) -> Job:
@@ -153,6 +156,7 @@ class Machine:
             text=text or "",
             user=job.sender,
             traceparent=job.traceparent,
+            files=self.files if task_id is None else (),
         )
 
     async def replied(self, answer: Reply) -> None:

@@ -12,7 +12,7 @@ from corral.bridge.worker.context import Machine, intended, unpack
 from corral.bridge.worker.send_event import Problem, Undeliverable, insist, our_id, place, post
 from corral.core.crashpoints import crashpoint
 
-TOLD_BY_TEXT = frozenset({Reason.ANSWERED, Reason.TASK_FAILED})
+TOLD_BY_TEXT = frozenset({Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED})
 
 
 async def project(machine: Machine) -> None:
