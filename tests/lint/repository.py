@@ -17,6 +17,7 @@ def files() -> tuple[Path, ...]:
     argv += ["--cached", "--others", "--exclude-standard"]
     listed = subprocess.run(argv, capture_output=True, check=True).stdout
     paths = {ROOT / name.decode() for name in listed.split(b"\0") if name}
+    paths = {path for path in paths if not path.is_symlink()}
     return tuple(sorted(path for path in paths if path.is_file() and not _is_binary(path)))
 
 
