@@ -1,15 +1,18 @@
-"""mautrix's request sender with what a service needs beside it.
+"""HTTP transport for mautrix, with the limits that a service needs.
 
-What is changed, and why: nothing is retried inside (the ledger decides that), no request is logged
-(it would show content), no redirect is followed, answers are bounded, and an error keeps the
-pause that a 429 asks for.
+It does not retry (the ledger does), log requests (they hold message content) or follow
+redirects. Response size is limited, and errors keep the delay that a 429 asks for.
 """
 
+import contextlib
 import json
-from typing import Any, Final
+import logging
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final, cast
 
-from aiohttp import ClientResponse, ClientSession
-from mautrix.api import HTTPAPI, Method
+from aiohttp import ClientError, ClientResponse, ClientSession
+from mautrix.api import HTTPAPI
 from mautrix.errors import MatrixConnectionError, MatrixRequestError
 from yarl import URL
 
@@ -19,8 +22,10 @@ RETRY_AFTER_MAX_MS: Final = 10 * 60 * 1_000
 
 
 class HomeserverError(MatrixRequestError):
-    """An answer other than 2xx. `errcode` is the specification's, or empty. `said` is the
-    server's own text: it may quote content, so it is not in the message and never logged."""
+    """A response other than 2xx. `errcode` is the Matrix error code, or empty.
+
+    `said` is the server's error text. It may quote message content, so never log it.
+    """
 
     def __init__(self, status: int, errcode: str, retry_after_ms: int, said: str) -> None:
         super().__init__(f"HTTP {status} {errcode}".strip())
@@ -28,60 +33,110 @@ class HomeserverError(MatrixRequestError):
         self.errcode = errcode
         self.retry_after_ms = retry_after_ms
         self.said = said
+        self.message = ""  # mautrix reads it
 
 
 class BadAnswerError(MatrixConnectionError):
-    """2xx, but not what the specification says: too long, or no JSON object."""
+    """A response that is too long or is not a JSON object."""
 
 
 class Api(HTTPAPI):
-    """One homeserver, as one appservice. `request` raises `HomeserverError` for its answers,
-    `MatrixConnectionError` or `TimeoutError` where there is none."""
+    """The appservice's connection to its homeserver. `identity` is added to every query.
 
-    def __init__(self, base_url: str, token: str, session: ClientSession) -> None:
-        super().__init__(base_url, token, client_session=session, default_retry_count=0)
+    `request` raises `HomeserverError` for an error response, and `MatrixConnectionError` or
+    `TimeoutError` if there is no usable response.
+    """
 
-    async def _send(
+    def __init__(
         self,
-        method: Method,
-        url: URL,
-        content: Any,
-        query_params: dict[str, str],
-        headers: dict[str, str],
-    ) -> tuple[Any, ClientResponse]:
+        base_url: str,
+        token: str,
+        session: ClientSession,
+        identity: Mapping[str, str] | None = None,
+    ) -> None:
+        self._transport = _Transport(session, identity or {})
+        silent = logging.getLogger("corral.bridge.mautrix")
+        silent.disabled = True
+        super().__init__(
+            base_url,
+            token,
+            client_session=cast(ClientSession, self._transport),
+            default_retry_count=0,
+            log=cast(Any, silent),
+        )
+
+    async def download(self, uri: str, max_bytes: int, *, authenticated: bool) -> bytes:
+        """Read an `mxc:` file. mautrix's own download checks neither status nor size.
+
+        Media may be redirected to a CDN; aiohttp does not pass the token to another origin.
+        """
+        url = self.get_download_url(uri, authenticated=authenticated)
+        headers = {"Authorization": f"Bearer {self.token}"}
+        transport = self._transport
+        try:
+            async with transport.session.get(
+                url, params=transport.identity, headers=headers
+            ) as response:
+                await _raise_for_status(response)
+                return await _bounded(response, max_bytes)
+        except BadAnswerError:
+            raise HomeserverError(413, "M_TOO_LARGE", 0, "") from None
+        except ClientError as error:
+            raise MatrixConnectionError(type(error).__name__) from error
+
+
+@dataclass(frozen=True)
+class _Response:
+    status: int
+    body: dict[str, Any]
+
+    async def json(self) -> dict[str, Any]:
+        return self.body
+
+
+@dataclass(frozen=True)
+class _Transport:
+    """The `client_session` given to mautrix: it passes on only checked, successful responses."""
+
+    session: ClientSession
+    identity: Mapping[str, str]
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.session, name)
+
+    @contextlib.asynccontextmanager
+    async def request(
+        self, method: str, url: URL, *, params: Mapping[str, str], **options: Any
+    ) -> AsyncIterator[_Response]:
+        query = [*self.identity.items(), *params.items()]
         async with self.session.request(
-            str(method),
-            url,
-            data=content,
-            params=query_params,
-            headers=headers,
-            allow_redirects=False,
+            method, url, params=query, allow_redirects=False, **options
         ) as response:
-            raw = await _bounded(response)
-            answer = _object(raw)
-            if not 200 <= response.status < 300:
-                fields = answer or {}
-                errcode, said = fields.get("errcode"), fields.get("error")
-                raise HomeserverError(
-                    response.status,
-                    errcode if isinstance(errcode, str) else "",
-                    _retry_after_ms(fields, response.headers.get("Retry-After")),
-                    said if isinstance(said, str) else "",
-                )
-            if answer is None:
-                raise BadAnswerError("not a JSON object")
-            return answer, response
-
-    def _log_request(self, *_args: Any, **_more: Any) -> None: ...
-
-    def _log_request_done(self, *_args: Any, **_more: Any) -> None: ...
+            await _raise_for_status(response)
+            body = _object(await _bounded(response, ANSWER_MAX_BYTES))
+        if body is None:
+            raise BadAnswerError("not a JSON object")
+        yield _Response(response.status, body)
 
 
-async def _bounded(response: ClientResponse) -> bytes:
+async def _raise_for_status(response: ClientResponse) -> None:
+    if 200 <= response.status < 300:
+        return
+    fields = _object(await _bounded(response, ANSWER_MAX_BYTES)) or {}
+    errcode, said = fields.get("errcode"), fields.get("error")
+    raise HomeserverError(
+        response.status,
+        errcode if isinstance(errcode, str) else "",
+        _retry_after_ms(fields, response.headers.get("Retry-After")),
+        said if isinstance(said, str) else "",
+    )
+
+
+async def _bounded(response: ClientResponse, max_bytes: int) -> bytes:
     parts, size = [], 0
     async for part in response.content.iter_any():
         size += len(part)
-        if size > ANSWER_MAX_BYTES:
+        if size > max_bytes:
             raise BadAnswerError("too long")
         parts.append(part)
     return b"".join(parts)

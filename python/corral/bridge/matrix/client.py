@@ -1,25 +1,38 @@
-"""The homeserver as the ledger's side sees it: `corral.bridge.ports.Rooms` over mautrix.
+"""Matrix client for the ghosts: `corral.bridge.ports.Rooms`, built on mautrix's `ClientAPI`.
 
-Each ghost is registered once and has one device. The device matters: a homeserver remembers a
-transaction id across its own restart only for a device that exists, and without it a repeated
-send makes a second event. Nothing is retried here but what cannot do harm: a ghost that is not in
-the room joins and tries once more.
+Each ghost sends from one fixed device, because a homeserver remembers transaction ids across its
+own restart only for a device that exists. Methods return a `Problem` instead of raising and
+leave retries to the caller. docs/explanation/decisions/0007-mautrix.md lists the raw requests.
 """
 
 import asyncio
+import contextlib
 import json
+import mimetypes
+import pathlib
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
-from urllib.parse import quote
+from typing import Any, Final, TypeVar, cast
 
 import aiohttp
-from mautrix.api import Method
-from mautrix.errors import MatrixConnectionError
+from mautrix.api import Method, Path, PathBuilder
+from mautrix.client import ClientAPI
+from mautrix.errors import MatrixConnectionError, MatrixResponseError
+from mautrix.types import (
+    ContentURI,
+    EventID,
+    EventType,
+    RoomID,
+    RoomPinnedEventsStateEventContent,
+    SerializerError,
+    UserID,
+)
 
 from corral.bridge.matrix import sync
 from corral.bridge.matrix.api import Api, HomeserverError
+from corral.bridge.matrix.fields import as_dict, as_int, as_list
 from corral.bridge.matrix.messages import OUR_ID
 from corral.bridge.ports import (
     AuthFailed,
@@ -45,7 +58,18 @@ DEVICE_ID: Final = "CORRALBRIDGE"
 CONNECT_TIMEOUT_S: Final = 10.0
 FIND_PAGES_MAX: Final = 100  # of the ghost's own messages
 SYNC_NONCES: Final = 1_000_000_000  # in place of a timeout, which a first sync does not have
-_CLIENT: Final = "_matrix/client/v3"
+CREATOR_LEVEL: Final = 2**53  # from room version 12, creators outrank every power level
+MXC_URI: Final = re.compile(r"mxc://[\w\[][\w.:\[\]-]{0,254}/[\w=-]{1,255}", re.ASCII)
+# Problem codes of an endpoint that the homeserver does not implement.
+UNSUPPORTED: Final = frozenset({"m_unrecognized", "http_404", "http_405"})
+_LOGIN_TYPE: Final = "m.login.application_service"
+_ERRORS: Final = (
+    HomeserverError,
+    MatrixConnectionError,
+    MatrixResponseError,
+    SerializerError,
+    TimeoutError,
+)
 _AUTH_ERRCODES: Final = frozenset({"M_UNKNOWN_TOKEN", "M_MISSING_TOKEN"})
 # Once its ping has reached us, Synapse cancels the timer of its next retry. While it delivers a
 # backlog that timer is spent, and it reports the exception as M_CONNECTION_FAILED.
@@ -68,11 +92,13 @@ class Options:
     names: Mapping[str, str] = field(default_factory=dict)  # agent's key to display name
     timeout_s: float = 60.0
     find_page_events: int = 100
+    avatars: Mapping[str, str] = field(default_factory=dict)  # agent's key to file or mxc: URI
+    join_on_demand: bool = True  # false: a ghost enters a room only through `accept`
 
 
 @dataclass(frozen=True)
 class Pinged:
-    """The homeserver reached us and we it, in milliseconds; 0 where it does not say."""
+    """A successful appservice ping. The duration is 0 if the homeserver reports none."""
 
     duration_ms: int
 
@@ -84,6 +110,7 @@ class MatrixRooms:
         self.options = options
         self._session: aiohttp.ClientSession | None = None
         self._api: Api | None = None
+        self._clients: dict[tuple[str, bool], ClientAPI] = {}
         self._made: set[str] = set()
         self._making = {ghost: asyncio.Lock() for ghost in options.ghosts}
 
@@ -91,6 +118,7 @@ class MatrixRooms:
         timeout = aiohttp.ClientTimeout(total=self.options.timeout_s, connect=CONNECT_TIMEOUT_S)
         self._session = aiohttp.ClientSession(timeout=timeout)
         self._api = Api(self.options.homeserver, self.options.as_token, self._session)
+        self._clients.clear()
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -100,251 +128,374 @@ class MatrixRooms:
     def user_id(self, ghost: str) -> str:
         return f"@{self.options.ghosts[ghost]}:{self.options.server_name}"
 
-    # ------------------------------------------------------------ the port
+    # ------------------------------------------------------------ sending
 
     async def send(
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
     ) -> PostAnswer:
-        """`txn_id` also stands in the content: by it `find` knows the event when homeservers have
-        long forgotten their transaction ids."""
-        path = f"{_CLIENT}/rooms/{_part(room_id)}/send/{_part(event_type)}/{_part(txn_id)}"
-        marked = {**content, OUR_ID: txn_id}
-        return await self._in_room(ghost, room_id, lambda: self._post(ghost, path, marked))
+        """Send an event. `txn_id` also goes into the content, where `find` can see it later."""
+        kind = EventType.find(event_type, EventType.Class.MESSAGE)
+        marked: Any = {**content, OUR_ID: txn_id}
 
-    async def join(self, ghost: str, room_id: str) -> JoinAnswer:
-        async def ask() -> Joined:
-            await self._request(ghost, Method.POST, f"{_CLIENT}/join/{_part(room_id)}")
-            return Joined()
+        async def request(client: ClientAPI) -> Sent:
+            return Sent(
+                _string(await client.send_message_event(RoomID(room_id), kind, marked, txn_id))
+            )
 
-        return await self._asked(ghost, ask)
+        response = await self._call(ghost, request)
+        if response != Forbidden("m_forbidden"):
+            return response
+        joined = await self.join(ghost, room_id)
+        if isinstance(joined, Joined):
+            return await self._call(ghost, request)
+        return response if isinstance(joined, Forbidden) else joined
 
-    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventAnswer:
-        async def ask() -> Found:
-            return Found(await self._search(ghost, room_id, our_id))
+    async def redact(self, ghost: str, room_id: str, txn_id: str, event_id: str) -> PostAnswer:
+        async def request(client: ClientAPI) -> Sent:
+            path = Path.v3.rooms[room_id].redact[event_id][txn_id]
+            return Sent(
+                _string(as_dict(await client.api.request(Method.PUT, path)).get("event_id"))
+            )
 
-        return await self._asked(ghost, ask)
-
-    async def pins(self, ghost: str, room_id: str) -> PinsAnswer:
-        async def ask() -> Pins:
-            pinned = (await self._state(ghost, room_id, "m.room.pinned_events")).get("pinned")
-            ids = pinned if isinstance(pinned, list) else []
-            return Pins(tuple(one for one in ids if isinstance(one, str)))
-
-        return await self._asked(ghost, ask)
+        return await self._call(ghost, request)
 
     async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostAnswer:
-        path = f"{_CLIENT}/rooms/{_part(room_id)}/state/m.room.pinned_events/"
-        content = {"pinned": list(event_ids)}
-        return await self._asked(ghost, lambda: self._post(ghost, path, content))
+        content = RoomPinnedEventsStateEventContent(pinned=[EventID(one) for one in event_ids])
 
-    async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadAnswer:
-        async def ask() -> Uploaded:
-            answer = await self._api_of().request(
-                Method.POST,
-                "_matrix/media/v3/upload",
-                content=data or b"\n",  # mautrix takes an empty body for none
-                headers={"Content-Type": media_type},
-                query_params=self._as(ghost) | {"filename": name},
-            )
-            return Uploaded(_string(answer, "content_uri"))
+        async def request(client: ClientAPI) -> Sent:
+            kind = EventType.ROOM_PINNED_EVENTS
+            return Sent(_string(await client.send_state_event(RoomID(room_id), kind, content)))
 
-        return await self._asked(ghost, ask)
+        return await self._call(ghost, request)
+
+    async def set_typing(self, ghost: str, room_id: str, timeout_ms: int) -> Problem | None:
+        """Show the typing indicator; a timeout of 0 clears it."""
+        return await self._call(
+            ghost, lambda client: client.set_typing(RoomID(room_id), timeout_ms)
+        )
+
+    async def mark_read(self, ghost: str, room_id: str, event_id: str) -> Problem | None:
+        return await self._call(
+            ghost, lambda client: client.send_receipt(RoomID(room_id), EventID(event_id))
+        )
+
+    # ------------------------------------------------------------ media
+
+    async def upload(
+        self, ghost: str, data: bytes, media_type: str, name: str, room_id: str | None = None
+    ) -> UploadAnswer:
+        """Upload a file. `room_id` lets a subclass encrypt it for that room."""
+
+        async def request(client: ClientAPI) -> Uploaded:
+            # mautrix treats an empty body as a missing one.
+            return Uploaded(_string(await client.upload_media(data or b"\n", media_type, name)))
+
+        return await self._call(ghost, request)
+
+    async def download(self, ghost: str, uri: str, max_bytes: int) -> bytes | Problem:
+        """Download an `mxc:` file; `TooLarge` past `max_bytes`."""
+        if not MXC_URI.fullmatch(uri):
+            return Forbidden("bad_media_uri")
+        return await self._call(ghost, lambda client: _download(client, uri, max_bytes))
+
+    # ------------------------------------------------------------ membership
+
+    async def join(self, ghost: str, room_id: str) -> JoinAnswer:
+        """Join a room in order to send to it, if `join_on_demand` allows that."""
+        if not self.options.join_on_demand:
+            return Forbidden("not_a_member")
+        return await self.accept(ghost, room_id)
+
+    async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinAnswer:
+        """Join a room, unless the ghost was removed from it and not invited again."""
+        if problem := await self.prepare(ghost):
+            return problem
+        member = await self.state(ghost, room_id, "m.room.member", self.user_id(ghost))
+        if not isinstance(member, dict | Forbidden):
+            return member
+        if as_dict(member).get("membership") in ("leave", "ban"):
+            # A former member sees the state as of its departure, even after a new invitation.
+            invited = await self.invitations(ghost)
+            if not isinstance(invited, Sequence):
+                return invited
+            if room_id not in dict(invited):
+                return Forbidden("removed_from_room")
+
+        async def request(client: ClientAPI) -> Joined:
+            with contextlib.suppress(MatrixResponseError):  # the response's room id is not needed
+                await client.join_room(RoomID(room_id), [via] if via else None, max_retries=0)
+            return Joined()
+
+        return await self._call(ghost, request)
+
+    async def decline(self, ghost: str, room_id: str, reason: str) -> Problem | None:
+        """Reject an invitation. A ghost that has joined in the meantime stays."""
+        member = await self.state(ghost, room_id, "m.room.member", self.user_id(ghost))
+        if not isinstance(member, dict | Forbidden):
+            return member
+        if as_dict(member).get("membership") == "join":
+            return None
+        return await self._call(ghost, lambda client: client.leave_room(RoomID(room_id), reason))
+
+    async def joined_members(self, ghost: str, room_id: str) -> frozenset[str] | Problem | None:
+        """Return the members' user ids, or None if the homeserver does not implement the list."""
+
+        async def request(client: ClientAPI) -> frozenset[str] | None:
+            try:
+                return frozenset(await client.get_joined_members(RoomID(room_id)))
+            except MatrixResponseError:
+                return None
+
+        members = await self._call(ghost, request)
+        return None if members == Forbidden("m_unrecognized") else members
+
+    async def member_events(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
+        found = await self._get(ghost, Path.v3.rooms[room_id].members)
+        return _chunk(found) if isinstance(found, dict) else found
+
+    # ------------------------------------------------------------ room state
+
+    async def state(
+        self, ghost: str, room_id: str, kind: str, key: str = ""
+    ) -> dict[str, Any] | Problem:
+        """Return a state event's content; empty if the room has no such event."""
+        found = await self._get(ghost, Path.v3.rooms[room_id].state[kind][key])
+        return {} if found in (Forbidden("m_not_found"), Forbidden("m_unrecognized")) else found
+
+    async def pins(self, ghost: str, room_id: str) -> PinsAnswer:
+        found = await self.state(ghost, room_id, "m.room.pinned_events")
+        if not isinstance(found, dict):
+            return found
+        return Pins(tuple(one for one in as_list(found.get("pinned")) if isinstance(one, str)))
 
     async def power_level(self, room_id: str, user: str) -> int | None:
         for ghost in self.options.ghosts:
-            levels = await self._asked(ghost, lambda at=ghost: self._levels(at, room_id))  # type: ignore[misc]
+            levels = await self.state(ghost, room_id, "m.room.power_levels")
             if isinstance(levels, dict):
-                return _level(levels, user)
+                return await self._level(ghost, room_id, levels, user)
         return None
-
-    # ------------------------------------------------------------ beside the port
-
-    async def prepare(self, ghost: str) -> Problem | None:
-        """Registers the ghost and makes its device, unless both are there; None when they are."""
-        if ghost in self._made:
-            return None
-        if ghost not in self._making:  # a job of an agent that the settings no longer name
-            return Forbidden("ghost_unknown")
-        async with self._making[ghost]:
-            if ghost in self._made:
-                return None
-            try:
-                await self._make(ghost)
-            except (HomeserverError, MatrixConnectionError, TimeoutError) as error:
-                return _problem(error)
-            self._made.add(ghost)
-        return None
-
-    async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | Problem:
-        """Rooms that the ghost is invited to, and by whom: for what came while nobody listened."""
-
-        async def ask() -> Sequence[tuple[str, str]]:
-            # Synapse gives a first sync again for two minutes: no two of ours are the same.
-            query = {"timeout": str(time.time_ns() % SYNC_NONCES), "filter": sync.ONLY_INVITES}
-            answer = await self._request(ghost, Method.GET, f"{_CLIENT}/sync", query=query)
-            return sync.of("", answer, self.user_id(ghost)).invitations
-
-        return await self._asked(ghost, ask)
-
-    async def look(self, ghost: str, since: str | None) -> sync.News | Problem:
-        """What a client of the ghost would be told; from the beginning, the newest of each room."""
-
-        async def ask() -> sync.News:
-            place = {"timeout": str(time.time_ns() % SYNC_NONCES)}
-            if since is not None:
-                place = {"timeout": "0", "since": since}
-            query = {**place, "filter": sync.ONLY_MESSAGES}
-            answer = await self._request(ghost, Method.GET, f"{_CLIENT}/sync", query=query)
-            return sync.of(_string(answer, "next_batch"), answer, self.user_id(ghost))
-
-        return await self._asked(ghost, ask)
-
-    async def ping(self, txn_id: str) -> Pinged | Problem:
-        """Asks the homeserver to call us: a queue that it holds back is flushed at once."""
-        path = f"_matrix/client/v1/appservice/{_part(self.options.appservice_id)}/ping"
-        try:
-            answer = await self._api_of().request(
-                Method.POST, path, content={"transaction_id": txn_id}
-            )
-        except HomeserverError as error:
-            return Pinged(0) if error.said.startswith(_FLUSHING) else _problem(error)
-        except (MatrixConnectionError, TimeoutError) as error:
-            return _problem(error)
-        duration = answer.get("duration_ms") if isinstance(answer, dict) else None
-        return Pinged(duration if isinstance(duration, int) else 0)
-
-    async def whoami(self) -> str | Problem:
-        """The user id that our token stands for."""
-        try:
-            answer = await self._api_of().request(Method.GET, f"{_CLIENT}/account/whoami")
-            return _string(answer, "user_id")
-        except (HomeserverError, MatrixConnectionError, TimeoutError) as error:
-            return _problem(error)
 
     async def may_speak(self, ghost: str, room_id: str) -> bool | Problem:
         """Whether the ghost's power level is enough for a message; `Forbidden`: not in the room."""
-        levels = await self._asked(ghost, lambda: self._levels(ghost, room_id))
+        levels = await self.state(ghost, room_id, "m.room.power_levels")
         if not isinstance(levels, dict):
             return levels
-        needed = _object(levels.get("events")).get("m.room.message", levels.get("events_default"))
-        return _level(levels, self.user_id(ghost)) >= (needed if isinstance(needed, int) else 0)
+        needed = as_dict(levels, "events").get("m.room.message", levels.get("events_default"))
+        return await self._level(ghost, room_id, levels, self.user_id(ghost)) >= (
+            as_int(needed) or 0
+        )
 
-    # ------------------------------------------------------------ requests
+    async def _level(self, ghost: str, room_id: str, levels: dict[str, Any], user: str) -> int:
+        listed = as_int(as_dict(levels, "users").get(user))
+        if listed is not None:
+            return listed
+        # From version 12 a room's id is the id of its create event, and has no server name.
+        if ":" not in room_id:
+            path = Path.v3.rooms[room_id].state["m.room.create"][""]
+            create = as_dict(await self._get(ghost, path, {"format": "event"}))
+            others = as_list(as_dict(create, "content").get("additional_creators"))
+            if user in (create.get("sender"), *others):
+                return CREATOR_LEVEL
+        return as_int(levels.get("users_default")) or 0
 
-    async def _in_room(
-        self, ghost: str, room_id: str, ask: Callable[[], Awaitable[Sent]]
-    ) -> PostAnswer:
-        """A ghost that may not speak is perhaps only not in the room (yet)."""
-        answer = await self._asked(ghost, ask)
-        if isinstance(answer, Forbidden) and answer.code == "m_forbidden":
-            joined = await self.join(ghost, room_id)
-            if isinstance(joined, Joined):
-                return await self._asked(ghost, ask)
-            # What keeps it out is what the operator wants to know, unless it is a no again.
-            return answer if isinstance(joined, Forbidden) else joined
-        return answer
+    # ------------------------------------------------------------ timelines
 
-    async def _asked(self, ghost: str, ask: Callable[[], Awaitable[AnswerT]]) -> AnswerT | Problem:
+    async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any] | Problem:
+        return await self._get(ghost, Path.v3.rooms[room_id].event[event_id])
+
+    async def since_invitation(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
+        """Return the latest events since the ghost was invited, oldest first."""
+        query = {"dir": "b", "limit": str(self.options.find_page_events)}
+        page = await self._get(ghost, Path.v3.rooms[room_id].messages, query)
+        if not isinstance(page, dict):
+            return page
+        return sync.since_invitation(_chunk(page)[::-1], room_id, self.user_id(ghost))
+
+    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventAnswer:
         if problem := await self.prepare(ghost):
             return problem
-        try:
-            return await ask()
-        except (HomeserverError, MatrixConnectionError, TimeoutError) as error:
-            if isinstance(error, HomeserverError) and error.errcode == "M_UNKNOWN_DEVICE":
-                self._made.discard(ghost)  # it is made anew before the next try
-            return _problem(error)
-
-    async def _request(
-        self,
-        ghost: str,
-        method: Method,
-        path: str,
-        content: Mapping[str, Any] | None = None,
-        query: Mapping[str, str] | None = None,
-    ) -> dict[str, Any]:
-        answer: dict[str, Any] = await self._api_of().request(
-            method,
-            path,
-            content=dict(content) if content is not None else None,
-            query_params={**self._as(ghost), **(query or {})},
-        )
-        return answer
-
-    async def _post(self, ghost: str, path: str, content: Content) -> Sent:
-        return Sent(_string(await self._request(ghost, Method.PUT, path, content), "event_id"))
-
-    async def _state(self, ghost: str, room_id: str, kind: str) -> dict[str, Any]:
-        """The content of a state event with an empty key; empty where there is none."""
-        path = f"{_CLIENT}/rooms/{_part(room_id)}/state/{_part(kind)}/"
-        try:
-            return await self._request(ghost, Method.GET, path)
-        except HomeserverError as error:
-            if error.http_status == 404:
-                return {}
-            raise
-
-    async def _levels(self, ghost: str, room_id: str) -> dict[str, Any]:
-        return await self._state(ghost, room_id, "m.room.power_levels")
-
-    async def _search(self, ghost: str, room_id: str, our_id: str) -> str | None:
-        path = f"{_CLIENT}/rooms/{_part(room_id)}/messages"
-        ours = {"senders": [self.user_id(ghost)], "types": ["m.room.message"]}
+        sender = self.user_id(ghost)
+        ours = {"senders": [sender], "types": ["m.room.message", "m.room.encrypted"]}
         query = {
             "dir": "b",
             "limit": str(self.options.find_page_events),
             "filter": json.dumps(ours),
         }
         for _ in range(FIND_PAGES_MAX):
-            answer = await self._request(ghost, Method.GET, path, query=query)
-            events = answer.get("chunk")
-            for event in events if isinstance(events, list) else []:
+            page = await self._get(ghost, Path.v3.rooms[room_id].messages, query)
+            if not isinstance(page, dict):
+                return page
+            for event in _chunk(page):
                 if (
-                    _object(event).get("sender") == self.user_id(ghost)
-                    and _object(event.get("content")).get(OUR_ID) == our_id
+                    event.get("sender") == sender
+                    and as_dict(event, "content").get(OUR_ID) == our_id
                 ):
-                    return _string(event, "event_id")
-            end = answer.get("end")
-            # A page may be empty: what the filter leaves out was counted.
+                    return Found(str(event.get("event_id")))
+            end = page.get("end")
+            # An empty page is not the end: filtered events count towards the limit.
             if not isinstance(end, str) or end == query.get("from"):
                 break
             query["from"] = end
+        return Found(None)
+
+    async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | Problem:
+        """Return the ghost's pending invitations as (room, inviter)."""
+        found = await self._sync(ghost, None, sync.ONLY_INVITES)
+        if not isinstance(found, dict):
+            return found
+        return sync.of("", found, self.user_id(ghost)).invitations
+
+    async def look(self, ghost: str, since: str | None) -> sync.News | Problem:
+        """Return what is new since a sync position; without one, each room's latest events."""
+        found = await self._sync(ghost, since, sync.ONLY_MESSAGES)
+        if not isinstance(found, dict):
+            return found
+        if not isinstance(position := found.get("next_batch"), str):
+            return Unreachable("no_answer")
+        return sync.of(position, found, self.user_id(ghost))
+
+    async def _sync(self, ghost: str, since: str | None, only: str) -> dict[str, Any] | Problem:
+        # Synapse caches an initial sync for two minutes. A varying timeout bypasses the cache.
+        query = {"timeout": str(time.time_ns() % SYNC_NONCES), "filter": only}
+        if since is not None:
+            query |= {"timeout": "0", "since": since}
+        return await self._get(ghost, Path.v3.sync, query)
+
+    # ------------------------------------------------------------ the appservice and its ghosts
+
+    async def ping(self, txn_id: str) -> Pinged | Problem:
+        """Ask the homeserver to call the bridge, which also flushes its backed-off queue."""
+        path = Path.v1.appservice[self.options.appservice_id].ping
+        try:
+            response = await self._api_of().request(Method.POST, path, {"transaction_id": txn_id})
+        except _ERRORS as error:
+            flushing = isinstance(error, HomeserverError) and error.said.startswith(_FLUSHING)
+            return Pinged(0) if flushing else _problem(error)
+        return Pinged(as_int(as_dict(response).get("duration_ms")) or 0)
+
+    async def whoami(self) -> str | Problem:
+        """Return the user id of the appservice token."""
+        try:
+            return _string((await ClientAPI(api=self._api_of()).whoami()).user_id)
+        except _ERRORS as error:
+            return _problem(error)
+
+    async def prepare(self, ghost: str) -> Problem | None:
+        """Create the ghost's account and device if they are missing."""
+        if ghost in self._made:
+            return None
+        if ghost not in self._making:  # a job of an agent that was removed from the settings
+            return Forbidden("ghost_unknown")
+        async with self._making[ghost]:
+            try:
+                if ghost not in self._made:
+                    await self._register(ghost)
+                    await self._create_device(ghost)
+                    await self._set_name(ghost)
+            except _ERRORS as error:
+                return _problem(error)
+            self._made.add(ghost)
         return None
 
-    # ------------------------------------------------------------ ghosts
+    async def set_avatar(self, ghost: str) -> Problem | None:
+        """Apply the configured avatar. An unchanged file is not uploaded again."""
+        avatar = self.options.avatars.get(ghost)
+        if avatar is None:
+            return None
 
-    async def _make(self, ghost: str) -> None:
-        localpart = self.options.ghosts[ghost]
-        kind = "m.login.application_service"
-        api = self._api_of()
-        account = {"type": kind, "username": localpart, "inhibit_login": True}
+        async def request(client: ClientAPI) -> None:
+            current = as_dict(await self._get(ghost, Path.v3.profile[client.mxid])).get(
+                "avatar_url"
+            )
+            uri = avatar
+            if not MXC_URI.fullmatch(avatar):
+                data = await asyncio.to_thread(pathlib.Path(avatar).read_bytes)
+                if await self.download(ghost, str(current), len(data)) == data:
+                    return
+                media_type, _ = await asyncio.to_thread(mimetypes.guess_type, avatar)
+                uri = await client.upload_media(data, media_type or "image/png")
+            if uri != current:
+                await client.set_avatar_url(ContentURI(uri), check_current=False)
+
         try:
-            await api.request(Method.POST, f"{_CLIENT}/register", content=account)
+            return await self._call(ghost, request)
+        except OSError:
+            return Forbidden("avatar_unreadable")
+
+    async def _register(self, ghost: str) -> None:
+        account = {
+            "type": _LOGIN_TYPE,
+            "username": self.options.ghosts[ghost],
+            "inhibit_login": True,
+        }
+        try:
+            await self._api_of().request(Method.POST, Path.v3.register, account)
             _log.info("ghost registered", ghost=ghost)
         except HomeserverError as error:
             if error.errcode != "M_USER_IN_USE":
                 raise
-        me = {"user_id": self.user_id(ghost)}
-        try:
-            await api.request(Method.GET, f"{_CLIENT}/devices/{DEVICE_ID}", query_params=dict(me))
-        except HomeserverError as error:
-            if error.http_status != 404:
-                raise
-            login = {
-                "type": kind,
-                "identifier": {"type": "m.id.user", "user": localpart},
-                "device_id": DEVICE_ID,
-                "initial_device_display_name": "bridge",
-            }
-            # Its token is not kept: the appservice's own serves all ghosts.
-            await api.request(Method.POST, f"{_CLIENT}/login", content=login)
-        if name := self.options.names.get(ghost):
-            path = f"{_CLIENT}/profile/{_part(self.user_id(ghost))}/displayname"
-            await api.request(
-                Method.PUT, path, content={"displayname": name}, query_params=dict(me)
-            )
 
-    def _as(self, ghost: str) -> dict[str, str]:
-        return {"user_id": self.user_id(ghost), "device_id": DEVICE_ID}
+    async def _create_device(self, ghost: str) -> None:
+        """OAuth homeservers allow only `PUT /devices` (MSC4190); older ones only `/login`."""
+        api, path = self._client(ghost, device=False).api, Path.v3.devices[DEVICE_ID]
+        for method in (Method.GET, Method.PUT):
+            try:
+                await api.request(method, path, {"display_name": "bridge"})
+                return
+            except HomeserverError as error:
+                if error.http_status not in {400, 403, 404, 405}:
+                    raise
+        login = {
+            "type": _LOGIN_TYPE,
+            "identifier": {"type": "m.id.user", "user": self.options.ghosts[ghost]},
+            "device_id": DEVICE_ID,
+            "initial_device_display_name": "bridge",
+        }
+        # The access token is discarded: the appservice token serves all ghosts.
+        await self._api_of().request(Method.POST, Path.v3.login, login)
+
+    async def _set_name(self, ghost: str) -> None:
+        try:
+            if name := self.options.names.get(ghost):
+                await self._client(ghost).set_displayname(name, check_current=False)
+        except HomeserverError as error:
+            if error.errcode != "M_FORBIDDEN":
+                raise
+            _log.warning("the homeserver does not allow display name changes", ghost=ghost)
+
+    # ------------------------------------------------------------ requests
+
+    async def _call(
+        self, ghost: str, request: Callable[[ClientAPI], Awaitable[AnswerT]]
+    ) -> AnswerT | Problem:
+        if problem := await self.prepare(ghost):
+            return problem
+        try:
+            return await request(self._client(ghost))
+        except _ERRORS as error:
+            if isinstance(error, HomeserverError) and error.errcode == "M_UNKNOWN_DEVICE":
+                self._made.discard(ghost)  # the next call creates it again
+            return _problem(error)
+
+    async def _get(
+        self, ghost: str, path: PathBuilder, query: Mapping[str, str] | None = None
+    ) -> dict[str, Any] | Problem:
+        """Read raw JSON: one malformed event would make mautrix reject the whole response."""
+
+        async def request(client: ClientAPI) -> dict[str, Any]:
+            return as_dict(await client.api.request(Method.GET, path, query_params=query))
+
+        return await self._call(ghost, request)
+
+    def _client(self, ghost: str, *, device: bool = True) -> ClientAPI:
+        if self._session is None:
+            raise RuntimeError("MatrixRooms is not entered as a context manager")
+        if (ghost, device) not in self._clients:
+            user = self.user_id(ghost)
+            identity = {"user_id": user, "device_id": DEVICE_ID} if device else {"user_id": user}
+            api = Api(self.options.homeserver, self.options.as_token, self._session, identity)
+            self._clients[ghost, device] = ClientAPI(UserID(user), api=api)
+        return self._clients[ghost, device]
 
     def _api_of(self) -> Api:
         if self._api is None:
@@ -352,8 +503,18 @@ class MatrixRooms:
         return self._api
 
 
+async def _download(client: ClientAPI, uri: str, max_bytes: int) -> bytes:
+    api = cast(Api, client.api)
+    try:
+        return await api.download(uri, max_bytes, authenticated=True)
+    except HomeserverError as error:
+        if getattr(_problem(error), "code", "") not in UNSUPPORTED:
+            raise
+    return await api.download(uri, max_bytes, authenticated=False)  # before Matrix 1.11
+
+
 def _problem(error: Exception) -> Problem:
-    """Which of the port's answers an error is."""
+    """Map an exception to the port's result types."""
     if not isinstance(error, HomeserverError):
         return Unreachable("timeout" if isinstance(error, TimeoutError) else "no_answer")
     status, code = error.http_status, error.errcode.lower() or f"http_{error.http_status}"
@@ -365,25 +526,15 @@ def _problem(error: Exception) -> Problem:
         return AuthFailed(code)
     if status in {408, 425} or status >= 500 or status < 400 or code == "m_unknown_device":
         return Unreachable(code)
-    # Without a code of the specification it is a proxy that speaks, not the homeserver.
+    # A response without a Matrix error code comes from a proxy, not from the homeserver.
     return Forbidden(code) if error.errcode else Unreachable(code)
 
 
-def _part(text: str) -> str:
-    return quote(text, safe="")
+def _chunk(page: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return [event for event in as_list(page.get("chunk")) if isinstance(event, dict)]
 
 
-def _object(value: object) -> dict[str, Any]:
-    return value if isinstance(value, dict) else {}
-
-
-def _string(answer: object, key: str) -> str:
-    value = _object(answer).get(key)
+def _string(value: object) -> str:
     if not isinstance(value, str):
-        raise MatrixConnectionError(f"no {key} in the answer")
+        raise MatrixResponseError("an id in the response is not a string")
     return value
-
-
-def _level(levels: Mapping[str, Any], user: str) -> int:
-    value = _object(levels.get("users")).get(user, levels.get("users_default", 0))
-    return value if isinstance(value, int) else 0

@@ -1,8 +1,10 @@
-"""What a sync of a ghost tells: new events, and invitations. Pure."""
+"""Filters for a ghost's `/sync`, and the events and invitations in its response."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
+
+from corral.bridge.matrix.fields import as_dict, as_list, as_text
 
 _FILTER: Final = (
     '{"room":{"timeline":%s,"state":{"types":[]},"ephemeral":{"types":[]},'
@@ -10,14 +12,14 @@ _FILTER: Final = (
 )
 ONLY_INVITES: Final = _FILTER % '{"types":[]}'
 ONLY_MESSAGES: Final = _FILTER % (
-    '{"types":["m.room.message","m.reaction","m.room.redaction"],"limit":100}'
+    '{"types":["m.room.message","m.room.encrypted","m.reaction","m.room.redaction",'
+    '"m.room.member","m.room.encryption","m.room.tombstone"],"limit":100}'
 )
 
 
 @dataclass(frozen=True)
 class News:
-    """What a ghost's rooms have since an earlier `position`: events with their `room_id`, in the
-    order of each room, and invitations as room and inviter."""
+    """New events, each with its `room_id` and in room order, and invitations as (room, inviter)."""
 
     position: str
     events: Sequence[dict[str, Any]]
@@ -25,25 +27,33 @@ class News:
 
 
 def of(position: str, answer: Mapping[str, Any], user_id: str) -> News:
-    """From the answer to a sync of the ghost `user_id`; what is malformed is left out."""
-    rooms = _object(answer.get("rooms"))
+    """Parse the sync response of the ghost `user_id`, skipping anything malformed."""
     events: list[dict[str, Any]] = []
-    for room_id, room in _object(rooms.get("join")).items():
-        found = _object(_object(room).get("timeline")).get("events")
-        listed = found if isinstance(found, list) else []
-        events += [{**one, "room_id": room_id} for one in listed if isinstance(one, dict)]
-    invited = _object(rooms.get("invite")).items()
+    for room_id, room in as_dict(answer.get("rooms"), "join").items():
+        events += since_invitation(
+            as_list(as_dict(room, "timeline").get("events")), room_id, user_id
+        )
+    invited = as_dict(answer.get("rooms"), "invite").items()
     return News(position, events, [(room_id, _inviter(one, user_id)) for room_id, one in invited])
 
 
-def _object(value: object) -> dict[str, Any]:
-    return value if isinstance(value, dict) else {}
+def since_invitation(timeline: list[Any], room_id: str, user_id: str) -> list[dict[str, Any]]:
+    """Drop the room's history from before the ghost was invited: it was not meant for the agent."""
+    kept: list[dict[str, Any]] = []
+    for event in timeline:
+        if _is_about(event, user_id) and as_dict(event, "content").get("membership") == "invite":
+            kept.clear()
+        elif isinstance(event, dict):
+            kept.append({**event, "room_id": room_id})
+    return kept
+
+
+def _is_about(event: Any, user_id: str) -> bool:
+    return as_dict(event).get("type") == "m.room.member" and event.get("state_key") == user_id
 
 
 def _inviter(room: object, user_id: str) -> str:
-    events = _object(_object(room).get("invite_state")).get("events")
-    for event in events if isinstance(events, list) else []:
-        if _object(event).get("type") == "m.room.member" and event.get("state_key") == user_id:
-            sender = event.get("sender")
-            return sender if isinstance(sender, str) else ""
+    for event in as_list(as_dict(room, "invite_state").get("events")):
+        if _is_about(event, user_id):
+            return as_text(event.get("sender")) or ""
     return ""

@@ -1,0 +1,130 @@
+"""Cache of room state: which ghosts are members, direct chats, encryption and upgrades.
+
+A room is read from the homeserver once. State events in later transactions invalidate its entry,
+so ordinary messages cause no request.
+"""
+
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from corral.bridge.matrix.client import MatrixRooms, Problem
+from corral.bridge.matrix.fields import as_dict, as_id, as_int
+from corral.bridge.ports import Forbidden
+
+ROOMS_MAX: Final = 10_000
+MAX_AGE_S: Final = 600.0  # bounds the effect of a state event that was never delivered
+DIRECT_MEMBERS: Final = 2
+
+
+@dataclass(slots=True)
+class Room:
+    """`known` is false if the homeserver cannot list members."""
+
+    ghosts: tuple[str, ...] = ()  # agent keys of the joined ghosts
+    members_min: int = 0
+    direct_since_ms: int | None = None  # since then, one person has been alone with one ghost
+    encrypted: bool = False
+    successor: str | None = None
+    known: bool = True
+
+
+@dataclass(slots=True)
+class _Entry:
+    read_at_s: float
+    room: Room | None = None  # None while it is being read
+
+
+class RoomDirectory:
+    """Room state as the ghosts see it."""
+
+    def __init__(self, client: MatrixRooms) -> None:
+        self._client = client
+        self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
+        self._entries: dict[str, _Entry] = {}
+
+    async def get(self, room_id: str, max_age_s: float = MAX_AGE_S) -> Room | Problem:
+        entry, now_s = self._entries.get(room_id), time.monotonic()
+        if entry and entry.room and now_s - entry.read_at_s < max_age_s:
+            return entry.room
+        # The entry is added first: an invalidation during the read then discards the result.
+        self.invalidate(room_id)
+        entry = self._entries[room_id] = _Entry(now_s)
+        if len(self._entries) > ROOMS_MAX:
+            self.invalidate(next(iter(self._entries)))
+        room = await self._read(room_id)
+        if isinstance(room, Room):
+            entry.room = room
+        return room
+
+    def invalidate(self, room_id: str) -> None:
+        self._entries.pop(room_id, None)
+
+    def observe(self, event: Mapping[str, Any]) -> None:
+        """Apply a state event. People joining or leaving a larger group keep its entry valid."""
+        room_id, kind = as_id(event.get("room_id")) or "", event.get("type")
+        entry = self._entries.get(room_id)
+        if entry is None or kind not in ("m.room.member", "m.room.encryption", "m.room.tombstone"):
+            return
+        person = kind == "m.room.member" and as_id(event["state_key"]) not in self._ghosts
+        if person and entry.room:
+            entry.room.members_min -= as_dict(event, "content").get("membership") != "join"
+            if entry.room.members_min > DIRECT_MEMBERS:
+                return
+        self.invalidate(room_id)
+
+    async def predecessor(self, ghost: str, room_id: str) -> str | Problem | None:
+        """Return the room that this one replaced. Anyone can name any room, so both must agree."""
+        create = await self._client.state(ghost, room_id, "m.room.create")
+        if not isinstance(create, dict):
+            return create
+        old = as_id(as_dict(create, "predecessor").get("room_id"))
+        if old is None:
+            return None
+        tombstone = await self._client.state(ghost, old, "m.room.tombstone")
+        if not isinstance(tombstone, dict):
+            return tombstone
+        return old if tombstone.get("replacement_room") == room_id else None
+
+    async def _read(self, room_id: str) -> Room | Problem:
+        # Synapse responds to any ghost if one of them is a member; other servers only to a member.
+        for ghost in self._ghosts.values():
+            joined = await self._client.joined_members(ghost, room_id)
+            if joined is None:
+                return Room(known=False)
+            if isinstance(joined, frozenset):
+                ghosts = tuple(key for user, key in self._ghosts.items() if user in joined)
+                return await self._details(room_id, Room(ghosts, len(joined))) if ghosts else Room()
+            if not isinstance(joined, Forbidden):
+                return joined
+        return Room()
+
+    async def _details(self, room_id: str, room: Room) -> Room | Problem:
+        ghost = room.ghosts[0]
+        encryption = await self._client.state(ghost, room_id, "m.room.encryption")
+        if not isinstance(encryption, dict):
+            return encryption
+        tombstone = await self._client.state(ghost, room_id, "m.room.tombstone")
+        if not isinstance(tombstone, dict):
+            return tombstone
+        room.encrypted = "algorithm" in encryption
+        room.successor = as_id(tombstone.get("replacement_room"))
+        if room.members_min == DIRECT_MEMBERS and len(room.ghosts) == 1:
+            members = await self._client.member_events(ghost, room_id)
+            if not isinstance(members, list):
+                return members
+            room.direct_since_ms = _alone_since_ms(members)
+        return room
+
+
+def _alone_since_ms(members: list[dict[str, Any]]) -> int | None:
+    """Return when the last third member left, or None while one is invited."""
+    since_ms = 0
+    for event in members:
+        membership = as_dict(event, "content").get("membership")
+        if membership == "invite":
+            return None
+        if membership in ("leave", "ban"):
+            since_ms = max(since_ms, as_int(event.get("origin_server_ts")) or 0)
+    return since_ms

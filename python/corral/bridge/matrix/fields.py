@@ -1,0 +1,33 @@
+"""Read fields of untrusted Matrix JSON, where any field may be missing or have the wrong type."""
+
+import re
+from typing import Any, Final
+
+ID_MAX_BYTES: Final = 255  # the specification's limit for event, room and user ids
+_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
+
+
+def as_dict(value: object, *path: str) -> dict[str, Any]:
+    """Return the object at `path` below `value`, or an empty one."""
+    for key in path:
+        value = value.get(key) if isinstance(value, dict) else None
+    return value if isinstance(value, dict) else {}
+
+
+def as_list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else []
+
+
+def as_text(value: object) -> str | None:
+    """Return `value` if it is a string that PostgreSQL can store."""
+    return value if isinstance(value, str) and not _UNSTORABLE.search(value) else None
+
+
+def as_id(value: object) -> str | None:
+    text = as_text(value)
+    return text if text and len(text.encode()) <= ID_MAX_BYTES else None
+
+
+def as_int(value: object) -> int | None:
+    """Return `value` if it is an integer in the range that Matrix allows."""
+    return value if type(value) is int and abs(value) < 2**53 else None
