@@ -1,0 +1,276 @@
+"""A scripted model API for real agent programs: `scripted_model.py DIRECTORY PORT`.
+
+It serves the Anthropic Messages, OpenAI Responses, OpenAI Chat and Gemini APIs on loopback.
+Directives in the newest user message select the response:
+
+| directive            | effect                                                          |
+| -------------------- | --------------------------------------------------------------- |
+| `SAY{{text}}`        | reply with the text                                             |
+| `RUN{{command}}`     | call the shell tool; with `ESCALATE`, outside Codex's sandbox   |
+| `CALL{{tool json }}` | call the tool whose name ends in `tool`                         |
+| `LINES20`            | stream 20 numbered lines before the reply                       |
+| `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
+| `DELAY200`           | wait 200 ms first                                               |
+| `HTTP400`            | fail with that status                                           |
+
+In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default reply lists every
+`WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
+DIRECTORY/requests.jsonl.
+"""
+
+import asyncio
+import contextlib
+import json
+import re
+import sys
+import time
+import uuid
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from corral.local.servers.wait import at, until
+
+HOLD_MAX_S = 600
+USAGE = {"input_tokens": 1, "output_tokens": 1}
+SHELL_TOOLS = ("Bash", "bash", "run_shell_command")
+WAKE_IDS = {"@MESSAGE": r"tamq ack ([0-9a-f-]{32,})", "@TURN": r"cowboy reply ([^@\s]\S*)"}
+
+
+@dataclass
+class Response:
+    """Either text, streamed in `chunks`, or a call of `tool`."""
+
+    chunks: object = ()
+    tool: str | None = None
+    arguments: dict = field(default_factory=dict)
+    namespace: str | None = None
+    id: str = field(default_factory=lambda: uuid.uuid4().hex)
+
+
+def transcript(body):
+    """Yield (role, text) for each message of a request to any of the four APIs."""
+    for message in body.get("messages") or body.get("input") or body.get("contents") or ():
+        role = message.get("role")
+        if "call_id" in message and "output" in message:
+            yield "tool", json.dumps(message["output"])
+        elif role in {"user", "assistant", "model", "tool"}:
+            content = message.get("content") or message.get("parts") or ()
+            parts = [{"text": content}] if isinstance(content, str) else content
+            texts = [one["text"] for one in parts if "text" in one]
+            if written := [one for one in texts if not one.startswith("<system-reminder>")]:
+                yield role, written[-1]
+            for part in parts:
+                if "tool_use_id" in part or "functionResponse" in part:
+                    yield "tool", json.dumps(part.get("functionResponse") or part.get("content"))
+
+
+def offered_tools(body):
+    """Map each tool's name to its namespace, which only the Responses API has."""
+    tools = {}
+    for entry in body.get("tools") or ():
+        if "tools" in entry:
+            tools |= {one["name"]: entry["name"] for one in entry["tools"]}
+        else:
+            declared = entry.get("functionDeclarations", [entry.get("function", entry)])
+            tools |= {one["name"]: None for one in declared if "name" in one}
+    return tools
+
+
+def argument(directive, prompt):
+    found = re.search(directive + r"\{\{(.*?)\}\}", prompt, re.DOTALL)
+    if found is None:
+        return None
+    text = found[1]
+    for placeholder, pattern in WAKE_IDS.items():
+        if given := re.search(pattern, prompt):
+            text = text.replace(placeholder, given[1])
+    return text
+
+
+def number(directive, prompt):
+    found = re.search(directive + r"(\d+)", prompt)
+    return int(found[1]) if found else 0
+
+
+def tool_call(prompt, tools):
+    if call := argument("CALL", prompt):
+        suffix, _, arguments = call.partition(" ")
+        for name, namespace in tools.items():
+            if name.endswith(suffix):
+                return Response(tool=name, arguments=json.loads(arguments), namespace=namespace)
+        return Response([f"no tool {suffix} among {', '.join(tools)}"])
+    command = argument("RUN", prompt)
+    if command is None:
+        return None
+    if "exec_command" not in tools:
+        name = next(one for one in SHELL_TOOLS if one in tools)
+        return Response(tool=name, arguments={"command": command, "description": "Scripted"})
+    arguments = {"cmd": command, "yield_time_ms": 30_000}
+    if "ESCALATE" in prompt:
+        arguments |= {"sandbox_permissions": "require_escalated", "justification": "Scripted"}
+    return Response(tool="exec_command", arguments=arguments, namespace=tools["exec_command"])
+
+
+def reply_chunks(prompt, body, directory):
+    lines = [f"line {index}\n\n" for index in range(number("LINES", prompt))]
+    yield from lines[: len(lines) // 2]
+    if gate := argument("HOLD", prompt):
+        until((directory / gate).exists, HOLD_MAX_S, f"the gate {gate}")
+    yield from lines[len(lines) // 2 :]
+    said = argument("SAY", prompt)
+    words = dict.fromkeys(re.findall(r"WORD-(\w+)", json.dumps(body)))
+    yield f"remembered: {','.join(words) or 'nothing'}" if said is None else said
+
+
+def anthropic_message(response, content):
+    return {
+        "id": f"msg_{response.id}",
+        "type": "message",
+        "role": "assistant",
+        "model": "scripted",
+        "content": content,
+        "usage": USAGE,
+    }
+
+
+def anthropic_events(response):
+    block = {"type": "text", "text": ""}
+    deltas = ({"type": "text_delta", "text": chunk} for chunk in response.chunks)
+    if response.tool:
+        block = {"type": "tool_use", "id": response.id, "name": response.tool, "input": {}}
+        deltas = [{"type": "input_json_delta", "partial_json": json.dumps(response.arguments)}]
+    yield {"type": "message_start", "message": anthropic_message(response, [])}
+    yield {"type": "content_block_start", "index": 0, "content_block": block}
+    for delta in deltas:
+        yield {"type": "content_block_delta", "index": 0, "delta": delta}
+    yield {"type": "content_block_stop", "index": 0}
+    reason = "tool_use" if response.tool else "end_turn"
+    yield {"type": "message_delta", "delta": {"stop_reason": reason}, "usage": USAGE}
+    yield {"type": "message_stop"}
+
+
+def openai_function(response):
+    return {"name": response.tool, "arguments": json.dumps(response.arguments)}
+
+
+def responses_events(response):
+    yield {"type": "response.created", "response": {"id": response.id}}
+    if response.tool:
+        item = {"type": "function_call", "call_id": response.id, **openai_function(response)}
+        if response.namespace:
+            item["namespace"] = response.namespace
+    else:
+        item = {"type": "message", "id": f"msg_{response.id}", "role": "assistant", "content": []}
+        yield {"type": "response.output_item.added", "output_index": 0, "item": item}
+        place = {"item_id": item["id"], "output_index": 0, "content_index": 0}
+        sent = []
+        for chunk in response.chunks:
+            sent.append(chunk)
+            yield {"type": "response.output_text.delta", "delta": chunk, **place}
+        item["content"] = [{"type": "output_text", "text": "".join(sent)}]
+    yield {"type": "response.output_item.done", "output_index": 0, "item": item}
+    usage = USAGE | {"total_tokens": 2}
+    yield {"type": "response.completed", "response": {"id": response.id, "usage": usage}}
+
+
+def chat_events(response):
+    def event(finish_reason=None, **delta):
+        choice = {"index": 0, "delta": delta, "finish_reason": finish_reason}
+        return {"id": response.id, "choices": [choice]}
+
+    for chunk in response.chunks:
+        yield event(role="assistant", content=chunk)
+    if response.tool:
+        call = {"index": 0, "id": response.id, "type": "function"}
+        yield event(role="assistant", tool_calls=[call | {"function": openai_function(response)}])
+    yield event("tool_calls" if response.tool else "stop")
+
+
+def gemini_event(part, **more):
+    return {"candidates": [{"content": {"role": "model", "parts": [part]}, **more}]}
+
+
+def gemini_events(response):
+    for chunk in response.chunks:
+        yield gemini_event({"text": chunk})
+    if response.tool:
+        yield gemini_event({"functionCall": {"name": response.tool, "args": response.arguments}})
+    yield gemini_event({"text": ""}, finishReason="STOP")
+
+
+STREAMS = {
+    "/messages": anthropic_events,
+    "/responses": responses_events,
+    "/chat/completions": chat_events,
+    ":streamGenerateContent": gemini_events,
+}
+
+
+class Handler(BaseHTTPRequestHandler):
+    disable_nagle_algorithm = True
+
+    def do_GET(self):
+        self.send_json({}, 404)
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        if "count" in self.path:
+            self.send_json({"input_tokens": 1, "totalTokens": 1})
+        elif ":generateContent" in self.path:
+            self.send_json(gemini_event({"text": "{}"}, finishReason="STOP"))
+        else:
+            with contextlib.suppress(ConnectionError):  # a cancelled or killed agent
+                self.converse(body)
+
+    def converse(self, body):
+        role, text = [("user", ""), *transcript(body)][-1]
+        tools, directory = offered_tools(body), self.server.directory
+        if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
+            self.respond(Response(["A title"]), body)  # the agent's own housekeeping
+            return
+        with (directory / "requests.jsonl").open("ab", buffering=0) as log:
+            log.write(json.dumps({"role": role, "text": text}).encode() + b"\n")
+        if role == "tool":
+            self.respond(Response([f"tool result: {text[:400]}"]), body)
+        elif status := number("HTTP", text):
+            error = {"type": "invalid_request_error", "message": "scripted failure"}
+            self.send_json({"type": "error", "error": error}, status)
+        else:
+            asyncio.run(at(time.monotonic() + number("DELAY", text) / 1000))
+            reply = Response(reply_chunks(text, body, directory))
+            self.respond(tool_call(text, tools) or reply, body)
+
+    def respond(self, response, body):
+        events = next(stream for path, stream in STREAMS.items() if path in self.path)
+        if events is anthropic_events and not body.get("stream"):
+            content = [{"type": "text", "text": "".join(response.chunks)}]
+            self.send_json(anthropic_message(response, content) | {"stop_reason": "end_turn"})
+            return
+        self.send_head(200, "text/event-stream")
+        for event in events(response):
+            name = f"event: {event['type']}\n" if "type" in event else ""
+            self.wfile.write(f"{name}data: {json.dumps(event)}\n\n".encode())
+        if events is chat_events:
+            self.wfile.write(b"data: [DONE]\n\n")
+
+    def send_json(self, value, status=200):
+        self.send_head(status, "application/json")
+        self.wfile.write(json.dumps(value).encode())
+
+    def send_head(self, status, content_type):
+        self.send_response(status)
+        self.send_header("Content-Type", content_type)
+        self.send_header("Connection", "close")
+        self.end_headers()
+
+
+def main(directory, port):
+    server = ThreadingHTTPServer(("127.0.0.1", int(port)), Handler)
+    server.directory = Path(directory)
+    (server.directory / "requests.jsonl").touch()  # signals that the port is open
+    server.serve_forever()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
