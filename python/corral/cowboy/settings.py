@@ -1,71 +1,30 @@
-"""Settings of the program `cowboy`: where an agent's files are, and how to reach Redis.
-
-They come from the environment (`COWBOY_…`, `COWBOY_…_FILE`), systemd credentials or the file that
-COWBOY_CONFIG names; see `corral.core.settings`. What is to be read from which stream is in
-`sources.json`. Every path of an agent is derived here.
-"""
+"""cowboy's `COWBOY_*` settings, and the paths derived from them for each agent."""
 
 import os
 import pwd
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated
-from urllib.parse import SplitResult, unquote
 
 from pydantic import AfterValidator, Field, SecretStr
 from pydantic_settings import SettingsConfigDict
 
 from corral.core import redisurl, sockets
 from corral.core.errors import ConfigError, UsageError
-from corral.core.settings import ServiceSettings
+from corral.core.redis_settings import RedisSettings
 from corral.cowboy.config import FILE_NAME, SourcesFile, is_name, load_sources
 
 # The kernel keeps 108 bytes for a Unix socket's path, its NUL included.
 SOCKET_PATH_MAX_BYTES = sockets.PATH_MAX_BYTES
 
 
-@dataclass(frozen=True)
-class RedisEndpoint:
-    """How to reach Redis as one user. `socket` is set for a Unix socket, else host and port."""
-
-    username: str
-    password: str | None = field(repr=False)
-    protocol: int
-    socket: str | None = None
-    host: str = ""
-    port: int = 0
-    tls: bool = False
-    database: int = 0
-
-    @property
-    def where(self) -> str:
-        """The place for messages; no secret is in it."""
-        return self.socket or f"{self.host}:{self.port}"
+RedisEndpoint = redisurl.RedisEndpoint
 
 
 def _redis_url(value: str) -> str:
-    _split_redis_url(value)
+    redisurl.parse(value, "use redis_username, redis_password")
     return value
-
-
-def _split_redis_url(value: str) -> tuple[SplitResult, int]:
-    """The parts and the database number. ValueError says what is wrong, without the URL."""
-    parts = redisurl.split(value, "use redis_username, redis_password")
-    if parts.fragment or (parts.query and not parts.query.startswith("db=")):
-        raise ValueError("must have nothing after the path but ?db=N")
-    if parts.scheme == "unix":
-        if parts.netloc or not parts.path.startswith("/") or parts.port is not None:
-            raise ValueError("must be unix:///path/of/the.sock")
-        database = parts.query.removeprefix("db=")
-    else:
-        if not parts.hostname or parts.query:
-            raise ValueError("must be redis://host:port or redis://host:port/database")
-        database = parts.path.removeprefix("/")
-    if not (database.isascii() and database.isdigit()) and database:
-        raise ValueError("must name the database by its number")
-    return parts, int(database or 0)
 
 
 def _netns(value: str) -> str:
@@ -74,46 +33,46 @@ def _netns(value: str) -> str:
     return value
 
 
-class CowboySettings(ServiceSettings):
+class CowboySettings(RedisSettings):
     """The settings of cowboy; read them with `corral.core.settings.load(CowboySettings)`."""
 
     model_config = SettingsConfigDict(env_prefix="COWBOY_")
 
     config_dir: Path = Field(
-        default=Path("/etc/cowboy"), description="Has `<agent>/sources.json` of each agent."
+        default=Path("/etc/cowboy"), description="Directory of `<agent>/sources.json`."
     )
     state_dir: Path = Field(
-        default=Path("/var/lib/cowboy"), description="Has the ledger of each agent."
+        default=Path("/var/lib/cowboy"), description="Directory of the agents' ledgers."
     )
     runtime_dir: Path = Field(
-        default=Path("/run/cowboy"), description="Has the sockets of each agent."
+        default=Path("/run/cowboy"), description="Directory of the agents' sockets."
     )
     runner_dir: Path | None = Field(
         default=None,
-        description="Has the runner's socket and records of each agent, where the runner is "
-        "another user than the daemon; unset: `runtime_dir`.",
+        description="Directory of the runners' sockets and run records, if the runner and the "
+        "daemon are different users. Unset: `runtime_dir`.",
     )
     daemon_user: str | None = Field(
         default=None,
         min_length=1,
-        description="For `runner`: the daemon's user. With it the runner serves that user and "
-        "root alone; unset: its own user and root.",
+        description="For `runner`: the user, besides root, who may connect. Unset: its own user.",
     )
     runner_user: str | None = Field(
         default=None,
         min_length=1,
-        description="For `run`: the runner's user, where it is another than the daemon's. Its live "
-        "sessions may answer their turns with `cowboy reply`.",
+        description="For `run`: the runner's user, if it differs from the daemon's. That user's "
+        "live sessions may call `cowboy reply`.",
     )
     runs_inherit: bool = Field(
         default=False,
-        description="For `runner`: whether runs get its environment, without what is for the "
-        "service itself. For a unit whose environment is the agent's own.",
+        description="For `runner`: pass its environment to runs, except cowboy's and systemd's "
+        "own variables.",
     )
     redis_url: Annotated[str, AfterValidator(_redis_url)] | None = Field(
         default=None,
-        description="`unix:///path.sock`, `redis://host:port` or `rediss://host:port`; "
-        "`/N` (or `?db=N` for a socket) selects a database. Never holds a user or a password.",
+        description="`unix:///path.sock`, `redis://host:port` or "
+        "`redis+sentinel://host:port,host:port/name`; `rediss` for TLS. A final `/N` (`?db=N` for "
+        "a socket) selects a database. Must not contain a user or a password.",
     )
     redis_username: str | None = Field(
         default=None,
@@ -211,18 +170,12 @@ class CowboySettings(ServiceSettings):
             raise ConfigError(
                 "redis_url: is missing", hint="set COWBOY_REDIS_URL, as unix:///path.sock"
             )
-        parts, database = _split_redis_url(self.redis_url)
         secret = self.redis_password
-        local = parts.scheme == "unix"
-        return RedisEndpoint(
-            username=self.redis_username or default_username,
-            password=secret.get_secret_value() if secret else None,
-            protocol=self.redis_protocol,
-            socket=unquote(parts.path) if local else None,
-            host="" if local else parts.hostname or "",
-            port=0 if local else parts.port or redisurl.PORT,
-            tls=parts.scheme == "rediss",
-            database=database,
+        return self.endpoint_for(
+            self.redis_url,
+            self.redis_username or default_username,
+            secret.get_secret_value() if secret else None,
+            self.redis_protocol,
         )
 
 

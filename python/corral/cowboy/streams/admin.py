@@ -1,6 +1,6 @@
-"""What the operator's commands do with Redis: add one message, and look at what streams show.
+"""Redis operations for the operator's commands: add a message, and read stream statistics.
 
-No command is sent twice. Whoever asks decides about a repeat, and the message id makes it safe.
+Nothing is retried here. The caller may retry, and the message id makes that safe.
 """
 
 import contextlib
@@ -11,7 +11,7 @@ from typing import Any, ClassVar, Final
 from corral.core.errors import UnavailableError, UsageError
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.settings import RedisEndpoint
-from corral.cowboy.streams.connection import RedisFault, Unreachable, Wire, connection_to
+from corral.cowboy.streams.connection import RedisFault, Unreachable, Wire
 
 ANSWER_TIMEOUT_S: Final = 10.0
 LAG_COUNTED_MAX: Final = 100  # entries, with their content
@@ -75,7 +75,7 @@ def _is_unicode(text: str) -> bool:
 @contextlib.asynccontextmanager
 async def connected(endpoint: RedisEndpoint) -> AsyncIterator[Wire]:
     """A private connection, closed at the end. Raises RedisFault when there is none."""
-    wire = Wire(connection_to(endpoint, ANSWER_TIMEOUT_S))
+    wire = Wire.to(endpoint, ANSWER_TIMEOUT_S)
     try:
         await wire.connect()
         yield wire
@@ -108,10 +108,20 @@ async def add(
     Raises RedisFault when it was certainly not added, UncertainSendError when it may have been.
     """
     async with connected(endpoint) as wire:
+        await wire.require_primary()
         try:
             entry_id = await wire.call("XADD", source.stream, "*", *fields)
         except Unreachable as error:
             raise uncertain(message_id, repeat) from error
+        try:
+            await wire.replicated()
+        except RedisFault as fault:
+            advice = uncertain(message_id, repeat)
+            raise UncertainSendError(
+                f"message {message_id} was added, but a failover may lose it: {fault.message}",
+                hint=advice.hint,
+                ids=advice.ids,
+            ) from fault
     return str(entry_id.decode())
 
 

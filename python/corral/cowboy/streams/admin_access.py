@@ -1,17 +1,19 @@
-"""How a person's command reaches Redis: as the operator, from inside Redis' network namespace."""
+"""Find the operator's Redis address and credential, and enter Redis' network namespace."""
 
-import json
-import shlex
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit, urlunsplit
 
+from corral.core import files
 from corral.core.errors import ConfigError, UnavailableError
+from corral.core.redis_settings import RedisSettings
 from corral.core.settings import load
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
 from corral.cowboy.streams import netns
 
 OPERATOR: Final = "operator"
 ENV_MAX_BYTES: Final = 65_536
+
+parse_env = files.parse_env
 
 
 def operator_endpoint(settings: CowboySettings) -> RedisEndpoint:
@@ -34,9 +36,9 @@ def configured_namespace(settings: CowboySettings) -> str | None:
     if settings.redis_netns is not None:
         return settings.redis_netns
     try:
-        found: Any = json.loads((settings.config_dir / "namespace.json").read_text())
+        found: Any = files.read_config(settings.config_dir / "namespace.json")
         return str(found["name"])
-    except (OSError, ValueError, TypeError, KeyError):
+    except (ConfigError, KeyError):
         return None
 
 
@@ -45,19 +47,23 @@ def with_operator_env(settings: CowboySettings) -> CowboySettings:
     if settings.redis_url is not None:
         return settings
     try:
-        with settings.operator_env.open("rb") as file:
-            text = file.read(ENV_MAX_BYTES).decode()
-    except FileNotFoundError:
-        return settings
-    except (OSError, UnicodeDecodeError) as error:
+        text = files.read_text(settings.operator_env, ENV_MAX_BYTES)
+    except files.FileError as error:
+        if isinstance(error.__cause__, FileNotFoundError):
+            return settings
         raise UnavailableError(
-            f"{settings.operator_env} cannot be read: {getattr(error, 'strerror', 'not text')}",
+            f"{settings.operator_env} {error.problem}",
             hint="run this as root, or set COWBOY_REDIS_URL and a credential",
         ) from None
     found = parse_env(text)
     if "REDIS_URL" not in found:
         raise ConfigError(f"operator_env: {settings.operator_env} does not set REDIS_URL")
     url, username, password = split_url(found["REDIS_URL"])
+    unset = RedisSettings.model_fields.keys() - settings.model_fields_set
+    shared = {
+        key: found.get(f"COWBOY_{key.upper()}") or None if key in unset else getattr(settings, key)
+        for key in RedisSettings.model_fields
+    }
     return load(
         CowboySettings,
         redis_url=url,
@@ -65,26 +71,14 @@ def with_operator_env(settings: CowboySettings) -> CowboySettings:
         redis_password=settings.redis_password or found.get("REDISCLI_AUTH") or password,
         redis_netns=settings.redis_netns or found.get("COWBOY_REDIS_NETNS"),
         config_dir=settings.config_dir,
+        **shared,
     )
-
-
-def parse_env(text: str) -> dict[str, str]:
-    """The variables of a file of `NAME=value` lines, quoted as for a shell or not."""
-    found = {}
-    for line in text.splitlines():
-        try:
-            words = shlex.split(line, comments=True)
-        except ValueError:
-            continue
-        for word in words[1:] if words[:1] == ["export"] else words[:1]:
-            name, equals, value = word.partition("=")
-            if equals:
-                found[name] = value
-    return found
 
 
 def split_url(url: str) -> tuple[str, str | None, str | None]:
     """The URL without user and password, and those."""
+    if "@" not in url:
+        return url, None, None
     parts = urlsplit(url)
     place = parts.netloc.rpartition("@")[2]
     username = unquote(parts.username) if parts.username else None

@@ -1,20 +1,15 @@
-"""One Redis connection without retries, and what Redis' errors mean to cowboy.
+"""A Redis connection without retries, and the classification of Redis errors.
 
-The client library's defaults retry a command whose answer was lost, which turns one `XADD` into
-many; here a command is sent once, a lost answer is `Unreachable`, and a cancelled or failed read
-drops the connection, so that no late answer can be taken for the next one.
+Each command is sent once. A lost response raises `Unreachable`. A cancelled or failed read closes
+the connection, so that a late response is never mistaken for the next command's.
 """
 
 import asyncio
-import socket
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Self
 
 from hiredis import pack_command
-from redis.asyncio.connection import Connection, SSLConnection, UnixDomainSocketConnection
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
-from redis.driver_info import DriverInfo
+from redis.asyncio.connection import Connection
 from redis.exceptions import (
     AuthenticationError,
     BusyLoadingError,
@@ -29,6 +24,7 @@ from redis.exceptions import (
 from redis.exceptions import ConnectionError as RedisConnectionError
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
+from corral.core import redis
 from corral.core.errors import CorralError
 from corral.cowboy.settings import RedisEndpoint
 
@@ -37,32 +33,40 @@ Reply = Any
 # Answers that say "not now": the same command may succeed later, so they spend no attempt.
 _LATER = ("LOADING", "BUSY ", "MASTERDOWN", "MISCONF", "READONLY", "CLUSTERDOWN", "TRYAGAIN",
           "NOREPLICAS", "FAILOVER", "UNBLOCKED")  # fmt: skip
-KEEPALIVE = {socket.TCP_KEEPIDLE: 15, socket.TCP_KEEPINTVL: 5, socket.TCP_KEEPCNT: 3}
+TLS_HINT = "check redis_ca_file, redis_cert_file and redis_key_file"
+KEEPALIVE = redis.KEEPALIVE
+connection_to = redis.connection_to
 
 
 class RedisFault(CorralError):
-    """Base of what can go wrong with one command."""
+    """A Redis command failed."""
 
     code = "redis"
     exit_code = 69
 
 
 class Unreachable(RedisFault):
-    """No answer: not connected, cut off, or too late. What was sent may have been done."""
+    """No connection, or no response in time. The command may have been executed."""
 
     code = "redis_unreachable"
 
 
 class NotNow(RedisFault):
-    """Redis answers, but cannot serve at present (loading, busy, read-only, disk error)."""
+    """Redis is temporarily unavailable (loading, busy, read-only, disk error)."""
 
     code = "redis_not_now"
 
 
 class Full(NotNow):
-    """`maxmemory` is reached: nothing is lost, work goes on when space returns."""
+    """`maxmemory` is reached. Nothing is lost; work resumes when memory is freed."""
 
     code = "redis_full"
+
+
+class NotReplicated(RedisFault):
+    """Too few replicas confirmed a write (`redis_min_replicas`)."""
+
+    code = "redis_not_replicated"
 
 
 class Denied(RedisFault):
@@ -72,7 +76,7 @@ class Denied(RedisFault):
 
 
 class Refused(RedisFault):
-    """Redis refused the command for good: an ACL without the verb or key, or a wrong type."""
+    """Redis rejected the command: the ACL forbids it, or a key has the wrong type."""
 
     code = "redis_refused"
 
@@ -84,7 +88,7 @@ class NoGroup(RedisFault):
 
 
 class ScriptGone(RedisFault):
-    """The server has forgotten a script; it is loaded again."""
+    """A script is no longer in the server's cache. cowboy reloads it."""
 
     code = "redis_script_gone"
 
@@ -112,6 +116,8 @@ def as_fault(error: BaseException) -> RedisFault:
     if isinstance(error.__cause__, AuthenticationError):  # wrapped while connecting
         error = error.__cause__
     text = str(error)
+    if isinstance(error, redis.NotReplicatedError):
+        return NotReplicated(text, hint="see docs/how-to/replication.md")
     if isinstance(error, OutOfMemoryError):
         return fault_of("OOM")
     if isinstance(error, BusyLoadingError | MasterDownError | ReadOnlyError):
@@ -125,51 +131,51 @@ def as_fault(error: BaseException) -> RedisFault:
     if isinstance(error, RedisTimeoutError | TimeoutError):
         return Unreachable("Redis did not answer in time")
     if isinstance(error, RedisConnectionError | OSError | EOFError):
-        return Unreachable(f"no connection to Redis: {text[:160]}")
+        tls = any(word in text for word in ("SSL", "TLS"))
+        return Unreachable(f"no connection to Redis: {text[:300]}", hint=TLS_HINT if tls else "")
     if isinstance(error, ResponseError):
         return fault_of(text)
     return Refused(f"Redis: {type(error).__name__}: {text[:160]}")
 
 
-def connection_to(endpoint: RedisEndpoint, timeout_s: float) -> Connection:
-    """A connection object (not yet connected) whose reads give up after `timeout_s`."""
-    kwargs: dict[str, Any] = {
-        "username": endpoint.username,
-        "password": endpoint.password,
-        "protocol": endpoint.protocol,
-        "db": endpoint.database,
-        "socket_timeout": timeout_s,
-        "socket_connect_timeout": min(timeout_s, 5.0),
-        "retry": Retry(NoBackoff(), 0),
-        "health_check_interval": 0,
-        # Never sent; but without one each connection reads files to learn the library's version.
-        "driver_info": DriverInfo("cowboy", lib_version="0"),
-    }
-    if endpoint.socket:
-        connection: Any = UnixDomainSocketConnection(path=endpoint.socket, **kwargs)
-    else:
-        kwargs |= {
-            "host": endpoint.host,
-            "port": endpoint.port,
-            "socket_keepalive": True,
-            "socket_keepalive_options": KEEPALIVE,
-        }
-        connection = (SSLConnection if endpoint.tls else Connection)(**kwargs)
-    connection.driver_info = None  # CLIENT SETINFO is not among the identity's verbs
-    return connection  # type: ignore[no-any-return]
-
-
 class Wire:
     """A connected, private connection: commands go out once, answers come back in order."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(self, connection: Connection, replicas: redis.ReplicaAck | None = None) -> None:
         self._connection: Any = connection
+        self._replicas = replicas
+
+    @classmethod
+    def to(cls, endpoint: RedisEndpoint, timeout_s: float) -> Self:
+        """Return an unopened wire that follows the endpoint's replication settings."""
+        if not endpoint.min_replicas:
+            return cls(connection_to(endpoint, timeout_s))
+        timeout_s = max(timeout_s, endpoint.replica_timeout_ms / 1000 + 1)
+        return cls(connection_to(endpoint, timeout_s), redis.ReplicaAck(endpoint))
 
     async def connect(self) -> None:
         asked = _cancellations()
         try:
             await self._connection.connect()
         except (RedisError, OSError, TimeoutError) as error:
+            raise as_fault(error) from error
+        await self._obey(asked)
+
+    async def require_primary(self) -> None:
+        """Raise `NotNow` on a replica, and `ClusterError` on a Cluster node or a Sentinel."""
+        try:
+            redis.require_primary(await self.call("HELLO"))
+        except ReadOnlyError as error:
+            raise as_fault(error) from error
+
+    async def replicated(self) -> None:
+        """Wait until the required replicas have this connection's writes. Raises `RedisFault`."""
+        if self._replicas is None:
+            return
+        asked = _cancellations()
+        try:
+            await self._replicas.wait(self._connection)
+        except (RedisError, OSError, EOFError) as error:
             raise as_fault(error) from error
         await self._obey(asked)
 

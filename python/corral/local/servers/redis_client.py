@@ -10,17 +10,17 @@ from typing import Any, cast
 
 import redis
 import redis.asyncio
-from redis.asyncio.retry import Retry as AsyncRetry
 from redis.backoff import NoBackoff
-from redis.driver_info import DriverInfo
 from redis.maint_notifications import MaintNotificationsConfig
 from redis.retry import Retry
+
+from corral.core import redis as connector
+from corral.core.redisurl import RedisEndpoint
 
 ANSWER_TIMEOUT_S = 5.0
 
 
-# An empty name and version: CLIENT SETINFO, which no identity may send, is left out.
-SILENT = DriverInfo(name="", lib_version="")
+SILENT = connector.SILENT
 
 
 def _options(username: str, password: str, protocol: int) -> dict[str, Any]:
@@ -58,16 +58,11 @@ def client(
     address: Address, username: str, password: str, *, protocol: int = 3
 ) -> "redis.asyncio.Redis":
     """A client of one connection; close it with `aclose()`."""
-    options = _options(username, password, protocol)
     if isinstance(address, Path):
-        options["unix_socket_path"] = str(address)
+        endpoint = RedisEndpoint(username, password, protocol, socket=str(address))
     else:
-        options["host"], options["port"] = address
-    return redis.asyncio.Redis(
-        retry=AsyncRetry(NoBackoff(), 0),
-        single_connection_client=True,
-        **options,
-    )
+        endpoint = RedisEndpoint(username, password, protocol, host=address[0], port=address[1])
+    return connector.client_for(endpoint, ANSWER_TIMEOUT_S)
 
 
 async def command(connection: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
