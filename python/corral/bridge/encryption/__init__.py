@@ -1,0 +1,1 @@
+"""End-to-end encrypted rooms. Start at `service`; docs/explanation/encryption.md has the design."""

@@ -1,0 +1,55 @@
+"""Encrypted attachments: the Matrix `EncryptedFile` format, version 2 (AES-256-CTR, SHA-256)."""
+
+import base64
+import hashlib
+import secrets
+from collections.abc import Mapping
+from typing import Any
+
+
+def encrypt(data: bytes) -> tuple[bytes, dict[str, Any]]:
+    """Return the bytes to upload and their `EncryptedFile`, which still lacks its `url`."""
+    key, iv = secrets.token_bytes(32), secrets.token_bytes(8) + bytes(8)
+    ciphertext = _aes_ctr(key, iv, data)
+    return ciphertext, {
+        "v": "v2",
+        "key": {
+            "kty": "oct",
+            "alg": "A256CTR",
+            "ext": True,
+            "key_ops": ["encrypt", "decrypt"],
+            "k": base64.urlsafe_b64encode(key).decode().rstrip("="),
+        },
+        "iv": to_base64(iv),
+        "hashes": {"sha256": to_base64(hashlib.sha256(ciphertext).digest())},
+    }
+
+
+def decrypt(data: bytes, file: Mapping[str, Any]) -> bytes:
+    """Decrypt a download. Raises `ValueError` if `file` is malformed or its hash differs."""
+    try:
+        key, iv = from_base64(file["key"]["k"]), from_base64(file["iv"])
+        expected, algorithm = from_base64(file["hashes"]["sha256"]), file["key"]["alg"]
+    except (KeyError, TypeError):
+        raise ValueError("the attachment's key, iv or hash is missing") from None
+    if (algorithm, len(key), len(iv)) != ("A256CTR", 32, 16):
+        raise ValueError("the attachment is not encrypted with AES-256-CTR")
+    if hashlib.sha256(data).digest() != expected:
+        raise ValueError("the attachment does not match its SHA-256 hash")
+    return _aes_ctr(key, iv, data)
+
+
+def to_base64(data: bytes) -> str:
+    """Encode without padding, as Matrix does."""
+    return base64.b64encode(data).decode().rstrip("=")
+
+
+def from_base64(text: str) -> bytes:
+    """Decode the standard or the URL-safe alphabet, with or without padding."""
+    return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
+
+
+def _aes_ctr(key: bytes, iv: bytes, data: bytes) -> bytes:
+    from Crypto.Cipher import AES  # slow to import, and most processes never see a file
+
+    return AES.new(key, AES.MODE_CTR, nonce=iv[:8], initial_value=iv[8:]).encrypt(data)
