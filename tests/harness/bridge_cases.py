@@ -52,6 +52,13 @@ PARTS = Case(
     "parts", ("artifacts 2 a|b",), (ANSWERED,), ("a", "b", "ARTIFACT file-0", "ARTIFACT file-1")
 )
 ASK = Case("ask", ("ask color",), (ANSWERED,), ("color: blue",), answers=True)
+SLOW = Case(
+    "slow", ("slow 4 color",), (ANSWERED,), ("color: blue",),
+    {"reconcile_timeout_s": 60.0}, answers=True,
+)  # fmt: skip
+DIRECT = Case("direct", ("direct color",), (ANSWERED,), ("color: blue",), answers=True)
+QUIZ = Case("quiz", ("quiz 2 color",), (ANSWERED,), ("color: blue: blue",), answers=True)
+STREAM = Case("stream", ("stream 0.4 done",), (ANSWERED,), ("done",), {"placeholder_after_s": 0.0})
 CANCEL = Case("cancel", ("task inf done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
 CROWD = Case(
     "crowd", ("task inf done", "reply never"), (ANSWERED, FULL),
@@ -103,6 +110,9 @@ KILLS: Final = (
     Kill(crashpoints.QUESTION_SENT, ASK),
     Kill(crashpoints.CONTROL_PREPARED, ASK, nth=2),  # the continuation; the question was the first
     Kill(crashpoints.ANSWER_CALLED, ASK),
+    Kill(crashpoints.ANSWER_CALLED, SLOW),
+    Kill(crashpoints.ANSWER_CALLED, QUIZ),
+    Kill(crashpoints.RESULT, DIRECT),
     Kill(crashpoints.CONTROLLED, CANCEL),
     Kill(crashpoints.CONTROL_PREPARED, CANCEL, (ANSWERED,)),
     Kill(crashpoints.CANCEL_CALLED, CANCEL),

@@ -70,6 +70,11 @@ class OneTask:
     artifacts: tuple[Artifact, ...] = ()
     progress: tuple[str, ...] = ()
     polls_left: int = 0  # that find it at work, however late they come
+    questions: int = 0  # to ask in all, in the same words
+    answers: int = 0
+    lag_s: float = 0.0  # the status stays unchanged for so long after an answer
+    direct: bool = False  # an answer gets a direct reply, and the status never changes
+    streams: bool = False
 
     def polled(self) -> TaskView:
         view = self.view()
@@ -77,6 +82,9 @@ class OneTask:
         return view
 
     def view(self) -> TaskView:
+        lags = self.direct or time.monotonic() - self.began < self.lag_s
+        if self.answers and lags and self.state is not TaskState.CANCELED:
+            return self._question(self.answers)
         done = self.polls_left <= 0 and time.monotonic() - self.began >= self.takes_s
         if self.state is TaskState.WORKING and done:
             self.state = TaskState.COMPLETED
@@ -84,12 +92,19 @@ class OneTask:
             text, artifacts = self.text, self.artifacts
             return TaskView(self.task_id, self.context_id, self.state, text, artifacts)
         if self.state is TaskState.INPUT_REQUIRED:
-            return TaskView(self.task_id, self.context_id, self.state, "which one?")
+            return self._question(self.answers + 1)
+        if self.streams:
+            so_far = Artifact("reply", "", text=f"so far {self.polls_left}")
+            return TaskView(self.task_id, self.context_id, self.state, "", (so_far,))
         said = ""
         if self.progress:
             share = (time.monotonic() - self.began) / self.takes_s
             said = self.progress[min(int(share * len(self.progress)), len(self.progress) - 1)]
         return TaskView(self.task_id, self.context_id, self.state, said)
+
+    def _question(self, number: int) -> TaskView:
+        state = TaskState.INPUT_REQUIRED
+        return TaskView(self.task_id, self.context_id, state, "which one?", (), f"q{number}")
 
 
 @dataclass
@@ -98,7 +113,9 @@ class Agent:
 
     `reply TEXT`, `task SECONDS TEXT`, `progress SECONDS TEXT`, `ask TEXT`, `artifacts N TEXT`,
     `fail`, `reject`, `auth`, `refuse`, `lost TEXT` (done, the answer does not arrive),
-    `down N TEXT` (the first N calls never leave), `unauthorized N TEXT`.
+    `down N TEXT` (the first N calls never leave), `unauthorized N TEXT`,
+    `stream SECONDS TEXT` (partial output), `slow SECONDS TEXT` (asks, and is slow to change its
+    status), `quiz N TEXT` (asks N times), `direct TEXT` (asks, then replies without the task).
 
     A task that takes time is found at work by its first poll. Where more must happen before its
     end, seconds would be a race: `task inf TEXT` goes on until `finish`.
@@ -161,13 +178,18 @@ class Agent:
         task = OneTask(submission, f"task-{len(self.begun)}", context_id, time.monotonic(), 0, rest)
         self.tasks[task.task_id] = task
         match word:
-            case "task" | "progress":
+            case "task" | "progress" | "stream":
+                task.streams = word == "stream"
                 task.takes_s, task.text = float(number), text
                 task.polls_left = 1 if task.takes_s else 0
                 if word == "progress":
                     task.progress = ("one", "two", "three", "four", "five", "six")
-            case "ask":
-                task.state = TaskState.INPUT_REQUIRED
+            case "ask" | "direct":
+                task.state, task.direct = TaskState.INPUT_REQUIRED, word == "direct"
+            case "slow":
+                task.state, task.lag_s, task.text = TaskState.INPUT_REQUIRED, float(number), text
+            case "quiz":
+                task.state, task.questions, task.text = TaskState.INPUT_REQUIRED, int(number), text
             case "artifacts":
                 task.text = text
                 task.artifacts = tuple(
@@ -192,8 +214,10 @@ class Agent:
         self.begun.append(submission)
         task.answer = submission.text
         task.text = f"{task.text}: {submission.text}"
-        task.state, task.began = TaskState.WORKING, time.monotonic()
-        return Task(task.view())
+        task.answers, task.began = task.answers + 1, time.monotonic()
+        if task.answers >= task.questions:
+            task.state = TaskState.WORKING
+        return Reply(task.text, task.context_id) if task.direct else Task(task.view())
 
     async def get(self, agent: str, task_id: str) -> GetAnswer:
         self.gets += 1

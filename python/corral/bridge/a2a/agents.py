@@ -1,22 +1,18 @@
-"""The agents of the table, as the worker asks them: typed answers, never an exception.
+"""The worker's interface to A2A agents. Failures are return values, never exceptions.
 
-Idempotent mode: where `card()` has an `idempotent_for_s`, both the agent's card and the operator
-say that a message may come again. After `MayHaveLeft`, or when a prepared attempt is recovered,
-the very same `Submission` may then be sent again, as long as the first attempt is not older than
-that (less a margin for clocks): the agent answers with the task that it has. A `NeverLeft`,
-`MayHaveLeft` or `AuthFailed` of the repetition leaves everything as it was; a `Refused` proves
-nothing about the first attempt, which stays ambiguous. Without this mode, `find` may tell what
-became of a lost message.
+If `card()` has `idempotent_for_s`, a possibly sent `Submission` may be sent again unchanged within
+that time. A refusal of the repeat proves nothing about the first attempt. For other agents, `find`
+can look for the task that a lost call created.
 """
 
 import functools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from corral.bridge.a2a import card as cards
 from corral.bridge.a2a import requests, responses
 from corral.bridge.a2a.client import Caller, Endpoint
-from corral.bridge.a2a.errors import FULL_CODE, Fault, Kind
+from corral.bridge.a2a.errors import FULL_CODE, INVALID_PARAMS_CODE, TOO_LARGE_CODE, Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadAnswerError
 from corral.bridge.a2a.target import Target
@@ -38,6 +34,7 @@ from corral.bridge.ports import (
     Submission,
     Task,
     TaskGone,
+    TaskState,
     TaskView,
     Unreachable,
     Unsupported,
@@ -72,6 +69,7 @@ class HttpAgents:
                 protocol=found.version.value,
                 idempotent_for_s=found.card.idempotent_for_s if enabled else None,
                 lists_tasks=found.version is Version.V1_0,
+                streams=found.card.streaming,
             )
         match found.kind:
             case Kind.AUTH:
@@ -105,10 +103,23 @@ class HttpAgents:
         return _uncertain(answer)
 
     async def get(self, agent: str, task_id: str) -> GetAnswer:
-        """The task as it is now."""
+        """Fetch the task. Its history is requested only if the reply may be there."""
+        answer = await self._get(agent, task_id, history=False)
+        if not isinstance(answer, Task) or not responses.needs_history(answer.view):
+            return answer
+        full = await self._get(agent, task_id, history=True)
+        usable = answer.view.artifacts or answer.view.state is not TaskState.COMPLETED
+        refused = full == Unreachable(INVALID_PARAMS_CODE) or isinstance(full, TaskGone)
+        return answer if refused or (usable and full == Unreachable(TOO_LARGE_CODE)) else full
+
+    async def watch(self, agent: str, task_id: str, changed: Callable[[bool], None]) -> None:
+        """Implements `corral.bridge.ports.Subscriptions`."""
+        await self._caller.subscribe(agent, task_id, lambda event: changed(responses.stops(event)))
+
+    async def _get(self, agent: str, task_id: str, *, history: bool) -> GetAnswer:
         answer = await self._caller.call(
             agent,
-            lambda endpoint: requests.get(endpoint.version, task_id),
+            lambda endpoint: requests.get(endpoint.version, task_id, history=history),
             lambda result: Task(_of_task(responses.view(result), task_id)),
             effect=False,
         )

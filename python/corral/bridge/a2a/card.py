@@ -1,4 +1,4 @@
-"""Agent cards of both versions, read by their shape. Pure.
+"""Parse A2A 1.0 and 0.3 agent cards. No I/O.
 
 A card of 1.0 lists `supportedInterfaces`, each with a binding, a version and a URL. One of 0.3 has
 `url`, `preferredTransport` and `additionalInterfaces`, and a `protocolVersion` of its own. Some
@@ -19,6 +19,8 @@ from corral.bridge.a2a.responses import BadAnswerError
 IDEMPOTENT_URI: Final = "urn:corral:a2a:idempotent-message:1"
 RETENTION_PARAMETER: Final = "retentionSeconds"
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
+# Declares how long the agent may work on one message.
+TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
 
 WELL_KNOWN_PATHS: Final = ("/.well-known/agent-card.json", "/.well-known/agent.json")
 BINDING: Final = "JSONRPC"
@@ -49,6 +51,8 @@ class AgentCard:
     interfaces: tuple[Interface, ...]
     idempotent_for_s: float | None = None
     required: tuple[str, ...] = ()
+    streaming: bool = False
+    turn_timeout_s: float | None = None
 
     def choose(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -61,7 +65,7 @@ class AgentCard:
 
 
 def paths(path: str) -> tuple[str, ...]:
-    """Where the card is looked for, in order, given the path of the configured URL."""
+    """The card's candidate paths below the configured path, in order."""
     if path.partition("?")[0].endswith(".json"):
         return (path,)
     below = path.partition("?")[0].rstrip("/")
@@ -77,10 +81,13 @@ def parse(body: bytes) -> AgentCard:
     if not interfaces:
         raise BadAnswerError("a2a_card_invalid")
     extensions = list(_extensions(card))
+    capabilities = card.get("capabilities")
     return AgentCard(
         name=responses.clean(card["name"])[: responses.NAME_MAX_CHARS],
         interfaces=interfaces,
-        idempotent_for_s=_retention_s(extensions),
+        idempotent_for_s=_seconds(extensions, IDEMPOTENT_URI, RETENTION_PARAMETER),
+        streaming=isinstance(capabilities, dict) and capabilities.get("streaming") is True,
+        turn_timeout_s=_seconds(extensions, TURN_TIMEOUT_URI, "turnTimeoutSeconds"),
         required=tuple(
             one["uri"]
             for one in extensions
@@ -130,12 +137,12 @@ def _extensions(card: dict[str, Any]) -> Iterator[dict[str, Any]]:
                 yield one
 
 
-def _retention_s(extensions: list[dict[str, Any]]) -> float | None:
-    """How long a message id is remembered; None unless it is declared as a sensible number."""
+def _seconds(extensions: list[dict[str, Any]], uri: str, parameter: str) -> float | None:
+    """The duration that an extension declares, or None if it is absent or out of range."""
     for one in extensions:
         params = one.get("params")
-        if one["uri"] == IDEMPOTENT_URI and isinstance(params, dict):
-            kept = params.get(RETENTION_PARAMETER)
+        if one["uri"] == uri and isinstance(params, dict):
+            kept = params.get(parameter)
             if isinstance(kept, int | float) and not isinstance(kept, bool):
                 return float(kept) if 0 < kept <= RETENTION_MAX_S else None
     return None

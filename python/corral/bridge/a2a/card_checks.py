@@ -94,6 +94,14 @@ def of_card(target: Target, card: AgentCard) -> Iterator[Finding]:
             "the bridge does not know it: ask the agent's operator",
         )
     yield from _idempotency(target, card)
+    ours, theirs = target.task_timeout_s, card.turn_timeout_s
+    if ours is not None and theirs is not None and ours < theirs:
+        yield Finding(
+            "card_timeout_mismatch",
+            Severity.WARNING,
+            f"the agent allows {theirs:.0f} s per turn, but the bridge cancels after {ours:.0f} s",
+            f"set agents.{target.agent}.task_timeout_s to more than {theirs:.0f}",
+        )
 
 
 def of_target(target: Target) -> Iterator[Finding]:

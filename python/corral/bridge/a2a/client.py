@@ -1,8 +1,7 @@
-"""Finds an agent's endpoint by its card, and asks it: a result that could be read, or a fault.
+"""JSON-RPC client: find an agent's endpoint from its card and call it.
 
-One call is one request, but for one case: a refusal which proves that the agent speaks the other
-version of the protocol is followed by the same request in that version, where the operator left
-the version to the card. That version is then remembered.
+A call is one request, with one exception. If the agent rejects the protocol version and the
+operator has not pinned it, the request is repeated in the other version, which is then remembered.
 """
 
 import asyncio
@@ -35,7 +34,7 @@ _log = logs.get(__name__)
 
 @dataclass(slots=True)
 class Endpoint:
-    """Where and how an agent is spoken to, by its card and by what its answers have shown since."""
+    """An agent's resolved address and protocol version."""
 
     card: AgentCard
     address: Address
@@ -74,7 +73,7 @@ class Caller:
     # ---- the card ------------------------------------------------------------------------
 
     async def endpoint(self, agent: str) -> Endpoint | Fault:
-        """Where the agent is spoken to. The fault is never ambiguous: nothing was asked of it."""
+        """Resolve the agent's endpoint. A fault here means that no message was sent."""
         peer = self._peers.get(agent)
         if peer is None:
             return Fault(Kind.REFUSED, "a2a_agent_unknown")
@@ -102,13 +101,16 @@ class Caller:
         return locate(peer.target, card, self._clock.mono_s())
 
     async def fetch_card(self, target: Target) -> bytes | Fault:
-        """The bytes of the card. Only 404 and 410 lead on to the next well-known path."""
+        """Fetch the card. Only 404, 405 and 410 lead on to the next well-known path."""
         headers = await _authorization(target)
         if isinstance(headers, Fault):
             return headers
         limits = Limits(target.connect_timeout_s, target.request_timeout_s, CARD_MAX_BYTES)
         address = Address.parse(target.url)
-        for path in cards.paths(address.path):
+        paths = cards.paths(address.path)
+        if paths != (address.path,):  # the URL may be the RPC endpoint, with the card at the origin
+            paths = tuple(dict.fromkeys((*paths, *cards.WELL_KNOWN_PATHS)))
+        for path in paths:
             answer = await self._transport.call(
                 "GET", address.at(path), headers=headers, limits=limits
             )
@@ -116,7 +118,7 @@ class Caller:
                 return Fault(Kind.NEVER_LEFT, answer.code)
             if answer.status == 200:
                 return answer.body
-            if answer.status not in {404, 410}:
+            if answer.status not in {404, 405, 410}:
                 fault = errors.of_status(answer.status)
                 return fault if fault.kind is Kind.AUTH else replace(fault, kind=Kind.NEVER_LEFT)
         return Fault(Kind.NEVER_LEFT, "a2a_card_missing")
@@ -150,15 +152,25 @@ class Caller:
         if isinstance(again, Fault) and again.code in errors.OTHER_VERSION:
             return answer
         if not isinstance(again, Fault) or again.kind in _UNDERSTOOD:
-            _log.warning("agent speaks another version than its card says", agent=agent)
+            _log.warning("agent's protocol version differs from its card", agent=agent)
             endpoint.version = other.version
         return again  # it came last, and may have left
 
-    async def probe(self, agent: str, version: Version) -> Fault | None:
-        """What the agent says to a question about no task, in one version; None: nothing is wrong.
+    async def subscribe(self, agent: str, task_id: str, event: Callable[[bytes], None]) -> None:
+        """Pass each event of the task's stream to `event`, until the stream ends or fails."""
+        endpoint = await self.endpoint(agent)
+        if isinstance(endpoint, Fault):
+            return
+        target, request = self.target(agent), requests.subscribe(endpoint.version, task_id)
+        headers = await _headers(target, endpoint, request)
+        if not isinstance(headers, Fault):
+            body = _body(request, new_uuid(), endpoint.tenant)
+            await self._transport.stream(
+                endpoint.address, headers, body, target.connect_timeout_s, event
+            )
 
-        For `doctor`: it changes nothing at the agent.
-        """
+    async def probe(self, agent: str, version: Version) -> Fault | None:
+        """Request a nonexistent task in one version, for `doctor`. None means healthy."""
         endpoint = await self.endpoint(agent)
         if isinstance(endpoint, Fault):
             return endpoint
@@ -183,12 +195,9 @@ class Caller:
         *,
         effect: bool,
     ) -> Result | Fault:
-        headers = await _authorization(target)
+        headers = await _headers(target, endpoint, request)
         if isinstance(headers, Fault):
             return headers
-        headers |= _JSON | request.headers
-        if endpoint.version is Version.V1_0:
-            headers["A2A-Version"] = Version.V1_0.value
         request_id = new_uuid()
         answer = await self._transport.call(
             "POST",
@@ -245,6 +254,15 @@ def _body(request: Request, request_id: str, tenant: str) -> bytes:
     params = request.params | ({"tenant": tenant} if tenant else {})
     call = {"jsonrpc": "2.0", "id": request_id, "method": request.method, "params": params}
     return json.dumps(call).encode()
+
+
+async def _headers(target: Target, endpoint: Endpoint, request: Request) -> dict[str, str] | Fault:
+    headers = await _authorization(target)
+    if isinstance(headers, Fault):
+        return headers
+    if endpoint.version is Version.V1_0:
+        headers["A2A-Version"] = Version.V1_0.value
+    return headers | _JSON | request.headers
 
 
 async def _authorization(target: Target) -> dict[str, str] | Fault:

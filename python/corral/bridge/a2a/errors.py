@@ -1,20 +1,8 @@
-"""What an answer that is no result means. Pure.
+"""Classify HTTP statuses and JSON-RPC errors. No I/O.
 
-A send that may have left is never repeated, so it matters what proves that the agent did not
-begin: only what the protocol documents as said before execution. All else is ambiguous.
-
-| answer to `SendMessage` | is |
-| --- | --- |
-| JSON-RPC -32700, -32600, -32601, -32602 | refused |
-| -32001 when the message continues a task | refused |
-| -32003, -32004, -32005, -32008, -32009 | refused |
-| -32050 with the reason `tasks_full` | no room: nothing was begun, and it may be sent again |
-| -32603, -32006, any other code | ambiguous |
-| HTTP 401, 403 | authentication failed |
-| HTTP 404, 405, 413, 415, 422 | refused |
-| HTTP 408, 429, 3xx, 5xx, any other status | ambiguous |
-
-A status below 500, except those of the authentication, gives way to a JSON-RPC error in its body.
+A possibly sent message is never repeated. So an error counts as a refusal only if the protocol
+says that it comes before execution; every other error is ambiguous. The table is in
+docs/reference/bridge-a2a.md.
 """
 
 from dataclasses import dataclass
@@ -68,6 +56,8 @@ OTHER_VERSION: Final = frozenset({"a2a_rpc_method_not_found", "a2a_rpc_version_u
 # What an agent with the extension of docs/reference/bridge-a2a.md says when it has no room.
 FULL: Final = (-32050, "tasks_full")
 FULL_CODE: Final = f"a2a_rpc_{FULL[1]}"
+TOO_LARGE_CODE: Final = "a2a_answer_too_large"
+INVALID_PARAMS_CODE: Final = "a2a_rpc_invalid_params"
 
 
 def of_rpc(code: int, reason: str = "") -> Fault:

@@ -1,5 +1,6 @@
-"""What agents are asked, in the words of each version of the protocol. Pure."""
+"""Build A2A 1.0 and 0.3 requests. No I/O."""
 
+import base64
 import re
 import urllib.parse
 from dataclasses import dataclass, field
@@ -7,11 +8,13 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.bridge.a2a.responses import clean
-from corral.bridge.ports import Submission
+from corral.bridge.ports import Artifact, Submission
 
 OUTPUT_MODES: Final = ("text/plain", "text/markdown", "application/json", "image/*", "*/*")
 LIST_PAGE_SIZE: Final = 100  # the most that 1.0 allows
 LIST_HISTORY_MESSAGES: Final = 100
+REPLY_HISTORY_MESSAGES: Final = 100_000  # some servers omit the history unless given a length
+IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"
 
 _TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
 
@@ -37,12 +40,14 @@ class Request:
 
 
 def send(version: Version, submission: Submission, *, extensions: tuple[str, ...] = ()) -> Request:
-    """Ask for the task at once, not for its result: its id is what a restart needs."""
+    """Request an immediate response: recovery needs the task id as early as possible."""
     message: dict[str, Any] = {"messageId": submission.message_id}
     if submission.context_id is not None:
         message["contextId"] = submission.context_id
     if submission.task_id is not None:
         message["taskId"] = submission.task_id
+    if submission.question_id:
+        message["metadata"] = {IN_REPLY_TO_KEY: submission.question_id}
     text = clean(submission.text)
     configuration: dict[str, Any] = {"acceptedOutputModes": list(OUTPUT_MODES)}
     if version is Version.V1_0:
@@ -57,6 +62,9 @@ def send(version: Version, submission: Submission, *, extensions: tuple[str, ...
             "parts": [{"kind": "text", "text": text}],
         }
         configuration["blocking"] = False
+    if submission.files:
+        message["parts"] += [_file_part(version, one) for one in submission.files]
+        configuration["historyLength"] = 0  # or the response echoes the files
     headers = {"X-User-Id": urllib.parse.quote(clean(submission.user), safe="@:/=+._-~!")}
     if submission.traceparent and _TRACEPARENT.match(submission.traceparent):
         headers["traceparent"] = submission.traceparent
@@ -66,10 +74,27 @@ def send(version: Version, submission: Submission, *, extensions: tuple[str, ...
     return Request(method, {"message": message, "configuration": configuration}, headers)
 
 
-def get(version: Version, task_id: str) -> Request:
-    """A task with its artifacts, without its history."""
+def _file_part(version: Version, file: Artifact) -> dict[str, Any]:
+    name, media_type = clean(file.name), clean(file.media_type)
+    data = clean(file.text or "").encode() if file.data is None else file.data
+    value = file.url or base64.b64encode(data).decode()
+    if version is Version.V1_0:
+        return {"url" if file.url else "raw": value, "filename": name, "mediaType": media_type}
+    fields = {"uri" if file.url else "bytes": value, "name": name, "mimeType": media_type}
+    return {"kind": "file", "file": fields}
+
+
+def get(version: Version, task_id: str, *, history: bool = False) -> Request:
+    """Request a task with its artifacts, and optionally its history."""
     method = "GetTask" if version is Version.V1_0 else "tasks/get"
-    return Request(method, {"id": task_id, "historyLength": 0})
+    length = REPLY_HISTORY_MESSAGES if history else 0
+    return Request(method, {"id": task_id, "historyLength": length})
+
+
+def subscribe(version: Version, task_id: str) -> Request:
+    """Request a task's event stream."""
+    method = "SubscribeToTask" if version is Version.V1_0 else "tasks/resubscribe"
+    return Request(method, {"id": task_id}, {"Accept": "text/event-stream"})
 
 
 def cancel(version: Version, task_id: str) -> Request:

@@ -1,19 +1,18 @@
-"""What agents answer, read by its shape: both versions of the protocol, and anything else.
+"""Parse A2A 1.0 and 0.3 responses. No I/O.
 
-Pure, and total: every function gives a value of its type or raises `BadAnswerError`, whatever the
-input. Identifiers and states are strict, for decisions are made by them. Content is lenient: a
-part of an unknown or broken kind is left out, so that a new kind of part costs no answer.
-Text that PostgreSQL or Matrix cannot carry (NUL, lone surrogates) has U+FFFD in its place.
+For any input, each function returns its type or raises `BadAnswerError`. Ids and states are parsed
+strictly. Unknown or malformed parts are skipped, so that they do not cost the whole reply.
 """
 
 import base64
 import binascii
 import json
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from typing import Any, Final, NoReturn
 
+from corral.bridge.a2a import content
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
 from corral.core.text import has_control, storable, without_control
 
@@ -24,11 +23,13 @@ URL_MAX_CHARS: Final = 2048
 _REASON: Final = re.compile(r"[A-Za-z0-9_]{1,64}\Z", re.ASCII)
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}\Z", re.ASCII)
 _STATES: Final = {state.value: state for state in TaskState}
+_RUNNING: Final = (TaskState.SUBMITTED, TaskState.WORKING)
+_THOUGHT: Final = ("thought", "thoughts", "thinking", "reasoning")
 _BINARY: Final = "application/octet-stream"
 
 
 class BadAnswerError(ValueError):
-    """The agent's answer is not what the protocol says; `code` is stable and content-free."""
+    """The response violates the protocol. `code` is stable and content-free."""
 
     def __init__(self, code: str) -> None:
         super().__init__(code)
@@ -83,9 +84,9 @@ def _reason(data: object) -> str:
 
 
 def sent(result: dict[str, Any], *, context_id: str) -> Task | Reply:
-    """What `SendMessage` answered. `context_id` stands in where the agent names none.
+    """Parse a `SendMessage` result. `context_id` is the default if the agent gives none.
 
-    A task in a state that we do not know counts as submitted: it exists, and polling tells more.
+    An unknown state counts as submitted: the task exists and can be polled.
     """
     if "task" in result or "message" in result:  # 1.0 says in which field the answer is
         is_task = result.get("task") is not None
@@ -113,16 +114,74 @@ def view(
     if state is None:
         raise BadAnswerError("a2a_answer_bad_state")
     message = status.get("message")
-    parts = message.get("parts") if isinstance(message, dict) else None
-    text, attached = _content(parts, "status", "")
+    message = message if isinstance(message, dict) and not _is_thought(message) else {}
+    text, attached = _content(message.get("parts"), content.STATUS, "")
     artifacts = [one for found in _dicts(task.get("artifacts")) for one in _artifacts(found)]
-    return TaskView(
+    found = TaskView(
         task_id=_ident(task.get("id")),
         context_id=_context(task, context_id),
         state=state,
         text=text,
         artifacts=(*attached, *artifacts),
+        status_id=_label(message.get("messageId"), ID_MAX_CHARS),
+        status_time=_label(status.get("timestamp"), NAME_MAX_CHARS),
     )
+    return _with_history(found, task.get("history")) if needs_history(found) else found
+
+
+def needs_history(task: TaskView) -> bool:
+    """Whether the task has stopped without text, so its reply or question may be in the history."""
+    if task.state is TaskState.INPUT_REQUIRED:
+        return not content.status_text(task)
+    if task.state not in {TaskState.COMPLETED, TaskState.FAILED, TaskState.REJECTED}:
+        return False
+    return not task.text.strip() and not any(one.text for one in task.artifacts)
+
+
+def _with_history(task: TaskView, history: object) -> TaskView:
+    """Use the agent's messages since the last user message in place of the status message."""
+    replies: list[dict[str, Any]] = []
+    for message in _dicts(history):
+        if message.get("role") not in ("ROLE_AGENT", "agent"):
+            replies.clear()
+        elif not _is_thought(message):
+            replies.append(message)
+    if not replies:
+        return task
+    read = [_content(one.get("parts"), content.STATUS, "") for one in replies]
+    return replace(
+        task,
+        text=content.history_text([text for text, _ in read]),
+        artifacts=(*read[-1][1], *task.artifacts),
+        status_id=_label(replies[-1].get("messageId"), ID_MAX_CHARS),
+    )
+
+
+def stops(event: bytes) -> bool:
+    """Whether a stream event reports that the task has ended or needs input."""
+    try:
+        found = document(event)
+    except BadAnswerError:
+        return False
+    for key in ("result", "statusUpdate", "task", "status", "state"):
+        if isinstance(found, dict):
+            found = found.get(key, found)
+    return _state(found) not in (None, *_RUNNING)
+
+
+def _is_thought(holder: dict[str, Any]) -> bool:
+    """Whether a part, message or artifact is marked as the model's reasoning.
+
+    There is no standard marker. Frameworks use a flag such as `adk_thought`, or a type.
+    """
+    metadata = holder.get("metadata")
+    for key, value in metadata.items() if isinstance(metadata, dict) else ():
+        name = key.lower()
+        if name.endswith(_THOUGHT) and value in (True, "true"):
+            return True
+        if name.endswith(("type", "kind")) and isinstance(value, str) and value.lower() in _THOUGHT:
+            return True
+    return holder.get("thought") is True
 
 
 def listed(result: dict[str, Any]) -> tuple[list[dict[str, Any]], str]:
@@ -136,7 +195,7 @@ def listed(result: dict[str, Any]) -> tuple[list[dict[str, Any]], str]:
 def has_message(task: dict[str, Any], message_id: str) -> bool:
     """Whether a message of ours with this id is in the task's history."""
     return any(
-        message.get("messageId") == message_id and message.get("role") in {"ROLE_USER", "user"}
+        message.get("messageId") == message_id and message.get("role") in ("ROLE_USER", "user")
         for message in _dicts(task.get("history"))
     )
 
@@ -166,25 +225,32 @@ def _dicts(value: object) -> Iterator[dict[str, Any]]:
 
 def _artifacts(artifact: dict[str, Any]) -> Iterator[Artifact]:
     """One for all its text, then one for each other part."""
+    if _is_thought(artifact):
+        return
     ident = _label(artifact.get("artifactId"), ID_MAX_CHARS) or "artifact"
     name = _label(artifact.get("name"), NAME_MAX_CHARS)
-    text, others = _content(artifact.get("parts"), ident, name)
+    text, others = _content(artifact.get("parts"), ident, name, "".join)
     if text:
         yield Artifact(ident, name, text=text)
     yield from others
 
 
-def _content(parts: object, ident: str, name: str) -> tuple[str, tuple[Artifact, ...]]:
-    """The text of all text parts, one below the other, and the rest."""
+def _content(
+    parts: object, ident: str, name: str, join: Callable[[list[str]], str] = content.message_text
+) -> tuple[str, tuple[Artifact, ...]]:
+    """Return the joined text parts and the other parts, without thoughts."""
     texts: list[str] = []
     others: list[Artifact] = []
     for part in _dicts(parts):
+        if _is_thought(part):
+            continue
         text = part.get("text")
         if isinstance(text, str):
-            texts.append(clean(text))
+            texts.append(text)
         elif found := _attachment(part, f"{ident}/{len(others) + 1}", name):
             others.append(found)
-    return "\n".join(texts), tuple(others)
+    # Cleaned after joining: a chunk can end inside a surrogate pair.
+    return clean(join(texts)), tuple(others)
 
 
 def _attachment(part: dict[str, Any], ident: str, name: str) -> Artifact | None:
@@ -196,15 +262,15 @@ def _attachment(part: dict[str, Any], ident: str, name: str) -> Artifact | None:
         raw, url = part.get("raw"), part.get("url")
         kind, named = part.get("mediaType"), part.get("filename")
     title = _label(named, NAME_MAX_CHARS) or name
+    kind = kind.partition(";")[0] if isinstance(kind, str) else None
     media_type = kind if isinstance(kind, str) and _MEDIA_TYPE.match(kind) else _BINARY
     if isinstance(raw, str):
         data = _bytes(raw)
         return None if data is None else Artifact(ident, title, None, data, media_type)
     if isinstance(url, str):
         return _link(url, ident, title, media_type)
-    if "data" in part:
-        data = _json(part["data"])
-        return None if data is None else Artifact(ident, title, None, data, "application/json")
+    if "data" in part and (data := _json(part["data"])) is not None:
+        return Artifact(ident, title, None, data, "application/json", structured=True)
     return None
 
 

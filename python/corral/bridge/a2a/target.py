@@ -1,4 +1,4 @@
-"""Where an agent is, and how the bridge shows who it is."""
+"""An agent's address, limits and bearer token."""
 
 import re
 import urllib.parse

@@ -1,14 +1,13 @@
-"""HTTP over TCP and Unix sockets, with evidence of whether a request may have left.
+"""HTTP over TCP and Unix sockets that records whether a request was possibly sent.
 
-The evidence is aiohttp's own signal that it writes the header, not the class of an exception: the
-signal comes before the first byte is given to the socket, so without it nothing has left. What
-has an effect (`fresh`) gets a connection of its own: on one that was kept, the server's goodbye
-and our header may cross, and an answer that never comes would be ambiguous for nothing.
+aiohttp signals before it writes the first header byte; without that signal, nothing was sent.
+A request with side effects (`fresh`) gets a new connection, because a reused one can be closed by
+the server just as the request starts, which would leave the outcome unknown.
 
-Redirects are answers, cookies are not kept, proxies of the environment are not used, and
-compression is not asked for.
+Redirects, cookies, proxies from the environment and compression are all off.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Final
@@ -21,6 +20,8 @@ from corral.core import logs
 
 CONNECTIONS_MAX: Final = 100
 HEADERS_MAX_BYTES: Final = 8190  # of each line
+EVENT_MAX_BYTES: Final = 256 * 1024  # of a stream event; the rest is discarded
+STREAM_IDLE_S: Final = 300.0
 
 _log = logs.get(__name__)
 
@@ -60,7 +61,7 @@ class Transport:
 
     def __init__(self, *, connections_max: int = CONNECTIONS_MAX) -> None:
         self._connections_max = connections_max
-        self._sessions: dict[tuple[str | None, bool], aiohttp.ClientSession] = {}
+        self._sessions: dict[tuple[str | None, bool, int], aiohttp.ClientSession] = {}
 
     async def close(self) -> None:
         """Calls that run get no answer."""
@@ -99,16 +100,53 @@ class Transport:
         except Exception as error:  # whatever it is, the evidence decides
             code = code_of(error)
             if code == "a2a_fault":
-                _log.warning("unforeseen fault of a call", kind=type(error).__name__)
+                _log.warning("unexpected error in an A2A request", kind=type(error).__name__)
             return NoAnswer(code, evidence.left)
 
-    def _session(self, socket: str | None, fresh: bool) -> aiohttp.ClientSession:
-        session = self._sessions.get((socket, fresh))
-        if session is None:
-            session = self._sessions[socket, fresh] = _new_session(
-                socket, fresh, self._connections_max
-            )
-        return session
+    async def stream(
+        self,
+        address: Address,
+        headers: dict[str, str],
+        body: bytes,
+        connect_s: float,
+        event: Callable[[bytes], None],
+    ) -> None:
+        """POST, and pass the data of each server-sent event to `event`. Any failure returns."""
+        try:
+            # A separate pool, so that open streams never delay calls. A job has at most one.
+            async with self._session(address.socket, True, limited=False).post(
+                address.url,
+                data=body,
+                headers=headers,
+                timeout=ClientTimeout(connect=connect_s, sock_read=STREAM_IDLE_S),
+                allow_redirects=False,
+                trace_request_ctx=_Evidence(),
+            ) as response:
+                if response.status == 200 and response.content_type == "text/event-stream":
+                    await _read_events(response, event)
+        except Exception as error:  # polling continues without the stream
+            _log.debug("task subscription failed", code=code_of(error))
+
+    def _session(
+        self, socket: str | None, fresh: bool, *, limited: bool = True
+    ) -> aiohttp.ClientSession:
+        key = (socket, fresh, self._connections_max if limited else 0)
+        if key not in self._sessions:
+            self._sessions[key] = _new_session(*key)
+        return self._sessions[key]
+
+
+async def _read_events(response: aiohttp.ClientResponse, event: Callable[[bytes], None]) -> None:
+    unfinished = data = b""
+    async for chunk in response.content.iter_any():
+        *lines, unfinished = (unfinished + chunk).split(b"\n")
+        unfinished = unfinished[:EVENT_MAX_BYTES]
+        for line in lines:
+            if line.startswith(b"data:"):
+                data += line.removeprefix(b"data:")[: EVENT_MAX_BYTES - len(data)]
+            elif data and not line.strip():
+                event(data)
+                data = b""
 
 
 def _new_session(socket: str | None, fresh: bool, limit: int) -> aiohttp.ClientSession:

@@ -1,4 +1,4 @@
-"""Jobs and controls as a worker sees them, and the job that it holds: every change is fenced."""
+"""Job and control rows, and fenced updates to a leased job."""
 
 import asyncio
 import time
@@ -27,6 +27,7 @@ RELEASING: Final = frozenset({"release", "failed", "never_left", "finish", "cont
 LOCKING: Final = frozenset({"finish"})
 
 T = TypeVar("T")
+Change = tuple[str, *tuple[Any, ...]]  # a statement's name and its arguments
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +61,10 @@ class Job:
     primary_event_id: str | None
     edit_event_id: str | None
     part_event_ids: tuple[str, ...]
+    question_id: str | None = None
+    question_time: str | None = None
+    resumed_generation: int = 0
+    poll_failures: int = 0
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
@@ -92,11 +97,15 @@ class Job:
             primary_event_id=row["primary_event_id"],
             edit_event_id=row["edit_event_id"],
             part_event_ids=tuple(row["part_event_ids"]),
+            question_id=row.get("question_id"),
+            question_time=row.get("question_time"),
+            resumed_generation=row.get("resumed_generation", 0),
+            poll_failures=row.get("poll_failures", 0),
         )
 
     @property
     def call_open(self) -> bool:
-        """Whether an attempt was begun of which nobody knows that it never left."""
+        """Whether the latest attempt was possibly sent."""
         return self.state is State.A2A_PREPARED and self.attempts > self.never_left
 
     @property
@@ -194,12 +203,15 @@ class Held:
         return self.writing or self._reading
 
     async def change(self, name: str, *args: Any) -> Job:
-        """One fenced transition; the job as it is then.
+        """Commit one fenced transition and return the updated job.
 
-        When the connection breaks nobody knows whether it was committed: the row tells, since only
-        the owner can have raised the generation. `LeaseLostError` when the fence does not hold,
-        `LedgerError` when the database does not come back while the patience lasts.
+        After a broken connection, the row's generation shows whether the commit happened.
+        Raises `LeaseLostError` if the fence fails, or `LedgerError` after `patience_s`.
         """
+        return await self.commit((name, *args))
+
+    async def commit(self, *changes: Change) -> Job:
+        """Like `change`, for several transitions in one database transaction."""
         job, unknown = self.job, False
         give_up = time.monotonic() + self._patience_s
         backoff = Backoff(0.05, 1.0)
@@ -207,7 +219,7 @@ class Held:
         try:
             while True:
                 try:
-                    row = await (self._read(name) if unknown else self._write(name, args))
+                    row = await (self._read(changes) if unknown else self._write(changes))
                 except LedgerError:
                     if time.monotonic() > give_up:
                         raise
@@ -219,38 +231,43 @@ class Held:
                     self._changed(job.state, self.job)
                     return self.job
                 if not unknown:
-                    raise LeaseLostError(
-                        f"job {job.job_id} is not ours any more", ids={"job_id": job.job_id}
-                    )
+                    raise self._lost()
                 unknown = False  # it was not committed: once more
         finally:
             self._written.set()
 
-    async def _write(self, name: str, args: tuple[Any, ...]) -> Any:
-        job = self.job
-        fenced = (job.job_id, self._owner, job.generation, *args)
-        if name not in LOCKING:
-            return await self._rows.fetchrow(SQL[name], *fenced)
+    async def _write(self, changes: tuple[Change, ...]) -> Any:
+        job_id, generation = self.job.job_id, self.job.generation
+        name, *args = changes[0]
+        if len(changes) == 1 and name not in LOCKING:
+            return await self._rows.fetchrow(SQL[name], job_id, self._owner, generation, *args)
         async with self._rows.connection() as connection, connection.transaction():
-            await connection.execute(SQL["lock"], job.job_id)
-            return await connection.fetchrow(SQL[name], *fenced)
+            await connection.execute(SQL["lock"], job_id)
+            row = None
+            for fence, (name, *args) in enumerate(changes, generation):
+                row = await connection.fetchrow(SQL[name], job_id, self._owner, fence, *args)
+                if row is None:
+                    raise self._lost()
+            return row
 
-    async def _read(self, name: str) -> Any:
-        """The row, if it has our change; None if it is as it was before."""
+    async def _read(self, changes: tuple[Change, ...]) -> Any:
+        """Return the row if the changes were committed, or None if it is unchanged."""
         row = await self._rows.fetchrow(SQL["read"], self.job.job_id)
         if row is not None:
-            steps = row["generation"] - self.job.generation
+            steps, count = row["generation"] - self.job.generation, len(changes)
             ours = row["lease_owner"] == self._owner
-            if (steps == 1 and ours) or (steps >= 1 and name in RELEASING):
+            if (steps == count and ours) or (steps >= count and changes[-1][0] in RELEASING):
                 return row
             if steps == 0 and ours:
                 return None
-        raise LeaseLostError(
-            f"job {self.job.job_id} is not ours any more", ids={"job_id": self.job.job_id}
-        )
+        raise self._lost()
+
+    def _lost(self) -> LeaseLostError:
+        job_id = self.job.job_id
+        return LeaseLostError(f"lost the lease on job {job_id}", ids={"job_id": job_id})
 
     async def _patiently(self, ask: Callable[[], Awaitable[T]]) -> T:
-        """What is read between an answer and the change that records it is waited for as well."""
+        """Retry a read, so that an outage does not discard a response that is not yet recorded."""
         give_up = time.monotonic() + self._patience_s
         backoff = Backoff(0.05, 1.0)
         self._reading = True
@@ -266,7 +283,7 @@ class Held:
             self._reading = False
 
     async def release(self, pause_s: float) -> None:
-        """Gives the lease back; due again after the pause, or at once if a control came."""
+        """Release the lease. The job is due after `pause_s`, or at once if a control arrived."""
         await self.change("release", timedelta(seconds=pause_s), self._first_due)
 
     async def controls(self) -> list[Control]:

@@ -48,6 +48,14 @@ UPDATE bridge_delegations
    AND state = 'a2a_prepared' AND attempts > never_left
 RETURNING *;
 
+-- name: context_refused
+-- The agent rejected our context id without starting. The next attempt begins, without one.
+UPDATE bridge_delegations
+   SET generation = generation + 1, never_left = attempts, attempts = attempts + 1, context_id = NULL
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+   AND state = 'a2a_prepared' AND attempts > never_left
+RETURNING *;
+
 -- name: task_known
 WITH job AS (
     UPDATE bridge_delegations
@@ -67,14 +75,29 @@ SELECT * FROM job;
 -- name: polled
 -- A poll that was answered: the count of failures begins anew.
 UPDATE bridge_delegations
-   SET generation = generation + 1, polls = polls + 1, failures = 0, faults = 0, error_code = NULL
+   SET generation = generation + 1, polls = polls + 1, failures = 0, faults = 0, error_code = NULL,
+       poll_failures = 0
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
 RETURNING *;
 
 -- name: poll_failed
 UPDATE bridge_delegations
-   SET generation = generation + 1, polls = polls + 1, failures = failures + 1, error_code = $4
+   SET generation = generation + 1, polls = polls + 1, failures = failures + 1, error_code = $4,
+       poll_failures = poll_failures + 1
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+RETURNING *;
+
+-- name: resumed
+-- The task has left its latest question behind. If that was still open, the task's clock restarts.
+-- $4, $5: message id and timestamp of the next question, when `ask` follows in this transaction.
+UPDATE bridge_delegations
+   SET generation = generation + 1, resumed_generation = input_generation,
+       state = CASE state WHEN 'awaiting_input' THEN 'awaiting_task' ELSE state END,
+       deadline_at = coalesce(statement_timestamp() + deadline_left, deadline_at),
+       deadline_left = NULL, input_deadline_at = NULL, result = NULL,
+       question_id = $4, question_time = $5, poll_failures = 0
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+   AND state IN ('a2a_prepared', 'awaiting_task', 'awaiting_input')
 RETURNING *;
 
 -- name: ask

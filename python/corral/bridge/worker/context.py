@@ -1,4 +1,4 @@
-"""What the parts of the job machine share: the held job, the other sides, the numbers, the ends."""
+"""State shared by a job's steps: its lease, clients, policy and retry helpers."""
 
 import asyncio
 import contextlib
@@ -10,9 +10,10 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints, domain
+from corral.bridge import crashpoints, domain, ids
+from corral.bridge.a2a import content
 from corral.bridge.domain import ENDS, Limits, Reason, State, storable
-from corral.bridge.ledger.jobs import Held, Job
+from corral.bridge.ledger.jobs import Change, Held, Job
 from corral.bridge.ports import (
     Agents,
     Artifact,
@@ -33,12 +34,12 @@ IN_PROCESS_PAUSE_MAX_S: Final = 5.0  # a longer one gives the lease back
 
 
 class Released(Exception):
-    """The job was given back: this worker is done with it for now."""
+    """The job's lease was released; this worker stops working on it."""
 
 
 @dataclass(frozen=True, slots=True)
 class AgentPolicy:
-    """What is configured for one agent. Seconds."""
+    """Per-agent settings."""
 
     task_timeout_s: float = 600.0
     reconcile: bool = False
@@ -47,7 +48,7 @@ class AgentPolicy:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The numbers of the job machine. Seconds."""
+    """The worker's limits and timeouts."""
 
     agents: Mapping[str, AgentPolicy]
     limits: Limits = field(default_factory=Limits)
@@ -64,7 +65,7 @@ class Policy:
 
 
 class Pauses:
-    """Who is not asked for a while, since it did not accept us. Readiness tells."""
+    """Tracks peers that rejected our credentials, for backoff and readiness."""
 
     MATRIX: Final = ""
 
@@ -81,18 +82,18 @@ class Pauses:
         self._served[side] = asyncio.get_running_loop().time()
 
     def serves(self, side: str) -> bool:
-        """Whether it answered somebody lately: who gets no answer now is alone with that."""
+        """Whether the peer recently served any request."""
         served = self._served.get(side)
         return served is not None and asyncio.get_running_loop().time() - served < SERVES_S
 
     def heard(self, side: str, answer: object) -> None:
-        """Whatever it answers, it took our credentials, unless it says otherwise or nothing."""
+        """Record a response. Any definite one shows that our credentials work."""
         if not isinstance(answer, AuthFailed | Unreachable | NeverLeft | MayHaveLeft):
             self.works(side)
 
     @property
     def failing(self) -> list[str]:
-        """Whoever refused us and has not accepted us since; not for ever, when nobody asks."""
+        """Peers that recently rejected our credentials and have not accepted them since."""
         since = asyncio.get_running_loop().time() - REFUSAL_FORGOTTEN_S
         return sorted(side for side, until in self._until.items() if until > since)
 
@@ -131,9 +132,10 @@ class Machine:
         context_id: str | None = None,
         task_id: str | None = None,
         code: str | None = None,
+        together: Sequence[Change] = (),
     ) -> None:
-        """Commits how the job will end and what the room will be told."""
-        await self.held.change(
+        """Commit the job's outcome and reply, atomically with the changes in `together`."""
+        result = (
             "result",
             ENDS[reason].value,
             reason.value,
@@ -143,6 +145,7 @@ class Machine:
             None if code is None else domain.error_code(code),
             task_id,
         )
+        await (self.held.commit(*together, result) if together else self.held.change(*result))
         crashpoint(crashpoints.RESULT)
 
     def submission(self, message_id: str, text: str | None, task_id: str | None) -> Submission:
@@ -157,22 +160,25 @@ class Machine:
             user=job.sender,
             traceparent=job.traceparent,
             files=self.files if task_id is None else (),
+            question_id=None if task_id is None else job.question_id,
         )
 
-    async def replied(self, answer: Reply) -> None:
-        """The agent answered at once, without a task: that is the job's end."""
+    async def replied(self, answer: Reply, together: Sequence[Change] = ()) -> None:
+        """Commit a direct reply as the job's result."""
+        text, files = content.compose(answer.text, answer.artifacts)
         await self.end(
             Reason.ANSWERED,
-            text=answer.text,
-            artifacts=answer.artifacts,
-            context_id=answer.context_id or None,
+            text=text,
+            artifacts=files,
+            # An agent that assigns no context id still gets a stable one from now on.
+            context_id=answer.context_id or self.job.context_id or ids.context(self.job.job_id),
+            together=together,
         )
 
     async def again(self, code: str, *, fault: bool = False) -> None:
-        """A failure that may be repeated: after a pause that grows with the failures in a row.
+        """Release the job for a retry with backoff.
 
-        `fault`: it is not that the other side is away. These are counted apart: absence, however
-        long, ends no answer.
+        `fault` marks an internal error. Those are counted separately from outages.
         """
         await self.put_off(self.retry_pause(), code, spent=1, faults=int(fault))
 
@@ -190,12 +196,12 @@ class Machine:
         return timedelta(seconds=pause_s)
 
     async def refused_us(self, side: str, code: str) -> None:
-        """The other side does not accept our credentials: nothing is spent, work stops there."""
+        """Back off from a peer that rejects our credentials, without spending an attempt."""
         self.pauses.pause(side, self.policy.retry_max_s)
         await self.put_off(timedelta(seconds=self.policy.retry_max_s), code)
 
     async def pause(self, seconds: float) -> None:
-        """Waits, but not once a control has come. Whoever looks for controls clears that first."""
+        """Sleep until the time is up or `held.wake` is set."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(0.0, seconds)):
                 await self.held.wake.wait()

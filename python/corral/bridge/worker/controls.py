@@ -1,8 +1,7 @@
-"""Controls of a job that is held: what came from the room, and what the worker plans itself.
+"""Run a job's controls: cancellations, answers, questions, progress and pins.
 
-A `cancel` or `continuation` that is found prepared is ambiguous: its call is never made again.
-Questions and progress are sent again under their transaction ids. Pins look at the room first, and
-their failures are evidence, nothing more.
+A `cancel` or `continuation` that is found prepared is ambiguous and is never sent again. Questions
+and progress are resent under their transaction ids. A failed pin never fails the job.
 """
 
 from datetime import timedelta
@@ -14,6 +13,7 @@ from corral.bridge.ledger.jobs import Control
 from corral.bridge.ports import (
     AuthFailed,
     Canceled,
+    Found,
     MayHaveLeft,
     NeverLeft,
     NotCancelable,
@@ -32,14 +32,35 @@ from corral.core.crashpoints import crashpoint
 
 
 async def drain(machine: Machine) -> None:
-    """Does every open control, in order, until the job's state changes under it."""
+    """Run the open controls in order, until the job's state changes."""
     state = machine.job.state
     machine.held.wake.clear()  # what comes from now on cuts the next pause short
-    for control in await machine.held.controls():
-        if control.open:
+    found = await machine.held.controls()
+    premature = await _premature(machine, found)
+    for control in premature:
+        await end(machine, control, ControlState.DENIED, "stale")
+    for control in found:
+        if control.open and control not in premature:
             await _do(machine, control)
         if machine.job.state is not state:
             return
+
+
+async def _premature(machine: Machine, found: list[Control]) -> list[Control]:
+    """Answers that arrived before the current question was in the room. They approve nothing."""
+    job = machine.job
+    current = [one for one in found if one.open and one.input_generation == job.input_generation]
+    answers = [one for one in current if one.kind is ControlKind.CONTINUATION]
+    asking = next((one for one in current if one.kind is ControlKind.QUESTION), None)
+    if asking is None or not answers or not _is_current(machine, asking):
+        return []
+    if asking.state is ControlState.PENDING:
+        return answers
+
+    async def search() -> Found | send_event.Problem:
+        return await machine.rooms.find(job.ghost, job.room_id, asking.message_id or "")
+
+    return [] if (await send_event.insist(machine, search)).event_id else answers
 
 
 async def _do(machine: Machine, control: Control) -> None:
@@ -51,10 +72,18 @@ async def _do(machine: Machine, control: Control) -> None:
             await _cancel(machine, control)
         case ControlKind.CONTINUATION:
             await _continue(machine, control)
+        case ControlKind.QUESTION if not _is_current(machine, control):
+            await end(machine, control, ControlState.DENIED, "stale")
         case ControlKind.QUESTION | ControlKind.PROGRESS:
             await _say(machine, control)
         case ControlKind.PIN | ControlKind.UNPIN:
             await _pin(machine, control)
+
+
+def _is_current(machine: Machine, control: Control) -> bool:
+    """Whether a question or answer belongs to the question that is open now."""
+    job = machine.job
+    return job.state is State.AWAITING_INPUT and control.input_generation == job.input_generation
 
 
 async def _recovered(machine: Machine, control: Control) -> None:
@@ -81,7 +110,7 @@ async def end(
     await machine.held.change("control_end", control.control_id, state.value, code, event_id)
 
 
-# ---- what came from the room
+# ---- controls from the room
 
 
 async def _cancel(machine: Machine, control: Control) -> None:
@@ -97,7 +126,8 @@ async def _cancel(machine: Machine, control: Control) -> None:
         case Canceled():
             await end(machine, control, ControlState.APPLIED)
             # A task that is not over yet is polled on, until it says how it ended.
-            await submit.over(machine, answer.view)
+            if submit.is_result(answer.view):
+                await submit.over(machine, answer.view)
         case NotCancelable() | TaskGone():
             await end(machine, control, ControlState.DENIED, answer.code)
         case MayHaveLeft():
@@ -109,7 +139,7 @@ async def _cancel(machine: Machine, control: Control) -> None:
 
 async def _continue(machine: Machine, control: Control) -> None:
     job = machine.job
-    if job.state is not State.AWAITING_INPUT or control.input_generation != job.input_generation:
+    if not _is_current(machine, control):
         await end(machine, control, ControlState.DENIED, "stale")
         return
     await prepare(machine, control)
@@ -119,13 +149,15 @@ async def _continue(machine: Machine, control: Control) -> None:
     answer = await machine.agents.send(submission)
     crashpoint(crashpoints.ANSWER_CALLED)
     machine.pauses.heard(job.ghost, answer)
+    # One commit with the result: a direct reply cannot be fetched again.
+    applied = [("answered", control.control_id, ControlState.APPLIED.value, None)]
     match answer:
+        case Task(view) if submit.is_result(view):
+            await submit.over(machine, view, applied)
         case Task():
             await _answered(machine, control, ControlState.APPLIED)
-            await submit.over(machine, answer.view)
         case Reply():
-            await _answered(machine, control, ControlState.APPLIED)
-            await machine.replied(answer)
+            await machine.replied(answer, applied)
         case Refused():
             await _answered(machine, control, ControlState.DENIED, answer.code)
         case MayHaveLeft():
@@ -136,8 +168,7 @@ async def _continue(machine: Machine, control: Control) -> None:
 
 
 async def _again(machine: Machine, control: Control, answer: NeverLeft | AuthFailed) -> None:
-    """What is proven not to have left waits, with its job, for the next try; returns only once the
-    clock that runs is over, which nothing but an end follows."""
+    """Release the job to retry a call that was not sent. Returns only after the job's deadline."""
     clocks, policy = await machine.held.clocks(), machine.policy
     waits = machine.job.state is State.AWAITING_INPUT
     left_s = clocks.input_s if waits else clocks.task_s
@@ -155,12 +186,12 @@ async def _again(machine: Machine, control: Control, answer: NeverLeft | AuthFai
 async def _answered(
     machine: Machine, control: Control, state: ControlState, code: str | None = None
 ) -> None:
-    """The control ends and the task's clock goes on; what came of it is asked of the task."""
+    """End the continuation and restart the task's clock."""
     code = None if code is None else domain.error_code(code)
     await machine.held.change("answered", control.control_id, state.value, code)
 
 
-# ---- what is posted
+# ---- controls that the worker posts
 
 
 async def _say(machine: Machine, control: Control) -> None:
@@ -208,7 +239,7 @@ async def _pin(machine: Machine, control: Control) -> None:
 
 
 async def add(machine: Machine, kind: ControlKind, slot: int, payload: str | None = None) -> bool:
-    """Plans a control of the worker's own; whether there was room for it."""
+    """Add one of the worker's own controls. Return whether the job had capacity for it."""
     held, limits = machine.held, machine.policy.limits
     controls = await held.controls()
     if not domain.control_fits(kind, len(controls), limits):
@@ -224,7 +255,7 @@ async def add(machine: Machine, kind: ControlKind, slot: int, payload: str | Non
 
 
 async def progress(machine: Machine, text: str) -> None:
-    """Posts what the agent says of its work, unless it said that before or said enough."""
+    """Post a status message, unless it is a repeat or the limit is reached."""
     if not text or machine.job.primary_event_id is None:
         return
     text = domain.storable(text)

@@ -1,7 +1,7 @@
-"""Claims jobs for this worker, keeps their leases, tells denied ones, forgets old evidence.
+"""Claim jobs, renew leases, post denial notices and purge expired rows.
 
-The coordinator is a transaction, not a process: whoever claims holds an advisory lock, counts the
-unexpired leases of all workers, and takes what is due.
+A claim is one transaction: it takes an advisory lock, counts all workers' unexpired leases and
+leases the jobs that are due.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ class Running:
 
 @dataclass(frozen=True, slots=True)
 class Sides:
-    """What a job's work needs besides the ledger."""
+    """The clients that a job needs besides the ledger."""
 
     agents: Agents
     rooms: Rooms
@@ -118,7 +118,7 @@ class Coordinator:
             group.create_task(self._every(COUNT_EVERY_S, self._count))
 
     async def drain(self, timeout_s: float) -> None:
-        """Claims nothing more; waits for what runs; gives back what has no call under way."""
+        """Stop claiming, wait for running jobs, and release those without a call in flight."""
         self._draining = True
         tasks = {one.task for one in self._running.values()}
         if tasks:
@@ -126,7 +126,7 @@ class Coordinator:
         await asyncio.gather(*map(self._give_back, list(self._running.values())))
 
     async def _give_back(self, one: Running) -> None:
-        """Stops a job between two changes: of one cut off in the middle nobody would know."""
+        """Stop a job between two writes, so that its state is known."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CANCEL_GRACE_S):
                 await one.held.between_changes()
@@ -244,8 +244,7 @@ class Coordinator:
                 one.expires = expires
 
     async def _take_over(self) -> None:
-        """The leases of workers whose session ended end early, where that is safe; a worker that
-        stands still where the server does not cut it off loses that connection."""
+        """Expire dead workers' leases where that is safe, and terminate stalled connections."""
         if not self.session.alive.is_set():
             return
         rows = await self._ledger.fetch(SQL["workers"], self.session.worker_id)
@@ -263,7 +262,7 @@ class Coordinator:
             self._woken.set()
 
     async def _look_at_clock(self) -> None:
-        """All times are the database's, whose clock may go back: then nothing waits for longer."""
+        """Correct due times and leases after the database's clock has gone back."""
         longest_s = (self._policy.retry_max_s, LIMITED_MAX_S, self._policy.lease_s)
         longest = (timedelta(seconds=seconds) + CLOCK_SLACK for seconds in longest_s)
         moved = await self._ledger.fetch(SQL["clock_went_back"], *longest)
@@ -330,7 +329,7 @@ class Coordinator:
             await self._counts.refresh(self._ledger)
 
     async def _every(self, seconds: float, act: Callable[[], Any]) -> None:
-        """Trouble with the database, or a fault in one round, does not end the rounds."""
+        """Run `act` periodically, whatever it raises."""
         while True:
             try:
                 await act()

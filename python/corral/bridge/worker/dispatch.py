@@ -1,4 +1,4 @@
-"""One claimed job, from where it stands to where it can be left: the dispatch of the machine."""
+"""Run a claimed job's state machine until the job ends or is released."""
 
 import asyncio
 
@@ -14,10 +14,7 @@ _log = logs.get("bridge.worker")
 
 
 async def run(machine: Machine) -> bool:
-    """Works until the job has ended or is given back; whether its lease is still ours.
-
-    It is when the database did not answer. Raises only for a cancellation.
-    """
+    """Run the job. Return True if a database error left its lease with this worker."""
     job_id = machine.job.job_id
     try:
         await _steps(machine)
@@ -26,7 +23,7 @@ async def run(machine: Machine) -> bool:
     except LeaseLostError:
         _log.warning("lease lost", job_id=job_id)
     except LedgerError as error:
-        _log.warning("left", job_id=job_id, code=error.code)
+        _log.warning("database unavailable; job interrupted", job_id=job_id, code=error.code)
         return True
     except asyncio.CancelledError:
         raise
@@ -51,7 +48,7 @@ async def _steps(machine: Machine) -> None:
 
 
 async def _after_fault(machine: Machine, kind: str) -> None:
-    """A fault of the program must not hold up a room for ever: again later, dead in the end."""
+    """Retry after an internal error, then end the job as dead so that its room can go on."""
     job = machine.job
     try:
         if job.faults + 1 < machine.policy.attempts_max:

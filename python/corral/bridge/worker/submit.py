@@ -1,13 +1,17 @@
-"""The call to the agent, which leaves at most once; and the one of which nobody knows."""
+"""Send a job to its agent at most once, and recover calls whose outcome is unknown."""
 
 import asyncio
 import contextlib
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
 from corral.bridge import crashpoints, domain, ids
+from corral.bridge.a2a import content, responses
+from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
+from corral.bridge.ledger.jobs import Change
 from corral.bridge.ports import (
     AuthFailed,
     Card,
@@ -26,11 +30,15 @@ from corral.bridge.ports import (
 from corral.bridge.worker.context import Machine, Released
 from corral.core.crashpoints import crashpoint
 
-GIVE_UP_WAIT_S: Final = 5.0  # for the agent's word on a cancellation that nothing depends on
+GIVE_UP_WAIT_S: Final = 5.0  # timeout of a best-effort cancellation
+DECLINED: Final = "The agent declined this request."
+_CONTEXT_REFUSALS: Final = frozenset(
+    {INVALID_PARAMS_CODE, "a2a_rpc_invalid_request", "a2a_rpc_unsupported_operation"}
+)
 
 
 async def step(machine: Machine) -> None:
-    """For `pending` and `a2a_prepared`: make the call, or find out about the one that was begun."""
+    """Handle `pending` and `a2a_prepared`: send the message, or recover an open call."""
     if machine.job.call_open:
         await _uncertain(machine, "recovered")
     else:
@@ -53,28 +61,30 @@ async def _attempt(machine: Machine) -> None:
     if clocks.task_s is not None and clocks.task_s <= 0:
         await machine.end(Reason.AGENT_UNREACHABLE, code="deadline")
         return
-    await _check_card(machine, clocks.since_created_s)
-    if machine.job.terminal or machine.job.reason is not None:
+    card = await _check_card(machine, clocks.since_created_s)
+    if card is None:
         return
-    context_id = job.context_id or await machine.held.conversation()
-    await machine.held.change(
-        "prepare",
-        timedelta(seconds=policy.task_timeout_s),
-        context_id or ids.context(job.job_id),
-    )
+    known = await machine.held.conversation()
+    # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
+    proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
+    context_id = job.context_id or known or proposed
+    await machine.held.change("prepare", timedelta(seconds=policy.task_timeout_s), context_id)
     crashpoint(crashpoints.PREPARED)
     answer = await _send(machine)
+    if isinstance(answer, Refused) and answer.code in _CONTEXT_REFUSALS and proposed and not known:
+        await machine.held.change("context_refused")
+        answer = await _send(machine)
     crashpoint(crashpoints.CALLED)
     await _settle(machine, answer)
 
 
-async def _check_card(machine: Machine, waited_s: float) -> None:
-    """What can be known without a call: the agent is there, and we speak its protocol."""
+async def _check_card(machine: Machine, waited_s: float) -> Card | None:
+    """Return the agent's card. Without a usable one, the job is released or ended."""
     ghost = machine.job.ghost
     answer = await machine.agents.card(ghost)
     match answer:
         case Card():
-            return
+            return answer
         case Unreachable():
             await machine.again(answer.code)
         case AuthFailed() if waited_s > domain.REFUSED_BUDGET_S:
@@ -84,6 +94,7 @@ async def _check_card(machine: Machine, waited_s: float) -> None:
             await machine.refused_us(ghost, answer.code)
         case Refused():
             await machine.end(Reason.AGENT_REFUSED, code=answer.code)
+    return None
 
 
 async def _send(machine: Machine) -> SendAnswer:
@@ -126,14 +137,20 @@ async def _never_left(machine: Machine, pause: timedelta, spent: int, code: str)
 
 
 async def took(machine: Machine, view: TaskView) -> None:
-    """The agent has the task: its id is committed, or what already came of it."""
-    if view.state is TaskState.INPUT_REQUIRED:
+    """Commit the new task's question or result, or else its id for polling."""
+    if view.state is TaskState.INPUT_REQUIRED and not responses.needs_history(view):
         await ask(machine, view)
-    elif await over(machine, view):
-        return
+    elif is_result(view):
+        await over(machine, view)
     else:
         await machine.held.change("task_known", view.task_id, view.context_id or None)
         crashpoint(crashpoints.TASK)
+
+
+def is_result(view: TaskView) -> bool:
+    """Whether a `SendMessage` response is final. If it is empty, `GetTask` may have the reply."""
+    empty = view.state is TaskState.COMPLETED and not view.text.strip() and not view.artifacts
+    return view.state in ENDED and not empty
 
 
 async def give_up(
@@ -144,8 +161,7 @@ async def give_up(
     context_id: str | None = None,
     task_id: str | None = None,
 ) -> None:
-    """Ends a job whose task is open. Once that is committed the agent is asked to stop, so that it
-    keeps no place for an answer that nobody waits for; what it says to that changes nothing."""
+    """End a job whose task is still open, then try once to cancel the task."""
     open_task = task_id or machine.job.task_id
     await machine.end(reason, code=code, context_id=context_id, task_id=task_id)
     if open_task is not None:
@@ -154,10 +170,11 @@ async def give_up(
                 await machine.agents.cancel(machine.job.ghost, open_task)
 
 
-async def ask(machine: Machine, view: TaskView) -> None:
-    """The task waits for the one who asked; the question is committed with that."""
+async def ask(machine: Machine, view: TaskView, note: str = "") -> None:
+    """Commit the task's question, with `note` appended, and wait for input."""
     controls = await machine.held.controls()
-    if not domain.control_fits(ControlKind.QUESTION, len(controls), machine.policy.limits):
+    # The answer needs a slot too.
+    if not domain.control_fits(ControlKind.QUESTION, len(controls) + 1, machine.policy.limits):
         await give_up(
             machine,
             Reason.CONTROLS_EXHAUSTED,
@@ -165,12 +182,11 @@ async def ask(machine: Machine, view: TaskView) -> None:
             task_id=view.task_id,
         )
         return
-    await machine.held.change(
-        "ask",
-        view.task_id,
-        view.context_id or machine.job.context_id,
-        domain.storable(view.text) or "?",
-        timedelta(seconds=machine.policy.input_wait_timeout_s),
+    context_id = view.context_id or machine.job.context_id
+    timeout = timedelta(seconds=machine.policy.input_wait_timeout_s)
+    await machine.held.commit(
+        ("resumed", view.status_id or None, view.status_time or None),
+        ("ask", view.task_id, context_id, content.question(view) + note, timeout),
     )
     crashpoint(crashpoints.ASKED)
 
@@ -184,16 +200,20 @@ ENDED = {
 }
 
 
-async def over(machine: Machine, view: TaskView) -> bool:
-    """Whether the task ended; then its end is committed. Credentials are never passed on."""
+async def over(machine: Machine, view: TaskView, together: Sequence[Change] = ()) -> bool:
+    """Commit the result if the task has ended, and return whether it has."""
     reason = ENDED.get(view.state)
     if reason is None:
         return False
-    shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED}
+    shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
+    text, files = content.compose(view.text, view.artifacts) if shown else ("", ())
+    if text and reason is Reason.TASK_REJECTED:
+        text = f"{DECLINED}\n\n{text}"
     await machine.end(
         reason,
-        text=view.text if shown else "",
-        artifacts=view.artifacts if shown else (),
+        text=text,
+        artifacts=files,
+        together=together,
         context_id=view.context_id or None,
         task_id=view.task_id,
     )
@@ -201,19 +221,18 @@ async def over(machine: Machine, view: TaskView) -> bool:
 
 
 async def _uncertain(machine: Machine, code: str) -> None:
-    """A call may have left and nobody knows what came of it: never again, unless agreed."""
+    """Recover a possibly sent message, or report that the outcome is unknown."""
     policy = machine.agent_policy
     if policy is not None and policy.idempotent and await _repeat(machine):
         return
     if policy is not None and policy.reconcile and await _reconcile(machine):
         return
-    await machine.end(Reason.CALL_UNCERTAIN, code=code)
+    reason = Reason.RESULT_TOO_LARGE if code == TOO_LARGE_CODE else Reason.CALL_UNCERTAIN
+    await machine.end(reason, code=code)
 
 
 async def _repeat(machine: Machine) -> bool:
-    """The same message again, to an agent whose card says that it knows it again; whether that
-    told anything. An agent that is away has not said otherwise: its card is asked for again, too.
-    """
+    """Resend to an idempotent agent, waiting out an outage. Return whether that settled it."""
     loop, pause_s = asyncio.get_running_loop(), domain.POLL_FIRST_S
     until = loop.time() + machine.policy.reconcile_timeout_s
     while loop.time() < until:
@@ -224,6 +243,9 @@ async def _repeat(machine: Machine) -> bool:
             answer = await _send(machine)
             if isinstance(answer, Refused):  # of the repetition: the first may have been begun
                 return False
+            if answer == MayHaveLeft(TOO_LARGE_CODE):
+                await machine.end(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
+                return True
             if not isinstance(answer, NeverLeft | MayHaveLeft | AuthFailed):
                 await _settle(machine, answer)
                 return True
@@ -233,13 +255,13 @@ async def _repeat(machine: Machine) -> bool:
 
 
 async def _kept(machine: Machine, card: Card) -> bool:
-    """Whether the agent still knows the message, by what it declares."""
+    """Whether the message id is within the agent's declared retention."""
     since_s = (await machine.held.clocks()).since_prepared_s or 0.0
     return card.idempotent_for_s is not None and since_s < card.idempotent_for_s
 
 
 async def _reconcile(machine: Machine) -> bool:
-    """Asks what the agent has. Found: that is our task. Not found proves nothing."""
+    """Search the agent's tasks for our message. Not finding it proves nothing."""
     job, loop, pause_s = machine.job, asyncio.get_running_loop(), domain.POLL_FIRST_S
     until = loop.time() + machine.policy.reconcile_timeout_s
     while loop.time() < until:

@@ -48,8 +48,16 @@ async def test_card_at_another_path(tmp_path: Path, path: str, below: str) -> No
         assert await sends(found)
 
 
+async def test_card_is_found_at_the_origin(tmp_path):
+    async with served(tmp_path) as (_, url), agents(f"{url}rpc") as found:
+        assert await sends(found)
+
+
 async def test_card_that_is_nowhere(tmp_path: Path) -> None:
-    async with served(tmp_path) as (_, url), agents(f"{url}elsewhere") as found:
+    async with (
+        served(tmp_path, card_path="/hidden.json") as (_, url),
+        agents(f"{url}elsewhere") as found,
+    ):
         assert await found.card(AGENT) == Unreachable("a2a_card_missing")
 
 

@@ -14,7 +14,10 @@ from corral.bridge.ports import (
     GetAnswer,
     Limited,
     NeverLeft,
+    Task,
     TaskGone,
+    TaskState,
+    TaskView,
     TooLarge,
     Unreachable,
 )
@@ -382,19 +385,16 @@ async def test_the_conversation_is_kept_for_each_room_and_ghost(bridge: Bridge) 
     await bridge.receive(mention("c", text="reply x", ghost="other"))
     await bridge.quiet(3)
     first, second, other = (one.context_id for one in bridge.world.agent.sends)
-    assert first == second
-    assert other != first
+    assert (first, second, other) == (None, "context-1", None)
 
 
 async def test_a_healthy_poll_resets_the_count_of_failures(bridge: Bridge) -> None:
-    bridge.world.agent.get_answers = [Unreachable("x")] * 10_000
+    almost = [Unreachable("x")] * (bridge.policy.attempts_max - 1)
+    working = Task(TaskView("task-1", "context-1", TaskState.WORKING))
+    agent = bridge.world.agent
+    agent.get_answers = [*almost, working, *almost, working]
     await bridge.receive(mention("a", text="task inf x"))
-    await until_failures(bridge, 2)
-    bridge.world.agent.get_answers.clear()
-
-    async def reset() -> bool:
-        return int((await bridge.rows())[0]["failures"]) == 0
-
-    await until_async(reset, PATIENCE_S, "the count to be reset")
-    bridge.world.agent.finish()
+    await until_true(lambda: agent.gets > 2 * len(almost) + 2, PATIENCE_S, "healthy polls")
+    assert (await bridge.rows())[0]["failures"] == 0
+    agent.finish()
     assert await bridge.quiet() == [("delivered", "answered")]

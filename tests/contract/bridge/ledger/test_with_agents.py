@@ -54,7 +54,7 @@ def sdk(request: pytest.FixtureRequest) -> Iterator[Peer]:
         ("say grüße", ("delivered", "answered"), ["grüße"]),
         ("message hello", ("delivered", "answered"), ["hello"]),
         ("fail because", ("delivered", "task_failed"), ["FAILED because"]),
-        ("reject no", ("denied", "task_rejected"), ["NOTICE task_rejected"]),
+        ("reject no", ("denied", "task_rejected"), ["The agent declined this request.\n\nno"]),
         ("login please", ("denied", "auth_required"), ["NOTICE auth_required"]),
     ],
 )
@@ -72,8 +72,7 @@ async def test_artifacts_of_an_sdk_agent(one_target: Target, sdk: Peer) -> None:
         await bridge.receive(mention("a", text="artifact words"))
         assert await bridge.quiet() == [("delivered", "answered")]
         said = bridge.world.rooms.said()
-    assert [one for one in said if one.startswith("ARTIFACT")][-1] == "ARTIFACT result"
-    assert "ARTIFACT picture.png" in said
+    assert said == ['words\n\n```json\n{\n  "rest": "words"\n}\n```', "ARTIFACT picture.png"]
 
 
 # ---- an answer that is lost ------------------------------------------------------------
@@ -151,7 +150,7 @@ async def test_gateway_never_leaves_the_outcome_uncertain(
 async def test_gateway_without_room_is_asked_again_until_there_is_some(
     one_target: Target, tmp_path: Path
 ) -> None:
-    """M8: "full" is a definite refusal, which spends no attempt."""
+    """A full gateway is a definite refusal, which spends no attempt."""
     token = tmp_path / "token"
     token.write_text(CLIENTS["ann"])
     url = f"unix:{tmp_path / 'socket'}:/a2a/scout/"

@@ -244,7 +244,7 @@ def artifacts(*parts: dict[str, Any]) -> tuple[Artifact, ...]:
 
 def test_texts_of_an_artifact_are_one() -> None:
     assert artifacts({"text": "one"}, {"kind": "text", "text": "two"}) == (
-        Artifact("a", "n", text="one\ntwo"),
+        Artifact("a", "n", text="onetwo"),
     )
 
 

@@ -1,0 +1,146 @@
+"""Build the text of one reply from an agent's message and artifacts. No I/O.
+
+A2A does not say whether two pieces of text are chunks of one stream or separate texts, except for
+the parts of one artifact. The other cases are decided by how the pieces meet.
+"""
+
+import itertools
+import json
+import mimetypes
+import re
+import unicodedata
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from corral.bridge.ports import Artifact, TaskView
+from corral.core.text import storable
+
+INLINE_TEXT_MAX_BYTES: Final = 64 * 1024  # of all artifacts together; the rest becomes files
+INLINE_DATA_MAX_BYTES: Final = 8 * 1024
+STATUS: Final = "status"  # id prefix of the artifacts that were parts of the status message
+NO_QUESTION: Final = "The agent needs more input."
+
+_QUOTATION_MIN_CHARS: Final = 40  # a shorter text may occur inside another by chance
+_GENERATED_NAME: Final = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
+
+
+def are_chunks(pieces: Sequence[str]) -> bool:
+    """Whether separate messages or artifacts look like one text that was cut at any position."""
+    seams = [(left, right) for left, right in itertools.pairwise(pieces) if left and right]
+    if any(left[-1] == " " or right[0] in " ,;!?" or right == "." for left, right in seams):
+        return True
+    # Chinese, Japanese and Thai have no spaces to go by.
+    uncased = [{unicodedata.category(c) for c in (a[-1], b[0])} == {"Lo"} for a, b in seams]
+    return sum(uncased) > 1
+
+
+def message_text(parts: Sequence[str]) -> str:
+    """Concatenate the text parts of a message. Whole sentences each get a line."""
+    sentences = all(
+        left.endswith((".", "!", "?", ":")) and right[:1].isupper()
+        for left, right in itertools.pairwise(parts)
+    )
+    return ("\n" if sentences else "").join(parts)
+
+
+def history_text(messages: Sequence[str]) -> str:
+    """The reply in consecutive agent messages: all chunks, or else the last message."""
+    *earlier, last = [one for one in messages if one] or [""]
+    repeated = "".join(earlier).rstrip().endswith(last.strip()) and " " in last.strip()
+    cumulative = bool(earlier) and all(last.startswith(one) for one in earlier)
+    return "".join(messages) if are_chunks(messages) and not (repeated or cumulative) else last
+
+
+def compose(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifact, ...]]:
+    """Return the reply's Markdown, and the files and links that follow it, without repeats."""
+    sections: list[tuple[str, str]] = []
+    files: dict[object, Artifact] = {}
+    space = INLINE_TEXT_MAX_BYTES
+    for one in _merged(artifacts):
+        inline = _inline(one)
+        if inline is not None:
+            known = (text, *(body for name, body in sections if name in {"", _name(one)}))
+            if not inline.strip() or any(_contains(other, inline) for other in known):
+                continue
+            if (size := len(storable(inline).encode())) <= space:
+                space -= size
+                sections.append(("" if one.structured else _name(one), inline))
+                continue
+        files.setdefault((one.name, one.data, one.url, one.text), _file(one))
+    if any(_contains(body, text) for _, body in sections):
+        text = ""
+    titled = len({name for name, _ in sections if name}) > 1
+    blocks = [text, *(f"{name}:\n{body}" if titled and name else body for name, body in sections)]
+    return "\n\n".join(one for one in blocks if one.strip()), tuple(files.values())
+
+
+def status_text(view: TaskView) -> str:
+    """The text, data and links of the status message alone. Files are listed by name."""
+    text, files = compose(view.text, [one for one in view.artifacts if _in_status(one)])
+    listed = [one.url or f"[{one.name}]" for one in files]
+    return "\n\n".join(filter(None, (text, *listed)))
+
+
+def output(view: TaskView) -> str:
+    """The text of the task's artifacts so far."""
+    return compose("", [one for one in view.artifacts if not _in_status(one)])[0]
+
+
+def question(view: TaskView) -> str:
+    """The text to post for a task in `input-required`."""
+    return storable(status_text(view) or output(view) or NO_QUESTION)
+
+
+def _in_status(artifact: Artifact) -> bool:
+    return artifact.artifact_id.startswith(f"{STATUS}/")
+
+
+def _merged(artifacts: Sequence[Artifact]) -> Iterator[Artifact]:
+    """Join consecutive text artifacts that are chunks of one text."""
+    for (is_text, _), group in itertools.groupby(artifacts, _stream):
+        run = list(group)
+        pieces = [one.text or "" for one in run]
+        if is_text and (are_chunks(pieces) or len({one.artifact_id for one in run}) == 1):
+            # Some frameworks end a stream with the whole text.
+            whole = len(pieces) > 2 and "".join(pieces[:-1]).strip() == pieces[-1].strip()
+            yield replace(run[0], text=pieces[-1] if whole else "".join(pieces))
+        else:
+            yield from run
+
+
+def _stream(artifact: Artifact) -> tuple[bool, str]:
+    return artifact.text is not None, _name(artifact).rstrip("0123456789")
+
+
+def _name(artifact: Artifact) -> str:
+    return "" if _GENERATED_NAME.fullmatch(artifact.name) else artifact.name
+
+
+def _contains(whole: str, part: str) -> bool:
+    part = part.strip()
+    return whole.strip() == part or (len(part) >= _QUOTATION_MIN_CHARS and part in whole)
+
+
+def _inline(artifact: Artifact) -> str | None:
+    data = artifact.data
+    if not artifact.structured or data is None or len(data) > INLINE_DATA_MAX_BYTES:
+        return artifact.text
+    try:
+        value = json.loads(data)
+        pretty = json.dumps(value, ensure_ascii=False, indent=2)
+    except (ValueError, RecursionError):
+        return None
+    # No line of JSON starts with a backtick, so the data cannot close the fence.
+    return value if isinstance(value, str) else f"```json\n{pretty}\n```"
+
+
+def _file(artifact: Artifact) -> Artifact:
+    """Give a file a name that a person can use."""
+    name = _name(artifact)
+    if artifact.url is not None:
+        return replace(artifact, name=name or "link")
+    if artifact.structured:
+        name = f"{name.removesuffix('.json') or 'data'}.json"
+    name = name or f"file{mimetypes.guess_extension(artifact.media_type) or ''}"
+    return replace(artifact, name=name)

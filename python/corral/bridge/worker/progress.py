@@ -1,0 +1,61 @@
+"""Show a running task: status messages in the thread, partial output in the placeholder.
+
+Partial output is best effort and is not stored. The final reply replaces it.
+"""
+
+import asyncio
+import math
+from typing import Final
+
+from corral.bridge.a2a import content
+from corral.bridge.ids import Stage
+from corral.bridge.ports import TaskView
+from corral.bridge.worker import controls, send_event
+from corral.bridge.worker.context import Machine
+
+PARTIAL_KEY: Final = "corral.partial"  # marks an edit that is not the final reply
+PARTIAL_MAX_CHARS: Final = 4_000
+INTERVAL_SHARE: Final = 0.05  # of the task's age: an hour of output is about 110 edits
+FAILURE_BACKOFF_S: Final = 30.0
+
+
+class Progress:
+    """The progress that one lease of a job has shown."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._statuses: set[str] = set()
+        self._shown = ""
+        self._next_edit = -math.inf
+
+    async def show(self, view: TaskView, age_s: float) -> None:
+        """Call right after a fenced write: it proves the lease and gives the edit a new id."""
+        machine = self._machine
+        if machine.job.primary_event_id is None:
+            return
+        status, posts_max = view.text.strip(), machine.policy.limits.progress_posts_max
+        if status and status not in self._statuses and len(self._statuses) < posts_max:
+            self._statuses.add(status)
+            await controls.progress(machine, view.text)
+        # Once the thread's posts are used up, the latest status goes into the placeholder.
+        activity = status if posts_max and status not in self._statuses else ""
+        pieces = (one[:PARTIAL_MAX_CHARS].rstrip() for one in (content.output(view), activity))
+        await self._edit("\n\n".join(filter(None, pieces)), age_s)
+
+    async def _edit(self, text: str, age_s: float) -> None:
+        """Put `text` into the placeholder, if it has changed and the rate limit allows."""
+        machine, now = self._machine, asyncio.get_running_loop().time()
+        interval_s, primary = machine.policy.partial_output_interval_s, machine.job.primary_event_id
+        if not interval_s or primary is None or text in {"", self._shown} or now < self._next_edit:
+            return
+        txn_id = send_event.our_id(machine, Stage.PARTIAL, machine.job.generation)
+        more = "\n…" if text.endswith(("```", "~~~")) else " …"
+        edit = machine.contents.edit(
+            send_event.place(machine), primary, text + more, failed=False, our_id=txn_id
+        )[0]
+        try:
+            await send_event.post(machine, txn_id, {**edit, PARTIAL_KEY: True}, give_back=False)
+        except send_event.Undeliverable:
+            self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
+            return
+        self._shown, self._next_edit = text, now + max(interval_s, age_s * INTERVAL_SHARE)

@@ -1,0 +1,57 @@
+"""Decide whether a task in `input-required` is asking a new question. No I/O.
+
+An agent can keep its old status for any time after it has received an answer, and some servers
+remove the status message meanwhile. An agent can also ask the same words twice in a row.
+"""
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Final
+
+from corral.bridge import ids
+from corral.bridge.a2a import content
+from corral.bridge.domain import ControlKind, ControlState, State
+from corral.bridge.ledger.jobs import Control, Job
+from corral.bridge.ports import TaskView
+
+STILL_WAITING: Final = "\n\nThe agent is still waiting. Your answer may not have reached it."
+
+
+class Verdict(Enum):
+    NEW = auto()
+    UNCHANGED = auto()
+    DOUBTFUL = auto()  # ask again if the status persists
+
+
+def compare(job: Job, controls: Sequence[Control], view: TaskView) -> Verdict:
+    """Compare the task's status with the job's latest question."""
+    if job.resumed_generation == job.input_generation:
+        return Verdict.NEW
+    current = [one for one in controls if one.input_generation == job.input_generation]
+    same_text = _was_posted(content.question(view), current)
+    if not same_text and content.status_text(view):
+        return Verdict.NEW
+    if job.state is State.AWAITING_INPUT:
+        return Verdict.UNCHANGED
+    answers = {one.state for one in current if one.kind is ControlKind.CONTINUATION}
+    if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other(job, view):
+        return Verdict.NEW
+    identified = bool(view.status_id or view.status_time)
+    same_time = view.status_time == (job.question_time or "")
+    certain = ControlState.APPLIED in answers and identified and same_time
+    return Verdict.DOUBTFUL if same_text and not certain else Verdict.UNCHANGED
+
+
+def _was_posted(text: str, controls: Sequence[Control]) -> bool:
+    return any(
+        one.fingerprint == ids.fingerprint(one.kind, "", "", one.input_generation, text + note)
+        for one in controls
+        if one.kind is ControlKind.QUESTION
+        for note in ("", STILL_WAITING)
+    )
+
+
+def _is_other(job: Job, view: TaskView) -> bool:
+    if job.question_id:
+        return view.status_id not in {"", job.question_id}
+    return bool(job.question_time) and view.status_time not in {"", job.question_time}

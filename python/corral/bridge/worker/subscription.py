@@ -1,0 +1,67 @@
+"""Wake a polling worker from the task's event stream. `GetTask` stays the source of truth."""
+
+import asyncio
+import math
+from typing import Final, cast
+
+from corral.bridge.ports import Card, Subscriptions
+from corral.bridge.worker.context import Machine
+from corral.core import logs
+from corral.core.backoff import Backoff
+
+PROGRESS_POLL_S: Final = 1.0  # progress events cause at most one poll in this time
+RECONNECT_S: Final = (0.5, 30.0)
+
+_log = logs.get("bridge.worker")
+
+
+class Subscription:
+    """Subscribes on `start`, if the agent's card offers streaming, and reconnects until `close`."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        self._loop = asyncio.get_running_loop()
+        self._task: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._stopped_at = -math.inf
+        self._stopped = False
+
+    @property
+    def since_stop_s(self) -> float:
+        """Time since the stream reported that the task stopped. `GetTask` can lag behind it."""
+        return self._loop.time() - self._stopped_at
+
+    def start(self) -> None:
+        if self._task is None:
+            self._task = self._loop.create_task(self._run())
+
+    def close(self) -> None:
+        for pending in (self._task, self._timer):
+            if pending is not None:
+                pending.cancel()
+
+    async def _run(self) -> None:
+        agents, job, backoff = self._machine.agents, self._machine.job, Backoff(*RECONNECT_S)
+        try:
+            while isinstance(card := await agents.card(job.ghost), Card) and card.streams:
+                began = self._loop.time()
+                await cast(Subscriptions, agents).watch(job.ghost, job.task_id or "", self._changed)
+                self._wake()  # a task that has already ended refuses the subscription
+                if self._loop.time() - began > RECONNECT_S[1]:
+                    backoff = Backoff(*RECONNECT_S)
+                await asyncio.sleep(backoff.next_s())
+        except Exception as error:
+            _log.error("fault", job_id=job.job_id, **logs.fault(error))
+
+    def _changed(self, stopped: bool) -> None:
+        if stopped and not self._stopped:
+            self._stopped_at = self._loop.time()
+            self._wake()
+        elif self._timer is None or self._timer.when() <= self._loop.time():
+            self._timer = self._loop.call_later(PROGRESS_POLL_S, self._wake)
+        self._stopped = stopped
+
+    def _wake(self) -> None:
+        # Cutting a backoff short would spend the failure budget early.
+        if not self._machine.job.poll_failures:
+            self._machine.held.wake.set()
