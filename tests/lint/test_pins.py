@@ -93,3 +93,11 @@ def test_a_pin_outside_the_range_would_be_seen() -> None:
     assert lower_bound(requirement) == Version("7.4.0")
     assert Version("9.0") not in requirement.specifier
     assert Version("7.3.9") not in requirement.specifier
+
+
+def test_the_root_and_the_python_folder_describe_the_same_distribution() -> None:
+    outer, inner = (
+        tomllib.loads((folder / "pyproject.toml").read_text()) for folder in (ROOT, ROOT / "python")
+    )
+    assert outer["project"] == inner["project"]
+    assert outer["tool"]["setuptools"]["package-data"] == inner["tool"]["setuptools"]["package-data"]

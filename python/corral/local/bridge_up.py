@@ -1,12 +1,12 @@
-"""`./corral up --bridge [--dir DIR] [--synapse-database sqlite|postgres]`: until Ctrl-C.
+"""`corral up --bridge`: run a Matrix homeserver, the bridge and its agents until Ctrl-C.
 
-PostgreSQL, Synapse, the bridge and two agents: one that echoes, and one behind a gateway, Redis and
-cowboy. The directory is kept: accounts, rooms, jobs and tasks are there again at the next start.
+The directory keeps accounts, rooms, jobs and tasks for the next start.
 """
 
 import argparse
 import asyncio
 import sys
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -19,26 +19,32 @@ from corral.local.stack.bridge import (
     BridgeStack,
     Options,
 )
-from corral.local.up import tell, until_asked
-
-DEFAULT_DIR = Path(".corral") / "bridge"
+from corral.local import hints, up_options
+from corral.local.stack import own_agent
+from corral.local.stack.bridge import A2A_NAME, AGENT_NAME
+from corral.local.stack.lifecycle import announce, tell, until_asked
 
 
 def parse(argv: Sequence[str]) -> Options:
-    parser = argparse.ArgumentParser(prog="./corral up --bridge", allow_abbrev=False)
-    parser.add_argument("--bridge", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--dir", type=Path, default=DEFAULT_DIR, help="kept; default: %(default)s")
-    parser.add_argument(
-        "--synapse-database", choices=["sqlite", "postgres"], default="sqlite",
-        help="where the homeserver keeps its data; default: %(default)s",
-    )  # fmt: skip
-    given = parser.parse_args(argv)
-    return Options(given.dir.resolve(), given.synapse_database, gateway=True)
+    return options_from(up_options.parse(["--bridge", *argv]))
+
+
+def options_from(given: argparse.Namespace) -> Options:
+    a2a = {"url": given.a2a, "display_name": A2A_NAME.capitalize()} if given.a2a else {}
+    if given.a2a_token_file:
+        a2a["token_file"] = str(given.a2a_token_file.absolute())
+    return Options(given.dir, given.synapse_database, gateway=True, own=given.own, a2a=a2a)
+
+
+def _default_agent(options: Options) -> str:
+    return A2A_NAME if options.a2a else agent_host.AGENT_NAME if options.own else AGENT_NAME
 
 
 async def up(options: Options) -> None:
     """Runs everything until it is cancelled."""
     async with BridgeStack(options) as stack:
+        if options.own:
+            own_agent.save(options.own, options.directory)
         side = stack.side
         if side is not None:
             print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
@@ -49,6 +55,7 @@ async def up(options: Options) -> None:
         person = await stack.person()
         async with person:
             await stack.room(person)
+        announce(stack.base, _default_agent(options))
         say_how(stack)
         supervisors = [stack.supervisor, *([side.supervisor] if side is not None else [])]
         await asyncio.gather(
@@ -57,28 +64,28 @@ async def up(options: Options) -> None:
 
 
 def say_how(stack: BridgeStack) -> None:
-    """How to take part with any Matrix client, and without one."""
+    """Print how to talk to the agent, with a Matrix client and without one."""
     print(
-        f"up: {' '.join(PROCESSES)}; logs in {stack.supervisor.logs}; Ctrl-C ends it\n"
-        "log in with any Matrix client:\n"
+        f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n"
+        "Log in with any Matrix client:\n"
         f"  homeserver {stack.homeserver.url}   user {PERSON}   "
         f"password {stack.facts['password']}\n"
-        f"  in the room 'Try the bridge': @echo hello\n"
-        f"                                @echo slow 10 some text\n"
-        f"                                @echo ask Which colour?\n"
-        f"                                @scout hello   (through gateway, Redis and cowboy)\n"
-        "or without one, in another shell:\n"
-        f"  ./corral say --dir {stack.base} hello\n"
-        f"  ./corral say --dir {stack.base} --agent scout hello",
+        f"  in the room 'Try the bridge', write: @{_default_agent(stack.options)} hello\n"
+        f"  agents: {', '.join(stack.ghosts)}\n"
+        "Or, in another shell:\n"
+        f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello",
         flush=True,
     )
 
 
 def main(argv: Sequence[str]) -> int:
     try:
-        options = parse(argv)
+        return run(parse(argv))
     except SystemExit as error:
         return 64 if error.code else 0
+
+
+def run(options: Options) -> int:
     logs = options.directory / "logs"
 
     async def work() -> None:

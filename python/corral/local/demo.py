@@ -11,6 +11,9 @@ the effect logs. Exit status 0 only if the guarantees hold.
 import argparse
 import asyncio
 import json
+from corral.local import hints
+from corral.local.servers import synapse
+from corral.local.servers.postgres import choose_postgres
 import random
 import shutil
 import signal
@@ -83,7 +86,7 @@ class Settings:
         more = f" --messages {self.messages}" if self.messages != MESSAGES else ""
         more += f" --server {self.server}" if self.server else ""
         more += "" if self.rooms else " --no-rooms"
-        return f"./corral demo --seed {self.seed}{more}"
+        return f"{hints.program()} demo --seed {self.seed}{more}"
 
 
 def planned_messages(settings: Settings, rng: random.Random) -> list[Planned]:
@@ -290,19 +293,38 @@ def _judged(settings: Settings, found: Found, supervisors: Sequence[Supervisor])
         lanes=html_data.lanes([one.timeline for one in supervisors]),
         messages=messages,
         hops=hops,
+        headlines=_headlines(inbound.summary, wakes.summary, mentions.summary if mentions else None),
     )
     return Reports(inbound, wakes, mentions, page)
 
 
+def _headlines(
+    inbound: Summary, wakes: WakeSummary, mentions: MentionSummary | None
+) -> list[tuple[str, str]]:
+    def outcome(sent: int, part: Summary | MentionSummary, twice: int) -> str:
+        notices = f", {part.notices} with a notice" if part.notices else ""
+        return f"{sent} sent, {part.answered} answered{notices}, {part.lost} lost, {twice} duplicated"
+
+    kills = inbound.kills + wakes.kills + (mentions.kills if mentions else 0)
+    lines = [
+        ("Redis messages", outcome(inbound.sent, inbound, inbound.duplicated)),
+        ("Terminal wakes", f"{wakes.sent} sent, {wakes.acknowledged} acknowledged, {wakes.lost} lost"),
+        ("Processes killed", f"{kills}, with SIGKILL"),
+    ]
+    if mentions:
+        lines.insert(0, ("Matrix mentions", outcome(mentions.asked, mentions, mentions.doubled)))
+    return lines
+
+
 def parse(argv: Sequence[str]) -> Settings:
-    parser = argparse.ArgumentParser(prog="./corral demo", allow_abbrev=False)
-    parser.add_argument("--seed", type=int, help="of the messages and kills; default: by chance")
-    parser.add_argument("--messages", type=int, default=MESSAGES, metavar="N")
-    parser.add_argument("--json", action="store_true", help="the report as JSON, no progress")
-    parser.add_argument("--server", choices=["redis", "valkey"], help="default: what is found")
+    parser = argparse.ArgumentParser(prog=f"{hints.program()} demo", description="Send messages while every service is killed, then check that none was lost.", allow_abbrev=False)
+    parser.add_argument("--seed", type=int, help="seed for messages and kills (default: random)")
+    parser.add_argument("--messages", type=int, default=MESSAGES, metavar="N", help="Redis messages to send")
+    parser.add_argument("--json", action="store_true", help="print all counts as JSON")
+    parser.add_argument("--server", choices=["redis", "valkey"], help="default: the first one found")
     parser.add_argument("--keep", type=Path, default=KEEP_IN, help="where a failed run is kept")
     parser.add_argument(
-        "--report", type=Path, metavar="FILE", help="write a page (HTML) that shows the run"
+        "--report", type=Path, metavar="FILE", help="write an HTML report with a timeline"
     )
     parser.add_argument(
         "--no-rooms", action="store_true", help="without Synapse, PostgreSQL, bridge and gateway"
@@ -330,9 +352,12 @@ def main(argv: Sequence[str]) -> int:
         settings = parse(argv)
     except SystemExit as error:
         return 64 if error.code else 0
-    print(f"seed {settings.seed}", file=sys.stderr, flush=True)
     began = time.monotonic()
     try:
+        if settings.rooms:  # name a missing server before anything starts
+            synapse.find_python()
+            choose_postgres()
+        print(f"seed {settings.seed}", file=sys.stderr, flush=True)
         reports, folder = asyncio.run(_interruptible(settings))
         if settings.report is not None:
             html_data.write(reports.page, settings.report)
@@ -345,11 +370,11 @@ def main(argv: Sequence[str]) -> int:
     if settings.json:
         print(json.dumps({"seed": settings.seed, **reports.as_dict()}, indent=2))
     else:
-        print_table(reports.page.rows, reports.violations, stream=sys.stdout)
-        verdict = "the guarantees hold" if reports.ok else "a guarantee is broken"
-        print(f"\n{verdict} (seed {settings.seed}, {time.monotonic() - began:.0f} s)")
+        verdict = "PASS: the guarantees hold" if reports.ok else "FAIL: a guarantee is broken"
+        print(f"\n{verdict} (seed {settings.seed}, {time.monotonic() - began:.0f} s)\n")
+        print_table(reports.page.headlines, reports.violations, stream=sys.stdout)
     if settings.report is not None:
-        print(f"the run as a page: {settings.report}", file=sys.stderr)
+        print(f"HTML report: {settings.report}", file=sys.stderr)
     if not reports.ok:
         print(f"kept in {folder}\nrepeat: {settings.command}", file=sys.stderr)
     return 0 if reports.ok else 1

@@ -1,21 +1,33 @@
-"""`./corral say TEXT [--agent NAME] [--dir DIR] [--answer TEXT] [--cancel]`: a person who asks.
-
-In the room of `./corral up --bridge`: mentions the agent, prints what comes back, and ends with the
-answer or the notice. A question is answered in its thread with `--answer`; `--cancel` reacts to the
-placeholder with a cross.
-"""
+"""`corral say TEXT`: send a message to the agent of a `corral up` and print the reply."""
 
 import argparse
 import asyncio
 import json
 import sys
+import os
+import signal
+import redis.asyncio
+from functools import partial
+from contextlib import suppress
+from corral.local.stack.operator_env import OPERATOR
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
 from corral.core.errors import CorralError, UnavailableError
-from corral.local.bridge_up import DEFAULT_DIR
+import aiohttp
+import redis
+from corral.core import files
+from corral.core.errors import UsageError
+from corral.core.text import printable
+from corral.local import hints
+from corral.local.servers import wait
+from corral.local.servers.redis_client import client, command
+from corral.local.stack import lifecycle
+from corral.local.stack.bridge import START_TIMEOUT_S
+from corral.local.stack.topology import load_rendered
+import shlex
 from corral.local.servers.matrix_client import Event, Person, replies_to, shown
 from corral.local.servers.ports import LOOPBACK
 from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME
@@ -34,6 +46,7 @@ class Conversation:
     timeout_s: float
     agent: str = AGENT_NAME
     server_name: str = SERVER_NAME
+    asked: str = ""  # the event id of the last mention
 
     @property
     def ghost(self) -> str:
@@ -42,22 +55,24 @@ class Conversation:
     async def hold(self, text: str) -> str:
         """Prints as it comes; the last text."""
         asked = await self.person.say(self.room_id, f"@{self.agent} {text}", mention=[self.ghost])
+        self.asked = asked
         ours, told = {asked}, set[str]()
         while True:
             event = await self._next(ours, told)
             told.add(event["event_id"])
             ours.add(event["event_id"])
             body = shown(event)
-            print(f"{label(event)}: {body}", flush=True)
+            _print(label(event), body)
             if body == PLACEHOLDER:
                 if self.cancel:
                     await self.person.react(self.room_id, event["event_id"], "\N{CROSS MARK}")
             elif body.endswith(HOW_TO_ANSWER):
-                if self.answer is None:
+                answer = _answer(self.answer)
+                if answer is None:
                     return body
                 root = event["content"]["m.relates_to"]["event_id"]
-                await self.person.say(self.room_id, self.answer, thread=root)
-            elif label(event) != "thread":
+                await self.person.say(self.room_id, answer, thread=root)
+            elif label(event) != "thread" and not event["content"].get("corral.partial"):
                 return body
 
     async def _next(self, ours: set[str], told: set[str]) -> Event:
@@ -81,40 +96,114 @@ def label(event: Event) -> str:
     return {"m.replace": "edit", "m.thread": "thread"}.get(str(kind), "reply")
 
 
+def _print(kind: str, text: str) -> None:
+    lines = map(printable, text.expandtabs().rstrip("\n").split("\n"))
+    print(f"{kind}: " + "\n".join(lines), flush=True)
+
+
+def _answer(given: str | None) -> str | None:
+    """Return the answer to a question: `--answer`, or a line typed at the terminal."""
+    if given is None and sys.stdin.isatty() and sys.stdout.isatty():
+        print("> ", end="", flush=True)
+        previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+        try:
+            return sys.stdin.readline().strip() or None
+        finally:
+            signal.signal(signal.SIGINT, previous)
+    return given
+
+
+def _print_trace_command(directory: Path, message_id: str) -> None:
+    arguments = shlex.join(["--dir", str(directory), message_id])
+    print(f"details: {hints.program()} trace {arguments}", file=sys.stderr)
+
+
 async def say(given: argparse.Namespace) -> None:
-    facts_file: Path = given.dir.resolve() / "facts.json"
-    try:
-        facts = json.loads(await asyncio.to_thread(facts_file.read_text, encoding="utf-8"))
-    except OSError as error:
-        raise UnavailableError(
-            f"{facts_file}: {error.strerror}", hint="start it with: ./corral up --bridge"
-        ) from None
+    """Wait until the deployment is ready, then use its Matrix room if it has one."""
+    places = [lifecycle.BRIDGE_DIR, lifecycle.UP_DIR]
+    directory: Path = given.dir or next(filter(lifecycle.running, places), places[0])
+    facts, default = directory / "facts.json", AGENT_NAME
+    # A BridgeStack that a program started has no lock file.
+    if (directory / lifecycle.LOCK_FILE).exists() or not facts.exists():
+        default = await wait.until_true(
+            lambda: lifecycle.default_agent(directory), START_TIMEOUT_S, "`corral up` to be ready"
+        )
+    send = _say_in_room if facts.exists() else _say_in_inbox
+    await send(given, directory, given.agent or default)
+
+
+async def _say_in_room(given: argparse.Namespace, directory: Path, agent: str) -> None:
+    facts = json.loads((directory / "facts.json").read_bytes())
     async with Person(f"http://{LOOPBACK}:{facts['synapse_port']}", PERSON) as person:
         await person.login(facts["password"])
         await person.sync()
         alias = ROOM_ALIAS.replace("#", "%23")
         room_id = (await person.call("GET", f"/directory/room/{alias}"))["room_id"]
-        talk = Conversation(
-            person, room_id, given.answer, given.cancel, given.timeout_s, given.agent
-        )
-        await talk.hold(given.text)
+        talk = Conversation(person, room_id, given.answer, given.cancel, given.timeout_s, agent)
+        if not await person.joined(room_id, [talk.ghost]):
+            raise UsageError(f"no agent {agent} is in the room", hint="`corral up` lists them")
+        try:
+            await talk.hold(given.text)
+        finally:
+            if talk.asked:
+                _print_trace_command(directory, talk.asked)
+
+
+async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) -> None:
+    """Add an entry as the operator, and read the outbox without consuming it."""
+    if given.cancel:
+        raise UsageError("--cancel needs `corral up --bridge`", hint="use `cowboy turns cancel`")
+    topology = load_rendered()
+    config = files.read_config(directory / topology["paths"]["config"] / agent / "sources.json")
+    source = next(iter(config["sources"].values()))
+    credential = directory / "credentials" / topology["identities"][OPERATOR]["credential"]
+    socket = directory / topology["redis"]["socket"]
+    async with client(socket, OPERATOR, files.read_secret(credential)) as server:
+        text, approval = given.text, b""
+        while text is not None:
+            fields: list[str | bytes] = ["content", os.fsencode(text), "sender", PERSON, "channel", "say"]
+            fields += ["corral_approval", approval] if approval else []
+            entry = await command(server, "XADD", source["stream"], "*", *fields)
+            find = partial(_find_reply, server, source["outbox"], entry)
+            reply = await wait.until_async(find, given.timeout_s, "a reply (--timeout-s)")
+            _print(reply[b"slot"].decode(), reply[b"content"].decode(errors="replace"))
+            if reply[b"slot"] == b"notice":
+                _print_trace_command(directory, reply[b"turn_id"].decode())
+            if approval and approval == reply.get(b"corral_approval"):
+                given.answer = None  # it was neither yes nor no
+            approval = reply.get(b"corral_approval", b"")
+            text = _answer(given.answer) if reply[b"outcome"] == b"input_required" else None
+
+
+async def _find_reply(server: redis.asyncio.Redis, outbox: str, entry: bytes) -> dict[bytes, bytes]:
+    with suppress(redis.ConnectionError):  # Redis is restarting
+        for _, fields in await command(server, "XRANGE", outbox, entry.partition(b"-")[0], "+"):
+            if fields[b"in_reply_to"] == entry and fields[b"slot"] != b"progress":
+                return dict(fields)
+    return {}
 
 
 def main(argv: Sequence[str]) -> int:
-    parser = argparse.ArgumentParser(prog="./corral say", allow_abbrev=False)
-    parser.add_argument("text", help="what the agent is told")
-    parser.add_argument("--dir", type=Path, default=DEFAULT_DIR, help="of ./corral up --bridge")
-    parser.add_argument("--agent", default=AGENT_NAME, help="whom; default: %(default)s")
-    parser.add_argument("--answer", help="to the agent's question")
-    parser.add_argument("--cancel", action="store_true", help="when the placeholder is there")
-    parser.add_argument("--timeout-s", type=float, default=120.0, help="for each answer")
+    parser = argparse.ArgumentParser(
+        prog=f"{hints.program()} say",
+        description="Send a message to the agent of a running `corral up` and print the reply.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("text", help="the message")
+    parser.add_argument("--dir", type=Path, help="default: the deployment running under .corral")
+    parser.add_argument("--agent", help="default: your own agent, or the demo's")
+    parser.add_argument("--answer", help="answer the agent's questions with this text")
+    parser.add_argument("--cancel", action="store_true", help="cancel once the placeholder appears")
+    parser.add_argument("--timeout-s", type=float, default=600.0, help="default: %(default)g")
     try:
         given = parser.parse_args(argv)
+        if not given.text.strip():
+            parser.error("the message is empty")
     except SystemExit as error:
         return 64 if error.code else 0
     try:
         asyncio.run(say(given))
-    except (CorralError, OSError) as error:
+    except (CorralError, OSError, aiohttp.ClientError, redis.RedisError) as error:
         print(f"say: {error}", file=sys.stderr)
         return getattr(error, "exit_code", UnavailableError.exit_code)
     except KeyboardInterrupt:

@@ -1,9 +1,10 @@
-"""The program `corral`: all services of this host on one screen, a message's way, backups.
+"""The program `corral`: local deployments, health checks, message traces and backups.
 
-Exit codes: 0 all is well, 1 something is wrong, 64 usage, 69 no service is here, 74 storage,
+Exit codes: 0 healthy, 1 unhealthy, 64 usage, 69 no Corral service found, 74 storage,
 78 configuration.
 """
 
+import importlib
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -27,12 +28,23 @@ class CorralGroup(ProgramGroup):
     program: ClassVar[str] = "corral"
 
 
+class LocalCommand(click.Command):
+    """A command of `corral.local`, loaded on use. It parses its own arguments, `--` included."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        ctx.args = args
+        return args
+
+    def invoke(self, ctx: click.Context) -> Any:
+        return importlib.import_module(f"corral.local.{self.name}").main(ctx.args)
+
+
 directories = click.option(
     "--dir",
     "chosen",
     multiple=True,
     type=click.Path(path_type=Path, file_okay=False),
-    help="The directory of a ./corral up; may be repeated. Default: the environment's services, "
+    help="The directory of a `corral up`; may be repeated. Default: the environment's services, "
     "else those of .corral/up and .corral/bridge, else the host's.",
 )
 patience = click.option(
@@ -42,29 +54,29 @@ patience = click.option(
     default=ANSWER_S,
     show_default=True,
     metavar="SECONDS",
-    help="How long a service's program has for an answer.",
+    help="Timeout for each service.",
 )
 
 
 @click.group(cls=CorralGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, prog_name="corral")
 def cli() -> None:
-    """All services of this host on one screen.
+    """Carry messages to AI agents and replies back.
 
-    Each is asked by its own program. Which are here, the environment says: COWBOY_CONFIG_DIR,
-    TAMQ_SOCKET, BRIDGE_CONFIG, GATEWAY_CONFIG. Without them: what a ./corral up here has, else
-    what the NixOS modules set up on this host (as root).
+    status, doctor and trace inspect the services named by COWBOY_CONFIG_DIR, TAMQ_SOCKET,
+    BRIDGE_CONFIG or GATEWAY_CONFIG. Without these they use a `corral up` in the current directory,
+    or else the NixOS host's services (as root).
     """
 
 
 @cli.command()
 @directories
 @patience
-@click.option("--watch", is_flag=True, help="Again and again, until Ctrl-C.")
+@click.option("--watch", is_flag=True, help="Refresh until Ctrl-C.")
 @json_option
 @click.pass_obj
 def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: bool) -> int:
-    """Show how each service is, and what waits where; exit status 1 when one is not well.
+    """Show service health. Exits with status 1 if a service is unhealthy.
 
     \b
     Examples:
@@ -87,11 +99,11 @@ def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: boo
 @cli.command()
 @directories
 @patience
-@click.option("--all", "every", is_flag=True, help="Show what is well, too.")
+@click.option("--all", "every", is_flag=True, help="Also show the checks that passed.")
 @json_option
 @click.pass_obj
 def doctor(output: Output, chosen: tuple[Path, ...], within_s: float, every: bool) -> int:
-    """Let each service look for what is wrong, and say what to do; exit status 1 when something is.
+    """Diagnose problems. Exits with status 1 if a check fails.
 
     \b
     Example:
@@ -107,12 +119,11 @@ def doctor(output: Output, chosen: tuple[Path, ...], within_s: float, every: boo
 @json_option
 @click.pass_obj
 def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float) -> None:
-    """Show the way of one message through all services, and where it is; ID is any that it has.
+    """Follow one message through all services.
 
-    That of a Matrix event or reply, a homeserver's transaction, a job, an A2A message, a task, an
-    inbox or outbox entry, a producer's message, a turn, a message of TAMQ. Says what is certain,
-    where the chain ends, and what to do next. Nothing of it shows what was said, and nothing is
-    changed.
+    ID is the id of a Matrix event or transaction, a job, an A2A message or task, an inbox or outbox
+    entry, a producer's message, a turn or a TAMQ message. The output shows where the message is
+    and what to do next. Nothing is changed.
 
     \b
     Examples:
@@ -150,8 +161,8 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
         if here := programs.present(variables):
             return here, variables, place is of_host
     raise UnavailableError(
-        "no service is here",
-        hint="set what its program needs (such as COWBOY_CONFIG_DIR), or name a --dir",
+        "no Corral service found",
+        hint="pass the --dir of a `corral up`, or set COWBOY_CONFIG_DIR or BRIDGE_CONFIG",
     )
 
 
@@ -188,7 +199,7 @@ def _show(output: Output, lines: Sequence[Any], *, every: bool) -> int:
     output.show(fields, "\n".join(_texts(lines, every=every)))
     if not output.as_json:
         fine = len(lines) - bad - warned
-        click.echo(f"{fine} well, {warned} to be looked at, {bad} wrong")
+        click.echo(f"{fine} ok, {warned} with warnings, {bad} failed")
     return EXIT_UNHEALTHY if bad else 0
 
 
@@ -205,6 +216,9 @@ def _texts(lines: Iterable[Any], *, every: bool) -> list[str]:
     return texts
 
 
+cli.add_command(LocalCommand("demo", help="Send messages while every service is killed."))
+cli.add_command(LocalCommand("up", help="Run a local deployment with your own agent."))
+cli.add_command(LocalCommand("say", help="Send a message to that agent and print the reply."))
 for _command in (copies.backup, copies.restore):
     cli.add_command(_command)
 

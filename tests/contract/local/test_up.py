@@ -105,7 +105,7 @@ def test_the_whole_is_seen_on_one_screen_and_what_is_down_is_said(directory: Pat
         well = look("status", "--dir", str(directory))
         assert well.returncode == 0, well.stdout + well.stderr
         assert "scout/echo" in well.stdout
-        assert well.stdout.endswith("3 well, 0 to be looked at, 0 wrong\n")
+        assert well.stdout.endswith("3 ok, 0 with warnings, 0 failed\n")
         found = json.loads(look("doctor", "--dir", str(directory), "--json").stdout)
         assert found["healthy"]
         assert {line["what"] for line in found["lines"]} > {"scout: disk", "scout: clock"}
@@ -120,7 +120,7 @@ def test_the_whole_is_seen_on_one_screen_and_what_is_down_is_said(directory: Pat
 def test_where_no_service_is_nothing_is_green() -> None:
     none = look("status")
     assert none.returncode == 69
-    assert "no service is here" in none.stderr
+    assert "no Corral service found" in none.stderr
 
 
 def read_all(folder: Path) -> dict[str, str]:
@@ -152,7 +152,7 @@ def test_a_second_one_in_the_same_directory_is_refused(directory: Path) -> None:
             timeout=WAIT_S,
         )
     assert second.returncode == 69
-    assert f"another ./corral up uses {directory}" in second.stderr
+    assert f"another `corral up` uses {directory}" in second.stderr
 
 
 def test_an_unknown_process_is_refused() -> None:

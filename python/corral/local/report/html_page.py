@@ -1,8 +1,4 @@
-"""A run as one static page: who was killed when, what waited meanwhile, and how long each hop took.
-
-The page needs nothing but itself: no script, no font, no file beside it. It has no content of
-messages, only their names and times.
-"""
+"""Render a run as one self-contained HTML page: verdict, timeline and latencies, no content."""
 
 import math
 import statistics
@@ -63,26 +59,29 @@ class Page:
     messages: Sequence[Message] = ()
     hops: Sequence[Hop] = ()
     notes: Sequence[str] = field(default=())
+    headlines: Sequence[tuple[str, str]] = ()
 
 
 def render(page: Page) -> str:
-    """The whole document."""
+    """Render the whole document."""
     verdict = "the guarantees hold" if page.ok else "a guarantee is broken"
     kind = "ok" if page.ok else "bad"
     parts = [
         f"<h1>{escape(page.title)}</h1>",
         f'<p class="verdict {kind}">{verdict}</p>',
-        f"<p>Repeat it: <code>{escape(page.command)}</code></p>",
         *(f"<p>{escape(note)}</p>" for note in page.notes),
     ]
     if page.violations:
         items = "".join(f"<li>{escape(one)}</li>" for one in page.violations)
         parts.append(f"<h2>Violations</h2><ul class='bad'>{items}</ul>")
-    parts += ["<h2>What came of it</h2>", _table(page.rows)]
+    cards = (f"<div><dt>{escape(k)}</dt><dd>{escape(v)}</dd></div>" for k, v in page.headlines)
+    parts.append(f"<dl>{''.join(cards)}</dl>")
     if page.lanes or page.messages:
-        parts += ["<h2>When</h2>", _legend(), _picture(page)]
+        parts += ["<h2>Timeline</h2>", _legend(), _picture(page)]
     if any(hop.took_ms for hop in page.hops):
-        parts += ["<h2>How long each hop took</h2>", _hops(page.hops)]
+        parts += ["<h2>Latency by hop</h2>", _hops(page.hops)]
+    parts += ["<h2>All counts</h2>", _table(page.rows)]
+    parts.append(f"<p>Repeat this run: <code>{escape(page.command)}</code></p>")
     body = "\n".join(parts)
     return (
         '<!doctype html>\n<html lang="en"><head><meta charset="utf-8">'
@@ -107,7 +106,7 @@ def _legend() -> str:
         '<span class="key fine"></span> message, from sent to answered '
         '<span class="key notice"></span> ended with a notice '
         '<span class="key none"></span> no answer was due '
-        '<span class="key lost"></span> nothing came back. '
+        '<span class="key lost"></span> lost. '
         "Point at a bar for its name and times.</p>"
     )
 
@@ -250,7 +249,10 @@ h1 { font-size: 1.5rem; } h2 { font-size: 1.15rem; margin-top: 2rem; }
 table { border-collapse: collapse; } th, td { padding: .2rem .8rem; text-align: left;
   border-bottom: 1px solid var(--line); font-weight: normal; }
 td { text-align: right; font-variant-numeric: tabular-nums; }
-.verdict { font-weight: 600; } .verdict.ok { color: var(--fine); }
+dl { display: flex; flex-wrap: wrap; gap: .75rem; } dt { font-weight: 600; } dd { margin: 0; }
+dl div { flex: 1 1 12rem; padding: .5rem .8rem; border: 1px solid var(--line); border-radius: 6px; }
+.verdict::first-letter { text-transform: uppercase; }
+.verdict { font-size: 1.3rem; font-weight: 600; margin: 0; } .verdict.ok { color: var(--fine); }
 .bad { color: var(--lost); }
 svg { width: 100%; height: auto; font: 12px system-ui, sans-serif; }
 svg text { fill: var(--text); } .tick { text-anchor: middle; opacity: .7; }

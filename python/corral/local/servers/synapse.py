@@ -6,6 +6,7 @@ server. For tests and for trying out; never for anything that others can reach.
 
 import base64
 import json
+import importlib.util
 import os
 import secrets
 import sys
@@ -17,7 +18,8 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.errors import UnavailableError
-from corral.local.servers import wait
+from corral.local import hints
+from corral.local.servers import wait, config_files
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.process import ServerProcess
 from corral.local.servers.redis import write_private
@@ -31,17 +33,20 @@ UNLIMITED = {"per_second": 1_000_000, "burst_count": 1_000_000}
 
 
 def find_python() -> Path:
-    """The interpreter of the environment that has Synapse: named by the variable
-    `CORRAL_SYNAPSE_PYTHON`, or beside our own environment, where `./corral` makes it."""
+    """Find an interpreter with Synapse: `CORRAL_SYNAPSE_PYTHON`, a checkout's, or our own."""
     named = os.environ.get(PYTHON_VARIABLE)
     prefix = Path(sys.prefix)
     beside = prefix.with_name(prefix.name.removesuffix("-floor") + "-synapse")
     python = Path(named) if named else beside / "bin" / "python"
-    if not python.exists():
-        raise UnavailableError(
-            f"no Synapse: {python} does not exist", hint="make it with: ./corral setup --synapse"
-        )
-    return python
+    if python.exists():
+        return python
+    if named:
+        raise UnavailableError(f"no Synapse: {PYTHON_VARIABLE}={python} does not exist")
+    if importlib.util.find_spec("synapse") is not None:
+        return Path(sys.executable)
+    raise UnavailableError(
+        "Synapse is not installed", hint=f"install it with: {hints.install('matrix-synapse')}"
+    )
 
 
 @dataclass(frozen=True)
@@ -95,7 +100,7 @@ class Synapse(ServerProcess):
             write_private(file, json.dumps(registration))
             files.append(str(file))
         write_private(self.directory / "log.json", json.dumps(_logging(self.log_file)))
-        write_private(self.config_file, json.dumps(self._settings(files), indent=1))
+        config_files.write(self.config_file, self._settings(files))
 
     def _settings(self, registration_files: list[str]) -> dict[str, Any]:
         listener = {

@@ -13,6 +13,9 @@ import os
 import secrets
 import shlex
 import sys
+from corral.local.servers import config_files
+from corral.core import files
+from corral.local.stack.own_agent import TURN_TIMEOUT_S, OwnAgent
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -41,6 +44,7 @@ AGENT: Final = "agent"
 BRIDGE: Final = "bridge"
 PROCESSES: Final = (POSTGRES, SYNAPSE, AGENT, BRIDGE)
 AGENT_NAME: Final = "echo"
+A2A_NAME: Final = "agent"
 SERVER_NAME: Final = "corral.test"
 PERSON: Final = "you"
 START_TIMEOUT_S: Final = 180.0
@@ -68,6 +72,8 @@ class Options:
     agents: Mapping[str, Mapping[str, Any]] | None = None
     environment: Mapping[str, str] = field(default_factory=dict)
     gateway: bool = False
+    own: OwnAgent | None = None  # runs behind the gateway
+    a2a: Mapping[str, Any] = field(default_factory=dict)  # the settings of an external A2A agent
 
 
 class BridgeStack:
@@ -83,7 +89,7 @@ class BridgeStack:
         self.postgres = PostgresServer(self.base / "pg", choose_postgres())
         self.config_file = self.base / "bridge.json"
         self.effects = self.base / "agent-starts.log"
-        self.side = GatewaySide(self.base / "agents") if options.gateway else None
+        self.side = GatewaySide(self.base / "agents", options.own) if options.gateway else None
         self._write_config()
         self.settings = self._settings()
         self.homeserver = Synapse(self.base / SYNAPSE, self._synapse_options())
@@ -111,7 +117,10 @@ class BridgeStack:
         }
         agents = dict({AGENT_NAME: echo} if self.options.agents is None else self.options.agents)
         if self.side is not None:
-            agents |= self.side.front.agent_entries()
+            for name, entry in self.side.front.agent_entries().items():
+                agents[name] = entry | {"task_timeout_s": TURN_TIMEOUT_S + 60}
+        if self.options.a2a:
+            agents[A2A_NAME] = self.options.a2a
         epoch = "epoch" if self.options.synapse_database == "sqlite" else "reject"
         config = {
             "homeserver_url": f"http://{LOOPBACK}:{self.facts['synapse_port']}",
@@ -122,7 +131,7 @@ class BridgeStack:
             **AT_EASE,
             **self.options.settings,
         }
-        write_private(self.config_file, json.dumps(config, indent=1))
+        config_files.write(self.config_file, config)
         for name in ("as_token", "hs_token"):
             write_private(self.base / name, self.facts[name])
         write_private(self.base / "database", self.postgres.dsn("bridge"))
@@ -140,7 +149,7 @@ class BridgeStack:
         }
 
     def _settings(self) -> BridgeSettings:
-        given: dict[str, Any] = json.loads(self.config_file.read_text(encoding="utf-8"))
+        given = files.read_config(self.config_file)
         secret = {name: self.facts[name] for name in ("as_token", "hs_token")}
         return load(BridgeSettings, **given, **secret, database=self.postgres.dsn("bridge"))
 

@@ -5,6 +5,8 @@ import json
 import os
 import signal
 import sys
+from corral.local.stack.own_agent import OwnAgent
+from corral.local.stack.topology import IMPORT_ROOT
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -60,6 +62,7 @@ class Options:
     base: Path | None = None
     through: str | None = None  # name of a socket in `base` by which the daemon reaches the server
     sweep: bool = True  # at the end, kill whatever has `base` in its environment
+    own: OwnAgent | None = None  # replaces the demo's program
 
 
 def plain_launch(agent: str) -> Launch:
@@ -117,6 +120,8 @@ class Deployment:
             if runner["kind"] == "exec" and Path(runner["command"][0]).name == AGENT_PROGRAM:
                 runner["command"] = [str(program), *runner["command"][1:]]
                 runner.setdefault("environment", {})["DEMO_EFFECTS"] = str(self.effects_file)
+        if self.options.own is not None:
+            self.options.own.configure(sources)
         if self.options.edit is not None:
             self.options.edit(sources)
 
@@ -126,6 +131,22 @@ class Deployment:
         )
         for service in (server, *self.cowboy(self.agent, launch)):
             self.supervisor.add(service)
+        if self.options.own is not None:
+            self._run_as_user(self.supervisor.services[RUNNER], self.options.own)
+
+    def _run_as_user(self, runner: Service, own: OwnAgent) -> None:
+        """Give the runner the user's environment and directory, which its runs inherit.
+
+        The runner starts isolated (-I), so that the agent's Python settings and ours stay apart.
+        """
+        code = (
+            f"import sys; sys.path.insert(0, {str(IMPORT_ROOT)!r}); "
+            "from corral.cowboy.main import cli; cli()"
+        )
+        ours = {key: one for key, one in runner.environment.items() if key.startswith("COWBOY_")}
+        runner.command = lambda _: [sys.executable, "-I", "-c", code, "runner", self.agent]
+        runner.environment = own.environment() | ours | {"COWBOY_RUNS_INHERIT": "true"}
+        runner.directory = Path(own.directory)
 
     def cowboy(self, agent: str, launch: Launch, prefix: str = "") -> list[Service]:
         """An agent's runner and daemon, for a supervisor; `prefix` goes before their names."""

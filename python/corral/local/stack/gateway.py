@@ -3,6 +3,7 @@
 import json
 import secrets
 import sys
+from corral.local.servers import config_files
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -35,7 +36,7 @@ class Front:
         if not self.token_file.exists():
             write_private(self.token_file, secrets.token_urlsafe(24) + "\n")
         self.config_file = self.folder / "gateway.json"
-        write_private(self.config_file, json.dumps(self._config(deployment), indent=1))
+        config_files.write(self.config_file, self._config(deployment))
 
     def _config(self, deployment: Deployment) -> dict[str, Any]:
         topology = deployment.topology

@@ -14,6 +14,8 @@ import re
 import secrets
 import shutil
 import sys
+from corral.local.servers import config_files
+from corral.cowboy.config import load_sources
 import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -32,23 +34,14 @@ IMPORT_ROOT = Path(corral.__file__).parents[1]
 
 
 def load_rendered(path: Path | None = None) -> dict[str, Any]:
-    """The rendered topology at `path`, or the demo's: from the checkout, else as packaged data."""
-    candidates = (
-        [path]
-        if path
-        else [
-            IMPORT_ROOT.parent / "examples" / "demo.json",
-            Path(__file__).parents[1] / "demo.json",
-        ]
-    )
-    for candidate in candidates:
-        if candidate.is_file():
-            loaded: dict[str, Any] = json.loads(candidate.read_text(encoding="utf-8"))
-            return loaded
-    raise ConfigError(
-        f"no rendered topology at {candidates[0]}",
-        hint="render examples/demo.nix with nix-instantiate, or run from a checkout",
-    )
+    """Read the rendered topology at `path`, by default the demo's."""
+    path = path or Path(__file__).parents[1] / "demo.json"
+    if not path.is_file():
+        raise ConfigError(
+            f"no rendered topology at {path}", hint="render examples/demo.nix with nix-instantiate"
+        )
+    loaded: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
+    return loaded
 
 
 def private_base(prefix: str = "corral-") -> Path:
@@ -116,10 +109,10 @@ class Topology:
             write_private(self.credential_file(name), value + "\n")
         for agent in self.agents:
             (self.config_dir / agent).mkdir(exist_ok=True, mode=0o700)
-            write_private(
-                self.config_dir / agent / "sources.json",
-                json.dumps(self.sources[agent], indent=2) + "\n",
-            )
+            path = self.config_dir / agent / "sources.json"
+            self.sources[agent] = config_files.write(path, self.sources[agent])
+            if config_files.edited(path):
+                load_sources(path, agent=agent)  # report a mistake before anything starts
             (self.runtime_dir / agent).mkdir(exist_ok=True, mode=0o700)
             for socket in self.rendered["agents"][agent]["sockets"].values():
                 check_socket_path(self._absolute(socket))

@@ -58,7 +58,7 @@ def work(synapse_python: Path) -> Iterator[Path]:
 
         def started() -> bool:
             assert up.poll() is None, out.read_text()
-            return "./corral say" in out.read_text()
+            return "corral say" in out.read_text()
 
         wait.until(started, TIMEOUT_S, "./corral up --bridge")
         yield folder

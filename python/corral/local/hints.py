@@ -1,0 +1,25 @@
+"""Commands to suggest to the user, which depend on how Corral was installed."""
+
+import importlib.util
+import os
+import shlex
+import sys
+from pathlib import Path
+
+
+def program(name: str = "corral") -> str:
+    """Return the command that runs one of our programs. A checkout's script sets CORRAL_ENTRY."""
+    entry = os.environ.get("CORRAL_ENTRY")
+    if not entry:
+        return name
+    return shlex.join([entry] if name == "corral" else [entry, name])
+
+
+def install(package: str) -> str:
+    """Return the command that adds a Python package to the environment that Corral runs in."""
+    prefix, python = Path(sys.prefix), shlex.quote(sys.executable)
+    if (prefix / "pipx_metadata.json").exists():
+        return f"pipx inject {prefix.name} {package}"
+    if importlib.util.find_spec("pip") is None:
+        return f"uv pip install --python {python} {package}"
+    return f"{python} -m pip install {package}"

@@ -1,0 +1,46 @@
+"""Write generated configuration files without overwriting the user's edits.
+
+A hidden copy beside each file holds the text that was generated last. A file that differs from its
+copy has been edited.
+"""
+
+import json
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from corral.core import files
+from corral.local.servers.redis import write_private
+
+
+def edited(path: Path) -> bool:
+    copy = _copy(path)
+    return path.exists() and copy.exists() and path.read_bytes() != copy.read_bytes()
+
+
+def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
+    """Write `config` as JSON unless the user edited the file. Return the configuration in force."""
+    text, copy = json.dumps(config, indent=2) + "\n", _copy(path)
+    current = path.read_bytes() if path.exists() else text.encode()
+    if current != text.encode():
+        if edited(path):
+            _note(f"keeping your edited {path}; delete it to generate it again")
+            if copy.read_bytes() != text.encode():
+                write_private(Path(f"{path}.proposed"), text)
+                _note(f"warning: the new options are NOT applied; merge them from {path}.proposed")
+            return files.read_config(path)
+        if not copy.exists():  # release 0.1 kept no copy, and its files name programs that moved
+            path.replace(f"{path}.old")
+            _note(f"regenerating {path}; the previous file is kept as {path.name}.old")
+    write_private(path, text)
+    write_private(copy, text)
+    return dict(config)
+
+
+def _copy(path: Path) -> Path:
+    return path.with_name(f".{path.name}.generated")
+
+
+def _note(message: str) -> None:
+    print(f"up: {message}", file=sys.stderr, flush=True)

@@ -1,0 +1,129 @@
+"""Run a deployment in a locked directory until Ctrl-C, and let `corral say` find it.
+
+The lock file is empty while the deployment starts. After that it names the default agent.
+"""
+
+from corral.local import hints
+import asyncio
+import fcntl
+import os
+import shlex
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from corral.core.errors import CorralError, UnavailableError
+from corral.local.checker.evidence import Seen
+from corral.local.servers import wait
+from corral.local.servers.redis import write_private
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.topology import Topology
+
+UP_DIR = Path(".corral") / "up"
+BRIDGE_DIR = Path(".corral") / "bridge"
+LOCK_FILE = "lock"
+LOCK_WAIT_S = 0.5  # `running` holds the lock for an instant
+LOOK_S = 0.2
+
+
+@contextmanager
+def locked(directory: Path) -> Iterator[None]:
+    """Makes the directory (0700) and holds its lock. UnavailableError when another has it."""
+    try:
+        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        fd = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    except OSError as error:
+        raise UnavailableError(
+            f"cannot use {directory}: {error.strerror}", hint="choose another one with --dir"
+        ) from error
+    try:
+        try:
+            wait.until(lambda: _take(fd, fcntl.LOCK_EX), LOCK_WAIT_S, "the lock")
+        except wait.WaitTimeoutError:
+            raise UnavailableError(
+                f"another `corral up` uses {directory}", hint="stop it, or choose another --dir"
+            ) from None
+        os.ftruncate(fd, 0)
+        yield
+    finally:
+        os.close(fd)
+
+
+def _take(fd: int, kind: int) -> bool:
+    try:
+        fcntl.flock(fd, kind | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def running(directory: Path) -> bool:
+    try:
+        with (directory / LOCK_FILE).open() as lock:
+            return not _take(lock.fileno(), fcntl.LOCK_SH)
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+
+
+def announce(directory: Path, agent: str) -> None:
+    """Mark the deployment as ready."""
+    (directory / LOCK_FILE).write_text(agent)
+
+
+def default_agent(directory: Path) -> str:
+    """Return the announced agent, or "" while the deployment starts."""
+    if not running(directory):
+        raise UnavailableError(
+            f"no deployment is running in {directory}",
+            hint=f"start one with `{hints.program()} up`, or name its --dir",
+        )
+    return (directory / LOCK_FILE).read_text()
+
+
+async def tell(supervisor: Supervisor) -> None:
+    """Print process starts and exits to standard error."""
+    told = len(supervisor.timeline)
+    while True:
+        for event in supervisor.timeline[told:]:
+            detail = f" ({event.cause})" if event.cause else ""
+            detail = f" (status {event.code})" if event.code is not None else detail
+            print(f"up: {event.process} {event.what}{detail}", file=sys.stderr, flush=True)
+        told = len(supervisor.timeline)
+        await wait.at(time.monotonic() + LOOK_S)
+
+
+async def _until_asked(work: Coroutine[Any, Any, None]) -> None:
+    """SIGTERM ends it as Ctrl-C does: everything that was started is ended."""
+    task = asyncio.current_task()
+    if task is not None:
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    await work
+
+
+def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], see: str) -> int:
+    """Runs a deployment in its locked directory until it is asked to end: the exit status.
+
+    `see` says where to look when something does not start in time.
+    """
+    try:
+        with locked(directory):
+            asyncio.run(_until_asked(work()))
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        print(f"up: stopped; everything is kept in {directory}", file=sys.stderr)
+        return 0
+    except wait.WaitTimeoutError as error:
+        print(f"up: {error}; see {see}", file=sys.stderr)
+        return UnavailableError.exit_code
+    except CorralError as error:
+        print(f"up: {error}", file=sys.stderr)
+        return error.exit_code
+    return 0
+
+

@@ -1,0 +1,60 @@
+"""The environment and files that let `cowboy` commands inspect a local deployment."""
+
+from corral.local.servers import config_files
+import argparse
+import asyncio
+import fcntl
+import os
+import shlex
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from corral.core.errors import CorralError, UnavailableError
+from corral.local.checker.evidence import Seen
+from corral.local.servers import wait
+from corral.local.servers.redis import write_private
+from corral.local.servers.supervisor import Supervisor
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.topology import Topology
+
+OPERATOR = "operator"
+
+
+def operator_variables(deployment: Deployment) -> dict[str, str]:
+    """What `cowboy` needs to ask as the operator; no secret is in it."""
+    topology = deployment.topology
+    credential = topology.rendered["identities"][OPERATOR]["credential"]
+    return {
+        "COWBOY_CONFIG_DIR": str(topology.config_dir),
+        "COWBOY_STATE_DIR": str(topology.state_dir),
+        "COWBOY_RUNTIME_DIR": str(topology.runtime_dir),
+        "COWBOY_REDIS_URL": f"unix://{topology.redis_socket}",
+        "COWBOY_REDIS_USERNAME": OPERATOR,
+        "COWBOY_REDIS_PASSWORD_FILE": str(topology.credential_file(credential)),
+    }
+
+
+def write_environment(deployment: Deployment) -> Path:
+    """The file to source before `./corral cowboy`: as the operator, no secret in it."""
+    values = operator_variables(deployment)
+    lines = [f"export {name}={shlex.quote(value)}\n" for name, value in values.items()]
+    path = deployment.base / "env"
+    write_private(path, "".join(lines))
+    return path
+
+
+def leave_only(agent: str, topology: Topology) -> None:
+    """Takes the configuration of the other agents away: as they do not run here, `cowboy status`
+    and `cowboy doctor` of this host would find them down."""
+    for other in topology.agents:
+        if other != agent and not config_files.edited(topology.config_dir / other / "sources.json"):
+            shutil.rmtree(topology.config_dir / other)
+
+

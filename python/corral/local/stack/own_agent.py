@@ -1,0 +1,162 @@
+"""The user's own agent in `corral up`: its options, its runner and its environment."""
+
+import argparse
+import json
+import os
+import shutil
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from corral.core import files
+from corral.core.errors import ConfigError, UsageError
+from corral.cowboy import presets
+from corral.cowboy.runner.environment import for_runs
+from corral.local.servers.redis import write_private
+
+FILE_NAME: Final = "agent.json"
+TURN_TIMEOUT_S: Final = 3_600
+INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
+
+
+@dataclass(frozen=True)
+class OwnAgent:
+    """`runner` is as in sources.json. Variables are kept by name: their values may be secrets."""
+
+    runner: dict[str, Any]
+    directory: str
+    env: Sequence[str] = ()
+    env_files: Sequence[str] = ()
+
+    def environment(self) -> dict[str, str]:
+        """Read the variables that the user passed on. `--env` overrides `--env-file`."""
+        found: dict[str, str] = {}
+        for file in self.env_files:
+            found |= _read_env_file(Path(file))
+        for name in self.env:
+            if name not in os.environ:
+                raise UsageError(f"--env {name}: the variable is not set", hint="export it first")
+            found[name] = os.environ[name]
+        if reserved := sorted(found.keys() - for_runs(found).keys()):
+            raise UsageError(f"the variable {reserved[0]} is reserved and cannot be passed on")
+        return {name: os.environ[name] for name in INHERITED if name in os.environ} | found
+
+    def configure(self, sources: dict[str, Any]) -> None:
+        """Replace the demo's program in a sources.json."""
+        for source in sources["sources"].values():
+            if source["runner"]["kind"] == "exec":
+                source["runner"] = {**self.runner, "turn_timeout_s": TURN_TIMEOUT_S}
+                source["on_interrupt"] = "notify"  # an unknown program is never started twice
+
+    def check(self) -> None:
+        """Raise an error before anything starts if the agent cannot run."""
+        if not Path(self.directory).is_dir():
+            raise ConfigError(f"the agent's working directory {self.directory} does not exist")
+        program = self.runner["command"][0]
+        if shutil.which(program, path=self.environment().get("PATH")):
+            return
+        hint = "install it, or give its path"
+        if Path(program).is_file():
+            hint = "make it executable" if "/" in program else f"write ./{program}"
+        elif " " in program:
+            hint = "write the program and its arguments as separate words, without quotes"
+        for preset in presets.load().values():
+            if preset.runner.command[0] == program:
+                hint = f"install it with: npm install -g {preset.npm}"
+        raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
+
+
+def _read_env_file(path: Path) -> dict[str, str]:
+    values = dotenv_values(stream=io.StringIO(text := files.read_text(path)), interpolate=False)
+    return values
+
+
+def http_url(text: str) -> str:
+    """Validate a URL option."""
+    url = urlsplit(text)
+    if url.scheme not in {"http", "https"} or not url.hostname:
+        raise argparse.ArgumentTypeError("expected a URL such as http://127.0.0.1:11434")
+    if url.username or url.password:
+        raise argparse.ArgumentTypeError("the URL must not contain a user name or password")
+    return text
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group(
+        "your own agent",
+        "COMMAND gets each message on standard input and prints the reply. It runs in the current "
+        "directory with your HOME and PATH. The next start in the same --dir uses the same agent.",
+    )
+    add = group.add_argument
+    add("--acp", action="store_true", help="COMMAND speaks the Agent Client Protocol")
+    add("--preset", choices=sorted(presets.load()), help="run this ACP agent")
+    add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
+    add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
+    add("--model", metavar="NAME", help="the model for --model-url")
+    add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
+    add("--env-file", action="append", default=[], metavar="FILE", help="pass on NAME=value lines")
+
+
+def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent | None:
+    """Return the agent on the command line, else the one saved in `--dir`, else None."""
+    if any("=" in name for name in given.env):
+        raise UsageError(
+            "--env takes a name, not NAME=value: other users can read command lines",
+            hint="export the variable, or use --env-file",
+        )
+    runner = _runner(given, command)
+    agent = OwnAgent(runner, str(Path.cwd())) if runner else _load(given.dir)
+    if given.env or given.env_file:
+        if agent is None:
+            raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
+        env_files = [str(Path(file).absolute()) for file in given.env_file]
+        agent = replace(agent, env=given.env, env_files=env_files)
+    if given.permissions:
+        if agent is None or agent.runner["kind"] != "acp":
+            raise UsageError("--permissions needs --acp or --preset")
+        agent.runner["permissions"] = given.permissions
+    if agent is not None:
+        agent.check()
+    return agent
+
+
+def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]:
+    if given.model_url or given.model:
+        if not (given.model_url and given.model):
+            raise UsageError("--model-url and --model go together")
+        if command or given.preset or given.acp:
+            raise UsageError("--model-url cannot be combined with COMMAND, --acp or --preset")
+        chat = str(Path(__file__).parents[1] / "agents" / "chat.py")
+        command = [sys.executable, "-IS", chat, "--url", given.model_url, "--model", given.model]
+    runner: dict[str, Any] = {}
+    if given.preset:
+        runner = presets.load()[given.preset].runner.model_dump(mode="json", exclude_unset=True)
+    if command:
+        program = str(Path(command[0]).absolute()) if "/" in command[0] else command[0]
+        runner |= {"kind": "exec", "command": [program, *command[1:]]}
+    if given.acp or given.preset:
+        if not runner:
+            raise UsageError("--acp needs a command", hint="for example: --acp -- gemini --acp")
+        runner |= {"kind": "acp", "working_directory": str(Path.cwd())}
+    return runner
+
+
+def save(agent: OwnAgent, directory: Path) -> None:
+    """Remember the agent, so that messages still queued at the next start reach the same one."""
+    write_private(directory / FILE_NAME, json.dumps(asdict(agent), indent=2) + "\n")
+
+
+def _load(directory: Path) -> OwnAgent | None:
+    path = directory / FILE_NAME
+    if not os.access(path, os.F_OK):
+        return None
+    try:
+        agent = OwnAgent(**files.read_config(path))
+        program = agent.runner["command"][0]
+    except (TypeError, LookupError):
+        raise ConfigError(f"{path} is damaged", hint="delete it, or name an agent") from None
+    print(f"up: using the saved agent {program!r}; delete {path} to forget it", file=sys.stderr)
+    return agent

@@ -1,0 +1,61 @@
+"""The command line of `corral up`."""
+
+import argparse
+from collections.abc import Sequence
+from pathlib import Path
+
+from corral.local import hints
+from corral.local.stack import own_agent
+from corral.local.stack.agent_host import AGENT_NAME
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
+from corral.local.stack.lifecycle import BRIDGE_DIR, UP_DIR
+
+PROCESSES = (REDIS, RUNNER, DAEMON)
+
+
+def parse(argv: Sequence[str]) -> argparse.Namespace:
+    """Parse the options. `own` in the result is the user's agent, or None."""
+    end = argv.index("--") if "--" in argv else len(argv)
+    parser, command = _parser(), argv[end + 1 :]
+    given = parser.parse_args(argv[:end])
+    if end < len(argv) and not command:
+        parser.error("expected a command after --")
+    if set(command) <= set(PROCESSES):  # `up -- redis` names processes
+        given.processes, command = [*given.processes, *command], []
+    for name in given.processes:
+        if name not in PROCESSES:
+            parser.error(
+                f"no process {name}; there are: {' '.join(PROCESSES)}. "
+                "Put -- before an agent's command"
+            )
+    given.bridge |= bool(given.a2a)
+    if given.bridge and (given.processes or given.server or given.agent != AGENT_NAME):
+        parser.error("PROCESS, --agent and --server cannot be combined with --bridge")
+    if given.a2a_token_file and not given.a2a:
+        parser.error("--a2a-token-file needs --a2a")
+    given.dir = (given.dir or (BRIDGE_DIR if given.bridge else UP_DIR)).resolve()
+    given.own = own_agent.from_options(given, command)
+    if given.own and given.agent != AGENT_NAME:
+        parser.error(f"your own agent runs as {AGENT_NAME}; leave out --agent")
+    return given
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        prog=f"{hints.program()} up",
+        usage="%(prog)s [--bridge] [OPTION…] [PROCESS…] [-- COMMAND…]",
+        description="Run a local deployment until Ctrl-C. Its data is kept for the next start.",
+        allow_abbrev=False,
+    )
+    parser.add_argument("--dir", type=Path, help=f"default: {UP_DIR}; with --bridge {BRIDGE_DIR}")
+    own_agent.add_options(parser)
+    add = parser.add_argument_group("with Matrix").add_argument
+    add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
+    add("--a2a", type=own_agent.http_url, metavar="URL", help="bridge to this A2A server")
+    add("--a2a-token-file", type=Path, metavar="FILE", help="the bearer token for --a2a")
+    add("--synapse-database", choices=["sqlite", "postgres"], default="sqlite")
+    add = parser.add_argument_group("without Matrix").add_argument
+    add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
+    add("--agent", default=AGENT_NAME, help="an agent of the demo topology (default: %(default)s)")
+    add("--server", choices=["redis", "valkey"], help="default: the first one found")
+    return parser
