@@ -24,8 +24,8 @@ from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, gh
 from corral.local.stack.bridge import Options as BridgeOptions
 from corral.local.stack.cowboy import DAEMON, RUNNER, Deployment, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
-from corral.local.stack.topology import passable_base
 from corral.local.stack.operator_env import leave_only, operator_variables
+from corral.local.stack.topology import passable_base
 from tests.harness import chain_agent
 from tests.harness.armed import read_hits
 from tests.harness.warm import Warm

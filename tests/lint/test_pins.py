@@ -100,4 +100,6 @@ def test_the_root_and_the_python_folder_describe_the_same_distribution() -> None
         tomllib.loads((folder / "pyproject.toml").read_text()) for folder in (ROOT, ROOT / "python")
     )
     assert outer["project"] == inner["project"]
-    assert outer["tool"]["setuptools"]["package-data"] == inner["tool"]["setuptools"]["package-data"]
+    assert (
+        outer["tool"]["setuptools"]["package-data"] == inner["tool"]["setuptools"]["package-data"]
+    )

@@ -33,7 +33,7 @@ def test_the_example_answers_a_person_in_a_room() -> None:
     )
     assert done.returncode == 0, done.stderr
     assert "running: systemctl says so" in done.stdout
-    assert " 0 to be looked at, 0 wrong" in done.stdout
+    assert " 0 with warnings, 0 failed" in done.stdout
     assert "reply: HELLO THERE" in done.stdout
     assert "no agent nobody is in rooms here, but scout" in done.stdout
 

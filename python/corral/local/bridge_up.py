@@ -5,13 +5,15 @@ The directory keeps accounts, rooms, jobs and tasks for the next start.
 
 import argparse
 import asyncio
-import sys
 import shlex
+import sys
 from collections.abc import Sequence
-from pathlib import Path
 
-from corral.local.stack import agent_host
+from corral.local import hints, up_options
+from corral.local.stack import agent_host, own_agent
 from corral.local.stack.bridge import (
+    A2A_NAME,
+    AGENT_NAME,
     BRIDGE,
     PERSON,
     PROCESSES,
@@ -19,9 +21,6 @@ from corral.local.stack.bridge import (
     BridgeStack,
     Options,
 )
-from corral.local import hints, up_options
-from corral.local.stack import own_agent
-from corral.local.stack.bridge import A2A_NAME, AGENT_NAME
 from corral.local.stack.lifecycle import announce, tell, until_asked
 
 

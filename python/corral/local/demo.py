@@ -11,9 +11,6 @@ the effect logs. Exit status 0 only if the guarantees hold.
 import argparse
 import asyncio
 import json
-from corral.local import hints
-from corral.local.servers import synapse
-from corral.local.servers.postgres import choose_postgres
 import random
 import shutil
 import signal
@@ -25,6 +22,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from corral.core.errors import CorralError
+from corral.local import hints
 from corral.local.checker import mentions as mentions_model
 from corral.local.checker.evidence import Evidence
 from corral.local.checker.inbound import Summary, reconcile
@@ -39,7 +37,8 @@ from corral.local.scenarios.collect import collect, keep
 from corral.local.scenarios.faults import Fault, inflict
 from corral.local.scenarios.mentions import Mentions, add_turns
 from corral.local.scenarios.wakes import TAMQ, Wakes
-from corral.local.servers import wait
+from corral.local.servers import synapse, wait
+from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
 from corral.local.stack.plan import Mix, Planned, Planner
@@ -293,7 +292,9 @@ def _judged(settings: Settings, found: Found, supervisors: Sequence[Supervisor])
         lanes=html_data.lanes([one.timeline for one in supervisors]),
         messages=messages,
         hops=hops,
-        headlines=_headlines(inbound.summary, wakes.summary, mentions.summary if mentions else None),
+        headlines=_headlines(
+            inbound.summary, wakes.summary, mentions.summary if mentions else None
+        ),
     )
     return Reports(inbound, wakes, mentions, page)
 
@@ -303,12 +304,17 @@ def _headlines(
 ) -> list[tuple[str, str]]:
     def outcome(sent: int, part: Summary | MentionSummary, twice: int) -> str:
         notices = f", {part.notices} with a notice" if part.notices else ""
-        return f"{sent} sent, {part.answered} answered{notices}, {part.lost} lost, {twice} duplicated"
+        return (
+            f"{sent} sent, {part.answered} answered{notices}, {part.lost} lost, {twice} duplicated"
+        )
 
     kills = inbound.kills + wakes.kills + (mentions.kills if mentions else 0)
     lines = [
         ("Redis messages", outcome(inbound.sent, inbound, inbound.duplicated)),
-        ("Terminal wakes", f"{wakes.sent} sent, {wakes.acknowledged} acknowledged, {wakes.lost} lost"),
+        (
+            "Terminal wakes",
+            f"{wakes.sent} sent, {wakes.acknowledged} acknowledged, {wakes.lost} lost",
+        ),
         ("Processes killed", f"{kills}, with SIGKILL"),
     ]
     if mentions:
@@ -317,11 +323,19 @@ def _headlines(
 
 
 def parse(argv: Sequence[str]) -> Settings:
-    parser = argparse.ArgumentParser(prog=f"{hints.program()} demo", description="Send messages while every service is killed, then check that none was lost.", allow_abbrev=False)
+    parser = argparse.ArgumentParser(
+        prog=f"{hints.program()} demo",
+        description="Send messages while every service is killed, then check that none was lost.",
+        allow_abbrev=False,
+    )
     parser.add_argument("--seed", type=int, help="seed for messages and kills (default: random)")
-    parser.add_argument("--messages", type=int, default=MESSAGES, metavar="N", help="Redis messages to send")
+    parser.add_argument(
+        "--messages", type=int, default=MESSAGES, metavar="N", help="Redis messages to send"
+    )
     parser.add_argument("--json", action="store_true", help="print all counts as JSON")
-    parser.add_argument("--server", choices=["redis", "valkey"], help="default: the first one found")
+    parser.add_argument(
+        "--server", choices=["redis", "valkey"], help="default: the first one found"
+    )
     parser.add_argument("--keep", type=Path, default=KEEP_IN, help="where a failed run is kept")
     parser.add_argument(
         "--report", type=Path, metavar="FILE", help="write an HTML report with a timeline"

@@ -3,34 +3,33 @@
 import argparse
 import asyncio
 import json
-import sys
 import os
+import shlex
 import signal
-import redis.asyncio
-from functools import partial
-from contextlib import suppress
-from corral.local.stack.operator_env import OPERATOR
+import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
-from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
-from corral.core.errors import CorralError, UnavailableError
 import aiohttp
 import redis
+import redis.asyncio
+
+from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
 from corral.core import files
-from corral.core.errors import UsageError
-from corral.core.text import printable
+from corral.core.errors import CorralError, UnavailableError, UsageError
+from corral.core.text import has_control, printable
 from corral.local import hints
 from corral.local.servers import wait
-from corral.local.servers.redis_client import client, command
-from corral.local.stack import lifecycle
-from corral.local.stack.bridge import START_TIMEOUT_S
-from corral.local.stack.topology import load_rendered
-import shlex
 from corral.local.servers.matrix_client import Event, Person, replies_to, shown
 from corral.local.servers.ports import LOOPBACK
-from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME
+from corral.local.servers.redis_client import client, command
+from corral.local.stack import lifecycle
+from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME, START_TIMEOUT_S
+from corral.local.stack.operator_env import OPERATOR
+from corral.local.stack.topology import load_rendered
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 
@@ -97,7 +96,7 @@ def label(event: Event) -> str:
 
 
 def _print(kind: str, text: str) -> None:
-    lines = map(printable, text.expandtabs().rstrip("\n").split("\n"))
+    lines = [printable(one) if has_control(one) else one for one in text.expandtabs().splitlines()]
     print(f"{kind}: " + "\n".join(lines), flush=True)
 
 
@@ -161,7 +160,14 @@ async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) 
     async with client(socket, OPERATOR, files.read_secret(credential)) as server:
         text, approval = given.text, b""
         while text is not None:
-            fields: list[str | bytes] = ["content", os.fsencode(text), "sender", PERSON, "channel", "say"]
+            fields: list[str | bytes] = [
+                "content",
+                os.fsencode(text),
+                "sender",
+                PERSON,
+                "channel",
+                "say",
+            ]
             fields += ["corral_approval", approval] if approval else []
             entry = await command(server, "XADD", source["stream"], "*", *fields)
             find = partial(_find_reply, server, source["outbox"], entry)

@@ -5,29 +5,17 @@ The directory is kept, so a message sent while only Redis ran is answered at the
 
 import argparse
 import asyncio
-import fcntl
-import os
 import shlex
-import shutil
-import signal
 import sys
-import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from corral.core.errors import CorralError, UnavailableError
-from corral.local.checker.evidence import Seen
-from corral.local.servers import wait
-from corral.local.servers.redis import write_private
-from corral.local.servers.supervisor import Supervisor
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
-from corral.local.stack.topology import Topology
-
+from corral.core.errors import CorralError
 from corral.local import hints, up_options
+from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
+from corral.local.stack.cowboy import REDIS, Deployment, Options
 from corral.local.stack.lifecycle import announce, tell, until_asked
 from corral.local.stack.operator_env import leave_only, write_environment
 from corral.local.up_options import PROCESSES
@@ -63,7 +51,13 @@ async def up(settings: Settings) -> None:
     """Runs the processes until it is cancelled."""
     # No sweep: the shell that sourced our `env` looks like a process of ours.
     deployment = Deployment(
-        Options(agent=settings.agent, server=settings.server, base=settings.directory, sweep=False, own=settings.own)
+        Options(
+            agent=settings.agent,
+            server=settings.server,
+            base=settings.directory,
+            sweep=False,
+            own=settings.own,
+        )
     )
     deployment.keep = True
     if settings.own:

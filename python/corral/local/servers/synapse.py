@@ -5,8 +5,8 @@ server. For tests and for trying out; never for anything that others can reach.
 """
 
 import base64
-import json
 import importlib.util
+import json
 import os
 import secrets
 import sys
@@ -19,7 +19,7 @@ from typing import Any
 
 from corral.core.errors import UnavailableError
 from corral.local import hints
-from corral.local.servers import wait, config_files
+from corral.local.servers import config_files, wait
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.process import ServerProcess
 from corral.local.servers.redis import write_private

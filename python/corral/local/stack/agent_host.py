@@ -4,13 +4,13 @@ All of it is in one folder, which is kept. The agent's source `a2a` is the gatew
 """
 
 import sys
-from corral.local.stack.own_agent import OwnAgent
 from pathlib import Path
 from typing import Any, Final
 
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.operator_env import leave_only, operator_variables
+from corral.local.stack.own_agent import OwnAgent
 
 AGENT_NAME: Final = "scout"
 PROCESSES: Final = (REDIS, RUNNER, DAEMON, GATEWAY)
@@ -21,7 +21,7 @@ class GatewaySide:
 
     def __init__(self, base: Path, own: OwnAgent | None = None) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
-        edit = _report_progress if own else _answers_in_capitals
+        edit = None if own else _answers_in_capitals
         options = Options(agent=AGENT_NAME, base=base, sweep=False, edit=edit, own=own)
         self.deployment = Deployment(options)
         self.deployment.keep = True
@@ -44,10 +44,6 @@ class GatewaySide:
         """Ends what runs, also when not everything was started."""
         await self.supervisor.stop(GATEWAY, DAEMON, RUNNER)
         await self.deployment.__aexit__(None, None, None)
-
-
-def _report_progress(sources: dict[str, Any]) -> None:
-    sources["sources"][SOURCE]["progress"] = True
 
 
 def _answers_in_capitals(sources: dict[str, Any]) -> None:

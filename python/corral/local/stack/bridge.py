@@ -13,9 +13,6 @@ import os
 import secrets
 import shlex
 import sys
-from corral.local.servers import config_files
-from corral.core import files
-from corral.local.stack.own_agent import TURN_TIMEOUT_S, OwnAgent
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,8 +25,9 @@ import asyncpg
 
 from corral.bridge.appservice import registration
 from corral.bridge.settings import BridgeSettings
+from corral.core import files
 from corral.core.settings import load
-from corral.local.servers import synapse, wait
+from corral.local.servers import config_files, synapse, wait
 from corral.local.servers.matrix_client import MatrixError, Person
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.postgres import PostgresServer, choose_postgres
@@ -37,6 +35,7 @@ from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Service, Supervisor
 from corral.local.servers.synapse import Synapse
 from corral.local.stack.agent_host import GatewaySide
+from corral.local.stack.own_agent import TURN_TIMEOUT_S, OwnAgent
 
 POSTGRES: Final = "postgres"
 SYNAPSE: Final = "synapse"

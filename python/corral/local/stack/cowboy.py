@@ -5,8 +5,6 @@ import json
 import os
 import signal
 import sys
-from corral.local.stack.own_agent import OwnAgent
-from corral.local.stack.topology import IMPORT_ROOT
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -24,8 +22,10 @@ from corral.local.servers import wait
 from corral.local.servers.redis import RedisServer, find_server, write_private
 from corral.local.servers.redis_client import client, command
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
+from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.plan import SECRET_WORD
 from corral.local.stack.topology import (
+    IMPORT_ROOT,
     Rendered,
     SourcesEdit,
     Topology,

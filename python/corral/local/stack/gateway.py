@@ -1,15 +1,14 @@
 """The gateway in front of a deployment's agents: its files, and its process."""
 
-import json
 import secrets
 import sys
-from corral.local.servers import config_files
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import aiohttp
 
+from corral.local.servers import config_files
 from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.servers.supervisor import Service
 from corral.local.stack.cowboy import Deployment

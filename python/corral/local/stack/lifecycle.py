@@ -3,28 +3,21 @@
 The lock file is empty while the deployment starts. After that it names the default agent.
 """
 
-from corral.local import hints
 import asyncio
 import fcntl
 import os
-import shlex
-import shutil
 import signal
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
-from corral.local.checker.evidence import Seen
+from corral.local import hints
 from corral.local.servers import wait
-from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Supervisor
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
-from corral.local.stack.topology import Topology
 
 UP_DIR = Path(".corral") / "up"
 BRIDGE_DIR = Path(".corral") / "bridge"
@@ -125,5 +118,3 @@ def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], 
         print(f"up: {error}", file=sys.stderr)
         return error.exit_code
     return 0
-
-

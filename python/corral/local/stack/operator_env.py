@@ -1,27 +1,12 @@
 """The environment and files that let `cowboy` commands inspect a local deployment."""
 
-from corral.local.servers import config_files
-import argparse
-import asyncio
-import fcntl
-import os
 import shlex
 import shutil
-import signal
-import sys
-import time
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-from corral.core.errors import CorralError, UnavailableError
-from corral.local.checker.evidence import Seen
-from corral.local.servers import wait
+from corral.local.servers import config_files
 from corral.local.servers.redis import write_private
-from corral.local.servers.supervisor import Supervisor
-from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.cowboy import Deployment
 from corral.local.stack.topology import Topology
 
 OPERATOR = "operator"
@@ -56,5 +41,3 @@ def leave_only(agent: str, topology: Topology) -> None:
     for other in topology.agents:
         if other != agent and not config_files.edited(topology.config_dir / other / "sources.json"):
             shutil.rmtree(topology.config_dir / other)
-
-

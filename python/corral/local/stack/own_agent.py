@@ -3,6 +3,7 @@
 import argparse
 import json
 import os
+import re
 import shutil
 import sys
 from collections.abc import Sequence
@@ -13,13 +14,16 @@ from urllib.parse import urlsplit
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
-from corral.cowboy import presets
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
 
 FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600
 INHERITED: Final = ("HOME", "PATH", "USER", "LOGNAME", "SHELL", "LANG", "LC_ALL", "TZ", "TMPDIR")
+_ENV_LINE: Final = re.compile(
+    r"""(?:export\s+)?([A-Za-z_]\w*)\s*=\s*"""
+    r"""(?:"([^"]*)"|'([^']*)'|((?:(?<==)#|[^"'\s#]).*?|))(?:\s+#.*)?"""
+)
 
 
 @dataclass(frozen=True)
@@ -63,14 +67,17 @@ class OwnAgent:
             hint = "make it executable" if "/" in program else f"write ./{program}"
         elif " " in program:
             hint = "write the program and its arguments as separate words, without quotes"
-        for preset in presets.load().values():
-            if preset.runner.command[0] == program:
-                hint = f"install it with: npm install -g {preset.npm}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
 
 
 def _read_env_file(path: Path) -> dict[str, str]:
-    values = dotenv_values(stream=io.StringIO(text := files.read_text(path)), interpolate=False)
+    """Read `[export] NAME=value` lines. A value may be quoted; nothing in it is expanded."""
+    values = {}
+    for number, line in enumerate(map(str.strip, files.read_text(path).split("\n")), 1):
+        if found := _ENV_LINE.fullmatch(line):
+            values[found[1]] = found[2] or found[3] or found[4] or ""
+        elif line and not line.startswith("#"):
+            raise ConfigError(f"{path}: line {number} is not NAME=value")
     return values
 
 
@@ -92,7 +99,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
     add = group.add_argument
     add("--acp", action="store_true", help="COMMAND speaks the Agent Client Protocol")
-    add("--preset", choices=sorted(presets.load()), help="run this ACP agent")
+    parser.set_defaults(preset=None)
     add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
     add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
     add("--model", metavar="NAME", help="the model for --model-url")
@@ -132,8 +139,6 @@ def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]
         chat = str(Path(__file__).parents[1] / "agents" / "chat.py")
         command = [sys.executable, "-IS", chat, "--url", given.model_url, "--model", given.model]
     runner: dict[str, Any] = {}
-    if given.preset:
-        runner = presets.load()[given.preset].runner.model_dump(mode="json", exclude_unset=True)
     if command:
         program = str(Path(command[0]).absolute()) if "/" in command[0] else command[0]
         runner |= {"kind": "exec", "command": [program, *command[1:]]}

@@ -14,8 +14,6 @@ import re
 import secrets
 import shutil
 import sys
-from corral.local.servers import config_files
-from corral.cowboy.config import load_sources
 import tempfile
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -24,6 +22,8 @@ from typing import Any, Self
 
 import corral
 from corral.core.errors import ConfigError, UnavailableError
+from corral.cowboy.config import load_sources
+from corral.local.servers import config_files
 from corral.local.servers.redis import Login, check_socket_path, write_private
 
 Rendered = Mapping[str, Any]

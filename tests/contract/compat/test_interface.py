@@ -1,0 +1,86 @@
+"""Programs written against the release keep working: imports, arguments, settings and flags."""
+
+import functools
+import importlib
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from corral.local import bridge_up, demo, up
+from corral.local.stack.topology import base_environment
+from tests.contract.compat import interface
+
+MODULES = json.loads(Path(__file__).with_name("released_interface.json").read_text())
+COMMANDS = MODULES.pop("commands")
+
+
+def accepts(now: list[str], then: list[str]) -> bool:
+    """Whether every call that fitted the parameters `then` fits the parameters `now`."""
+
+    def names(found, wanted=lambda _: True):
+        return [one.strip("*=") for one in found if wanted(one)]
+
+    old_order, new_order = (names(each, lambda one: one[0] != "*") for each in (then, now))
+    old_required, new_required = (names(each, lambda one: one[-1] != "=") for each in (then, now))
+    return (
+        new_order[: len(old_order)] == old_order
+        and set(names(then)) <= set(names(now))
+        and set(new_required) <= set(old_required)
+    )
+
+
+def test_a_breaking_signature_is_detected():
+    assert accepts(["a", "b=", "c=", "*d="], ["a", "b", "*c="])
+    for now in (["b", "a"], ["a"], ["a", "b"], ["a", "*b="], ["a", "b=", "*c"]):
+        assert not accepts(now, ["a", "b="])
+
+
+@pytest.mark.filterwarnings("ignore:corral.* has moved:DeprecationWarning")
+def test_released_names_import_and_take_the_same_arguments():
+    broken = []
+    for path, names in MODULES.items():
+        module = importlib.import_module(path)
+        for name, then in names.items():
+            try:
+                now = interface.parameters(functools.reduce(getattr, name.split("."), module))
+            except AttributeError:
+                broken.append(f"{path}:{name} is gone")
+                continue
+            if not accepts(now, then.split()):
+                broken.append(f"{path}:{name}({then}) is now ({' '.join(now)})")
+    assert not broken, "\n".join(broken)
+
+
+def test_released_commands_and_flags_are_accepted():
+    now = interface.commands()
+    for command, flags in COMMANDS.items():
+        assert set(flags) <= set(now[command]), command
+    assert up.parse(["redis", "--dir=d", "--agent=smith", "--server=redis"]).agent == "smith"
+    assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
+    flags = "--seed 1 --messages 9 --json --server redis --keep k --report r --no-rooms"
+    assert demo.parse(flags.split()).messages == 9
+
+
+def python(*arguments):
+    return subprocess.run(
+        [sys.executable, *arguments], env=base_environment(), capture_output=True, text=True,
+        input="hi", check=True,
+    )  # fmt: skip
+
+
+def test_an_old_path_gives_the_same_module_and_warns_its_importer():
+    code = (
+        "import corral.tamq.wire, corral.tamq.protocol.frames as new\n"
+        "from corral.local.servers import Login\n"
+        "assert corral.tamq.wire is new"
+    )
+    warned = python("-c", code).stderr
+    assert "<string>:1: DeprecationWarning: corral.tamq.wire has moved to corral.tamq.pro" in warned
+    assert "<string>:2: DeprecationWarning: corral.local.servers.Login has moved" in warned
+
+
+def test_an_old_path_runs_as_a_program():
+    assert python("-m", "corral.local.scout").stdout == "HI"

@@ -1,0 +1,149 @@
+"""The release writes its stores and is killed. Today's code opens them and finishes the work."""
+
+import asyncio
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import asyncpg
+import pytest
+
+from corral.cowboy.config import load_sources
+from corral.cowboy.domain import NOTICES, Outcome
+from corral.local.servers import wait
+from corral.local.servers.postgres import PostgresServer, choose_postgres
+from corral.local.servers.supervisor import left_behind
+from corral.overview import programs
+from tests.contract.local.kit import WAIT_S, Shell, visible_replies
+from tests.crash.tamq_kit import Armed, Pane
+from tests.harness.homeserver import ready_to_start
+from tests.lint.repository import ROOT
+
+pytestmark = pytest.mark.full
+RELEASE = "49778de"
+RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """The import root of the release, from the repository's history."""
+    folder = tmp_path_factory.mktemp("release")
+    git = ["git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", RELEASE]
+    archive = subprocess.check_output([*git, "python/corral", "examples"])
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return str(folder / "python")
+
+
+def test_tamq_keeps_receipts_keys_and_sessions(release, tmp_path):
+    tamq = Armed(tmp_path)
+    pane = Pane(tamq, tmp_path)
+    current, tamq.environ["PYTHONPATH"] = tamq.environ["PYTHONPATH"], release
+
+    def send(key):
+        return tamq.told("send", "--repo", "shop", "--key", key, f"body {key}")["message_id"]
+
+    try:
+        tamq.start()
+        assert pane.attach() == 0
+        done = send("done")
+        tamq.wait_for(done, "awaiting_ack")
+        tamq.told("ack", done)
+        receipt = tamq.receipt(done)
+        copy_mode = ["tmux", "-S", pane.tmux.socket, "copy-mode", "-t", pane.tmux.pane]
+        subprocess.run(copy_mode, check=True)
+        waiting = send("open")
+        tamq.kill()
+
+        tamq.environ["PYTHONPATH"] = current
+        subprocess.run([*copy_mode, "-q"], check=True)
+        tamq.start()
+        tamq.wait_for(waiting, "awaiting_ack")
+        assert receipt.items() <= tamq.receipt(done).items()
+        assert (send("done"), send("open")) == (done, waiting)
+        assert ["body open" in text for text in pane.submitted] == [False, True]
+    finally:
+        tamq.close()
+        pane.tmux.close()
+
+
+async def until_jobs(base, total, finished):
+    ledger = await asyncpg.connect((base / "database").read_text())
+
+    async def reached():
+        row = await ledger.fetchrow("SELECT count(*), count(terminal_at) FROM bridge_delegations")
+        return tuple(row) == (total, finished)
+
+    try:
+        await wait.until_async(reached, WAIT_S, f"{finished} of {total} jobs to finish")
+    finally:
+        await ledger.close()
+
+
+async def leave_work(shell, base):
+    """One finished turn, one running, and one job queued behind it."""
+    async with shell.room() as (person, room_id):
+        for text in ("finished", "slow 3000 running", "queued"):
+            await person.say(room_id, f"@scout {text}", mention=["@scout:corral.test"])
+    await until_jobs(base, 3, 1)
+    await wait.until_true(lambda: agents(base), WAIT_S, "the second run")
+
+
+def agents(base):
+    """The live processes in the runner's records."""
+    pids = [
+        json.loads(file.read_text())["pid"] for file in base.glob("agents/run/scout/runs/*.json")
+    ]
+    return [pid for pid in pids if is_agent(pid)]
+
+
+def is_agent(pid):
+    try:
+        return b"scout.py" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
+
+
+async def final_replies(shell, base):
+    await until_jobs(base, 3, 3)
+    async with shell.room() as room:
+        return await visible_replies(*room)
+
+
+def backup(verb, shell, base):
+    env = programs.environment([base], shell.env)
+    env["PATH"] = f"{choose_postgres().folder}:{env['PATH']}"
+    program = Path(__file__).with_name("local_backup.py")
+    argv = [sys.executable, "-P", program, verb, base, shell.folder / "backup"]
+    subprocess.run(argv, env=env, check=True)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("from_backup", [False, True])
+def test_open_work_finishes_and_finished_work_stays(release, reachable, from_backup):
+    ready_to_start()
+    base, new = reachable / ".corral/bridge", Shell(reachable)
+    old = Shell(reachable, new.env | {"PYTHONPATH": release}, (sys.executable, "-c", RELEASED_UP))
+    with old.up("--bridge") as process:
+        asyncio.run(leave_work(old, base))
+        (orphan,) = agents(base)
+        if from_backup:
+            backup("make", old, base)
+        process.kill()  # its services die with it
+    wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
+    for file in base.glob("agents/config/*/sources.json"):
+        assert set(load_sources(file).sources) == {"a2a", "chat", "echo"}
+    if from_backup:
+        postgres = PostgresServer(base / "pg", choose_postgres())
+        postgres.start()
+        try:
+            backup("restore", new, base)
+        finally:
+            postgres.stop()
+    with new.up("--bridge"):
+        replies = asyncio.run(final_replies(new, base))
+        assert not is_agent(orphan)
+        assert new.say("--agent", "scout", "later") == "LATER"
+    (notice,) = replies.pop("@scout slow 3000 running")
+    assert NOTICES[Outcome.INTERRUPTED] in notice
+    assert replies == {"@scout finished": ["FINISHED"], "@scout queued": ["QUEUED"]}

@@ -1,0 +1,97 @@
+"""Run `corral up` and the commands around it as a user does: as processes, in one folder."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import quote
+
+from corral.local.say import ROOM_ALIAS, label
+from corral.local.servers.matrix_client import Person, replies_to, shown
+from corral.local.servers.wait import until
+from corral.local.stack.bridge import PERSON
+from corral.local.stack.topology import base_environment
+
+WAIT_S = 180.0
+
+
+@dataclass
+class Shell:
+    folder: Path
+    env: dict[str, str] = field(default_factory=base_environment)
+    program: tuple[str, ...] = (sys.executable, "-P", "-m", "corral.overview.main")
+
+    def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE):
+        return subprocess.Popen(
+            [*self.program, *words], cwd=self.folder, env=self.env, stdin=subprocess.DEVNULL,
+            stdout=stdout, stderr=stderr, text=True,
+        )  # fmt: skip
+
+    def run(self, *words, status=0):
+        with self.start(*words) as process:
+            try:
+                out, err = process.communicate(timeout=WAIT_S)
+            finally:
+                process.kill()
+        assert process.returncode == status, out + err
+        return subprocess.CompletedProcess(words, status, out, err)
+
+    def say(self, *words):
+        """Return the text of the last line, whether it came as a reply or as an edit."""
+        return self.run("say", *words).stdout.splitlines()[-1].partition(": ")[2]
+
+    @property
+    def printed(self):
+        return (self.folder / "up.log").read_text()
+
+    @contextmanager
+    def up(self, *words):
+        with (
+            (self.folder / "up.log").open("w") as log,
+            self.start("up", *words, stdout=log, stderr=log) as process,
+        ):
+
+            def ready():
+                assert process.poll() is None, self.printed
+                return "Ctrl-C ends it" in self.printed
+
+            try:
+                until(ready, WAIT_S, "corral up")
+                yield process
+            finally:
+                process.terminate()
+
+    def kill(self, *names):
+        for name in names:
+            (file,) = self.folder.glob(f".corral/**/pids/{name}")
+            os.kill(int(file.read_text()), signal.SIGKILL)
+
+    @asynccontextmanager
+    async def room(self):
+        """Log in to the room of `up --bridge`; yields the person and the room's id."""
+        facts = json.loads((self.folder / ".corral/bridge/facts.json").read_text())
+        async with Person(f"http://127.0.0.1:{facts['synapse_port']}", PERSON) as person:
+            await person.login(facts["password"])
+            yield (
+                person,
+                (await person.call("GET", f"/directory/room/{quote(ROOM_ALIAS)}"))["room_id"],
+            )
+
+
+async def visible_replies(person, room_id):
+    """Map each message that was replied to to its replies, as a client shows them after edits."""
+    events = await person.history(room_id)
+    texts, replies = {}, {}
+    for event in events:
+        relation = event["content"].get("m.relates_to", {})
+        texts[(relation if relation.get("rel_type") == "m.replace" else event)["event_id"]] = shown(
+            event
+        )
+    for event in events:
+        if replies_to(event) and label(event) == "reply":
+            replies.setdefault(texts[replies_to(event)], []).append(texts[event["event_id"]])
+    return replies

@@ -1,0 +1,116 @@
+"""The built-in chat agent, against a scripted server and against a real model."""
+
+import asyncio
+import json
+import subprocess
+import sys
+import threading
+import urllib.request
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from corral.local.agents import chat
+from tests.contract.local.kit import Shell, visible_replies
+from tests.harness.homeserver import ready_to_start
+from tests.harness.model_server import llama_server
+
+
+@contextmanager
+def model_api(respond):
+    """Serve `respond(body) -> (status, body)`. Yields the URL and each request's message texts."""
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            assert self.path == "/v1/chat/completions"
+            body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            requests.append([message["content"] for message in body["messages"]])
+            status, answer = respond(body)
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(json.dumps(answer).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}", requests
+        finally:
+            server.shutdown()
+
+
+def completion(text):
+    return 200, {"choices": [{"message": {"role": "assistant", "content": text}}]}
+
+
+def ask(url, channel, text):
+    channel.mkdir(exist_ok=True)
+    return subprocess.run(
+        [sys.executable, "-IS", chat.__file__, "--url", url, "--model", "m"],
+        env={"CORRAL_CHANNEL_DIR": str(channel), "CORRAL_TURN_ID": text},
+        input=text, capture_output=True, text=True,
+    )  # fmt: skip
+
+
+@pytest.mark.quick
+def test_each_channel_has_its_own_history_which_shrinks_to_fit(tmp_path):
+    def small_context(body):
+        if len(body["messages"]) > 3:
+            return 400, {"error": "context exceeded"}
+        return completion(body["messages"][-1]["content"].upper())
+
+    with model_api(small_context) as (url, requests):
+        assert ask(url, tmp_path / "1", "a").stdout == "A"
+        assert ask(f"{url}/v1/", tmp_path / "2", "ü").stdout == "Ü"
+        assert ask(f"{url}/v1/chat/completions", tmp_path / "1", "b").stdout == "B"
+        assert ask(url, tmp_path / "1", "b").stdout == "B"  # the same turn, resumed
+        assert ask(url, tmp_path / "1", "c").stdout == "C"
+    assert ["".join(one) for one in requests] == ["a", "ü", "aAb", "aAbBc", "bBc"]
+
+
+@pytest.mark.quick
+def test_a_failure_names_its_cause_on_standard_error(tmp_path):
+    with model_api(lambda _: (404, {"error": "no such model"})) as (url, _):
+        failed = ask(url, tmp_path, "a")
+    assert (failed.returncode, failed.stdout) == (1, "")
+    assert "no such model" in failed.stderr
+    assert "cannot reach the model server" in ask(url, tmp_path, "a").stderr
+
+
+@pytest.mark.timeout(1200)
+def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
+    ready_to_start()
+    shell, generated = Shell(reachable), []
+    questions = ["What is the capital of France?", "And of Italy?", "And of Spain?"]
+
+    def relay(body):
+        """Stream from the model, to kill at the first token of its second reply."""
+        body |= {"stream": True, "temperature": 0, "max_tokens": 24}
+        request = urllib.request.Request(f"{model}/v1/chat/completions", json.dumps(body).encode())  # noqa: S310
+        tokens = []
+        with urllib.request.urlopen(request) as stream:  # noqa: S310
+            for line in stream:
+                if line.startswith(b"data: {"):
+                    tokens.append(json.loads(line[6:])["choices"][0]["delta"].get("content") or "")
+                    if len(generated) == len(tokens) == 1:
+                        shell.kill("bridge", "gateway", "daemon")
+        generated.append("".join(tokens).strip())
+        return completion(generated[-1])
+
+    async def read_room():
+        async with shell.room() as room:
+            return await visible_replies(*room)
+
+    with (
+        llama_server() as model,
+        model_api(relay) as (url, requests),
+        shell.up("--bridge", "--model-url", url, "--model", "smol"),
+    ):
+        for question in questions:
+            shell.say(question)
+        replies = asyncio.run(read_room())
+    assert "Paris" in generated[0]
+    assert requests[1] == [questions[0], generated[0], questions[1]]
+    assert shell.printed.count("ended (status -9)") == 3
+    assert replies == {f"@scout {q}": [a] for q, a in zip(questions, generated, strict=True)}

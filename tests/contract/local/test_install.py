@@ -1,0 +1,66 @@
+"""The package builds from both folders, and the README's commands work outside the checkout."""
+
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from corral.local.servers import synapse
+from tests.contract.local.kit import Shell
+from tests.harness.homeserver import ready_to_start
+from tests.lint import repository
+
+PIP = [sys.executable, "-I", "-m", "pip", "--quiet"]
+
+
+def build(folder, scratch):
+    """Build a wheel from a copy of the checkout, with the pinned build tool."""
+    source = scratch / "source"
+    ignored = shutil.ignore_patterns(".*", "__pycache__", "build", "*.egg-info")
+    shutil.copytree(repository.ROOT, source, symlinks=True, ignore=ignored)
+    options = ["--no-deps", "--no-build-isolation", "--wheel-dir", scratch]
+    subprocess.run([*PIP, "wheel", *options, source / folder], check=True)
+    return next(scratch.glob("corral-*.whl"))
+
+
+@pytest.mark.parametrize("folder", [".", "python"])
+def test_the_wheel_has_every_file_the_readme_and_the_licence(folder, tmp_path):
+    wanted = [repository.name(path) for path in repository.files()]
+    with zipfile.ZipFile(build(folder, tmp_path)) as wheel:
+        packed = {f"python/{name}" for name in wheel.namelist()}
+        assert {name for name in wanted if name.startswith("python/corral/")} <= packed
+        info = {Path(name).name: wheel.read(name) for name in wheel.namelist() if "-info/" in name}
+    assert b"\n# Corral\n" in info["METADATA"]
+    assert b"Apache License" in info["LICENSE"]
+
+
+def test_the_installed_program_runs_the_readmes_commands(reachable):
+    ready_to_start()
+    prefix = reachable / "env"
+    venv.create(prefix, symlinks=True)
+    wheel = build(".", reachable)
+    subprocess.run([*PIP, "--python", prefix, "install", "--no-deps", wheel], check=True)
+    (packages,) = prefix.glob("lib/*/site-packages")
+    (packages / "pinned.pth").write_text(sysconfig.get_path("purelib"))
+    shell = Shell(reachable, {"PATH": os.environ["PATH"]}, (str(prefix / "bin/corral"),))
+
+    (line,) = shell.run("demo", status=69).stderr.splitlines()
+    assert "pip install matrix-synapse" in line
+
+    shell.env[synapse.PYTHON_VARIABLE] = str(synapse.find_python())
+    readme = (repository.ROOT / "README.md").read_text()
+    up, say, demo = (
+        shlex.split(re.search(rf"^corral {name}\b(.*)", readme, re.MULTILINE)[1], comments=True)
+        for name in ("up", "say", "demo")
+    )
+    with shell.up(*up):
+        assert shell.say(*say) == "desserts"
+    assert shell.run("demo", *demo).stdout.strip().startswith("PASS")

@@ -1,0 +1,135 @@
+"""`corral up -- COMMAND` and `corral say` with the user's own agent."""
+
+import shlex
+import subprocess
+import sys
+
+import pytest
+
+from corral.core.errors import ConfigError
+from corral.local import up
+from corral.local.servers.ports import free_port
+from corral.local.stack.own_agent import OwnAgent
+from corral.local.stack.topology import IMPORT_ROOT
+from tests.contract.local.kit import Shell
+from tests.harness.homeserver import ready_to_start
+
+AGENT = """#!/bin/sh
+case $(cat) in
+    fail) echo 'out of credit' >&2; exit 3 ;;
+    colour) printf '\\033[31m' ;;
+    *) echo "$PWD|$HOME|$KEY|$FROM_FILE|$PRIVATE$PYTHONPATH|$1" ;;
+esac
+"""
+
+
+@pytest.mark.quick
+def test_the_agent_gets_the_users_folder_and_only_the_named_variables(reachable):
+    shell = Shell(reachable)
+    shell.env |= {"HOME": "/my home", "KEY": "s3cret-key", "PRIVATE": "leak"}
+    (reachable / "agent").write_text(AGENT)
+    (reachable / "agent").chmod(0o700)
+    (reachable / "vars").write_text("FROM_FILE=a b\n")
+    with shell.up("--env", "KEY", "--env-file", "vars", "--", "./agent", "--bridge"):
+        assert shell.say("hi") == f"{reachable}|/my home|s3cret-key|a b||--bridge"
+    for file in [*reachable.glob(".corral/**/*.json*"), *reachable.glob(".corral/**/*.log")]:
+        assert "s3cret-key" not in file.read_text(), file
+
+
+def test_only_the_operator_sees_why_a_run_failed(reachable):
+    shell = Shell(reachable)
+    with shell.up("--", "sh", "-c", AGENT):
+        said = shell.run("say", "fail")
+        assert said.stdout.startswith("notice: ")
+        assert "out of credit" not in said.stdout
+        trace = shlex.split(said.stderr.removeprefix("details: corral "))
+        assert "out of credit" in shell.run(*trace).stdout
+        assert shell.say("colour") == r"\x1b[31m"
+    assert not [f for f in reachable.glob(".corral/up/logs/*") if "out of credit" in f.read_text()]
+
+
+def test_the_agent_is_remembered_and_an_edited_configuration_is_kept(reachable):
+    shell, file = Shell(reachable), reachable / ".corral/up/config/scout/sources.json"
+    with shell.up("redis", "--", "cat"):
+        pass
+    with shell.up("redis", "--", "rev"):
+        pass
+    with shell.up():
+        assert shell.say("stressed") == "desserts"
+    edited = file.read_text().replace('"rev"', '"tr", "a-z", "A-Z"')
+    file.write_text(edited)
+    with shell.up("--", "cat"):
+        assert shell.say("mine") == "MINE"
+        assert "the new options are NOT applied" in shell.printed
+    assert file.read_text() == edited
+    file.write_text(edited.replace('"read_count"', '"reed_count"'))
+    assert "_count" in shell.run("up", status=78).stderr
+    assert "no deployment is running" in shell.run("say", "hi", status=69).stderr
+
+
+def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
+    shell, agent = Shell(reachable), IMPORT_ROOT / "corral/local/agents/acp_scripted.py"
+    with shell.up("--acp", "--", sys.executable, str(agent), str(reachable)):
+        assert "denied purge" in shell.say("run purge", "--answer", "no")
+        assert "ran build" in shell.say("run build", "--answer", "yes")
+    assert (reachable / "ran").read_text().split() == ["build"]
+
+
+def test_an_existing_a2a_server_answers_in_the_room(reachable):
+    ready_to_start()
+    shell, port = Shell(reachable), str(free_port())
+    argv = [sys.executable, "-m", "corral.local.agents.a2a_echo", port, reachable / "starts"]
+    with subprocess.Popen(argv, env=shell.env) as server:
+        try:
+            with shell.up("--a2a", f"http://127.0.0.1:{port}"):
+                assert shell.say("over A2A") == "over A2A"
+                assert (
+                    "no agent nobody" in shell.run("say", "--agent=nobody", "x", status=64).stderr
+                )
+        finally:
+            server.kill()
+    assert len((reachable / "starts").read_text().splitlines()) == 1
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("-- /no/such", "cannot run '/no/such'"),
+        ("-- 'sh -c'", "as separate words"),
+        ("rev", "Put -- before"),
+        ("--", "expected a command"),
+        ("--acp", "--acp needs a command"),
+        ("--env KEY=s3cret -- rev", "not NAME=value"),
+        ("--env NO_SUCH_VARIABLE -- rev", "is not set"),
+        ("--env-file missing -- rev", "missing"),
+        ("--model m", "go together"),
+        ("--model m --model-url localhost:11434", "expected a URL"),
+    ],
+)
+def test_a_mistake_is_named_before_anything_starts(line, error, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    assert up.main(shlex.split(line)) in {64, 78}
+    printed = capsys.readouterr().err
+    assert error in printed
+    assert "s3cret" not in printed
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_env_files_are_read_as_people_save_them(encoding, tmp_path):
+    file = tmp_path / "env"
+    lines = ["A=x=y#z ", "", "# note", 'export B = "two words" # why', "C='$HOME'", "D=", "E= # no"]
+    file.write_bytes("\r\n".join(lines).encode(encoding))
+    agent = OwnAgent({}, "/", env_files=[str(file)])
+    assert [agent.environment()[name] for name in "ABCDE"] == [
+        "x=y#z",
+        "two words",
+        "$HOME",
+        "",
+        "",
+    ]
+    file.write_text("A=1\nB: 2\n")
+    with pytest.raises(ConfigError, match="line 2 is not NAME=value"):
+        agent.environment()
