@@ -186,7 +186,13 @@ RENAMED = {
     "tamq.schema": "tamq.protocol.schema",
     "tamq.sessions": "tamq.delivery.open_terminal",
     "tamq.store": "tamq.storage.messages",
+    "tamq.terminal.emulator": "tamq.pty_host.emulator",
+    "tamq.terminal.heldline": "tamq.pty_host.heldline",
+    "tamq.terminal.host": "tamq.pty_host.host",
     "tamq.terminal.points": "tamq.terminal.crashpoints",
+    "tamq.terminal.run": "tamq.pty_host.run",
+    "tamq.terminal.spawn": "tamq.pty_host.spawn",
+    "tamq.terminal.streams": "tamq.pty_host.streams",
     "tamq.transport": "tamq.daemon.server",
     "tamq.wire": "tamq.protocol.frames",
 }

@@ -15,11 +15,11 @@ import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, ClassVar, Final, Self
 
-from corral.core import logs, sockets
+from corral.core import logs, sandbox, sockets
 from corral.core.errors import CorralError, UnavailableError, UsageError
 
 FRAME_MAX_BYTES: Final = 1024 * 1024  # of a request and of an answer, newline included
@@ -201,9 +201,13 @@ def ask(path: Path, request: Request, timeout_s: float = 10.0) -> dict[str, Any]
     daemon's own error (same code, message and hint) when it refuses.
     """
     deadline = time.monotonic() + timeout_s
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
-        connection.settimeout(timeout_s)
-        _connect(connection, path)
+    with ExitStack() as stack:
+        try:  # a sandbox may refuse even to create the socket
+            connection = stack.enter_context(socket.socket(socket.AF_UNIX))
+            connection.settimeout(timeout_s)
+            connection.connect(os.fspath(path))
+        except OSError as error:
+            raise sandbox.explain(error, path) or _not_connected(error, path) from error
         try:
             # A server that refuses early may close before it has read all; its answer counts.
             with suppress(BrokenPipeError, ConnectionResetError):
@@ -221,20 +225,17 @@ def ask(path: Path, request: Request, timeout_s: float = 10.0) -> dict[str, Any]
     raise RemoteError(answer.get("error"))
 
 
-def _connect(connection: socket.socket, path: Path) -> None:
-    try:
-        connection.connect(os.fspath(path))
-    except (FileNotFoundError, ConnectionRefusedError) as error:
-        raise UnavailableError(
+def _not_connected(error: OSError, path: Path) -> UnavailableError:
+    if isinstance(error, FileNotFoundError | ConnectionRefusedError):
+        return UnavailableError(
             f"no daemon listens at {path}",
             hint="start 'cowboy run AGENT', or check COWBOY_RUNTIME_DIR",
-        ) from error
-    except PermissionError as error:
-        raise UnavailableError(
+        )
+    if isinstance(error, PermissionError):
+        return UnavailableError(
             f"no permission to use {path}", hint="run this as root or as the daemon's user"
-        ) from error
-    except OSError as error:
-        raise UnavailableError(f"cannot connect to {path}: {error}") from error
+        )
+    return UnavailableError(f"cannot connect to {path}: {error}")
 
 
 def _read_line(connection: socket.socket, deadline: float) -> bytes:

@@ -82,8 +82,12 @@ def _source(agent: str, source: Data, stream: Data | None) -> Line:
 def tamq(known: Mapping[str, Data]) -> Iterator[Line]:
     """Sessions, and what waits for them; a list that is longer than one answer ends with +."""
     for one in known["sessions"]["endpoints"]:
-        ready = str(one["ready"])
-        yield Line("tamq", ",".join(one["repos"]), "ok", f"live, {ready}")
+        repos, text = ",".join(one["repos"]), f"live, {one['ready']}"
+        if one.get("overdue"):
+            text += f" ({one['ready_reason']}); a wake is deferred for {one['deferred_s']} s"
+            yield Line("tamq", repos, "warn", text, f"tamq screen {one['endpoint_id']}")
+        else:
+            yield Line("tamq", repos, "ok", text)
     counts = []
     for state in ("pending", "awaiting_ack", "failed"):
         if (found := known.get(state)) is not None:
@@ -115,6 +119,6 @@ def checks(service: str, data: Data) -> Iterator[Line]:
 
 def level_of(check: Data) -> Level:
     """A check that could not run is not green."""
-    if "ok" in check:
+    if "ok" in check and "level" not in check:
         return "ok" if check["ok"] else "bad"
     return LEVELS.get(str(check.get("level", check.get("result"))), "bad")

@@ -12,10 +12,11 @@ import os
 import socket
 import time
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
+from corral.core import sandbox
 from corral.tamq import host_config
 from corral.tamq.errors import UnavailableTamqError
 from corral.tamq.protocol import frames
@@ -41,9 +42,10 @@ class Client:
         """The answer's fields. Raises the `TamqError` that refuses, or for want of an answer."""
         frame = frames.encode({"protocol": frames.PROTOCOL, **fields})
         deadline = time.monotonic() + self.timeout_s
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
-            connection.settimeout(self.timeout_s)
-            try:
+        with ExitStack() as stack:
+            try:  # a sandbox may refuse even to create the socket
+                connection = stack.enter_context(socket.socket(socket.AF_UNIX))
+                connection.settimeout(self.timeout_s)
                 connection.connect(os.fspath(self.path))
             except OSError as error:
                 raise _not_there(self.path, error) from error
@@ -112,6 +114,8 @@ def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
         return UnavailableTamqError(
             f"no TAMQ listens at {path}", hint="start it: tamq serve; or set TAMQ_SOCKET"
         )
+    if blocked := sandbox.explain(error, path):
+        return UnavailableTamqError(blocked.message, hint=blocked.hint)
     if isinstance(error, PermissionError):
         return UnavailableTamqError(f"no permission to use {path}", hint="it is another user's")
     if error.errno is None:  # of Python: the path does not fit the address

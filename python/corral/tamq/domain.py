@@ -27,6 +27,7 @@ ATTEMPTS_DEFAULT: Final = 5
 RETRY_DELAYS_MS: Final = (5_000, 15_000, 60_000, 300_000)
 ACK_DEADLINE_MS: Final = 30_000
 LEASE_MS: Final = 30_000
+OVERDUE_S: Final = 120  # a message deferred this long is reported
 
 LEASE_EXPIRED: Final = "lease_expired"
 ENDPOINT_GONE: Final = "endpoint_gone"

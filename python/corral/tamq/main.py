@@ -13,9 +13,9 @@ import click
 
 from corral import __version__
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
+from corral.core.findings import MARKS
 from corral.tamq import host_config
-from corral.tamq.cli import messages
-from corral.tamq.cli import sessions as cli_sessions
+from corral.tamq.cli import agents, messages, sessions
 from corral.tamq.cli.connect import Place
 
 
@@ -71,8 +71,8 @@ def serve(context: click.Context, log_level: str) -> None:
 
     place: Place = context.meta[Place.KEY]
     settings = load(TamqSettings, socket=place.socket)
-    sessions = Sessions(settings.profiles)
-    asyncio.run(Daemon(settings, sessions.open, sessions.check).run())
+    terminals = Sessions(settings.profiles)
+    asyncio.run(Daemon(settings, terminals.open, terminals.check).run())
 
 
 @cli.command()
@@ -107,7 +107,7 @@ def doctor(context: click.Context, output: Output) -> int:
     from corral.tamq.cli import doctor as checks
 
     found = checks.run(Place.of(context))
-    lines = [f"{'ok  ' if one['ok'] else 'FAIL'} {one['check']}: {one['text']}" for one in found]
+    lines = [f"{MARKS[one['level']]} {one['check']}: {one['text']}" for one in found]
     healthy = all(one["ok"] for one in found)
     output.show({"healthy": healthy, "checks": found}, "\n".join(lines))
     return 0 if healthy else 1
@@ -222,7 +222,7 @@ def replay(context: click.Context, output: Output, file: Any) -> int:
     return 1 if report.refused else 0
 
 
-for _command in (*messages.COMMANDS, *cli_sessions.COMMANDS):
+for _command in (*messages.COMMANDS, *sessions.COMMANDS, *agents.COMMANDS):
     cli.add_command(_command)
 
 

@@ -88,6 +88,9 @@ class TamqSettings(ServiceSettings):
     capture_files: int = Field(
         default=5, ge=1, le=100, description="Files of the capture that are kept."
     )
+    metrics_dir: Path | None = Field(
+        default=None, description="Directory for the metrics file `tamq-USER.prom`. Unset: none."
+    )
 
     @field_validator("socket")
     @classmethod

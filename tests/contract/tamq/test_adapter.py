@@ -190,6 +190,8 @@ def test_the_adapter_imports_nothing_of_the_server() -> None:
     assert set(done.stdout.split()) == {
         "corral.core",
         "corral.core.errors",
+        "corral.core.files",
+        "corral.core.sandbox",
         "corral.renamed",
         "corral.tamq",
         "corral.tamq.adapter",

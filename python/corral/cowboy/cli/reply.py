@@ -8,6 +8,7 @@ from typing import Any, Final
 import click
 
 from corral.core.errors import UnavailableError, UsageError
+from corral.core.sandbox import SandboxError
 from corral.cowboy.cli.common import COMMAND_TIMEOUT_S, Output, json_option, settings_of_host
 
 PAUSE_S: Final = 0.3
@@ -92,6 +93,8 @@ def _asked(socket: Path, request: dict[str, Any], until_s: float) -> dict[str, A
     while True:
         try:
             return ask(socket, request, COMMAND_TIMEOUT_S)
+        except SandboxError:
+            raise
         except (UnavailableError, RemoteError) as error:
             passing = error.exit_code == UnavailableError.exit_code
             if not passing or error.code == PeerDeniedError.code or time.monotonic() >= until_s:

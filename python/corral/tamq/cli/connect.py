@@ -44,6 +44,15 @@ class Place:
         path = self.become_owner()
         return Client(path, timeout_s).request(fields)
 
+    def endpoints(self, repo: str | None = None) -> list[dict[str, Any]]:
+        """Return all live sessions, or those that serve `repo`."""
+        found, cursor = [], None
+        while True:
+            page = self.ask({"op": "endpoints", "repo": repo, "cursor": cursor})
+            found += page["endpoints"]
+            if (cursor := page["cursor"]) is None:
+                return found
+
     def become_owner(self) -> Path:
         """TAMQ serves its own user only, not even root. For good: commands are short. Its path."""
         path = self.path

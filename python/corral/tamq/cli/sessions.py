@@ -5,6 +5,7 @@ from typing import Any, Final
 import click
 
 from corral.core.cli import Output, json_option
+from corral.core.text import printable
 from corral.tamq.cli import completion
 from corral.tamq.cli.connect import Place
 from corral.tamq.domain import ATTEMPTS_DEFAULT, ATTEMPTS_MAX, ATTEMPTS_MIN, AckMode
@@ -21,7 +22,7 @@ def session_options(command: Any) -> Any:
             shell_complete=completion.repos,
         ),
         click.option(
-            "--profile", show_default="by the program: shell, claude-code, codex, else plain",
+            "--profile", show_default="detected from the program",
             help="How ready looks.", shell_complete=completion.profiles,
         ),
         click.option("--label", default="", help="For people."),
@@ -61,9 +62,13 @@ def warn_of_unknown(repos: tuple[str, ...]) -> None:
             registry.check(LOCAL_SENDER, repo)
         except TamqError as error:
             told = error.message.removeprefix("target_repo: ")
-            click.echo(f"tamq: warning: {told}; until that is mended, sends are refused", err=True)
-            if error.hint:
-                click.echo(f"hint: {error.hint}", err=True)
+            _warn(f"{told}; sends to it are refused until you fix this", error.hint)
+
+
+def _warn(text: str, hint: str) -> None:
+    click.echo(f"tamq: warning: {text}", err=True)
+    if hint:
+        click.echo(f"hint: {hint}", err=True)
 
 
 @click.command()
@@ -81,20 +86,15 @@ def endpoints(context: click.Context, /, output: Output, repo: str | None) -> No
     Example:
       tamq endpoints
     """
-    place, found, cursor = Place.of(context), [], None
-    while True:
-        answer = place.ask({"op": "endpoints", "repo": repo, "cursor": cursor})
-        found += answer["endpoints"]
-        cursor = answer["cursor"]
-        if cursor is None:
-            break
+    found = Place.of(context).endpoints(repo)
     lines = [
         f"{one['endpoint_id']} {one['terminal']['kind']} {','.join(one['repos'])}: "
         f"{one['ready']} ({one['ready_reason']}) since {one['ready_since']}, "
         f"{one['open_messages']} open"
+        + (f", next deferred for {one['deferred_s']} s" if one.get("deferred_s") else "")
         for one in found
     ]
-    output.show({"endpoints": found}, "\n".join(lines) or "no live sessions")
+    output.show({"endpoints": found}, "\n".join(map(printable, lines)) or "no live sessions")
 
 
 @click.command()
@@ -122,14 +122,19 @@ def attach(
     import asyncio
     import os
 
-    from corral.tamq.terminal import address, process, profiles
+    from corral.tamq.terminal import address, detect, profiles
     from corral.tamq.terminal.attach import discover, pane_of
 
     if pane is None or tmux_socket is None:
         own_socket, own_pane = pane_of(os.environ)
         pane, tmux_socket = pane or own_pane, tmux_socket or own_socket
     found = asyncio.run(discover(tmux_socket, pane))
-    session["profile"] = session["profile"] or profiles.usual(process.command(found.process.pid))
+    if not session["profile"]:
+        session["profile"] = detect.of_process(found.process.pid)
+        if session["profile"] == profiles.PLAIN.name:
+            _warn("no known agent or shell in the pane; using the profile 'plain'", "see --profile")
+    if detect.outlives_terminal(found.process.pid):
+        _warn(detect.CODEX_DAEMON_WARNING, detect.CODEX_DAEMON_HINT)
     fields = {"op": "register", "terminal": address.as_dict(found), **registration(**session)}
     answer = Place.of(context).ask(fields)
     warn_of_unknown(session["repos"])
@@ -138,13 +143,19 @@ def attach(
 
 @click.command(context_settings={"ignore_unknown_options": True})
 @session_options
+@click.option("--no-setup", is_flag=True, help="Add no options to Codex or Claude Code.")
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.pass_context
-def run(context: click.Context, /, command: tuple[str, ...], **session: Any) -> int:
-    """Run COMMAND on a terminal of its own that TAMQ can write to; no tmux needed.
+def run(
+    context: click.Context, /, command: tuple[str, ...], no_setup: bool = False, **session: Any
+) -> int:
+    """Run a program as a live session.
 
-    Nothing else changes for the person in front of it. The session starts without TAMQ, and
-    outlives it. Exits as COMMAND does. Put "--" before COMMAND.
+    COMMAND gets a pseudo-terminal that TAMQ can write to, and its exit status is passed on. The
+    session does not need tmux or a running TAMQ. Put "--" before COMMAND.
+
+    Codex and Claude Code also get options that load the MCP server and let them acknowledge and
+    reply without asking. Codex gets --no-daemon. No configuration file is changed.
 
     \b
     Example:
@@ -152,16 +163,17 @@ def run(context: click.Context, /, command: tuple[str, ...], **session: Any) -> 
     """
     from corral.core import logs
     from corral.core.settings import load
+    from corral.tamq.agents import commands, setup
     from corral.tamq.cli.keepalive import keep_registered
     from corral.tamq.client import AsyncClient
     from corral.tamq.delivery.open_terminal import Sessions
+    from corral.tamq.pty_host.run import run as run_session
     from corral.tamq.settings import TamqSettings
-    from corral.tamq.terminal import address, profiles
+    from corral.tamq.terminal import address, detect
     from corral.tamq.terminal.base import Address
-    from corral.tamq.terminal.run import run as run_session
 
     settings = load(TamqSettings, socket=Place.of(context).path)
-    session["profile"] = session["profile"] or profiles.usual(command[0])
+    session["profile"] = session["profile"] or detect.in_command(command)[1]
     profile = Sessions(settings.profiles).profile(session["profile"])
     client = AsyncClient(settings.socket)
 
@@ -173,6 +185,8 @@ def run(context: click.Context, /, command: tuple[str, ...], **session: Any) -> 
 
     logs.configure("tamq", level="error")
     warn_of_unknown(session["repos"])
+    if not no_setup:
+        command = tuple(setup.with_options(command, commands.mcp_command(settings.socket)))
     folder = settings.socket.parent
     return run_session(command, profile=profile, runtime_dir=folder, register=register)
 

@@ -13,6 +13,8 @@ from corral.tamq import crashpoints
 from corral.tamq.daemon.send_batcher import Intake
 from corral.tamq.daemon.server import Answered
 from corral.tamq.delivery.deliverer import Deliverer
+from corral.tamq.delivery.endpoint_worker import Lane
+from corral.tamq.domain import OVERDUE_S
 from corral.tamq.errors import InvalidRequestError, UnavailableTamqError
 from corral.tamq.protocol import frames, requests
 from corral.tamq.protocol.requests import MessageId, Page, Rebind, Register, Retry, Send
@@ -51,6 +53,7 @@ class Operations:
         self._reading = asyncio.Semaphore(READERS_MAX)
         self._table: dict[str, Callable[[Fields, Peer], Awaitable[Answer]]] = {
             "ping": self.ping,
+            "probe": self.probe,
             "endpoints": self.endpoints,
             "register": self.register,
             "heartbeat": self.heartbeat,
@@ -86,6 +89,10 @@ class Operations:
             "instance": self._instance,
             "capabilities": list(frames.CAPABILITIES),
         }
+
+    async def probe(self, _: Fields, peer: Peer) -> Answer:
+        await self._intake.probe(peer)
+        return {}
 
     async def send(self, fields: Fields, peer: Peer) -> Answer:
         coming: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
@@ -152,25 +159,25 @@ class Operations:
     async def endpoints(self, fields: Fields, _: Peer) -> Answer:
         repo = requests.optional_text(fields, "repo", frames.REPO_MAX_BYTES)
         after = requests.cursor(fields, default=0)
-        lanes = [
-            lane
+        shown = [
+            (row, self._session(lane))
             for row, lane in sorted(self._deliverer.lanes.items())
             if row > after and (repo is None or repo in lane.endpoint.repos)
         ]
-        shown = [
-            (
-                lane.endpoint.row,
-                {
-                    **rows.endpoint_fields(lane.endpoint),
-                    "open_messages": self._deliverer.schedule.count_of(lane.endpoint.row),
-                    "ready": lane.readiness.state.value,
-                    "ready_reason": lane.readiness.reason,
-                    "ready_since": rows.moment(lane.readiness_since_ms),
-                },
-            )
-            for lane in lanes
-        ]
         return _page("endpoints", shown, None)
+
+    def _session(self, lane: Lane) -> dict[str, object]:
+        schedule, row = self._deliverer.schedule, lane.endpoint.row
+        deferred_s = schedule.deferred_s(row, self._clock.wall_ms())
+        return {
+            **rows.endpoint_fields(lane.endpoint),
+            "open_messages": schedule.count_of(row),
+            "ready": lane.readiness.state.value,
+            "ready_reason": lane.readiness.reason,
+            "ready_since": rows.moment(lane.readiness_since_ms),
+            "deferred_s": deferred_s,
+            "overdue": deferred_s >= OVERDUE_S,
+        }
 
     async def register(self, fields: Fields, _: Peer) -> Answer:
         request = Register.parse(fields)

@@ -25,9 +25,9 @@ from corral.tamq.daemon.server import Answered
 from corral.tamq.delivery.deliverer import Deliverer
 from corral.tamq.domain import AckMode, Policy
 from corral.tamq.errors import BusyError, TamqError
-from corral.tamq.protocol.requests import MessageId, Send
+from corral.tamq.protocol.requests import LOCAL_SENDER, MessageId, Send
 from corral.tamq.registry import Registry
-from corral.tamq.storage import admission, rows
+from corral.tamq.storage import admission, probe, rows
 from corral.tamq.storage.admission import Admitted
 from corral.tamq.storage.messages import Peer
 from corral.tamq.storage.rows import Message
@@ -101,6 +101,23 @@ class Intake:
         else:
             self._call_writer()
 
+    async def probe(self, peer: Peer) -> None:
+        """Raise the error that a send to a live session would get. Leave nothing stored."""
+        room = self._deliverer.reserve()
+        self._deliverer.release()
+        if not room:
+            raise _full()
+        repos = {repo for lane in self._deliverer.lanes.values() for repo in lane.endpoint.repos}
+        now_ms = self._clock.wall_ms()
+        await self._writer.submit(lambda conn: probe.send_and_delete(conn, peer, now_ms))
+
+        def check_registry(_: sqlite3.Connection) -> None:  # it belongs to the writer's thread
+            self._registry.refresh()
+            for repo in sorted(repos):
+                self._registry.check(LOCAL_SENDER, repo)
+
+        await self._writer.submit(check_registry)
+
     def _call_writer(self) -> None:
         group = Group()
         try:
@@ -167,7 +184,7 @@ class Intake:
             """In the writer's thread, and only for what would be new."""
             self._registry.check(request.sender_repo, request.target_repo)
             if not asked.room:
-                raise BusyError("too many messages are open", hint="see 'tamq history'")
+                raise _full()
 
         try:
             admitted = await self._writer.submit(
@@ -200,6 +217,13 @@ class Intake:
     def _fail(self, asked: Asked, error: BaseException) -> None:
         self._deliverer.release()
         asked.answered(None, error)
+
+
+def _full() -> BusyError:
+    return BusyError(
+        "open message limit reached (TAMQ_OPEN_MESSAGES_MAX)",
+        hint="'tamq endpoints' shows which session is not accepting messages",
+    )
 
 
 def _copied(error: BaseException) -> BaseException:

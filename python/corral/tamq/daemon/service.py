@@ -14,10 +14,10 @@ from corral.core import logs, sockets
 from corral.core.clock import SystemClock
 from corral.core.errors import ConfigError, CorralError, StorageError, UnavailableError
 from corral.core.notify import Notifier
-from corral.tamq.daemon import server as transport
+from corral.tamq.daemon import metrics
 from corral.tamq.daemon.capture import Capture
 from corral.tamq.daemon.handlers import Operations, TerminalCheck
-from corral.tamq.daemon.server import Limits, Server
+from corral.tamq.daemon.server import LINGERING_MAX, Handler, Limits, Server, listen
 from corral.tamq.delivery.deliverer import Deliverer
 from corral.tamq.delivery.endpoint_worker import Opener, Pace
 from corral.tamq.registry import Registry
@@ -91,7 +91,7 @@ def allow_connections(wanted: int) -> int:
     and sessions can still be looked at.
     """
     others = DESCRIPTORS_OWN + DESCRIPTORS_OF_SESSION * endpoints.ENDPOINTS_MAX
-    aim = wanted + transport.LINGERING_MAX + others
+    aim = wanted + LINGERING_MAX + others
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != resource.RLIM_INFINITY and soft < aim:
         with suppress(OSError, ValueError):
@@ -172,7 +172,7 @@ class Daemon:
         quick = None if self.capture.enabled else operations.quick
         server = Server(self._captured(operations), limits, quick)
         path = self.settings.socket
-        listener, self._inode = await asyncio.to_thread(transport.listen, path)
+        listener, self._inode = await asyncio.to_thread(listen, path)
         await server.start(listener)
         try:
             await self._work(stop, instance, server)
@@ -186,6 +186,7 @@ class Daemon:
                 group.create_task(self.deliverer.run()),
                 group.create_task(self._purge()),
                 group.create_task(self._watchdog()),
+                group.create_task(metrics.export(self.deliverer, self.settings.metrics_dir)),
                 group.create_task(self._keep_socket(server)),
             ]
             # What is there now stays: the collector need not look at it again. Open messages are
@@ -200,7 +201,7 @@ class Daemon:
             for task in tasks:
                 task.cancel()
 
-    def _captured(self, operations: Operations) -> transport.Handler:
+    def _captured(self, operations: Operations) -> Handler:
         if not self.capture.enabled:
             return operations.handle
 
@@ -223,7 +224,7 @@ class Daemon:
             try:
                 if await asyncio.to_thread(_inode_of, path) == self._inode:
                     continue
-                listener, self._inode = await asyncio.to_thread(transport.listen, path)
+                listener, self._inode = await asyncio.to_thread(listen, path)
             except CorralError as error:
                 if told != error.message:
                     told = error.message

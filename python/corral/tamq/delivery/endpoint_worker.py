@@ -10,26 +10,25 @@ the lease is over.
 import asyncio
 import json
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from corral.core import logs, procfs
 from corral.core.backoff import Backoff
 from corral.core.clock import Clock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
+from corral.core.sqlite import SqliteWriter
 from corral.tamq import crashpoints
-from corral.tamq.delivery.schedule import Known
-from corral.tamq.domain import StaleError
+from corral.tamq.delivery.schedule import Known, Schedule
+from corral.tamq.domain import StaleError, Times
 from corral.tamq.errors import NotFoundError
+from corral.tamq.protocol.requests import MessageId
 from corral.tamq.storage import messages
 from corral.tamq.storage.messages import Failure, Unsure
 from corral.tamq.storage.rows import Endpoint, Message
 from corral.tamq.terminal.base import Injection, Outcome, Readiness, Ready, Terminal, Wake
-
-if TYPE_CHECKING:
-    from corral.tamq.delivery.deliverer import Deliverer
 
 STORAGE_RETRY_S: Final = 1.0
 
@@ -47,10 +46,26 @@ class Pace:
     idle_look_s: float = 5.0
 
 
+class Owner(Protocol):
+    """The part of `Deliverer` that an endpoint worker uses."""
+
+    writer: SqliteWriter
+    clock: Clock
+    times: Times
+    pace: Pace
+    schedule: Schedule
+
+    def note(self, message: Message) -> None: ...
+    async def refresh(self, ident: MessageId) -> None: ...
+    async def endpoint_gone(self, endpoint_id: str, reason: str) -> None: ...
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None: ...
+    def attempt_ended(self, message: Message, injection: Injection) -> None: ...
+
+
 class Lane:
     """Delivers to one live endpoint until that is gone or the lane is stopped."""
 
-    def __init__(self, owner: "Deliverer", endpoint: Endpoint, open_terminal: Opener) -> None:
+    def __init__(self, owner: Owner, endpoint: Endpoint, open_terminal: Opener) -> None:
         self.endpoint = endpoint
         self.readiness = Readiness(Ready.BUSY, "not_looked_yet")
         self.readiness_since_ms = owner.clock.wall_ms()

@@ -8,7 +8,7 @@ import heapq
 from dataclasses import dataclass, field
 
 from corral.tamq import domain
-from corral.tamq.domain import Due, Progress, Times
+from corral.tamq.domain import Due, Times
 from corral.tamq.protocol.requests import MessageId
 from corral.tamq.storage.rows import Message
 
@@ -22,6 +22,7 @@ class Known:
     generation: int
     serial: int
     due: Due
+    due_at_ms: int = 0
 
 
 @dataclass
@@ -50,7 +51,9 @@ class Schedule:
             self._known.pop(row, None)
             return None
         what, at_ms, longest_ms = coming
-        self._known[row] = _known(message, progress, what)
+        self._known[row] = Known(
+            message.id, message.endpoint, progress.generation, progress.serial, what, at_ms
+        )
         left_ms = domain.left_ms(at_ms, longest_ms, wall_ms)
         if what is Due.ATTEMPT and left_ms == 0:
             return self._make_eligible(self._known[row])
@@ -89,6 +92,11 @@ class Schedule:
             heapq.heappop(queue)
         return None
 
+    def deferred_s(self, endpoint: int, wall_ms: int) -> int:
+        """Return how long the endpoint's next message has been due, or 0 if none is."""
+        head = self.head(endpoint)
+        return 0 if head is None else max(0, wall_ms - head.due_at_ms) // 1000
+
     def begun(self, endpoint: int) -> list[Known]:
         """Those that may be attempted at this endpoint now, and were attempted before."""
         found = (self._current(*one) for one in self._eligible.get(endpoint, []))
@@ -115,7 +123,3 @@ class Schedule:
     def _current(self, row: int, generation: int) -> Known | None:
         known = self._known.get(row)
         return known if known is not None and known.generation == generation else None
-
-
-def _known(message: Message, progress: Progress, due: Due) -> Known:
-    return Known(message.id, message.endpoint, progress.generation, progress.serial, due)

@@ -17,12 +17,14 @@ from corral.tamq.errors import IncompatibleProtocolError, InvalidRequestError, T
 PROTOCOL: Final = "0.1"
 BOUNDED_DELIVERY: Final = "bounded_delivery_ack_v1"
 IDEMPOTENT_SEND: Final = "idempotent_send_v1"
+SEND_PROBE: Final = "send_probe_v1"
 REQUIRED_CAPABILITIES: Final = frozenset({BOUNDED_DELIVERY, IDEMPOTENT_SEND})
 CAPABILITIES: Final = (
     BOUNDED_DELIVERY,
     IDEMPOTENT_SEND,
     "endpoint_resolution_v1",
     "operator_rebind_v1",
+    SEND_PROBE,
 )
 
 FRAME_MAX_BYTES: Final = 131_072

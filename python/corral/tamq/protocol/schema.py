@@ -48,6 +48,7 @@ _ENDPOINT_ID: Final = _text(frames.ID_MAX_BYTES)
 
 REQUESTS: Final[dict[str, dict[str, Any]]] = {
     "ping": _request("ping", {}),
+    "probe": _request("probe", {}),
     "endpoints": _request(
         "endpoints", {"repo": _text(frames.REPO_MAX_BYTES, optional=True), "cursor": _CURSOR}
     ),
@@ -182,6 +183,8 @@ ENDPOINT: Final = _object(
         "ready": _STRING,
         "ready_reason": _STRING,
         "ready_since": _TIME,
+        "deferred_s": _COUNT,
+        "overdue": {"type": "boolean"},
     },
     "endpoint_id", "repos", "profile", "terminal", "policy", "registered_at",
 )  # fmt: skip
@@ -230,6 +233,7 @@ ANSWERS: Final[dict[str, dict[str, Any]]] = {
         "instance",
         "capabilities",
     ),
+    "probe": _answer({}),
     "endpoints": _page("endpoints", ENDPOINT),
     "register": _answer(
         {**ENDPOINT["properties"], "existing": {"type": "boolean"}},

@@ -209,3 +209,9 @@ WHERE endpoint_id = :endpoint_id AND gone_at_ms IS NULL;
 -- name: endpoint_gone
 UPDATE endpoints SET gone_at_ms = :now_ms, gone_reason = :reason
 WHERE id = :id AND gone_at_ms IS NULL;
+
+-- name: delete_probe_message
+DELETE FROM messages WHERE id = :id;
+
+-- name: delete_probe_endpoint
+DELETE FROM endpoints WHERE id = :endpoint;

@@ -20,13 +20,13 @@ from typing import Self
 
 from corral.core import crashpoints
 from corral.local.servers.wait import until
+from corral.tamq.pty_host.emulator import Emulator
+from corral.tamq.pty_host.run import run
+from corral.tamq.pty_host.spawn import NotStartedError, Size, set_size
 from corral.tamq.terminal import open_terminal, process
 from corral.tamq.terminal.address import as_dict, parse
 from corral.tamq.terminal.base import Address, PtyAddress, Terminal
-from corral.tamq.terminal.emulator import Emulator
 from corral.tamq.terminal.profiles import BUILT_IN
-from corral.tamq.terminal.run import run
-from corral.tamq.terminal.spawn import NotStartedError, Size, set_size
 
 PATIENCE_S = 30.0
 ROOT = Path(__file__).resolve().parents[4]

@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers.wait import until_async
+from corral.tamq.pty_host.spawn import Size
 from corral.tamq.terminal import open_terminal, process
 from corral.tamq.terminal.attach import discover
 from corral.tamq.terminal.base import Outcome, Readiness, Ready, Terminal, Wake
 from corral.tamq.terminal.profiles import BUILT_IN
-from corral.tamq.terminal.spawn import Size
 from corral.tamq.terminal.text import render
 from tests.contract.tamq.terminal.conftest import StartTmux
 from tests.contract.tamq.terminal.hosted import PATIENCE_S, Hosted

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers.wait import until_async
+from corral.tamq.pty_host.spawn import Size, size_of
 from corral.tamq.terminal import process
 from corral.tamq.terminal.base import Outcome, Ready
-from corral.tamq.terminal.spawn import Size, size_of
 from corral.tamq.terminal.text import render
 from tests.contract.tamq.terminal.hosted import USUAL, Hosted, environment
 from tests.contract.tamq.terminal.panes import Agent, envelope, is_prompt, soon, wake

@@ -18,7 +18,8 @@ INTERNAL = {"hindered"}
 
 def reasons() -> set[str]:
     found: set[str] = set()
-    for file in set(FOLDER.glob("*.py")) - {FOLDER / "hostwire.py"}:  # which only passes them on
+    files = {*FOLDER.glob("*.py"), *FOLDER.with_name("pty_host").glob("*.py")}
+    for file in files - {FOLDER / "hostwire.py"}:  # which only passes them on
         for node in ast.walk(ast.parse(file.read_text())):
             match node:
                 case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), args=args):

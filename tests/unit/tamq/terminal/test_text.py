@@ -6,8 +6,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from corral.tamq.pty_host.emulator import Emulator
 from corral.tamq.terminal.base import Wake
-from corral.tamq.terminal.emulator import Emulator
 from corral.tamq.terminal.text import (
     SENDER_MAX_CHARS,
     harmless,

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from corral.local.servers.wait import until_true
-from corral.tamq.terminal.streams import (
+from corral.tamq.pty_host.streams import (
     NOT_STARTED,
     PENDING_MAX_BYTES,
     Inlet,

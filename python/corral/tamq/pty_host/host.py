@@ -15,6 +15,10 @@ from typing import Any, Final
 
 from corral.core.clock import mono_s
 from corral.tamq.errors import InvalidRequestError
+from corral.tamq.pty_host.emulator import Emulator
+from corral.tamq.pty_host.heldline import HeldLine
+from corral.tamq.pty_host.spawn import Size, Spawned, set_size
+from corral.tamq.pty_host.streams import NOT_STARTED, Inlet, Outlet
 from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal import hostwire, process
 from corral.tamq.terminal.base import (
@@ -24,12 +28,8 @@ from corral.tamq.terminal.base import (
     Ready,
     Wake,
 )
-from corral.tamq.terminal.emulator import Emulator
-from corral.tamq.terminal.heldline import HeldLine
 from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Sight
 from corral.tamq.terminal.profiles import Profile
-from corral.tamq.terminal.spawn import Size, Spawned, set_size
-from corral.tamq.terminal.streams import NOT_STARTED, Inlet, Outlet
 from corral.tamq.terminal.text import Paste
 
 KEY_SETTLE_MS: Final = 150  # from the person's last key until its echo must be on the screen

@@ -18,13 +18,13 @@ from typing import Any, Final
 
 from corral.core import logs, procfs, sockets
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.tamq.daemon import server as transport
+from corral.tamq.daemon.server import Server, listen
+from corral.tamq.pty_host.host import Host
+from corral.tamq.pty_host.spawn import Size, Spawned, exit_status, size_of, spawn
+from corral.tamq.pty_host.streams import reopen
 from corral.tamq.terminal import process
 from corral.tamq.terminal.base import Address, PtyAddress
-from corral.tamq.terminal.host import Host
 from corral.tamq.terminal.profiles import Profile
-from corral.tamq.terminal.spawn import Size, Spawned, exit_status, size_of, spawn
-from corral.tamq.terminal.streams import reopen
 
 HANGUP_AFTER_S: Final = 2.0  # from SIGTERM, which a shell ignores, to what it does not
 UNREGISTER_MAX_S: Final = 2.0
@@ -54,7 +54,7 @@ def run(command: Sequence[str], *, profile: Profile, runtime_dir: Path, register
     if not command:
         raise UsageError("no command to run", hint="tamq run --repo NAME -- COMMAND …")
     path = runtime_dir / f"pty-{os.getpid()}.sock"
-    listener, inode = transport.listen(path)
+    listener, inode = listen(path)
     settings = termios.tcgetattr(0) if os.isatty(0) else None
     try:
         child = spawn(command, _size(), settings)
@@ -87,7 +87,7 @@ def _raw(settings: list[Any] | None) -> Iterator[None]:
 async def _run(session: Session, listener: socket.socket, register: Register) -> int:
     person = (reopen(0, os.O_RDONLY), reopen(1, os.O_WRONLY))
     host = Host(session.child, session.profile, _size(), person, alone=session.settings is None)
-    server = transport.Server(host.handle)
+    server = Server(host.handle)
     await server.start(listener)
     _forward_signals(session, host)
     host.start()

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from corral.tamq.terminal.heldline import HeldLine
+from corral.tamq.pty_host.heldline import HeldLine
 
 IUTF8 = 0o40000
 KEYS = st.lists(

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.tamq.terminal.emulator import CARRY_MAX_CHARS, Emulator
+from corral.tamq.pty_host.emulator import CARRY_MAX_CHARS, Emulator
 from corral.tamq.terminal.screen import from_rows
 
 

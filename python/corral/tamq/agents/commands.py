@@ -1,0 +1,24 @@
+"""Build command lines that start Corral's programs from an agent's environment."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import corral
+
+
+def command(program: str) -> list[str]:
+    """Return a command line for `tamq` or `cowboy` that works from any directory.
+
+    PATH comes first: on NixOS it gives a path that survives an upgrade.
+    """
+    beside_us = str(Path(sys.argv[0]).absolute().parent)
+    if found := shutil.which(program) or shutil.which(program, path=beside_us):
+        return [str(Path(found).absolute())]
+    source = Path(corral.__file__).parents[1]
+    return ["env", f"PYTHONPATH={source}", sys.executable, "-P", "-m", f"corral.{program}.main"]
+
+
+def mcp_command(socket: Path) -> list[str]:
+    """Return the MCP server's command line. It names the socket: agents drop most variables."""
+    return [*command("tamq"), "--socket", str(socket), "mcp"]

@@ -1,0 +1,1 @@
+"""`tamq run`: host a program on a pseudo-terminal that TAMQ can write to."""
