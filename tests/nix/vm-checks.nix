@@ -53,9 +53,6 @@ let
         ++ only;
       }) (nodesOf (hostOf name));
       testScript = builtins.readFile (scripts + "/${name}.py");
-      # The project's own stage does both, with stricter rules.
-      skipLint = true;
-      skipTypeCheck = true;
     };
 in
 lib.genAttrs names scenario

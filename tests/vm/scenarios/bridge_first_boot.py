@@ -3,12 +3,10 @@
 Synapse is the real one, on SQLite.
 """
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import shlex
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
 
 REGISTRATION = "a2a-bridge-registration.service"
 SIDES = ["matrix-synapse.service", "a2a-bridge.service"]

@@ -1,12 +1,10 @@
 """SIGKILL of bridge, PostgreSQL and Synapse at random; every mention is answered once."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import os
 import random
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 BRIDGE, LEDGER, SYNAPSE = "a2a-bridge", "postgresql", "matrix-synapse"

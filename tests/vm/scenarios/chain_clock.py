@@ -1,10 +1,8 @@
 """The clock jumps, forward and back, while mentions are on the way: each has one end."""
 
-import json
-from typing import TYPE_CHECKING
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+import json
 
 UNITS = ["postgresql", "matrix-synapse", "redis-cowboy", "cowboy-runner-scout", "cowboy-scout"]
 UNITS += ["a2a-gateway", "a2a-bridge"]

@@ -3,12 +3,11 @@
 The machine has been started once, and nobody has spoken yet.
 """
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import shlex
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+from typing import Any
 
 TOKENS, GATEWAY, BRIDGE = "a2a-gateway-tokens.service", "a2a-gateway.service", "a2a-bridge.service"
 RUNNING = ["postgresql.service", "matrix-synapse.service", "redis-cowboy.service"]

@@ -1,12 +1,10 @@
 """SIGKILL of every service between a mention and its answer, of each twice, and of all at once."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import os
 import random
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 SERVERS = ("matrix-synapse", "postgresql", "redis-cowboy")

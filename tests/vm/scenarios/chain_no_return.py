@@ -1,10 +1,8 @@
 """A later release whose schemas the installed one cannot use: it refuses them, and says so."""
 
-import json
-from typing import TYPE_CHECKING
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+import json
 
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 SERVERS = ("postgresql", "matrix-synapse", "redis-cowboy")

@@ -4,13 +4,12 @@ Synapse is somebody else's, and stays. What an agent had begun before the backup
 again; what was begun after it may be, and is named.
 """
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import shlex
 from collections import Counter
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+from typing import Any
 
 SERVERS = ["postgresql", "matrix-synapse", "redis-cowboy"]
 SERVICES = ["cowboy-runner-scout", "cowboy-scout", "a2a-gateway", "a2a-bridge"]

@@ -3,11 +3,9 @@
 `chain_no_return` is about a release whose schema the installed one cannot use.
 """
 
-import json
-from typing import TYPE_CHECKING
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+import json
 
 SERVICES = ("a2a-bridge", "a2a-gateway", "cowboy-scout", "cowboy-runner-scout")
 SERVERS = ("postgresql", "matrix-synapse", "redis-cowboy")

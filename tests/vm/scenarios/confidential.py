@@ -1,10 +1,9 @@
 """No secret in an argument, an environment, the journal, or a file that is not there for it."""
 
-import json
-from typing import TYPE_CHECKING, Any
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+import json
+from typing import Any
 
 SECRETS = "/var/lib/cowboy/secrets"
 WORDS, CONTROL = "/run/words-real", "/run/words-control"

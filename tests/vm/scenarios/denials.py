@@ -1,10 +1,8 @@
 """Who may do what, inside and outside the namespace and as other users, and why not."""
 
-import shlex
-from typing import TYPE_CHECKING
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+import shlex
 
 SECRETS = "/var/lib/cowboy/secrets"
 INSIDE = "ip netns exec cowboy-ns"

@@ -1,9 +1,6 @@
 """First boot: secrets are made once, before all that needs them, and nobody else can read them."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 AGENTS = {"scout": ("a2a", "chat", "echo"), "smith": ("echo",)}
 DAEMONS = [f"cowboy-{agent}.service" for agent in AGENTS]

@@ -1,10 +1,8 @@
 """The disk is full: Redis stops, nothing that was acknowledged is lost, and all goes on later."""
 
-import json
-from typing import TYPE_CHECKING
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+import json
 
 UNITS = ("redis-cowboy", "cowboy-runner-scout", "cowboy-scout")
 RECORD = "/var/lib/corral-vm/record"

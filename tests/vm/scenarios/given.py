@@ -1,9 +1,6 @@
 """Secrets that are given as files, what of them reaches a run, and replacing one."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 NS = "agents-ns"
 UNITS = ["cowboy-ns", "cowboy-secrets", "redis-cowboy", "cowboy-runner-scout", "cowboy-scout"]
@@ -37,6 +34,7 @@ with subtest("a run has what is the agent's, and reaches what it may"):
     said = machine.succeed(f"{OUTBOX} | grep key=")
     assert "key=planted-in-a-variable file=planted-in-a-file user=scout" in said, said
     assert "services=0 allowed=yes other=no" in said, said
+
 
 with subtest("the Nix daemon, which would fetch anything for it, is out of its reach"):
     machine.succeed(

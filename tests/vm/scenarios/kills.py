@@ -1,12 +1,10 @@
 """SIGKILL of the daemon, the runner, Redis, all of them, at random while clients send."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import os
 import random
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 DAEMON, RUNNER, REDIS = "cowboy-scout", "cowboy-runner-scout", "redis-cowboy"

@@ -1,9 +1,6 @@
 """The network is restarted, the namespace is made anew, two are made at once."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 NS = "cowboy-ns"
 MEMBERS = ("redis-cowboy", "cowboy-scout", "cowboy-runner-scout")

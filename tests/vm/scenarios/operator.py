@@ -1,11 +1,9 @@
 """The operator's commands, as root from outside the namespace; faults that `doctor` must name."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import shlex
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
 
 SECRETS = "/var/lib/cowboy/secrets"
 

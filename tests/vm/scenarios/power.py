@@ -1,12 +1,10 @@
 """Power failures while clients send: the machine boots again from its disk, and nothing is lost."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import os
 import random
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 UNITS = ("redis-cowboy", "cowboy-runner-scout", "cowboy-scout")

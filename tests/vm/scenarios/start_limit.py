@@ -1,9 +1,6 @@
 """Kills in a row: no number of them makes systemd give a service up."""
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 UNITS = ("redis-cowboy", "cowboy-scout", "cowboy-runner-scout", "tamq-alice")
 # One more than the starts that systemd allows unless a unit says otherwise.

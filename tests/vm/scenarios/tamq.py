@@ -1,11 +1,10 @@
 """TAMQ is killed and restarted under live sessions; other users, and other TAMQs, stay out."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import shlex
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from tests.vm.names import machine, subtest
+from typing import Any
 
 UNIT, SESSIONS = "tamq-alice.service", "sessions-alice.service"
 EXPOSURE_MAX = 1.5

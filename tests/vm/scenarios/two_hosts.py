@@ -1,11 +1,10 @@
 """Bridge here, agents there: a killed worker, a cut network, a power failure; each is answered."""
 
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
 import json
 import os
-from typing import TYPE_CHECKING, Any
-
-if TYPE_CHECKING:
-    from tests.vm.names import agents, rooms, start_all, subtest
+from typing import Any
 
 SEED = int(os.environ.get("CORRAL_SEED", "1"))
 HERE = ("matrix-synapse", "postgresql", "a2a-bridge")
