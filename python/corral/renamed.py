@@ -163,6 +163,7 @@ RENAMED = {
     "local.wakes": "local.scenarios.wakes",
     "local.wakes_model": "local.checker.wakes",
     "local.workload": "local.stack.workload",
+    "overview.programs": "programs",
     "tamq.admission": "tamq.storage.admission",
     "tamq.ask": "tamq.cli.connect",
     "tamq.capture": "tamq.daemon.capture",

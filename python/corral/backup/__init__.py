@@ -1,10 +1,8 @@
-"""A whole host's state in one folder, and back: `corral backup` and `corral restore`.
+"""Back up a host's state into one folder, and restore it: `corral backup` and `corral restore`.
 
-Taken while everything runs, from where messages come to where they go: the bridge's ledger, the
-gateway's tasks, Redis, the ledgers of cowboy, the queues of TAMQ. So what a restored ledger hands
-on again, the one after it knows by its id already, and starts nothing twice.
+The services keep running. They are copied in the direction that messages travel: bridge, gateway,
+Redis, cowboy, TAMQ. If a restored service resends a message, the next one already knows its id.
 
-The other way answers come, and there the order is the wrong one: what cowboy has given to Redis,
-it does not give again. So gateway, Redis and cowboy are copied between two looks at Redis' log,
-and again if something was written meanwhile. When nothing was, the copies are of one moment.
+Replies travel the other way, and cowboy does not resend a reply that Redis has accepted. The copies
+of the gateway, Redis and cowboy are therefore retried until Redis had no write between them.
 """

@@ -1,4 +1,4 @@
-"""The commands `corral backup` and `corral restore`: for root, on a host of the NixOS modules."""
+"""The commands `corral backup` and `corral restore`."""
 
 import os
 from pathlib import Path
@@ -10,8 +10,8 @@ from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
 
 BLOCKED: Final = (
-    "If `cowboy status` shows a source as blocked, Redis knows of more than the ledger: read what"
-    " `cowboy adopt AGENT` says, and let it, or restore another backup."
+    "If `cowboy status` shows a source as blocked, Redis is newer than the ledger: run"
+    " `cowboy adopt AGENT` and follow its advice, or restore another backup."
 )
 folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path, file_okay=False))
 
@@ -21,11 +21,10 @@ folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path,
 @json_option
 @click.pass_obj
 def backup(output: Output, folder: Path) -> None:
-    """Write all state of this host's services into DIR, a new folder, while they run.
+    """Back up all services of this host into DIR.
 
-    The bridge's ledger, the gateway's tasks, Redis, cowboy's ledgers, the queues of TAMQ, and the
-    secrets and tokens that the host made. It holds what people said, and the secrets: keep it as
-    private as the host. For root, on a host of the NixOS modules.
+    DIR must be new or empty. The services keep running. The backup contains messages, secrets and
+    encryption keys: keep it as private as the host. Run it as root on a NixOS host.
 
     \b
     Example:
@@ -34,7 +33,7 @@ def backup(output: Output, folder: Path) -> None:
     from corral.backup import create
     from corral.backup.paths import Host
 
-    _only_root()
+    _prepare_process()
     done = create.make(Host(), folder.absolute(), _tell)
     text = f"{folder}: {len(done.files)} files"
     output.show({"path": str(folder), **done.model_dump(exclude={"format"})}, text)
@@ -42,39 +41,42 @@ def backup(output: Output, folder: Path) -> None:
 
 @click.command()
 @folder
-@click.option("--check", is_flag=True, help="Only read DIR, and say whether it is whole.")
-@click.option("--replace", is_flag=True, help="Take away what is there now: it is lost.")
+@click.option("--check", is_flag=True, help="Verify the checksums in DIR; restore nothing.")
+@click.option("--replace", is_flag=True, help="Overwrite existing state, which is lost.")
 @json_option
 @click.pass_obj
 def restore(output: Output, folder: Path, check: bool, replace: bool) -> None:
-    """Put what `corral backup` wrote into DIR back in its places, and say what comes next.
+    """Restore the backup in DIR.
 
-    Nothing is changed unless every file is what was written, no service runs, and, without
-    --replace, nothing is there. PostgreSQL must run. When it ends before its time, it is repeated
-    with --replace before anything is started. For root, on a host of the NixOS modules.
+    Stop the services first, but leave PostgreSQL running. Nothing is changed if a file is damaged,
+    a service is running, or state exists and --replace is not given. If a restore is interrupted,
+    repeat it with --replace before you start anything. Run it as root on a NixOS host.
 
     \b
     Examples:
       corral restore --check /var/backup/corral/monday
       corral restore /var/backup/corral/monday
     """
-    from corral.backup import restore as restoring
     from corral.backup.paths import Host
+    from corral.backup.restore import restore, verified
 
     if check:
-        found = restoring.verified(folder.absolute(), _tell)
-        output.show(found.model_dump(exclude={"format"}), f"{folder} is whole")
+        found = verified(folder.absolute(), _tell)
+        output.show(found.model_dump(exclude={"format"}), f"{folder} is intact")
         return
-    _only_root()
-    commands = restoring.restore(Host(), folder.absolute(), _tell, replace=replace)
+    _prepare_process()
+    commands = restore(Host(), folder.absolute(), _tell, replace=replace)
     lines = ["Next:", *(f"  {one}" for one in commands), BLOCKED]
     output.show({"restored": str(folder), "next": commands}, "\n".join(lines))
 
 
-def _only_root() -> None:
+def _prepare_process() -> None:
     if os.geteuid() != 0:
-        raise UsageError("only root can", hint="it reads and writes what belongs to every service")
+        raise UsageError("this command needs the files of every service", hint="run it as root")
+    from corral.backup.paths import Host
+
     os.umask(0o077)
+    os.environ["PATH"] = Host().search_path(os.environ.get("PATH", os.defpath))
 
 
 def _tell(line: str) -> None:

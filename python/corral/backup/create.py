@@ -1,4 +1,4 @@
-"""`corral backup`: everything of the host that a message may be in, into one folder."""
+"""Create a backup of every service that stores messages."""
 
 import asyncio
 import contextlib
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from corral import __version__
+from corral import __version__, programs
 from corral.backup import disk, manifest, postgres, redis_aof
 from corral.backup.manifest import File, Manifest, Owner, Taken
 from corral.backup.paths import (
@@ -24,7 +24,6 @@ from corral.backup.paths import (
 )
 from corral.backup.redis_aof import Moment
 from corral.core.errors import StorageError, UnavailableError, UsageError
-from corral.overview import programs
 
 DUMP: Final = "ledger.dump"
 BACKUPS: Final = "backups"  # where programs put their copies, in the service's own folder
@@ -34,14 +33,20 @@ Tell = Callable[[str], None]
 
 
 def make(host: Host, target: Path, tell: Tell) -> Manifest:
-    """Takes the backup. `UsageError` for a folder that is not empty."""
+    """Create the backup. Raises `UsageError` if the folder is not empty."""
     places = host.places()
     if not places:
-        raise UnavailableError("no service is here", hint="of a host that the NixOS modules set up")
+        raise UnavailableError(
+            "no Corral service is configured in /etc",
+            hint="run this on a host with the NixOS modules",
+        )
     _empty(target)
     taking = Taking(host, target, tell, places)
     taking.bridge()
-    one_moment = taking.together() if REDIS in places or GATEWAY in places else True
+    one_moment = taking.together()
+    if host.agents and not host.has_redis:
+        tell("skipped Redis, which is external: back it up separately")
+        one_moment = False
     taking.rest()
     done = Manifest(
         corral=__version__,
@@ -61,7 +66,7 @@ def _empty(target: Path) -> None:
     try:
         target.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(target.iterdir()):
-            raise UsageError(f"{target} is not empty", hint="name a folder that is not there yet")
+            raise UsageError(f"{target} is not empty", hint="choose a new or empty folder")
         target.chmod(0o700)
     except OSError as error:
         raise StorageError(f"{target}: {error.strerror}") from error
@@ -69,7 +74,7 @@ def _empty(target: Path) -> None:
 
 @dataclass
 class Taking:
-    """One backup while it is made."""
+    """A backup in progress."""
 
     host: Host
     target: Path
@@ -80,17 +85,17 @@ class Taking:
     folders: dict[str, list[Owner]] = field(default_factory=dict)
     kept: dict[str, File] = field(default_factory=dict)
 
-    # ---- in the order of the way ---------------------------------------------------------
+    # ---- in message order ----------------------------------------------------------------
 
     def bridge(self) -> None:
         if not self.host.has_bridge:
             return
         address = self.host.ledger
         if not postgres.is_local(address):
-            self.tell("the bridge's ledger is elsewhere: a dump of it must be older than this")
+            self.tell("skipped the bridge's ledger, which is elsewhere: dump it before each backup")
             return
         self._folder(BRIDGE)
-        # Read only, as the bridge's user, who has none of it as a file.
+        # pg_dump runs as the bridge's user and writes to our descriptor.
         with (self.target / BRIDGE / DUMP).open("xb") as file:
             postgres.dump(address, self.host.bridge_user, file)
             os.fsync(file.fileno())
@@ -100,7 +105,7 @@ class Taking:
         self._took(BRIDGE, size)
 
     def together(self) -> bool:
-        """Gateway, Redis and cowboy; whether nothing was written to Redis meanwhile."""
+        """Copy the gateway, Redis and cowboy. Returns whether the copies are consistent."""
         for number in range(1, MOMENT_TRIES + 1):
             with contextlib.ExitStack() as held:
                 before = self._moment(held)
@@ -112,8 +117,8 @@ class Taking:
                     self._append_only(moment)
             if same:
                 return True
-            self.tell(f"Redis was written to meanwhile: try {number} of {MOMENT_TRIES}")
-        self.tell("answers that were given in these seconds may be missing: see the how-to page")
+            self.tell(f"Redis was written to meanwhile: attempt {number} of {MOMENT_TRIES}")
+        self.tell("replies sent during the backup may be missing: repeat it at a quieter time")
         return False
 
     def rest(self) -> None:
@@ -138,7 +143,7 @@ class Taking:
         self._took(place.name, sum(sizes), moment.at)
 
     def _databases(self, names: Sequence[str]) -> None:
-        """Their own programs make the copies, side by side; what they made is moved."""
+        """Have each service copy its database, in parallel, and collect the copies."""
         for name, path in zip(names, _copies(self.host, names), strict=True):
             place = self.places[name]
             if path.parent != place.folder / BACKUPS:
@@ -164,7 +169,7 @@ class Taking:
     def _keep(
         self, place: Place, name: str, file: BinaryIO, owner: Owner, most: int = disk.ALL
     ) -> int:
-        """Copies it into the backup, in place of what an earlier try left; its size."""
+        """Copy a file into the backup, replacing an earlier attempt. Returns its size."""
         folder = self._folder(place.name)
         self.folders[place.name] = [disk.owner_of(one) for one in place.folders]
         (folder / name).unlink(missing_ok=True)
@@ -184,8 +189,8 @@ class Taking:
 
 
 def _copies(host: Host, names: Sequence[str]) -> list[Path]:
-    """Where the services' programs put copies. `UnavailableError` when one made none."""
-    # Of the host, and not of whoever calls.
+    """Run the services' backup commands and return their files. Raises `UnavailableError`."""
+    # Use the host's TAMQ settings, not the caller's.
     shell = {key: text for key, text in os.environ.items() if not key.startswith("TAMQ_")}
     variables = shell | programs.of_host(host.etc)
     variables.pop("TAMQ_SOCKET", None)
@@ -197,7 +202,7 @@ def _copies(host: Host, names: Sequence[str]) -> list[Path]:
 
 
 def _program(name: str) -> tuple[programs.Program, tuple[str, ...]]:
-    """What is asked for a copy, and in which words."""
+    """The program and arguments that back up a part."""
     cowboy, tamq, _, gateway = programs.PROGRAMS
     if name == GATEWAY:
         return gateway, ("backup",)
@@ -214,6 +219,6 @@ async def _copy(
     if answer.data is None:
         raise UnavailableError(
             f"{program.name} {' '.join(words)}: {answer.trouble}",
-            hint="a backup is taken while everything runs: corral doctor",
+            hint="every service must be running; check with corral doctor",
         )
     return Path(str(answer.data.get("path")))

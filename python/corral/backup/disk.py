@@ -1,6 +1,6 @@
-"""Files of services, as root takes and puts them: by open folders, and never through a link.
+"""Read and write services' files as root, relative to open folders and never through a symlink.
 
-A service's user may put anything into its folder, a link to somebody else's file, too.
+A service's user can put a link to someone else's file into its own folder.
 """
 
 import contextlib
@@ -23,7 +23,7 @@ ALL: Final = 1 << 62
 
 @contextlib.contextmanager
 def opened(folder: Path, *below: str) -> Iterator[int]:
-    """A folder of a service, or one below it."""
+    """Open a service's folder, or a subfolder, and yield the descriptor."""
     with _faults(folder), contextlib.ExitStack() as stack:
         found = os.open(folder, FOLDER_FLAGS)
         stack.callback(os.close, found)
@@ -34,7 +34,7 @@ def opened(folder: Path, *below: str) -> Iterator[int]:
 
 
 def owner_of(path: Path) -> Owner:
-    """Of a file or folder that is there."""
+    """The user, group and mode of an existing file or folder."""
     with _faults(path):
         found = path.lstat()
     try:
@@ -44,27 +44,29 @@ def owner_of(path: Path) -> Owner:
             mode=f"{stat.S_IMODE(found.st_mode):04o}",
         )
     except KeyError:
-        raise StorageError(f"{path} belongs to nobody who has a name") from None
+        raise StorageError(f"{path} belongs to a uid or gid without a name") from None
 
 
 def ids_of(owner: Owner) -> tuple[int, int]:
-    """`ConfigError` when this host does not have them."""
+    """The uid and gid. Raises `ConfigError` if this host lacks the user or group."""
     try:
         return pwd.getpwnam(owner.user).pw_uid, grp.getgrnam(owner.group).gr_gid
     except KeyError as error:
         raise ConfigError(
             f"this host has no user or group {error.args[0]}",
-            hint="is it the configuration of the host that the backup is of?",
+            hint="switch to the configuration of the backed-up host first",
         ) from None
 
 
 def take(name: str, folder: int, uid: int | None = None) -> BinaryIO:
-    """A regular file of a folder, to be read; with `uid`, of that user alone."""
+    """Open a regular file for reading. With `uid`, it must belong to that user."""
     descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
     found = os.fstat(descriptor)
     if not stat.S_ISREG(found.st_mode) or uid not in {None, found.st_uid}:
         os.close(descriptor)
-        raise StorageError(f"{name} is not what it should be", hint="who put it there?")
+        raise StorageError(
+            f"{name} is not a regular file of the service's user", hint="inspect it and remove it"
+        )
     return os.fdopen(descriptor, "rb")
 
 
@@ -81,7 +83,7 @@ def keep(source: BinaryIO, target: Path, owner: Owner, most: int = ALL) -> File:
 
 
 def put(source: Path, name: str, folder: int, owner: Owner) -> None:
-    """Writes a file of the backup into a folder: whole, in place of what has the name."""
+    """Restore one file atomically, replacing any file of that name."""
     uid, gid = ids_of(owner)
     partial = f".{name}.partial"
     with contextlib.suppress(FileNotFoundError):
@@ -103,7 +105,7 @@ def put(source: Path, name: str, folder: int, owner: Owner) -> None:
 
 
 def made(folder: Path, owner: Owner) -> None:
-    """Makes a folder as it was; what is above and missing is root's, as systemd makes it."""
+    """Create a folder with its recorded owner. Missing parents belong to root."""
     with _faults(folder):
         folder.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -117,7 +119,7 @@ def made(folder: Path, owner: Owner) -> None:
 
 
 def listed(folder: Path) -> list[str]:
-    """The names in it; none when it is not there."""
+    """The names in a folder; empty if it does not exist."""
     with _faults(folder):
         try:
             return sorted(one.name for one in folder.iterdir())
@@ -126,7 +128,7 @@ def listed(folder: Path) -> list[str]:
 
 
 def unlink(name: str, folder: int) -> None:
-    """Whether it is there or not."""
+    """Remove a file if it exists."""
     with contextlib.suppress(FileNotFoundError):
         os.unlink(name, dir_fd=folder)
 

@@ -1,7 +1,4 @@
-"""What a backup says of itself: `manifest.json`, which is written last, and its own digest.
-
-A folder without both is no backup: the program that made it was ended before its time.
-"""
+"""A backup's `manifest.json` and its checksum. They are written last and mark it as complete."""
 
 import hashlib
 import os
@@ -26,7 +23,7 @@ class Described(BaseModel):
 
 
 class Owner(Described):
-    """By names: another host has other numbers."""
+    """Stored by name, because numeric ids differ between hosts."""
 
     user: str
     group: str
@@ -34,7 +31,7 @@ class Owner(Described):
 
 
 class File(Owner):
-    """`bytes` and `sha256` are those of the copy; the rest is what it will be again."""
+    """The size and checksum of a copy, with the owner and mode to restore."""
 
     bytes: int = Field(ge=0)
     sha256: str = Field(pattern=r"^[0-9a-f]{64}$")
@@ -48,7 +45,7 @@ class Taken(Described):
 
 
 class Manifest(Described):
-    """`one_moment`: gateway, Redis and cowboy are of one moment."""
+    """`one_moment`: the copies of the gateway, Redis and cowboy are consistent."""
 
     format: Literal[1] = 1
     corral: str
@@ -66,7 +63,7 @@ def now() -> str:
 
 
 def write(folder: Path, manifest: Manifest) -> None:
-    """Durable, and whole or not there."""
+    """Write the manifest atomically and durably."""
     text = manifest.model_dump_json(indent=1).encode() + b"\n"
     digest = f"{hashlib.sha256(text).hexdigest()}  {FILE}\n".encode()
     for name, content in ((DIGEST, digest), (FILE, text)):
@@ -80,31 +77,31 @@ def write(folder: Path, manifest: Manifest) -> None:
 
 
 def read(folder: Path) -> Manifest:
-    """`StorageError` when there is none that can be believed."""
+    """Raises `StorageError` if the manifest is missing or damaged."""
     try:
         text = (folder / FILE).read_bytes()
         digest = (folder / DIGEST).read_text(encoding="ascii")
     except FileNotFoundError as error:
         raise StorageError(
             f"{folder}: there is no {Path(str(error.filename)).name}",
-            hint="a backup that did not end has none: make another, or take an older one",
+            hint="the backup is incomplete; use another one",
         ) from None
     except (OSError, ValueError) as error:
         raise StorageError(f"{folder}: {FILE} cannot be read: {type(error).__name__}") from error
     if digest.split() != [hashlib.sha256(text).hexdigest(), FILE]:
-        raise _damaged(folder / FILE, "it is not what its digest says")
+        raise _damaged(folder / FILE, "its SHA-256 does not match")
     try:
         return Manifest.model_validate_json(text)
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
         where = ".".join(str(one) for one in first["loc"])
         raise StorageError(
-            f"{folder / FILE}: {where}: {first['msg']}", hint="was it made by another release?"
+            f"{folder / FILE}: {where}: {first['msg']}", hint="use the release that created it"
         ) from None
 
 
 def verify(folder: Path, manifest: Manifest) -> None:
-    """Reads every file. `StorageError` names the first that is not what was written."""
+    """Check every file. Raises `StorageError` for the first damaged one."""
     for name, file in manifest.files.items():
         path = folder / name
         try:
@@ -114,7 +111,7 @@ def verify(folder: Path, manifest: Manifest) -> None:
         if size != file.bytes:
             raise _damaged(path, f"it has {size} bytes, and had {file.bytes}")
         if digest != file.sha256:
-            raise _damaged(path, "its SHA-256 is another")
+            raise _damaged(path, "its SHA-256 does not match")
 
 
 def measured(path: Path) -> tuple[int, str]:
@@ -138,6 +135,6 @@ def sync(folder: Path) -> None:
 def _damaged(path: Path, what: str) -> StorageError:
     return StorageError(
         f"{path} is damaged: {what}",
-        hint="nothing of this backup is restored; take another one",
+        hint="nothing was restored; use another backup",
         ids={"path": str(path)},
     )

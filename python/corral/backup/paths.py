@@ -1,6 +1,7 @@
-"""Where the state of each service is on a host that the NixOS modules set up."""
+"""The state folders and units of a host that uses the NixOS modules."""
 
 import json
+import os
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import Any, Final
 
 BRIDGE: Final = "bridge"
 BRIDGE_TOKENS: Final = "bridge-tokens"
+BRIDGE_SECRETS: Final = ("as-token", "hs-token", "encryption-key")
 GATEWAY: Final = "gateway"
 GATEWAY_TOKENS: Final = "gateway-tokens"
 REDIS: Final = "redis"
@@ -19,11 +21,10 @@ APPEND_ONLY: Final = "appendonlydir"
 
 @dataclass(frozen=True)
 class Place:
-    """A folder of the host that is kept under `name` in a backup.
+    """A folder that a backup stores under `name`.
 
-    `database`: the file in it that is one of ours, of which a program makes the copy. `names`:
-    those of its files that are copied as they are, if they are there. `above`: a folder that
-    belongs to the service, too, if `folder` is only a part of it.
+    `database` is copied by the service's own backup command. `names` are copied directly, if they
+    exist. `above` is a parent folder that also belongs to the service.
     """
 
     name: str
@@ -34,13 +35,13 @@ class Place:
 
     @property
     def folders(self) -> list[Path]:
-        """All that belong to the service, the upper one first."""
+        """The service's folders, parent first."""
         return [self.folder] if self.above is None else [self.above, self.folder]
 
 
 @dataclass(frozen=True)
 class Host:
-    """This host, by what is in `/etc`; `lib` is where systemd keeps the state of services."""
+    """A host as configured in `etc`. `lib` is the root of systemd's state directories."""
 
     etc: Path = Path("/etc")
     lib: Path = Path("/var/lib")
@@ -55,6 +56,16 @@ class Host:
         return (self.etc / "a2a-gateway/settings.json").is_file()
 
     @property
+    def has_redis(self) -> bool:
+        return bool(self.agents) and not (self.etc / "cowboy/external-redis").exists()
+
+    def search_path(self, inherited: str) -> str:
+        """A PATH that finds the services' programs and pg_dump, even from a bare systemd unit."""
+        listed = self.etc / "corral/path"
+        folders = listed.read_text(encoding="utf-8").splitlines() if listed.is_file() else []
+        return os.pathsep.join(filter(None, [*folders, inherited]))
+
+    @property
     def agents(self) -> list[str]:
         return sorted(file.parent.name for file in (self.etc / "cowboy").glob("*/sources.json"))
 
@@ -64,12 +75,12 @@ class Host:
 
     @property
     def ledger(self) -> str:
-        """The address of the bridge's ledger; empty when it is elsewhere, with a secret."""
+        """The URL of the bridge's ledger; empty if it is given as a secret."""
         return str(_settings(self.etc / "a2a-bridge/settings.json").get("database", ""))
 
     @property
     def secrets(self) -> list[Path]:
-        """Those that the host made; what was given as a file is its giver's to keep."""
+        """The secrets that the host generated. Files supplied by the operator are left out."""
         table = self.etc / "cowboy/secrets.list"
         if not table.is_file():
             return []
@@ -77,18 +88,18 @@ class Host:
         return [Path(row[1]) for row in rows if len(row) == 3 and row[2] == "made"]
 
     def places(self) -> dict[str, Place]:
-        """By name, in the order in which they are taken; the bridge's ledger is none of them."""
+        """The folders by name, in backup order. The bridge's ledger is handled separately."""
         return {one.name: one for one in self._places()}
 
     def _places(self) -> Iterator[Place]:
         if self.has_bridge:
-            yield Place(BRIDGE_TOKENS, self.lib / "a2a-bridge", names=("as-token", "hs-token"))
+            yield Place(BRIDGE_TOKENS, self.lib / "a2a-bridge", names=BRIDGE_SECRETS)
         if self.has_gateway:
             settings = _settings(self.etc / "a2a-gateway/settings.json")
             yield Place(GATEWAY, Path(settings["state_dir"]), "gateway.db")
             clients = tuple(sorted(settings["clients"]))
             yield Place(GATEWAY_TOKENS, self.lib / "a2a-gateway-tokens", names=clients)
-        if self.agents:
+        if self.has_redis:
             above = self.lib / "redis-cowboy"
             yield Place(REDIS, above / APPEND_ONLY, above=above)
         for agent in self.agents:
@@ -102,14 +113,15 @@ class Host:
             yield Place(SECRETS, self.secrets[0].parent, names=names)
 
     def makers(self) -> list[str]:
-        """Units that make what is missing of tokens and secrets, and tell others of them."""
+        """Units that generate missing secrets and distribute them."""
         found = ["cowboy-secrets"] if self.agents else []
         found += ["a2a-gateway-tokens"] if self.has_gateway else []
         return found + (["a2a-bridge-registration"] if self.has_bridge else [])
 
     def services(self) -> list[str]:
-        """Units that write what is restored, or act when it changes."""
-        found = ["cowboy-rotate.path", "redis-cowboy"] if self.agents else []
+        """Units that must be stopped during a restore."""
+        found = ["cowboy-rotate.path"] if self.agents else []
+        found += ["redis-cowboy"] if self.has_redis else []
         for agent in self.agents:
             found += [f"cowboy-runner-{agent}", f"cowboy-{agent}"]
         found += [f"tamq-{user}" for user in self.tamq_users]

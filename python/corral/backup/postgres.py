@@ -1,6 +1,6 @@
-"""The bridge's ledger, by PostgreSQL's own programs, as the bridge's user: no secret is needed.
+"""Dump and restore the bridge's ledger with PostgreSQL's tools, run as the bridge's user.
 
-What they print may quote rows, so it is looked at and not shown.
+Their error output may quote rows, so it is never shown.
 """
 
 import contextlib
@@ -23,12 +23,12 @@ THERE: Final = "is PostgreSQL running, with the bridge's database? systemctl sta
 
 
 def is_local(address: str) -> bool:
-    """Whether it says where a ledger is without a secret. Pure."""
+    """Whether the URL is set and needs no password."""
     return bool(address) and urlsplit(address).password is None and "password" not in address
 
 
 def dump(address: str, user: str, file: BinaryIO) -> None:
-    """One moment of it, while others write."""
+    """Write a consistent snapshot while the bridge runs."""
     argv = ["pg_dump", "--format=custom", "--no-password", f"--dbname={address}"]
     with _popen(argv, subprocess.DEVNULL, file, user=user) as done:
         done.wait(TIMEOUT_S)
@@ -37,7 +37,7 @@ def dump(address: str, user: str, file: BinaryIO) -> None:
 
 
 def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
-    """In one transaction. `StorageError` when something is there that may not be replaced."""
+    """Restore in one transaction. Without `replace`, existing tables raise `StorageError`."""
     psql = ["psql", "--no-psqlrc", "--quiet", "--no-password", "--set=ON_ERROR_STOP=1"]
     with (
         source.open("rb") as archive,
@@ -47,7 +47,7 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
         ) as server,
         _popen(["pg_restore", "--file=-"], archive, subprocess.PIPE) as script,
     ):
-        with contextlib.suppress(BrokenPipeError):  # it has ended, and its status says why
+        with contextlib.suppress(BrokenPipeError):  # psql exited; its status is checked below
             _feed(server.stdin, script, replace=replace)
         server.wait(TIMEOUT_S)
         script.kill()
@@ -56,7 +56,7 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
     if EXISTS in words and not replace:
         raise StorageError(
             "the bridge's ledger is not empty",
-            hint="--replace takes the backup's in its place; what is in it now is lost",
+            hint="use --replace to overwrite it; its contents will be lost",
         )
     if server.returncode or script.returncode:
         ended = f"psql ended with {server.returncode}, pg_restore with {script.returncode}"
@@ -64,7 +64,7 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
 
 
 def _feed(into: Any, script: "subprocess.Popen[bytes]", *, replace: bool) -> None:
-    """Half a script is never committed: only who knows that it is whole says so."""
+    """Pipe the script to psql, and commit only if pg_restore produced all of it."""
     with into:
         into.write(b"BEGIN;\n" + (EMPTY if replace else b""))
         source: Any = script.stdout

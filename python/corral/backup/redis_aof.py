@@ -1,8 +1,7 @@
-"""Redis' append-only files, as they are at one moment, while Redis writes.
+"""Snapshot Redis' append-only files while Redis writes.
 
-Its manifest names the files that count: one that Redis made when it rewrote its log, and what was
-appended since. Nothing of them changes but the end of the last one, so the moment is their sizes;
-the copy of it may be made later. A rewrite removes files, but not from whoever has them open.
+Redis' manifest lists a base file and its increments. They only grow, so their sizes define a
+snapshot that can be copied later. A rewrite deletes files, but open descriptors keep them readable.
 """
 
 import contextlib
@@ -19,12 +18,12 @@ from corral.core.errors import StorageError
 MANIFEST: Final = ".manifest"
 UNFINISHED: Final = "temp"
 TRIES: Final = 20
-COUNTED: Final = {"b", "i"}  # a base, and what was appended; the rest is to be removed
+COUNTED: Final = {"b", "i"}  # base and incremental files
 
 
 @dataclass(frozen=True)
 class Moment:
-    """`sizes` by name; equal ones mean that nothing was written between."""
+    """A snapshot. Two are equal if Redis wrote nothing between them."""
 
     name: str
     manifest: bytes
@@ -34,7 +33,7 @@ class Moment:
 
 
 def at_this_moment(folder: Path, held: contextlib.ExitStack) -> Moment:
-    """What counts now; its files are open as long as `held` is."""
+    """Take a snapshot. Its files stay open until `held` is closed."""
     for _ in range(TRIES):
         with disk.opened(folder) as place, contextlib.ExitStack() as trying:
             name = _manifest(folder)
@@ -47,17 +46,19 @@ def at_this_moment(folder: Path, held: contextlib.ExitStack) -> Moment:
             if text == _read(name, place):
                 held.enter_context(trying.pop_all())
                 return Moment(name, manifest_of(text), sizes, files)
-    raise StorageError(f"{folder}: it changes all the time", hint="try again")
+    raise StorageError(
+        f"{folder}: Redis rewrote its files {TRIES} times in a row", hint="try again"
+    )
 
 
 def counted(manifest: bytes) -> list[str]:
-    """The names of the files that count, in order. Pure."""
+    """The names of the base and incremental files, in order."""
     rows = [_row(line) for line in manifest.decode("utf-8", "replace").splitlines()]
     return [row["file"] for row in rows if row.get("type") in COUNTED and _is_name(row["file"])]
 
 
 def manifest_of(manifest: bytes) -> bytes:
-    """It, without the files that do not count: they are in no copy. Pure."""
+    """The manifest without its history files, which are not copied."""
     lines = manifest.decode("utf-8", "replace").splitlines(keepends=True)
     return "".join(line for line in lines if _row(line).get("type") in COUNTED).encode()
 
@@ -82,6 +83,6 @@ def _manifest(folder: Path) -> str:
     if len(found) != 1:
         raise StorageError(
             f"{folder}: Redis has no append-only files there",
-            hint="Redis 7 or later with appendonly yes has: is it running?",
+            hint="check that Redis 7 or later is running with appendonly yes",
         )
     return found[0]

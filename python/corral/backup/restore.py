@@ -1,4 +1,4 @@
-"""`corral restore`: a backup back into its places, while no service of it runs."""
+"""Restore a backup while the services are stopped."""
 
 import subprocess
 from collections.abc import Callable, Sequence
@@ -20,17 +20,17 @@ Tell = Callable[[str], None]
 
 
 def verified(source: Path, tell: Tell) -> Manifest:
-    """What the backup says of itself, after every file was read. `StorageError`."""
+    """Check every file and return the manifest. Raises `StorageError`."""
     found = manifest.read(source)
     manifest.verify(source, found)
     size = sum(file.bytes for file in found.files.values())
-    tell(f"{len(found.files)} files, {size:,} bytes: each is what was written on {found.ended}")
-    tell(f"of the host {found.host}, by corral {found.corral} (this is {__version__})")
+    tell(f"{len(found.files)} files, {size:,} bytes: checksums match the backup of {found.ended}")
+    tell(f"created on {found.host} by corral {found.corral} (this is {__version__})")
     return found
 
 
 def restore(host: Host, source: Path, tell: Tell, *, replace: bool = False) -> list[str]:
-    """Puts everything back; the commands that come next. Nothing is changed when it refuses."""
+    """Restore everything and return the commands to run next. A refusal changes nothing."""
     found = verified(source, tell)
     restoring = Restoring(host, source, tell, found, replace)
     restoring.refuse()
@@ -41,7 +41,7 @@ def restore(host: Host, source: Path, tell: Tell, *, replace: bool = False) -> l
 
 
 def following(host: Host) -> list[str]:
-    """What is done after a restore, in this order. Pure but for the host's files."""
+    """The commands to run after a restore, in order."""
     commands = [f"systemctl restart {' '.join(host.makers())}"] if host.makers() else []
     commands.append(f"systemctl start {' '.join(host.services())}")
     return [*commands, "corral doctor"]
@@ -49,7 +49,7 @@ def following(host: Host) -> list[str]:
 
 @dataclass(frozen=True)
 class Restoring:
-    """One backup while it is put back."""
+    """A restore in progress."""
 
     host: Host
     source: Path
@@ -58,13 +58,13 @@ class Restoring:
     replace: bool
 
     def refuse(self) -> None:
-        """For every reason that is known before anything is changed."""
+        """Raise if any precondition fails."""
         places = self.host.places()
         unknown = sorted(self.found.folders.keys() - places.keys())
         if unknown or (self._has_ledger and not postgres.is_local(self.host.ledger)):
             raise ConfigError(
-                f"the backup has {', '.join(unknown or [BRIDGE])}, which this host has not",
-                hint="is it the configuration of the host that the backup is of?",
+                f"the backup has {', '.join(unknown or [BRIDGE])}, which this host lacks",
+                hint="switch to the configuration of the backed-up host first",
             )
         for owner in [one for several in self.found.folders.values() for one in several]:
             disk.ids_of(owner)
@@ -72,12 +72,12 @@ class Restoring:
             disk.ids_of(file)
         if running := working(self.host.services()):
             names = " ".join(running)
-            raise UsageError(f"{names}: still there", hint=f"systemctl stop {names}")
+            raise UsageError(f"{names}: still running", hint=f"systemctl stop {names}")
         there = [place.folder for name in self.found.folders if _is_there(place := places[name])]
         if there and not self.replace:
             raise StorageError(
-                f"there is something already: {', '.join(map(str, there))}",
-                hint="--replace takes the backup's in its place; what is there now is lost",
+                f"state already exists in {', '.join(map(str, there))}",
+                hint="use --replace to overwrite it; it will be lost",
             )
 
     @property
@@ -88,14 +88,14 @@ class Restoring:
         if self._has_ledger:
             dump = self.source / BRIDGE / DUMP
             postgres.restore(self.host.ledger, self.host.bridge_user, dump, replace=self.replace)
-            self.tell(f"{BRIDGE}: its ledger")
+            self.tell(f"{BRIDGE}: ledger restored")
 
     def place(self, place: Place) -> None:
         for path, owner in zip(place.folders, self.found.folders[place.name], strict=True):
             disk.made(path, owner)
         with disk.opened(place.folder) as folder:
             if place.database:
-                # What SQLite left beside another database would be taken for this one's.
+                # SQLite would apply a leftover journal to the restored database.
                 for suffix in BESIDE:
                     disk.unlink(f"{place.database}{suffix}", folder)
             if place.name == REDIS:
@@ -106,7 +106,7 @@ class Restoring:
         self.tell(f"{place.name}: {place.folder}")
 
     def _files(self, name: str) -> list[tuple[str, File]]:
-        """Of a place; the one that names others comes last."""
+        """The files of one part, with Redis' manifest last."""
         found = [
             (path.removeprefix(f"{name}/"), file)
             for path, file in self.found.files.items()
@@ -116,7 +116,7 @@ class Restoring:
 
 
 def working(units: Sequence[str]) -> list[str]:
-    """Those that run, or will by themselves. `UnavailableError` when systemd cannot be asked."""
+    """The units that are running or restarting. Raises `UnavailableError` without systemd."""
     if not units:
         return []
     argv = ["systemctl", "show", "--property=ActiveState", "--value", *units]
@@ -125,15 +125,15 @@ def working(units: Sequence[str]) -> list[str]:
             argv, capture_output=True, text=True, timeout=SYSTEMCTL_TIMEOUT_S, check=True
         )
     except (OSError, subprocess.SubprocessError) as error:
-        raise UnavailableError(f"systemctl cannot be asked: {type(error).__name__}") from None
+        raise UnavailableError(f"systemctl show failed: {type(error).__name__}") from None
     states = done.stdout.split()
     if len(states) != len(units):
-        raise UnavailableError("systemctl did not say of each unit how it is")
+        raise UnavailableError("systemctl show did not report the state of every unit")
     return [unit for unit, state in zip(units, states, strict=True) if state not in ENDED]
 
 
 def _is_there(place: Place) -> bool:
-    """Something that a restore would take away; tokens and secrets are made by every start."""
+    """Whether a restore would overwrite data. Generated secrets do not count."""
     if place.name == REDIS:
         return bool(disk.listed(place.folder))
     return bool(place.database) and (place.folder / place.database).exists()

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from corral.overview.programs import Answer
+from corral.programs import Answer
 
 Level = Literal["ok", "warn", "bad"]
 LEVELS: Final[Mapping[str, Level]] = {

@@ -145,8 +145,8 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
     of the NixOS modules."""
     import os
 
+    from corral import programs
     from corral.core.errors import UnavailableError
-    from corral.overview import programs
 
     def of_host() -> dict[str, str]:
         return {**os.environ, **programs.of_host()}
@@ -170,7 +170,8 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
     """The lines of all services that are here. UnavailableError when none is."""
     import asyncio
 
-    from corral.overview import programs, units
+    from corral import programs
+    from corral.overview import units
     from corral.overview.lines import Line, lines_of
 
     here, variables, of_modules = _here(chosen)

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from corral.core.errors import UsageError
 from corral.overview import ANSWER_S
-from corral.overview.programs import Answer, Program, Question, ask
+from corral.programs import Answer, Program, Question, ask
 
 BRIDGE, GATEWAY, COWBOY, TAMQ = "a2a-bridge", "corral-gateway", "cowboy", "tamq"
 ROUNDS_MAX: Final = 6
@@ -23,6 +23,7 @@ TURN: Final = re.compile(r"(?P<agent>[a-z][a-z0-9-]*)\.[a-z][a-z0-9-]*\.\d+\.\d+
 WAKE: Final = re.compile(r"\d+-[0-9a-f]{32}")
 # What a program says of an id that it does not have, and of one that several jobs have.
 UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usage"})
+ENCRYPTED: Final = "encrypted_event"  # the bridge has the event, but no job for it
 SEVERAL: Final = "invalid_state"
 UNKNOWN_HINT: Final = (
     "is it whole, and of this host? ended ones go in time; an event that the homeserver has not "
@@ -77,6 +78,8 @@ async def gather(
             break
     found = tracer.found
     if not found.anything:
+        if tracer.encrypted:
+            raise UsageError(tracer.encrypted)
         silent = [f"{name}: {trouble}" for name, trouble in found.troubles.items()]
         raise UsageError(
             f"no service that answers here knows {any_id!r}",
@@ -93,6 +96,7 @@ class _Tracer:
         agents: Mapping[str, Sequence[str]],
         within_s: float,
     ) -> None:
+        self.encrypted = ""
         self._within_s = within_s
         self._programs = {one.name: one for one in here}
         self._variables = variables
@@ -157,6 +161,8 @@ class _Tracer:
         answer: Answer = (await ask(program, asked, self._variables, self._within_s))[0]
         if answer.code == SEVERAL:
             self.found.several.append(answer.trouble)
+        elif answer.code == ENCRYPTED:
+            self.encrypted = answer.trouble
         elif answer.data is None and answer.code not in UNKNOWN:
             self.found.troubles[part or name] = answer.trouble
         return answer.data

@@ -99,6 +99,7 @@ def house(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> House:
         "etc/cowboy/scout/sources.json": b"{}",
         "etc/cowboy/secrets.list": table.encode(),
         "lib/a2a-bridge/as-token": b"as",
+        "lib/a2a-bridge/encryption-key": b"key",
         "lib/a2a-bridge/hs-token": b"hs",
         "lib/a2a-gateway/gateway.db": b"tasks",
         "lib/a2a-gateway-tokens/bridge": b"token",

@@ -164,7 +164,7 @@ def test_what_runs_is_named_and_nothing_is_changed(house: House) -> None:
     lose(house)
     house.program("systemctl", "#!/bin/sh\nprintf 'inactive\\ninactive\\nactivating\\n'; "
                   "printf 'failed\\n%.0s' 1 2 3 4\n")  # fmt: skip
-    with pytest.raises(UsageError, match=r"^cowboy-runner-scout: still there"):
+    with pytest.raises(UsageError, match=r"^cowboy-runner-scout: still running"):
         house.restore()
     assert not house.lib.exists()
 
@@ -177,7 +177,7 @@ def test_what_is_there_is_taken_away_only_when_that_is_wanted(house: House) -> N
         "lib/cowboy/scout/ledger.db-wal": b"of the newer one",
         "lib/redis-cowboy/appendonlydir/appendonly.aof.9.incr.aof": b"newer",
     })  # fmt: skip
-    with pytest.raises(StorageError, match=r"something already.*cowboy/scout"):
+    with pytest.raises(StorageError, match=r"already exists.*cowboy/scout"):
         house.restore()
     house.restore(replace=True)
     assert house.state() == before
@@ -188,7 +188,7 @@ def test_another_hosts_backup_is_refused(house: House) -> None:
     house.backup()
     lose(house)
     shutil.rmtree(house.base / "etc/cowboy")
-    with pytest.raises(ConfigError, match="cowboy-scout, redis, secrets, which this host has not"):
+    with pytest.raises(ConfigError, match="cowboy-scout, redis, secrets, which this host lacks"):
         house.restore()
 
 
@@ -233,3 +233,19 @@ def test_a_backup_can_be_looked_at_without_being_root(house: House) -> None:
     Path(house.target / "gateway/gateway.db").write_bytes(b"other")
     found = CliRunner().invoke(cli.commands["restore"], look[1:], obj=Output())
     assert isinstance(found.exception, StorageError)
+
+
+def test_an_external_redis_is_skipped_with_a_warning(house: House) -> None:
+    house.put({"etc/cowboy/external-redis": b""})
+    done = house.backup()
+    assert "cowboy-scout/ledger.db" in done.files
+    assert "redis" not in done.folders
+    assert not done.one_moment
+    assert any("external" in line for line in house.said)
+    assert "redis-cowboy" not in house.host.services()
+
+
+def test_the_hosts_program_folders_come_first_on_the_path(house: House) -> None:
+    assert house.host.search_path("/bin") == "/bin"
+    house.put({"etc/corral/path": b"/one\n\n/two\n"})
+    assert house.host.search_path("/bin") == "/one:/two:/bin"

@@ -3,7 +3,7 @@
 import pytest
 
 from corral.overview.lines import Data, Line, lines_of
-from corral.overview.programs import Answer
+from corral.programs import Answer
 
 STATUS: Data = {
     "agents": [

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.overview.programs import (
+from corral.programs import (
     DOCTOR,
     PROGRAMS,
     Answer,

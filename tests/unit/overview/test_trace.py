@@ -15,7 +15,7 @@ import pytest
 from corral.core.errors import UsageError
 from corral.overview import chain, tracing
 from corral.overview.chain import Chain
-from corral.overview.programs import PROGRAMS
+from corral.programs import PROGRAMS
 
 ENTRY, OUTBOX = "1732935482123-0", "1732935489000-0"
 TURN = f"scout.a2a.1.{ENTRY}"

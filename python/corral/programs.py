@@ -1,7 +1,6 @@
-"""The services that can be asked, and how: by their own programs, whose answers are JSON.
+"""Run the services' command-line programs and parse their JSON, for `overview` and `backup`.
 
-On a host the programs on PATH are asked: they enter with the identity that may look. In a checkout
-there are none there, and the modules are run.
+A host has wrappers on PATH that switch to the right user. In a checkout, the modules are run.
 """
 
 import asyncio
@@ -18,8 +17,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import ConfigError
-from corral.overview import ANSWER_S
 
+ANSWER_S: Final = 30.0
 ANSWER_MAX_BYTES: Final = 16 * 1024 * 1024
 ENV_FILE: Final = "env"
 EXPORT: Final = re.compile(r"export ([A-Z][A-Z0-9_]*)=(.*)")
