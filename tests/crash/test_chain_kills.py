@@ -22,6 +22,7 @@ from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY
 from tests.harness import postgres
 from tests.harness.armed import known_points
+from tests.harness.boundaries import ACP
 from tests.harness.chain_cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, beside
 from tests.harness.chain_judge import (
     ANSWER,
@@ -158,6 +159,7 @@ KILLS = (
 
 # What one mention does not pass, and where it is killed at instead.
 ELSEWHERE = {
+    **dict.fromkeys(ACP, "of an ACP agent: test_acp_kills.py"),
     bridge.DENIED: "of a full queue: test_bridge_kills.py",
     bridge.NOTICE_SENT: "of a full queue: test_bridge_kills.py",
     bridge.PROGRESS_SENT: "a gateway's task tells no progress: test_bridge_matrix_kills.py",

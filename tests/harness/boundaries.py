@@ -88,6 +88,15 @@ LIVE_SESSION = (
     "runner.wake.withdrawn",
 )
 
+# Those of the ACP runner: tests/crash/test_acp_kills.py.
+ACP = (
+    "runner.acp.session.created",
+    "runner.acp.session.committed",
+    "runner.acp.asked",
+    "runner.acp.decided",
+    "runner.acp.prompt.ended",
+)
+
 
 def owner(point: str) -> str:
     """The process that passes a point."""

@@ -16,6 +16,7 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, model_validator
 
 from corral.core import sockets
+from corral.cowboy import attachments
 from corral.cowboy.strictjson import KeyPathError, Problem, RefusedError, parse, read_text
 
 FILE_NAME = "sources.json"
@@ -77,6 +78,12 @@ def _socket_path(value: str) -> str:
     return value
 
 
+def _absolute_path(value: str) -> str:
+    if not value.startswith("/"):
+        raise ValueError("must be an absolute path")
+    return value
+
+
 def _command(value: tuple[str, ...]) -> tuple[str, ...]:
     if re.match(_PROGRAM_PATTERN, value[0]) is None:
         raise KeyPathError(("0",), "must be an absolute path, or a name to look up in PATH")
@@ -90,6 +97,11 @@ Text = Annotated[
     AfterValidator(_no_nul),
 ]
 EnvironmentName = Annotated[str, AfterValidator(_environment_name)]
+_Command = Annotated[
+    tuple[Text, ...],
+    Field(min_length=1, max_length=ARGUMENTS_MAX, description="Program and arguments."),
+    AfterValidator(_command),
+]
 
 
 class AckPolicy(StrEnum):
@@ -115,11 +127,7 @@ class ExecRunner(_Model):
     """Runs a program per turn: prompt on standard input, reply on standard output, no shell."""
 
     kind: Literal["exec"]
-    command: Annotated[
-        tuple[Text, ...],
-        Field(min_length=1, max_length=ARGUMENTS_MAX, description="Program and arguments."),
-        AfterValidator(_command),
-    ]
+    command: _Command
     output: Literal["text", "json"] = Field(
         default="text", description="Whether the output is the reply, or a JSON envelope of it."
     )
@@ -133,6 +141,42 @@ class ExecRunner(_Model):
     )
     reply_max_bytes: int = Field(
         default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="Longest output of a run."
+    )
+
+
+class AcpRunner(_Model):
+    """Talks to an Agent Client Protocol agent: one warm process and one session per channel."""
+
+    kind: Literal["acp"]
+    command: _Command
+    environment: dict[EnvironmentName, Text] = Field(
+        default_factory=dict,
+        max_length=ENVIRONMENT_MAX,
+        description="Added to the agent's environment. Not for secrets: the file is readable.",
+    )
+    turn_timeout_s: int = Field(
+        default=600, ge=1, le=604_800, description="Time limit until a reply or a question."
+    )
+    reply_max_bytes: int = Field(
+        default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="Longest reply."
+    )
+    permissions: Literal["ask", "deny", "allow"] = Field(
+        default="ask", description="Ask the sender about each permission request, or decide all."
+    )
+    approval_timeout_s: int = Field(
+        default=600, ge=1, le=86_400, description="An unanswered request is denied after this."
+    )
+    processes_max: int = Field(
+        default=4, ge=1, le=256, description="Agent processes at one time, idle ones included."
+    )
+    idle_timeout_s: int = Field(
+        default=600, ge=1, le=86_400, description="An idle agent process is stopped after this."
+    )
+    mode: Text | None = Field(
+        default=None, description="ACP session mode to select; null keeps the agent's default."
+    )
+    working_directory: Annotated[Text, AfterValidator(_absolute_path)] | None = Field(
+        default=None, description="Absolute path; null gives each channel its own directory."
     )
 
 
@@ -164,7 +208,7 @@ class TamqRunner(_Model):
     )
 
 
-Runner = ExecRunner | TamqRunner | EchoRunner
+Runner = ExecRunner | TamqRunner | EchoRunner | AcpRunner
 
 
 class AgentLimits(_Model):
@@ -238,6 +282,15 @@ class SourceConfig(_Model):
     )
     retention_h: int = Field(
         default=24, ge=24, le=8760, description="How long the row of a finished turn is kept."
+    )
+    attachments_max_bytes: int = Field(
+        default=attachments.FIELD_MAX_BYTES,
+        ge=0,
+        le=attachments.FIELD_MAX_BYTES,
+        description="Longest `corral_attachments` field of a message or a reply.",
+    )
+    progress: bool = Field(
+        default=False, description="Add an `acp` runner's progress to the outbox."
     )
 
     @property
@@ -365,9 +418,10 @@ def json_schema() -> dict[str, Any]:
     """
     schema = SourcesFile.model_json_schema()
     _close_keys(schema["properties"]["sources"], NAME_PATTERN)
-    runner = schema["$defs"]["ExecRunner"]["properties"]
-    _close_keys(runner["environment"], _ENVIRONMENT_PATTERN)
-    runner["command"]["prefixItems"] = [{"pattern": _PROGRAM_PATTERN}]
+    for name in ("ExecRunner", "AcpRunner"):
+        runner = schema["$defs"][name]["properties"]
+        _close_keys(runner["environment"], _ENVIRONMENT_PATTERN)
+        runner["command"]["prefixItems"] = [{"pattern": _PROGRAM_PATTERN}]
     untitled: dict[str, Any] = _without_titles(schema)
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",

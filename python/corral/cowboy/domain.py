@@ -30,6 +30,7 @@ from struct import Struct
 from typing import NamedTuple
 
 from corral.core.ids import digest, hex_id
+from corral.cowboy import attachments
 
 
 class State(StrEnum):
@@ -109,6 +110,11 @@ class Outcome(StrEnum):
     CANCEL_TOO_LATE = "cancel_too_late"
     CANCEL_UNKNOWN = "cancel_unknown"
     EMPTY = "empty"
+    REPLY_BLANK = "reply_blank"
+    LIMIT_EXCEEDED = "limit_exceeded"
+    AGENT_ERROR = "agent_error"
+    APPROVAL_EXPIRED = "approval_expired"
+    ATTACHMENTS_INVALID = "attachments_invalid"
 
 
 REPLY_OUTCOMES = frozenset({Outcome.COMPLETED, Outcome.INPUT_REQUIRED, Outcome.FAILED})
@@ -133,6 +139,12 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.CANCEL_APPLIED: "The request was cancelled.",
     Outcome.CANCEL_TOO_LATE: "Too late to cancel: the request has already ended.",
     Outcome.CANCEL_UNKNOWN: "No such request to cancel.",
+    Outcome.REPLY_BLANK: "The agent finished without a reply.",
+    Outcome.LIMIT_EXCEEDED: "The agent exceeded a resource limit.",
+    Outcome.AGENT_ERROR: "The agent reported an error.",
+    Outcome.APPROVAL_EXPIRED: "This answer was not applied: the agent has stopped, or the request "
+    "timed out or was already answered. Send a new message to continue.",
+    Outcome.ATTACHMENTS_INVALID: "The attachments are malformed, or this agent accepts none.",
 }
 
 # ---------------------------------------------------------------- entries
@@ -141,6 +153,9 @@ ZERO_ID = b"\0" * 16
 _PACKED = Struct(">QQ")
 METADATA_FIELDS = ("sender", "channel", "thread", "message_id", "traceparent")
 _METADATA_KEYS = tuple(name.encode() for name in METADATA_FIELDS)
+APPROVAL_FIELD = "corral_approval"
+EXPIRES_FIELD = "corral_expires_at_ms"
+_APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.encode()
 
 
 def pack_id(text: bytes) -> bytes:
@@ -179,6 +194,7 @@ class Limits:
 
     content_max_bytes: int
     metadata_max_bytes: int
+    attachments_max_bytes: int = attachments.FIELD_MAX_BYTES
 
 
 class Parsed(NamedTuple):
@@ -194,6 +210,8 @@ class Parsed(NamedTuple):
     thread: bytes | None
     message_id: bytes | None
     traceparent: bytes | None
+    attachments: bytes | None = None
+    approval: bytes | None = None  # id of the permission request that this message answers
 
 
 def _metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:
@@ -245,7 +263,7 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
     if message_id:  # an empty one is as none: else all that say the same would be duplicates
         said = (kind_text, content, sender or b"", channel or b"", thread or b"", cancels or b"")
         identity = message_key(message_id) + digest("cowboy/message/1", *said)[:16]
-    return Parsed(
+    parsed = Parsed(
         kind,
         content if refusal is None and content.strip() else None,
         identity,
@@ -257,6 +275,31 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
         message_id,
         traceparent,
     )
+    if (_ATTACHMENTS_KEY in fields or _APPROVAL_KEY in fields) and kind is Kind.MESSAGE:
+        return _with_extras(parsed, fields, limits)
+    return parsed
+
+
+def _with_extras(parsed: Parsed, fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
+    """Add the attachments and the approval id, which are part of the message's identity."""
+    attached, approval = fields.get(_ATTACHMENTS_KEY, b""), fields.get(_APPROVAL_KEY, b"")
+    content, refusal = fields.get(b"content", b""), parsed.refusal
+    if parsed.identity is not None and (attached or approval):
+        said = digest("cowboy/message-extras/1", parsed.identity, attached, approval)
+        parsed = parsed._replace(identity=parsed.identity[:16] + said[:16])
+    limit = limits.attachments_max_bytes
+    if not _metadata(approval, limits.metadata_max_bytes)[1]:
+        refusal = Outcome.METADATA_INVALID
+    elif attached != b"[]" and not attachments.fits(attached, content, limit):
+        refusal = Outcome.CONTENT_TOO_LARGE if limit else Outcome.ATTACHMENTS_INVALID
+    try:
+        if refusal is None and attachments.decode(attached):
+            parsed = parsed._replace(content=content, attachments=attached)
+    except attachments.AttachmentError:
+        refusal = Outcome.ATTACHMENTS_INVALID
+    if refusal is not None:
+        return parsed._replace(content=None, refusal=refusal)
+    return parsed._replace(content=content, approval=approval) if approval else parsed
 
 
 # ---------------------------------------------------------------- names

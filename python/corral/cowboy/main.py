@@ -107,6 +107,7 @@ def runner(agent: str, log_level: str) -> int:
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),
+            channels=settings.channels_path(agent),
         )
     )
 

@@ -96,6 +96,14 @@ class CowboySettings(RedisSettings):
     metrics_dir: Path | None = Field(
         default=None, description="Where to write `cowboy-<agent>.prom`; unset: nowhere."
     )
+    channels_dir: Path | None = Field(
+        default=None,
+        description="For `runner`: holds each channel's directory and ACP session id. Default: "
+        "`<state_dir>/<agent>/channels`.",
+    )
+
+    def channels_path(self, agent: str) -> Path:
+        return (self.channels_dir or self.state_path(agent) / "channels").absolute()
 
     def sources_path(self, agent: str) -> Path:
         """`sources.json` of the agent. UsageError when `agent` is no name."""

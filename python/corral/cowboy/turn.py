@@ -9,6 +9,7 @@ from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot
 
 # To format a member of an enum takes longer than all the rest of the field.
 _SLOT_PARTS: Mapping[Slot | None, str] = {slot: f":{slot}:" for slot in (None, *Slot)}
+ANSWER_LANE_SUFFIX = b"\0"  # no channel contains NUL
 
 
 class TransitionError(CorralError):
@@ -56,10 +57,19 @@ class Turn:
     outbox_id: bytes | None = None
     dead_id: bytes | None = None
     terminal_at_ms: int | None = None
+    # Stored in `turn_extras`.
+    attachments: bytes | None = None  # not kept in memory while the turn waits
+    approval: bytes | None = None  # id of the permission request that this turn answers
+    reply_fields: Mapping[str, bytes] | None = None  # added to the reply's outbox entry
 
     @property
     def lane(self) -> bytes:
-        """The channel whose order this turn keeps; entries without a channel share one."""
+        """The turn's queue: its channel. Entries without a channel share one queue.
+
+        Answers to permission requests have a second queue, because the first waits for them.
+        """
+        if self.approval is not None:
+            return (self.channel or b"") + ANSWER_LANE_SUFFIX
         return self.channel or b""
 
     @property

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
+from corral.core.text import printable
 from corral.overview import gaps, hops
 from corral.overview.gaps import ENDED_TASKS, untaken
 from corral.overview.hops import Hop
@@ -80,6 +81,8 @@ def _certain(found: Found) -> Iterator[str]:
             yield f"{GATEWAY}: {len(task['late'])} answers came after the end of {task['task_id']}"
     for _, case in sorted(found.turns.items()):
         yield f"{COWBOY}: {case['sentence']}"
+        for stream, tail in (case["turn"] or {}).get("output", {}).items():
+            yield from (f"{COWBOY}: {stream}: {printable(line)}" for line in tail.splitlines())
         if case.get("daemon"):
             yield f"{COWBOY}: its daemon could not be asked: {case['daemon']}"
     for wake in found.wakes.values():

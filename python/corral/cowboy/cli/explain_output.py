@@ -69,6 +69,8 @@ def text(case: Case, *, content: bool) -> str:
         rows.append(("sent again", f"as {case.evidence.resubmitted_as}"))
     if told.check:
         rows.append(("also check", "; ".join(told.check)))
+    for stream, tail in (turn or {}).get("output", {}).items():
+        rows += ((stream, line) for line in tail.splitlines())
     if content:
         rows.append(("content", _content(case) or "gone"))
     lines = [f"  {name.ljust(11)}  {tables.printable(value)}" for name, value in rows]

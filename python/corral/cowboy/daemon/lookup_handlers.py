@@ -14,7 +14,8 @@ from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader, load_sql
 from corral.cowboy.daemon.control_handlers import describe
 from corral.cowboy.domain import State, message_key, pack_id, parse_turn_id
-from corral.cowboy.engine.store import turns_of
+from corral.cowboy.engine.store import EXTRAS_SQL, turns_of
+from corral.cowboy.turn import Turn
 
 if TYPE_CHECKING:
     from corral.cowboy.daemon.control_handlers import Operations
@@ -101,7 +102,7 @@ class Inquiry:
             "verified": engine.verified,
             "incarnation": engine.intake.incarnation,
             **engine.intake.describe(),
-            "turns": [describe(turn) for turn in turns_of(rows)],
+            "turns": [await _with_output(reader, turn) for turn in turns_of(rows)],
             "notes": [
                 {"at_ms": n["at_ms"], "kind": n["kind"], "detail": n["detail"]} for n in notes
             ],
@@ -181,6 +182,13 @@ class Inquiry:
         detail = f"as {new}: {note[:NOTE_MAX_CHARS]}"
         await engine.command(lambda: engine.machine.batch.note("resubmitted", entry, detail))
         return {"turn_id": turn_id, "as": new}
+
+
+async def _with_output(reader: SqliteReader, turn: Turn) -> dict[str, object]:
+    """Describe a turn, with the tails of its output if its run failed."""
+    rows = await reader.fetch(EXTRAS_SQL["output_tails"], (turn.row,))
+    tails = {row["name"]: row["value"].decode(errors="replace") for row in rows}
+    return describe(turn) | ({"output": tails} if tails else {})
 
 
 def _incarnations(engine: "Engine") -> range:

@@ -208,10 +208,12 @@ class Daemon:
             unpack_id(turn.entry).decode(),
             turn.sender,
             turn.channel,
-            session_id(machine.agent, machine.source, turn.lane),
+            session_id(machine.agent, machine.source, turn.channel or b""),
             turn.starts > (0 if started_ms is None else 1),
             turn.traceparent,
             0 if started_ms is None else max(self.clock.wall_ms() - started_ms, 1),
+            turn.attachments,
+            turn.approval,
         )
 
 

@@ -24,7 +24,14 @@ from corral.cowboy.engine.machine import Machine
 from corral.cowboy.engine.outgoing import Outgoing
 from corral.cowboy.engine.store import Note, Position, SourceLedger
 from corral.cowboy.engine.tick import Command, Event, Shared, Tick
-from corral.cowboy.runner.protocol import Finished, Prepared, Refused, RunnerEvent, RunState
+from corral.cowboy.runner.protocol import (
+    Finished,
+    Prepared,
+    Progress,
+    Refused,
+    RunnerEvent,
+    RunState,
+)
 from corral.cowboy.streams.connection import RedisFault
 from corral.cowboy.turn import Turn
 
@@ -141,6 +148,8 @@ class Engine:
             case Finished(turn, attempt, result):
                 crashpoint(crashpoints.RESULT)
                 self.post(lambda: self.machine.finished(turn, attempt, result))
+            case Progress(turn, attempt, text, activity) if self.verified:
+                self.post(lambda: self.machine.progressed(turn, attempt, text, activity))
             case RunState(turn, attempt, phase, outcome):
                 self.post(lambda: self.machine.run_state(turn, attempt, phase, outcome))
 
@@ -266,6 +275,8 @@ class Engine:
         if batch.created or batch.changed or batch.notes or batch.tallies:
             ledger.write(batch)
             sequence = ledger.raise_sequence()
+        ledger.load_attachments(book.orders.prepare)
+        ledger.load_attachments([turn for turn in book.effects.values() if turn.dead_copy])
         if self.drained:
             first = ledger.first_open(intake.incarnation)
             mark = before(first) if first is not None else intake.last_taken

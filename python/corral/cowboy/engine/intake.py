@@ -43,7 +43,8 @@ class Intake:
     def __init__(self, machine: Machine) -> None:
         config = machine.config
         self.machine = machine
-        self.limits = Limits(config.content_limit_bytes, config.metadata_max_bytes)
+        attached_max = 0 if machine.wakes else config.attachments_max_bytes  # a wake is only text
+        self.limits = Limits(config.content_limit_bytes, config.metadata_max_bytes, attached_max)
         self.incarnation = 1
         self.watermark = ZERO_ID
         self.last_taken = ZERO_ID
@@ -139,6 +140,8 @@ class Intake:
             self._empty(turn)
         elif machine.instant:
             machine.answer_now(turn)
+        elif turn.approval is not None:
+            book.enqueue(turn)  # never parked: its channel is waiting for it
         else:
             self._wait(turn)
 
@@ -159,6 +162,8 @@ class Intake:
             message_id=said.message_id,
             traceparent=said.traceparent,
             content=said.content,
+            attachments=said.attachments,
+            approval=said.approval if machine.asks_permission else None,
         )
 
     def _wait(self, turn: Turn) -> None:

@@ -8,15 +8,32 @@ book. The caller commits the batch before any of that work is done.
 from collections.abc import Callable
 
 from corral.core.errors import UsageError
-from corral.cowboy import crashpoints
-from corral.cowboy.config import AckPolicy, EchoRunner, OnInterrupt, SourceConfig, TamqRunner
-from corral.cowboy.domain import REPLY_OUTCOMES, TERMINAL, Ack, Kind, Outcome, Slot, State
+from corral.cowboy import attachments, crashpoints
+from corral.cowboy.config import (
+    AckPolicy,
+    AcpRunner,
+    EchoRunner,
+    OnInterrupt,
+    SourceConfig,
+    TamqRunner,
+)
+from corral.cowboy.domain import (
+    APPROVAL_FIELD,
+    EXPIRES_FIELD,
+    REPLY_OUTCOMES,
+    TERMINAL,
+    Ack,
+    Kind,
+    Outcome,
+    Slot,
+    State,
+)
 from corral.cowboy.engine.open_turns import Batch, Book, retry_delay_ms
 from corral.cowboy.runner.protocol import RunOutcome, RunPhase, RunResult
 from corral.cowboy.turn import Turn
 
 # The runner could not start a run, for a reason that passes.
-NO_ROOM = ("system_refused", "runs_max", "results_held_max", "other_attempt_not_over")
+NO_ROOM = ("system_refused", "runs_max", "results_held_max", "other_attempt_not_over", "agent_busy")
 NO_ROOM_RETRY_MS = 1_000
 
 
@@ -32,6 +49,7 @@ class Machine:
         self.source = source
         self.config = config
         self.wakes = isinstance(config.runner, TamqRunner)
+        self.asks_permission = isinstance(config.runner, AcpRunner)
         self.book = Book(repeats=self.wakes)
         self.instant = isinstance(config.runner, EchoRunner)
         self.runner_up = self.instant
@@ -92,6 +110,9 @@ class Machine:
     def dispatch_waiting(self) -> None:
         """Hand waiting turns over while there are slots, one channel after the other."""
         book = self.book
+        # Answers need no slot: they start no process, and every slot may be waiting for one.
+        while self.runner_up and self.asks_permission and (answer := book.next_answer()):
+            self.dispatch(answer)
         while self.runner_up and len(book.busy) < min(
             self.config.turns_concurrent_max, self.slots_left()
         ):
@@ -111,6 +132,8 @@ class Machine:
         turn.move(State.REPLYING)
         turn.intent, turn.outcome, turn.slot = State.DONE, Outcome.COMPLETED, Slot.REPLY
         turn.body = content
+        if turn.attachments is not None:
+            self._add_reply_fields(turn, {attachments.FIELD: turn.attachments})
         turn.effect += 1
         book.effects[turn.row] = turn
         book.batch.points.add(crashpoints.REPLYING)
@@ -185,10 +208,35 @@ class Machine:
         if result.outcome == RunOutcome.SESSION_ENDED:
             self.interrupt(turn)
             return
-        outcome = Outcome(result.outcome)
+        if cancelled and result.approval:  # the agent has only paused, so the cancel is in time
+            self.book.orders.kill.append((turn_id, attempt))
+            self.cancelled(turn)
+            return
+        self._record_result(turn, result)
+        self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
+
+    def _record_result(self, turn: Turn, result: RunResult) -> None:
+        outcome = Outcome.REPLY_BLANK if result.blank else Outcome(result.outcome)
         body = result.reply if outcome in REPLY_OUTCOMES else None
         self.reply(turn, State.DONE, outcome, body=body, detail=result.detail[:200] or None)
-        self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
+        fields = {attachments.FIELD: result.attachments} if result.attachments else {}
+        if result.approval:
+            fields[APPROVAL_FIELD] = result.approval.encode()
+            fields[EXPIRES_FIELD] = b"%d" % result.expires_at_ms
+        if fields:
+            self._add_reply_fields(turn, fields)
+        tails = {"stdout": result.stdout_tail, "stderr": result.stderr_tail}
+        self.batch.extras += ((turn.row, name, tail) for name, tail in tails.items() if tail)
+
+    def _add_reply_fields(self, turn: Turn, fields: dict[str, bytes]) -> None:
+        turn.reply_fields = fields
+        self.batch.extras += ((turn.row, name, value) for name, value in fields.items())
+
+    def progressed(self, turn_id: str, attempt: int, text: bytes, activity: bytes) -> None:
+        """Pass a running turn's progress on to the outbox, if the source has opted in."""
+        turn = self.expects(turn_id, attempt)
+        if turn is not None and self.config.progress:
+            self.batch.progress[turn] = (text, activity)
 
     def run_state(
         self, turn_id: str, attempt: int, phase: RunPhase, result: RunResult | None
@@ -237,7 +285,8 @@ class Machine:
         self.batch.points.add(crashpoints.INTERRUPTED)
         if turn.id in self.book.cancels:
             self.cancelled(turn)
-        elif self.config.on_interrupt is OnInterrupt.NOTIFY:
+        elif self.config.on_interrupt is OnInterrupt.NOTIFY or turn.approval is not None:
+            # An answer is never repeated: its permission request died with the agent.
             self.reply(turn, State.DONE, Outcome.INTERRUPTED)
         elif self.config.on_interrupt is OnInterrupt.HOLD:
             self.reply(turn, State.HELD, Outcome.HELD)
@@ -282,7 +331,13 @@ class Machine:
             self.book.cancels.setdefault(target.id, []).append(order)
             self.book.orders.kill.append((target.id, target.attempt))
         else:
+            self._withdraw_question(target)
             self.reply(order, State.DONE, Outcome.CANCEL_TOO_LATE)
+
+    def _withdraw_question(self, turn: Turn) -> None:
+        """If the turn ended with a permission request, have the runner deny it."""
+        if self.asks_permission and turn.outcome is Outcome.INPUT_REQUIRED:
+            self.book.orders.kill.append((turn.id, turn.attempt))
 
     def cancel_at_once(self, turn: Turn) -> bool:
         """End a turn that is not with the runner: waiting, held, or about to be held."""
@@ -357,7 +412,7 @@ class Machine:
             turn.ack = Ack.ACKED
         if turn.terminal:
             turn.terminal_at_ms = batch.now_ms
-            turn.content = turn.body = None
+            turn.content = turn.body = turn.attachments = None
             batch.count(intent)
             if turn.ack is Ack.UNACKED and turn.ack_attempts == 0:
                 turn.ack_attempts = 1
@@ -405,6 +460,7 @@ class Machine:
         """
         if turn.kind is Kind.CANCEL:
             raise UsageError(f"{turn.id} is itself a request to cancel")
+        self._withdraw_question(turn)
         if self.cancel_at_once(turn) or turn.state is not State.DISPATCHED:
             return
         self.book.cancels.setdefault(turn.id, [])

@@ -8,7 +8,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from corral.cowboy.domain import Ack, Kind, State
-from corral.cowboy.turn import Guard, Turn
+from corral.cowboy.turn import ANSWER_LANE_SUFFIX, Guard, Turn
 
 RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last repeats
 
@@ -31,6 +31,8 @@ class Batch:
     notes: list[tuple[str, bytes | None, str]] = field(default_factory=list)
     tallies: dict[str, int] = field(default_factory=dict)
     points: set[str] = field(default_factory=set)  # crash points that follow the commit
+    extras: list[tuple[int, str, bytes]] = field(default_factory=list)  # rows of `turn_extras`
+    progress: dict[Turn, tuple[bytes, bytes]] = field(default_factory=dict)  # never stored
 
     def count(self, name: str, by: int = 1) -> None:
         self.tallies[name] = self.tallies.get(name, 0) + by
@@ -165,15 +167,28 @@ class Book:
     def next_waiting(self) -> Turn | None:
         """The first turn of the next idle lane, taken from its queue; None when none can go."""
         while self.ready:
-            lane = self.ready.popleft()
-            queue = self.queues.get(lane)
-            if not queue or lane in self.busy:
-                continue
-            turn = queue.popleft()
-            if not queue:
-                del self.queues[lane]
-            return turn
+            turn = self._take(self.ready.popleft())
+            if turn is not None:
+                return turn
         return None
+
+    def next_answer(self) -> Turn | None:
+        """Like `next_waiting`, but only for answers to permission requests."""
+        for lane in [lane for lane in self.ready if lane.endswith(ANSWER_LANE_SUFFIX)]:
+            self.ready.remove(lane)
+            turn = self._take(lane)
+            if turn is not None:
+                return turn
+        return None
+
+    def _take(self, lane: bytes) -> Turn | None:
+        queue = self.queues.get(lane)
+        if not queue or lane in self.busy:
+            return None
+        turn = queue.popleft()
+        if not queue:
+            del self.queues[lane]
+        return turn
 
     # ------------------------------------------------------------ after a (re)connection
 

@@ -2,24 +2,33 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from corral.core import logs
+from corral.cowboy import attachments
 from corral.cowboy.domain import NOTICES, Ack, Slot, State, unpack_id
 from corral.cowboy.engine.machine import Machine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import SETTLE_MAX, Effect, Settled, Settlement
 from corral.cowboy.turn import Turn
 
-if TYPE_CHECKING:
-    from corral.cowboy.engine.engine import Engine
-
 NOT_NOW_RETRY_MS = 500
+PROGRESS_BACKLOG_MAX = 16  # packets; progress is dropped while more than this wait for Redis
 NOTE_LEVELS = {"empty": "info", "duplicate": "info"}
 
 _log = logs.get("cowboy.outgoing")
+
+
+class Source(Protocol):
+    """The part of an engine that `Outgoing` uses."""
+
+    name: str
+    sequence: int
+    machine: Machine
+
+    def post(self, event: Callable[[], None]) -> None: ...
 
 
 @dataclass(slots=True)
@@ -63,12 +72,29 @@ def outbox_strings(turn: Turn) -> list[bytes | str]:
         content = NOTICES[turn.outcome] if turn.outcome else ""
         if turn.detail:
             content = f"{content} ({turn.detail})"
-    return [
+    strings: list[bytes | str] = [
         "content", content,
         "in_reply_to", turn.entry_text,
         "turn_id", turn.id,
         "outcome", str(turn.outcome),
         "slot", str(turn.slot),
+        *binding(turn),
+    ]  # fmt: skip
+    if turn.reply_fields and turn.slot is Slot.REPLY:
+        for pair in turn.reply_fields.items():
+            strings += pair
+    return strings
+
+
+def progress_strings(turn: Turn, text: bytes, activity: bytes) -> list[bytes | str]:
+    """Fields and values of a progress entry."""
+    return [
+        "content", text,
+        "corral_activity", activity,
+        "in_reply_to", turn.entry_text,
+        "turn_id", turn.id,
+        "outcome", "progress",
+        "slot", "progress",
         *binding(turn),
     ]  # fmt: skip
 
@@ -83,6 +109,10 @@ def dead_strings(turn: Turn) -> list[bytes | str]:
     ]  # fmt: skip
     if turn.body is not None:
         strings += ("reply", turn.body)
+    if turn.attachments is not None:
+        strings += (attachments.FIELD, turn.attachments)
+    if turn.reply_fields and attachments.FIELD in turn.reply_fields:
+        strings += ("corral_reply_attachments", turn.reply_fields[attachments.FIELD])
     return strings + binding(turn)
 
 
@@ -93,7 +123,7 @@ class Outgoing:
     everything unconfirmed again, which the scripts make harmless.
     """
 
-    def __init__(self, engine: "Engine") -> None:
+    def __init__(self, engine: Source) -> None:
         self._engine = engine
         self.attached = False
         self.packets: deque[Packet] = deque()
@@ -142,6 +172,8 @@ class Outgoing:
         self.fetches.extend(fetch.items())
         self.fetching.update(fetch)
         book = self._engine.machine.book
+        if book.batch.progress and len(self.packets) <= PROGRESS_BACKLOG_MAX:
+            self._add_progress(book.batch.progress)
         if not (book.acks or book.effects or book.loose or book.forget):
             if fetch:
                 self.wake.set()
@@ -173,6 +205,16 @@ class Outgoing:
         book.loose.clear()
         book.acks.clear()
         book.effects.clear()
+        self.wake.set()
+
+    def _add_progress(self, progress: Mapping[Turn, tuple[bytes, bytes]]) -> None:
+        """Progress is never recorded or retried, so its own script call deletes its marker."""
+        work = self._packet().work
+        for turn, report in progress.items():
+            if turn.state is State.DISPATCHED:
+                marker = f"{turn.id}:progress"
+                work.effects.append(Effect(marker, False, b"", progress_strings(turn, *report)))
+                work.markers.append(marker)
         self.wake.set()
 
     def _packet(self) -> Packet:

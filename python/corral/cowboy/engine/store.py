@@ -12,13 +12,14 @@ from dataclasses import dataclass
 from corral.core.errors import GuardError
 from corral.core.ids import new_uuid
 from corral.core.sqlite import load_sql
-from corral.cowboy.domain import State, message_key, unpack_id
+from corral.cowboy.domain import Outcome, State, message_key, unpack_id
 from corral.cowboy.engine import rows as columns
 from corral.cowboy.engine.open_turns import Batch
 from corral.cowboy.turn import Turn
 
 APPLICATION_ID = 0x434F5742  # "COWB"
 SQL = load_sql("corral.cowboy", "sql/ledger.sql")
+EXTRAS_SQL = load_sql("corral.cowboy", "sql/extras.sql")
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +108,18 @@ class SourceLedger:
 
     def open_turns(self) -> list[Turn]:
         """Every turn that is not closed, parked ones aside, in the order of their entries."""
-        return [
-            columns.turn_of(row) for row in self.conn.execute(SQL["open_turns"], (self.source_id,))
-        ]
+        turns = turns_of(self.conn.execute(SQL["open_turns"], (self.source_id,)))
+        for turn in turns:
+            extras = dict(self.conn.execute(EXTRAS_SQL["kept_in_memory"], (turn.row,)))
+            turn.approval = extras.pop("approval", None)
+            turn.reply_fields = extras or None
+        return turns
+
+    def load_attachments(self, turns: Iterable[Turn]) -> None:
+        """Read the attachments of turns that are about to need them."""
+        for turn in turns:
+            found = self.conn.execute(EXTRAS_SQL["attachments"], (turn.row,)).fetchone()
+            turn.attachments = found[0] if found else None
 
     def parked_counts(self) -> dict[bytes, int]:
         return dict(self.conn.execute(SQL["parked_counts"], (self.source_id,)).fetchall())
@@ -197,10 +207,32 @@ class SourceLedger:
         self._guarded("finish_done", done)
         self._guarded("finish_turn", finished)
         self._guarded("update_turn", updates)
+        self._write_extras(batch)
         for kind, entry, detail in batch.notes:
             conn.execute(SQL["add_note"], (self.source_id, batch.now_ms, kind, entry, detail))
         for name, count in batch.tallies.items():
             conn.execute(SQL["count"], (self.source_id, name, count))
+
+    def _write_extras(self, batch: Batch) -> None:
+        added = list(batch.extras)
+        for turn in batch.created:
+            if turn.approval is not None:
+                added.append((turn.row, "approval", turn.approval))
+            if turn.attachments is not None:
+                added.append((turn.row, "attachments", turn.attachments))
+                turn.attachments = None  # a backlog of files would not fit in memory
+        if added:
+            self.conn.executemany(EXTRAS_SQL["put"], added)
+        completed = Outcome.COMPLETED
+        ended = [
+            (row,)
+            for row, turn in batch.changed.items()
+            # A plain echo has no extras, and its path is the hottest.
+            if (turn.attempt or turn.reply_fields or turn.outcome is not completed)
+            and turn.terminal
+        ]
+        if ended:
+            self.conn.executemany(EXTRAS_SQL["drop_content"], ended)
 
     def _guarded(self, name: str, rows: Sequence[tuple[object, ...]]) -> None:
         if not rows:

@@ -86,7 +86,7 @@ async def _answers(
             return answers, is_absence(page[0])
         for outbox_id, values in page[0]:
             fields = dict(zip(values[::2], values[1::2], strict=True))
-            if fields.get(b"in_reply_to") == entry.encode():
+            if fields.get(b"in_reply_to") == entry.encode() and fields.get(b"slot") != b"progress":
                 answers.append(await _queued(wire, source, outbox_id.decode(), fields, reader))
         if len(page[0]) < SEARCH_PAGE:
             return answers, True

@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Final
 
 from corral.core.errors import UsageError
 from corral.core.ids import hex_id
+from corral.cowboy import attachments
 from corral.cowboy.explain.facts import Evidence, Known
 
 RECONCILED_MAX_BYTES: Final = 1_000
@@ -19,7 +20,7 @@ _STILL: Final[Mapping[str, str]] = {
     "interrupted": "the policy of its source has not decided yet",
     "replying": "its answer is on the way to the outbox",
 }
-_KEPT: Final = ("sender", "channel", "thread", "traceparent")
+_KEPT: Final = ("sender", "channel", "thread", "traceparent", attachments.FIELD)
 
 
 class ResubmitRefusedError(UsageError):
@@ -35,7 +36,7 @@ class Again:
     message_id: str
     resubmit_of: str
     content: bytes
-    kept: Mapping[str, bytes]  # sender, channel, thread, traceparent: what routes the reply
+    kept: Mapping[str, bytes]  # routing fields and attachments of the original
     reconciled: str
 
     def fields(self) -> list[str | bytes]:
@@ -145,8 +146,8 @@ def _without_turn(known: Known, evidence: Evidence) -> tuple[str, str]:
 
 def _content(evidence: Evidence) -> bytes | None:
     for fields in (evidence.fields, evidence.dead):
-        if fields and fields.get(b"content", b"").strip():
-            return fields[b"content"]
+        if fields and (fields.get(b"content", b"").strip() or attachments.FIELD.encode() in fields):
+            return fields.get(b"content", b"")
     return None
 
 

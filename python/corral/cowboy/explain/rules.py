@@ -168,13 +168,18 @@ _OPEN: Final[Mapping[str, Callable[[Mapping[str, Any], Seen, Known], Explanation
 # Verdict of an ended turn by its outcome: what is certain, what is not, whether effects may be.
 _ANSWERED: Final = ("completed", "input_required", "failed")
 _MAY_HAVE_ACTED: Final = ("interrupted", "timeout", "exit_nonzero", "output_invalid",
-                          "reply_too_large", "poisoned", "abandoned", "cancelled")  # fmt: skip
+                          "reply_too_large", "poisoned", "abandoned", "cancelled",
+                          "reply_blank", "limit_exceeded", "agent_error")  # fmt: skip
 _WORDS: Final[Mapping[str, str]] = {
     "interrupted": "its run was interrupted, and its sender was told that the outcome is uncertain",
     "timeout": "its run was stopped when its time was over, and its sender was told",
     "exit_nonzero": "its program ended with an error, and its sender was told",
     "output_invalid": "its program ended with output that could not be used",
     "reply_too_large": "its answer was larger than allowed, and its sender was told",
+    "reply_blank": "the agent finished without a reply, and its sender was told",
+    "limit_exceeded": "the agent exceeded its memory or task limit, and its sender was told",
+    "agent_error": "the agent reported an error, and its sender was told",
+    "approval_expired": "it answered a permission request that was closed, so nothing ran",
     "start_failed": "its program could not be started, so nothing ran, and its sender was told",
     "poisoned": "every one of its runs was interrupted, it was given up, and its sender was told",
     "abandoned": "an operator ended it, and its sender was told",
@@ -224,6 +229,7 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
 _AFTERWARDS: Final = {
     "outbox_refused": "repair the outbox, then give the dead letter's answer to its sender",
     "start_failed": "repair the program, then 'cowboy resubmit'",
+    "approval_expired": "ask its sender to repeat the original request",
     "payload_lost": "ask its sender to send it again",
     "empty": "ask its sender what it meant, if it matters",
     "cancel_applied": "explain the message that it cancelled, for what that one's run did",

@@ -103,8 +103,9 @@ class RunBook:
     @property
     def leaders(self) -> frozenset[int]:
         """Pids that only their own run may reap."""
-        return frozenset(
-            entry.run.identity.pid for entry in self._entries.values() if not entry.over
+        return (
+            frozenset(entry.run.identity.pid for entry in self._entries.values() if not entry.over)
+            | self._starter.warm_leaders
         )
 
     def handle(self, request: BookRequest) -> None:
@@ -154,7 +155,7 @@ class RunBook:
         turn, attempt = request.turn, request.attempt
         former = self._entries.get(turn)
         self._admit(attempt, former)
-        started: Started = self._starter.start(request, lambda: self._over(turn))
+        started: Started = self._starter.start(request, lambda: self._over(turn), self._send)
         if former is not None:
             self._drop(turn, former)
         self._never_went.pop(turn, None)
@@ -173,7 +174,8 @@ class RunBook:
             raise RefusedError("results_held_max")
 
     def _refuse(self, request: PrepareRequest, reason: str) -> None:
-        _log.warning("run_refused", turn_id=request.turn, source=request.source, reason=reason)
+        log = _log.debug if reason == "agent_busy" else _log.warning  # ordinary queueing
+        log("run_refused", turn_id=request.turn, source=request.source, reason=reason)
         self._send(Refused(request.turn, request.attempt, reason))
 
     def _go(self, turn: str, attempt: int) -> None:
@@ -198,6 +200,7 @@ class RunBook:
         crashpoint(GO_WRITTEN)
 
     def _kill(self, turn: str, attempt: int, reason: str) -> None:
+        self._starter.withdraw_question(turn)
         entry = self._find(turn, attempt) or self._awake(turn, attempt)
         if entry is None:
             self._tell_state(turn, attempt)

@@ -9,12 +9,17 @@ import errno
 import os
 import re
 import time
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
 _GONE = frozenset({errno.ENOENT, errno.ENODEV})  # ENODEV: removed while the file was open
 NAME_PREFIX = "corral-"
 SWEEP_AGE_S = 60.0
+_LIMIT_COUNTERS = {
+    "memory limit": ("memory.events", "oom_kill"),
+    "task limit": ("pids.events", "max"),
+}
 _OCTAL = re.compile(r"\\([0-7]{3})")
 
 
@@ -105,14 +110,59 @@ class CgroupRoot:
         return None
 
 
+class LimitEvents:
+    """The kernel's counts of OOM kills and refused forks in the runner's cgroup.
+
+    The limits belong to the runner's unit, so the counts cover all of the agent's runs together.
+    """
+
+    def __init__(self, directory: Path | None) -> None:
+        self._counters: dict[str, tuple[Path, str]] = {}
+        # A subgroup without controllers has no counters; its nearest ancestor's apply.
+        upwards = [directory, *directory.parents] if directory else []
+        for limit, (name, key) in _LIMIT_COUNTERS.items():
+            found = next((up / name for up in upwards if os.access(up / name, os.R_OK)), None)
+            if found is not None:
+                self._counters[limit] = (found, key)
+
+    @classmethod
+    def of_this_process(cls) -> "LimitEvents":
+        try:
+            return cls(_find_own_directory())
+        except OSError:
+            return cls(None)
+
+    def watch(self) -> Callable[[], str | None]:
+        """Return a function that names a limit that was hit after this call, if any was."""
+        before = self._read()
+
+        def exceeded() -> str | None:
+            counts = self._read().items()
+            return next((limit for limit, now in counts if now > before.get(limit, now)), None)
+
+        return exceeded
+
+    def _read(self) -> dict[str, int]:
+        counts = {}
+        for limit, (path, key) in self._counters.items():
+            with contextlib.suppress(OSError, ValueError):
+                words = path.read_text("ascii").split()
+                counts[limit] = int(words[words.index(key) + 1])
+        return counts
+
+
+def _find_own_directory() -> Path | None:
+    self_cgroup = Path("/proc/self/cgroup").read_text("utf-8", "surrogateescape")
+    mountinfo = Path("/proc/self/mountinfo").read_text("utf-8", "surrogateescape")
+    return own_directory(self_cgroup, mountinfo)
+
+
 def choose(runs: Path) -> tuple[CgroupRoot | None, str]:
     """The cgroup in which runs get theirs, or None; and the reason, for the log."""
     try:
-        self_cgroup = Path("/proc/self/cgroup").read_text("utf-8", "surrogateescape")
-        mountinfo = Path("/proc/self/mountinfo").read_text("utf-8", "surrogateescape")
+        directory = _find_own_directory()
     except OSError as error:  # a kernel without cgroups
         return None, f"{error.filename}: {error.strerror}"
-    directory = own_directory(self_cgroup, mountinfo)
     if directory is None:
         return None, "no cgroup v2 hierarchy is mounted"
     # No two directories that exist at one time share device and inode.

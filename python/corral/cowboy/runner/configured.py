@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from corral.core.errors import ConfigError
-from corral.cowboy.config import EchoRunner, Runner, SourcesFile, TamqRunner
-from corral.cowboy.runner.plan import EchoPlan, ExecPlan, OutputRules, Plan, TamqPlan
+from corral.cowboy.config import AcpRunner, EchoRunner, SourceConfig, SourcesFile, TamqRunner
+from corral.cowboy.runner.plan import AcpPlan, EchoPlan, ExecPlan, OutputRules, Plan, TamqPlan
 from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
 
 
@@ -14,10 +14,11 @@ def plans(sources: SourcesFile, inherited: Mapping[str, str] | None = None) -> d
     Raises `ConfigError` naming the key.
     """
     given = inherited or {}
-    return {name: _plan(name, source.runner, given) for name, source in sources.sources.items()}
+    return {name: _plan(name, source, given) for name, source in sources.sources.items()}
 
 
-def _plan(name: str, runner: Runner, inherited: Mapping[str, str]) -> Plan:
+def _plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -> Plan:
+    runner = source.runner
     if runner.reply_max_bytes > REPLY_MAX_BYTES_LIMIT:
         raise ConfigError(
             f"sources.{name}.runner.reply_max_bytes: {runner.reply_max_bytes} is more than "
@@ -28,9 +29,18 @@ def _plan(name: str, runner: Runner, inherited: Mapping[str, str]) -> Plan:
         return EchoPlan(OutputRules(False, runner.reply_max_bytes))
     if isinstance(runner, TamqRunner):
         return TamqPlan(runner.repo, runner.socket, runner.turn_timeout_s)
+    if isinstance(runner, AcpRunner):
+        return AcpPlan(
+            **runner.model_dump(exclude={"kind", "environment", "reply_max_bytes"}),
+            environment={**inherited, **runner.environment},
+            output=OutputRules(False, runner.reply_max_bytes, source.attachments_max_bytes),
+            progress=source.progress,
+        )
     return ExecPlan(
         command=runner.command,
         environment={**inherited, **runner.environment},
         turn_timeout_s=runner.turn_timeout_s,
-        output=OutputRules(runner.output == "json", runner.reply_max_bytes),
+        output=OutputRules(
+            runner.output == "json", runner.reply_max_bytes, source.attachments_max_bytes
+        ),
     )

@@ -53,6 +53,7 @@ class RunnerOptions:
     runs: Path
     daemon_uid: int | None = None
     use_cgroups: bool = True
+    channels: Path | None = None  # the setting `channels_dir`
 
 
 def main(options: RunnerOptions) -> int:
@@ -87,7 +88,10 @@ class _Runner:
         boot = processes.boot_id()
         cgroup_root = self._choose_cgroup()
         never_went = await recover(self._store, boot, cgroup_root)
-        starter = Starter(self._options.agent, self._options.plans, self._store, boot, cgroup_root)
+        options = self._options
+        starter = Starter(
+            options.agent, options.plans, self._store, boot, cgroup_root, options.channels
+        )
         server = self._server(boot)
         book = RunBook(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, book)
@@ -99,6 +103,7 @@ class _Runner:
         await self._stop.wait()
         if not self._failed:
             await self._end(book, server)
+            await starter.close()
         return EXIT_INTERNAL if self._failed else EXIT_OK
 
     def _choose_cgroup(self) -> CgroupRoot | None:

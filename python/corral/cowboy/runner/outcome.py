@@ -1,13 +1,19 @@
 """How a run's end and its output become a result. Pure."""
 
 import json
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from corral.cowboy import attachments
+from corral.cowboy.attachments import Attachment, AttachmentError
 from corral.cowboy.runner.plan import OutputRules
 from corral.cowboy.runner.protocol import REPLY_OUTCOMES, RunOutcome, RunResult
 
 SIGKILL = 9
+TAIL_MAX_BYTES = 4096
+
+_CRASHES = frozenset({RunOutcome.EXIT_NONZERO, RunOutcome.AGENT_ERROR, RunOutcome.START_FAILED})
 
 
 class Cause(StrEnum):
@@ -62,37 +68,70 @@ def classify(rules: OutputRules, end: End, output: bytes) -> RunResult:
     return _reply(rules, end, output)
 
 
+def with_attachments(
+    rules: OutputRules, result: RunResult, more: Sequence[Attachment]
+) -> RunResult:
+    """Add attachments to a reply. If they exceed a limit, the result is `reply_too_large`."""
+    if not more:
+        return result
+    items = [*attachments.decode(result.attachments), *more]
+    field = attachments.encode(items)
+    fits = attachments.fits(field, result.reply, rules.attachments_max_bytes)
+    if not fits or len(items) > attachments.COUNT_MAX:
+        return attachments_too_large(rules)
+    return replace(result, attachments=field)
+
+
+def attachments_too_large(rules: OutputRules) -> RunResult:
+    limit = f"{attachments.COUNT_MAX} items or {rules.attachments_max_bytes} bytes"
+    return _without_reply(RunOutcome.REPLY_TOO_LARGE, f"attachments of more than {limit}", End())
+
+
+def diagnosed(
+    result: RunResult, stdout: bytes, stderr: bytes, exceeded: Callable[[], str | None]
+) -> RunResult:
+    """Add the output's tails to a failed result, and name the resource limit that was hit."""
+    if result.outcome in {RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED} and not result.blank:
+        return result
+    if result.outcome in _CRASHES and (limit := exceeded()):
+        result = replace(result, outcome=RunOutcome.LIMIT_EXCEEDED, detail=limit)
+    if result.outcome != RunOutcome.FAILED:  # there, stdout was the reply
+        result = replace(result, stdout_tail=stdout[-TAIL_MAX_BYTES:])
+    return replace(result, stderr_tail=stderr[-TAIL_MAX_BYTES:])
+
+
 def _reply(rules: OutputRules, end: End, output: bytes) -> RunResult:
     try:
-        outcome, text = _envelope(output) if rules.envelope else _plain(output)
-    except _NotAReplyError as error:
+        outcome, text, attached = _envelope(output) if rules.envelope else _plain(output)
+    except (_NotAReplyError, AttachmentError) as error:
         return _without_reply(RunOutcome.OUTPUT_INVALID, str(error), end)
     if len(text) > rules.reply_max_bytes:
         return _too_large(rules, end)
-    return RunResult(outcome, text, "", end.went)
+    return with_attachments(rules, RunResult(outcome, text, "", end.went), attached)
 
 
-def _plain(output: bytes) -> tuple[RunOutcome, bytes]:
+def _plain(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
     _decoded(output)
-    return RunOutcome.COMPLETED, output
+    return RunOutcome.COMPLETED, output, []
 
 
-def _envelope(output: bytes) -> tuple[RunOutcome, bytes]:
+def _envelope(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
     try:
         value = json.loads(_decoded(output), object_pairs_hook=_once_each)
     except (ValueError, RecursionError) as error:
         if isinstance(error, _NotAReplyError):
             raise
         raise _NotAReplyError("not JSON") from error
-    if not isinstance(value, dict) or value.keys() != {"state", "text"}:
+    if not isinstance(value, dict) or value.keys() - {"attachments"} != {"state", "text"}:
         raise _NotAReplyError("expected an object with the keys state and text")
     state, text = value["state"], value["text"]
     if not isinstance(state, str) or state not in REPLY_OUTCOMES:
         raise _NotAReplyError("state: expected completed, input_required or failed")
     if not isinstance(text, str):
         raise _NotAReplyError("text: expected a string")
+    attached = attachments.from_json(value.get("attachments", []))
     try:
-        return RunOutcome(state), text.encode("utf-8")
+        return RunOutcome(state), text.encode("utf-8"), attached
     except UnicodeEncodeError as error:
         raise _NotAReplyError("text: has a lone surrogate") from error
 

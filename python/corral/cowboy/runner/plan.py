@@ -3,9 +3,12 @@ A run gets of the runner's own environment only what its plan holds (see `inheri
 """
 
 import os
+import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from corral.core.ids import digest
+from corral.cowboy.attachments import FIELD_MAX_BYTES
 from corral.cowboy.runner.protocol import PrepareRequest
 
 DEFAULT_ENVIRONMENT: Mapping[bytes, bytes] = {
@@ -25,6 +28,7 @@ class OutputRules:
 
     envelope: bool
     reply_max_bytes: int
+    attachments_max_bytes: int = FIELD_MAX_BYTES
 
     @property
     def read_max_bytes(self) -> int:
@@ -32,7 +36,9 @@ class OutputRules:
 
         JSON may write each byte of the text as a six-byte escape, and adds the envelope's own keys.
         """
-        return self.reply_max_bytes * 6 + 1024 if self.envelope else self.reply_max_bytes
+        if not self.envelope:
+            return self.reply_max_bytes
+        return self.reply_max_bytes * 6 + 1024 + self.attachments_max_bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,28 +67,64 @@ class TamqPlan:
     watch_s: float = 2.0
 
 
-Plan = ExecPlan | TamqPlan | EchoPlan
+@dataclass(frozen=True, slots=True)
+class AcpPlan:
+    """An ACP agent. The fields are described in `config.AcpRunner`."""
+
+    command: tuple[str, ...]
+    environment: Mapping[str, str]
+    turn_timeout_s: float
+    output: OutputRules
+    permissions: str
+    approval_timeout_s: float
+    processes_max: int
+    idle_timeout_s: float
+    mode: str | None
+    working_directory: str | None
+    progress: bool
+
+
+Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan
+
+
+def session_uuid(session: str) -> str:
+    """Derive a dashed version-4 UUID from a session id, for programs that accept nothing else."""
+    derived = digest("cowboy/session-uuid/1", _encoded("CORRAL_SESSION_ID", session))
+    return str(uuid.UUID(bytes=derived[:16], version=4))
 
 
 def run_environment(
     plan: ExecPlan, agent: str, request: PrepareRequest, token: str
 ) -> dict[bytes, bytes]:
-    """The whole environment of a run. Raises `MetadataError`."""
+    """Return an exec run's environment, except for its directories. Raises `MetadataError`."""
+    of_turn = {
+        b"CORRAL_TURN_ID": request.turn.encode(),
+        b"CORRAL_ENTRY_ID": _encoded("CORRAL_ENTRY_ID", request.entry),
+        b"CORRAL_SENDER": request.sender,
+        b"CORRAL_RESUMED": b"1" if request.resumed else b"0",
+        b"TRACEPARENT": request.traceparent,
+    }
+    return agent_environment(plan, agent, request, token) | _checked(of_turn)
+
+
+def agent_environment(
+    plan: ExecPlan | AcpPlan, agent: str, request: PrepareRequest, token: str
+) -> dict[bytes, bytes]:
+    """Return the variables that hold for every turn of a channel. Raises `MetadataError`."""
     configured = {os.fsencode(key): os.fsencode(value) for key, value in plan.environment.items()}
     own = {
         b"CORRAL_AGENT": agent.encode(),
         b"CORRAL_SOURCE": request.source.encode(),
-        b"CORRAL_TURN_ID": request.turn.encode(),
-        b"CORRAL_ENTRY_ID": _encoded("CORRAL_ENTRY_ID", request.entry),
-        b"CORRAL_SENDER": request.sender,
         b"CORRAL_CHANNEL": request.channel,
         b"CORRAL_SESSION_ID": _encoded("CORRAL_SESSION_ID", request.session),
-        b"CORRAL_RESUMED": b"1" if request.resumed else b"0",
-        b"TRACEPARENT": request.traceparent,
+        b"CORRAL_SESSION_UUID": session_uuid(request.session).encode(),
         TOKEN_VARIABLE: token.encode(),
     }
-    given = {key: value for key, value in own.items() if value is not None}
-    environment = {**DEFAULT_ENVIRONMENT, **configured, **given}
+    return _checked({**DEFAULT_ENVIRONMENT, **configured, **own})
+
+
+def _checked(variables: Mapping[bytes, bytes | None]) -> dict[bytes, bytes]:
+    environment = {key: value for key, value in variables.items() if value is not None}
     for key, value in environment.items():
         if b"\0" in value:
             raise MetadataError(f"{key.decode()} contains a NUL byte")

@@ -18,7 +18,7 @@ phase          meaning
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from corral.cowboy.runner import frames
@@ -56,6 +56,9 @@ class RunOutcome(StrEnum):
     START_FAILED = "start_failed"
     SESSION_ENDED = "session_ended"
     KILLED = "killed"
+    LIMIT_EXCEEDED = "limit_exceeded"
+    AGENT_ERROR = "agent_error"
+    APPROVAL_EXPIRED = "approval_expired"
 
 
 REPLY_OUTCOMES = frozenset({RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED, RunOutcome.FAILED})
@@ -73,6 +76,17 @@ class RunResult:
     reply: bytes
     detail: str
     went: bool
+    attachments: bytes = b""  # encoded as in the outbox
+    approval: str = ""  # set when the reply is a permission request
+    expires_at_ms: int = 0  # of that request
+    # The end of a failed run's output. It may contain secrets: only the operator sees it.
+    stdout_tail: bytes = field(default=b"", compare=False, repr=False)
+    stderr_tail: bytes = field(default=b"", compare=False, repr=False)
+
+    @property
+    def blank(self) -> bool:
+        """Whether the run completed with nothing to show."""
+        return self.outcome == RunOutcome.COMPLETED and not (self.reply.strip() or self.attachments)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +130,8 @@ class PrepareRequest:
     resumed: bool
     traceparent: bytes | None
     waited_ms: int = 0
+    attachments: bytes | None = None
+    approval: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +214,17 @@ class Finished:
     result: RunResult
 
 
-RunnerEvent = Prepared | Refused | RunState | Finished
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """The end of a running turn's text so far, and the title of its current tool call."""
+
+    turn: str
+    attempt: int
+    text: bytes
+    activity: bytes
+
+
+RunnerEvent = Prepared | Refused | RunState | Finished | Progress
 Event = RunnerEvent | Welcome | Rejected
 
 # --- frames -----------------------------------------------------------------------------------
@@ -253,6 +279,8 @@ def decode_event(line: bytes) -> Event:
             return _state_from(frame)
         case "finished":
             return Finished(*_run(frame), _result_from(frame.inner("result")))
+        case "progress":
+            return Progress(*_run(frame), frame.octets("text"), frame.octets("activity"))
     raise frames.FrameError("ev: not an event of this protocol")
 
 
@@ -271,6 +299,7 @@ _EVENTS: Mapping[type[Event], str] = {
     Refused: "refused",
     RunState: "state",
     Finished: "finished",
+    Progress: "progress",
 }
 
 
@@ -304,6 +333,13 @@ def _event_fields(event: Event) -> dict[str, object]:
             return {"turn": turn, "attempt": attempt, "state": state.value, **held}
         case Finished(turn, attempt, result):
             return {"turn": turn, "attempt": attempt, "result": _result_fields(result)}
+        case Progress(turn, attempt, text, activity):
+            report = {"text": frames.base64_text(text), "activity": frames.base64_text(activity)}
+            return {"turn": turn, "attempt": attempt, **report}
+
+
+def _unless_empty(**values: bytes | None) -> dict[str, object]:
+    return {key: frames.base64_text(value) for key, value in values.items() if value}
 
 
 def _prepare_fields(request: PrepareRequest) -> dict[str, object]:
@@ -319,6 +355,7 @@ def _prepare_fields(request: PrepareRequest) -> dict[str, object]:
         "resumed": request.resumed,
         "traceparent": frames.base64_text(request.traceparent),
         "waited_ms": request.waited_ms,
+        **_unless_empty(attachments=request.attachments, approval=request.approval),
     }
 
 
@@ -336,21 +373,41 @@ def _prepare_from(frame: Fields) -> PrepareRequest:
         resumed=frame.flag("resumed"),
         traceparent=frame.octets_or_none("traceparent"),
         waited_ms=frame.number("waited_ms"),
+        attachments=frame.octets_or_none("attachments"),
+        approval=frame.octets_or_none("approval"),
     )
 
 
 def _result_fields(result: RunResult) -> dict[str, object]:
+    question = {"approval": result.approval, "expires_at_ms": result.expires_at_ms}
     return {
         "outcome": result.outcome,
         "reply": frames.base64_text(result.reply),
         "detail": result.detail,
         "went": result.went,
+        **(question if result.approval else {}),
+        **_unless_empty(
+            attachments=result.attachments,
+            stdout_tail=result.stdout_tail,
+            stderr_tail=result.stderr_tail,
+        ),
     }
 
 
 def _result_from(frame: Fields) -> RunResult:
     outcome = frame.member("outcome", RunOutcome)
-    return RunResult(outcome, frame.octets("reply"), frame.text("detail"), frame.flag("went"))
+    asks = frame.raw("approval") is not None
+    return RunResult(
+        outcome,
+        frame.octets("reply"),
+        frame.text("detail"),
+        frame.flag("went"),
+        attachments=frame.octets_or_none("attachments") or b"",
+        approval=frame.text("approval") if asks else "",
+        expires_at_ms=frame.number("expires_at_ms") if asks else 0,
+        stdout_tail=frame.octets_or_none("stdout_tail") or b"",
+        stderr_tail=frame.octets_or_none("stderr_tail") or b"",
+    )
 
 
 def _state_from(frame: Fields) -> RunState:

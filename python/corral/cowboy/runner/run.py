@@ -9,11 +9,27 @@ from collections.abc import Callable
 from pathlib import PurePath
 
 from corral.core.crashpoints import crashpoint, register
+from corral.cowboy.attachments import AttachmentError
 from corral.cowboy.runner import spawn
 from corral.cowboy.runner.containment import Containment
-from corral.cowboy.runner.outcome import Cause, End, classify
+from corral.cowboy.runner.directories import OutputTooLargeError, TurnFiles
+from corral.cowboy.runner.outcome import (
+    TAIL_MAX_BYTES,
+    Cause,
+    End,
+    attachments_too_large,
+    classify,
+    diagnosed,
+    with_attachments,
+)
 from corral.cowboy.runner.plan import EchoPlan, ExecPlan
-from corral.cowboy.runner.protocol import RunIdentity, RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.protocol import (
+    REPLY_OUTCOMES,
+    RunIdentity,
+    RunOutcome,
+    RunPhase,
+    RunResult,
+)
 from corral.cowboy.runner.spawn import Child
 from corral.cowboy.runner.tasks import watched
 
@@ -32,6 +48,8 @@ class ExecRun:
         child: Child,
         containment: Containment,
         on_over: Callable[[], None],
+        files: TurnFiles | None = None,
+        exceeded: Callable[[], str | None] = lambda: None,
     ) -> None:
         self.identity = RunIdentity(child.pid, child.start_ticks, containment.group)
         self.phase = RunPhase.PREPARED
@@ -42,7 +60,10 @@ class ExecRun:
         self._child = child
         self._containment = containment
         self._on_over = on_over
+        self._files = files
+        self._exceeded = exceeded
         self._output = bytearray()
+        self._stderr_tail = b""
         self._cause: Cause | None = None
         self._note = ""
         self._loop = asyncio.get_running_loop()
@@ -115,6 +136,7 @@ class ExecRun:
         except BlockingIOError:
             return
         self.stderr_bytes += len(data)
+        self._stderr_tail = (self._stderr_tail + data)[-TAIL_MAX_BYTES:]
         if not data:
             self._close("stderr")
 
@@ -124,6 +146,8 @@ class ExecRun:
             self._timer.cancel()
         self._containment.kill()
         self._take_buffered_output()
+        if self._child.stderr >= 0:
+            self._drain_errors()
         for name in ("stdin", "stdout", "stderr", "barrier"):
             self._close(name)
         self._settling = watched(self._loop.create_task(self._settle()))
@@ -154,10 +178,28 @@ class ExecRun:
             start_error=start_error,
             went=self.phase is RunPhase.RUNNING,
         )
-        self.result = classify(self._plan.output, end, bytes(self._output))
+        output = bytes(self._output)
+        result = self._collect_files(classify(self._plan.output, end, output))
+        self.result = diagnosed(result, output, self._stderr_tail, self._exceeded)
         self._output.clear()
         self.phase = RunPhase.FINISHED
         self._on_over()
+
+    def _collect_files(self, result: RunResult) -> RunResult:
+        """Attach the files that the run returned, and remove its directories."""
+        if self._files is None:
+            return result
+        rules = self._plan.output
+        try:
+            if result.outcome not in REPLY_OUTCOMES:
+                return result
+            return with_attachments(rules, result, self._files.collect(rules.attachments_max_bytes))
+        except OutputTooLargeError:
+            return attachments_too_large(rules)
+        except AttachmentError as error:
+            return RunResult(RunOutcome.OUTPUT_INVALID, b"", str(error), result.went)
+        finally:
+            self._files.remove()
 
     def _close(self, name: str) -> None:
         fd: int = getattr(self._child, name)

@@ -74,6 +74,7 @@ def spawn(
     environment: Mapping[bytes, bytes],
     cgroup: Path | None,
     nofile_soft: int,
+    cwd: Path | None = None,
 ) -> Child:
     """Forks a child that waits at the barrier. Raises `OSError`; nothing is left then.
 
@@ -89,7 +90,7 @@ def spawn(
         try:
             pid = os.fork()
             if pid == 0:
-                _child(theirs, command, environment, place, nofile_soft)
+                _child(theirs, command, environment, place, nofile_soft, cwd)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
         child = _parent(pid, [stdin_w, stdout_r, stderr_r, barrier[1], failure[0]])
@@ -156,6 +157,7 @@ def _child(
     environment: Mapping[bytes, bytes],
     cgroup: bytes | None,
     nofile_soft: int,
+    cwd: Path | None,
 ) -> NoReturn:
     error_number = errno.EINVAL
     failure = theirs[-1]
@@ -171,6 +173,8 @@ def _child(
             cgroups.join(cgroup)
         if os.read(_BARRIER_FD, 1) != GO:
             os._exit(_NEVER_WENT_STATUS)
+        if cwd is not None:
+            os.chdir(cwd)
         os.execvpe(command[0], list(command), environment)
     except OSError as error:
         error_number = error.errno or errno.EINVAL

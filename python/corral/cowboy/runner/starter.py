@@ -1,40 +1,40 @@
 """Makes a prepared run of a request: its program waits at the barrier and its record is written."""
 
-import os
+import asyncio
 import secrets
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from corral.cowboy.runner import cgroup as cgroups
-from corral.cowboy.runner import spawn
+from corral.core import logs
+from corral.cowboy import attachments
+from corral.cowboy.runner.acp.pool import Pool
+from corral.cowboy.runner.acp.run import AcpRun
 from corral.cowboy.runner.cgroup import CgroupRoot
-from corral.cowboy.runner.containment import (
-    CgroupContainment,
-    Containment,
-    GroupContainment,
-    Strays,
-)
+from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
+from corral.cowboy.runner.launcher import Launcher
 from corral.cowboy.runner.plan import (
+    AcpPlan,
     EchoPlan,
     ExecPlan,
     MetadataError,
     Plan,
     TamqPlan,
+    agent_environment,
     run_environment,
 )
-from corral.cowboy.runner.protocol import PrepareRequest
+from corral.cowboy.runner.protocol import PrepareRequest, Progress
 from corral.cowboy.runner.run import EchoRun, ExecRun
-from corral.cowboy.runner.spawn import Child
-from corral.cowboy.runner.store import RecordPhase, RecordStore, RunRecord
-from corral.cowboy.runner.verify_exit import Scanner
+from corral.cowboy.runner.store import RecordStore, RunRecord
 from corral.cowboy.runner.wake import TamqRun
 
 RUNS_MAX = 1024
 FDS_PER_RUN = 6
 FDS_RESERVED = 64
 
-Run = ExecRun | TamqRun | EchoRun
+Run = ExecRun | TamqRun | EchoRun | AcpRun
+
+_log = logs.get("cowboy.runner")
 
 
 def source_of(turn: str) -> str:
@@ -63,37 +63,68 @@ class Starter:
         store: RecordStore,
         boot: str,
         cgroup_root: CgroupRoot | None,
+        channels: Path | None = None,
     ) -> None:
         self._agent = agent
         self._plans = plans
         self._store = store
-        self._boot = boot
-        self._cgroup_root = cgroup_root
-        self._scanner = Scanner(os.getpid())
-        self._strays = Strays()
-        self._nofile_soft, nofile_hard = spawn.raise_nofile_limit()
-        self.runs_max = max(1, min(RUNS_MAX, (nofile_hard - FDS_RESERVED) // FDS_PER_RUN))
+        self._channels = channels
+        self._warned_of_channels = False
+        self._launcher = Launcher(store, boot, cgroup_root)
+        spare_fds = self._launcher.nofile_hard - FDS_RESERVED
+        self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
+        self._pools = {
+            source: Pool(agent, plan, channels, self._launcher)
+            for source, plan in plans.items()
+            if isinstance(plan, AcpPlan) and channels is not None
+        }
+        if channels is not None:
+            remove_tree(self._scratch(channels))  # left by a killed runner
 
-    def start(self, request: PrepareRequest, on_over: Callable[[], None]) -> Started:
-        """Raises `RefusedError`, and `OSError` when the system refuses; nothing is left then.
+    @property
+    def warm_leaders(self) -> set[int]:
+        """Pids of the ACP agents, which outlive their runs."""
+        return {pid for pool in self._pools.values() for pid in pool.leaders}
+
+    def withdraw_question(self, turn: str) -> None:
+        """Deny the permission request that was this turn's reply, if it is still open."""
+        if pool := self._pools.get(source_of(turn)):
+            pool.withdraw(turn)
+
+    async def close(self) -> None:
+        """Stop the warm ACP agents."""
+        await asyncio.gather(*(pool.close() for pool in self._pools.values()))
+
+    def start(
+        self,
+        request: PrepareRequest,
+        on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None] = lambda _: None,
+    ) -> Started:
+        """Prepare a run. Raises `RefusedError` or `OSError` and then leaves nothing behind.
 
         ``on_over`` is called once, when the run is over and its result is set.
         """
         plan = self._plans.get(request.source)
-        token = secrets.token_hex(16)
-        match plan:
-            case None:
-                raise RefusedError("source_unknown")
-            case EchoPlan():
-                record = self._record(request, token, None, None)
-                self._store.save(record)
-                return Started(EchoRun(plan, request.prompt, on_over), record)
-            case TamqPlan():
-                record = self._record(request, token, None, None)
-                self._store.save(record)
-                return Started(TamqRun(plan, request, on_over), record)
-            case ExecPlan():
-                return self._start_exec(plan, request, token, on_over)
+        record = self._launcher.record(request.turn, request.attempt, secrets.token_hex(16))
+        try:
+            match plan:
+                case None:
+                    raise RefusedError("source_unknown")
+                case EchoPlan():
+                    self._store.save(record)
+                    return Started(EchoRun(plan, request.prompt, on_over), record)
+                case TamqPlan():
+                    self._store.save(record)
+                    return Started(TamqRun(plan, request, on_over), record)
+                case AcpPlan():
+                    pool = self._pool_for(request)
+                    self._store.save(record)
+                    return Started(AcpRun(pool, request, on_over, on_progress), record)
+                case ExecPlan():
+                    return self._start_exec(plan, request, record, on_over)
+        except (MetadataError, attachments.AttachmentError) as error:
+            raise RefusedError(f"metadata_invalid: {error}") from error
 
     def awake(self, turn: str, attempt: int, on_over: Callable[[], None]) -> Started | None:
         """A run that is for ending only: that withdraws the wake of this attempt, if there is one.
@@ -106,48 +137,61 @@ class Starter:
         request = PrepareRequest(
             turn, attempt, source_of(turn), b"", "", None, None, "", False, None, waited_ms=1
         )
-        record = self._record(request, secrets.token_hex(16), None, None)
+        record = self._launcher.record(turn, attempt, secrets.token_hex(16))
         self._store.save(record)
         return Started(TamqRun(plan, request, on_over), record)
 
+    def _pool_for(self, request: PrepareRequest) -> Pool:
+        pool = self._pools.get(request.source)
+        if pool is None:
+            raise RefusedError("channels_dir_unusable: not set")
+        if pool.must_wait(request):
+            raise RefusedError("agent_busy")
+        # Validate now: after `go` it is too late to refuse.
+        agent_environment(pool.plan, self._agent, request, "")
+        attachments.decode(request.attachments)
+        return pool
+
     def _start_exec(
-        self, plan: ExecPlan, request: PrepareRequest, token: str, on_over: Callable[[], None]
+        self,
+        plan: ExecPlan,
+        request: PrepareRequest,
+        record: RunRecord,
+        on_over: Callable[[], None],
     ) -> Started:
+        environment = run_environment(plan, self._agent, request, record.token)
+        files, variables = self._create_files(request, record.token)
+        exceeded = self._launcher.limits.watch()
         try:
-            environment = run_environment(plan, self._agent, request, token)
-        except MetadataError as error:
-            raise RefusedError(f"metadata_invalid: {error}") from error
-        cgroup = None if self._cgroup_root is None else self._cgroup_root.create(token)
-        child: Child | None = None
-        try:
-            child = spawn.spawn(plan.command, environment, cgroup, self._nofile_soft)
-            record = self._record(request, token, child, cgroup)
-            self._store.save(record)
+            child, containment, record = self._launcher.launch(
+                record, plan.command, environment | variables
+            )
         except OSError:
-            if child is not None:
-                spawn.abandon(child)
-            if cgroup is not None:
-                cgroups.removed(cgroup)
+            if files is not None:
+                files.remove()
             raise
-        containment = self._contain(child, token, cgroup)
-        return Started(ExecRun(plan, request.prompt, child, containment, on_over), record)
+        run = ExecRun(plan, request.prompt, child, containment, on_over, files, exceeded)
+        return Started(run, record)
 
-    def _contain(self, child: Child, token: str, cgroup: Path | None) -> Containment:
-        if cgroup is not None:
-            return CgroupContainment(child.pid, cgroup, self._strays)
-        return GroupContainment(child.pid, child.start_ticks, token, self._scanner)
+    def _create_files(
+        self, request: PrepareRequest, token: str
+    ) -> tuple[TurnFiles | None, dict[bytes, bytes]]:
+        """Create a run's directories. A run without attachments can do without them."""
+        attached = attachments.decode(request.attachments)
+        reason: str | None = "not set"
+        if (root := self._channels) is not None:
+            files = TurnFiles(Channel(root, request.session), self._scratch(root), token)
+            try:
+                return files, files.create(attached)
+            except OSError as error:
+                files.remove()
+                reason = error.strerror
+            if not self._warned_of_channels:
+                self._warned_of_channels = True
+                _log.warning("channels_dir_unusable", path=str(root), error=reason)
+        if attached:
+            raise RefusedError(f"channels_dir_unusable: {reason}")
+        return None, {}
 
-    def _record(
-        self, request: PrepareRequest, token: str, child: Child | None, cgroup: Path | None
-    ) -> RunRecord:
-        return RunRecord(
-            turn=request.turn,
-            attempt=request.attempt,
-            pid=0 if child is None else child.pid,
-            start_ticks=0 if child is None else child.start_ticks,
-            pgid=0 if child is None else child.pid,
-            token=token,
-            cgroup=None if cgroup is None else str(cgroup),
-            boot=self._boot,
-            phase=RecordPhase.PREPARED,
-        )
+    def _scratch(self, channels: Path) -> Path:
+        return channels / f"turns-{self._agent}"

@@ -12,6 +12,7 @@ from importlib.resources import files
 from itertools import chain
 from typing import Any, Protocol
 
+from corral.cowboy import attachments
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.domain import Entry, pack_id, unpack_id
 from corral.cowboy.streams.connection import (
@@ -298,7 +299,8 @@ class Settler:
                 raise reply
             found = flat_entries(reply or [])
             fields = found[0].fields if found else None
-            contents[entry] = fields.get(b"content") if fields else None
+            only_files = b"" if fields and attachments.FIELD.encode() in fields else None
+            contents[entry] = fields.get(b"content", only_files) if fields else None
         return contents
 
     async def trim(self, keep_from: bytes) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from corral.cowboy.runner import protocol
+from corral.cowboy.runner.plan import session_uuid
 from corral.cowboy.runner.protocol import Finished, Go, RunResult
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
@@ -57,6 +58,7 @@ def test_a_run_gets_exactly_its_environment(world: World) -> None:
         b"CORRAL_ENTRY_ID": b"5-0",
         b"CORRAL_SENDER": "Ädä\n".encode(),
         b"CORRAL_SESSION_ID": b"00ff",
+        b"CORRAL_SESSION_UUID": session_uuid("00ff").encode(),
         b"CORRAL_RESUMED": b"1",
         b"TRACEPARENT": b"00-aa-bb-01",
     }

@@ -43,6 +43,8 @@ def test_every_value_arrives_typed() -> None:
 def test_defaults_are_those_of_the_reference() -> None:
     source = parse_sources(json.dumps(samples.document())).sources["a2a"]
     assert source.model_dump(exclude=set(samples.source())) == {
+        "attachments_max_bytes": 8 * 1024 * 1024,
+        "progress": False,
         "block_ms": 2000,
         "backlog_max": 1000,
         "channel_backlog_max": 100,

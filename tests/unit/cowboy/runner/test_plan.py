@@ -108,6 +108,7 @@ def test_what_is_not_known_is_not_set() -> None:
         b"CORRAL_RESUMED",
         b"CORRAL_RUN_TOKEN",
         b"CORRAL_SESSION_ID",
+        b"CORRAL_SESSION_UUID",
         b"CORRAL_SOURCE",
         b"CORRAL_TURN_ID",
         b"LANG",

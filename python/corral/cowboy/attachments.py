@@ -1,0 +1,93 @@
+"""The `corral_attachments` field of stream entries: files, JSON values and links."""
+
+import base64
+import json
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Literal
+
+FIELD = "corral_attachments"
+FIELD_MAX_BYTES = 8 * 1024 * 1024
+# Text and attachments share one runner frame of 16 MiB, base64-encoded.
+WITH_TEXT_MAX_BYTES = 11 * 1024 * 1024
+COUNT_MAX = 32
+LABEL_MAX_CHARS = 255
+URL_MAX_CHARS = 8192
+
+
+class AttachmentError(ValueError):
+    """The attachments are malformed. The message names the rule and never quotes content."""
+
+
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """`kind` is the item's key on the wire. `body` is the file, the JSON text or the URL."""
+
+    kind: Literal["base64", "data", "url"]
+    body: bytes
+    name: str = ""
+    media_type: str = ""
+
+
+def fits(field: bytes, text: bytes, max_bytes: int) -> bool:
+    """Whether an encoded field is within `max_bytes` and fits in one frame with its text."""
+    return len(field) <= max_bytes and len(field) + len(text) <= WITH_TEXT_MAX_BYTES
+
+
+def decode(field: bytes | None) -> list[Attachment]:
+    """Parse the field; an absent or empty one has no attachments. Raises `AttachmentError`."""
+    try:
+        items = json.loads(field.decode()) if field else []
+    except (ValueError, RecursionError) as error:
+        raise AttachmentError("attachments: not JSON") from error
+    return from_json(items)
+
+
+def from_json(items: object) -> list[Attachment]:
+    """Validate a parsed JSON array of attachments. Raises `AttachmentError`."""
+    if not isinstance(items, list) or len(items) > COUNT_MAX:
+        raise AttachmentError(f"attachments: expected a list of at most {COUNT_MAX} items")
+    try:
+        return [_attachment(item) for item in items]
+    except AttachmentError:
+        raise
+    except (ValueError, RecursionError) as error:
+        raise AttachmentError("attachments: invalid base64, Unicode or number") from error
+
+
+def encode(attachments: Iterable[Attachment]) -> bytes:
+    """Serialise attachments for the field; empty when there are none."""
+    items = b",".join(map(_item, attachments))
+    return b"[%s]" % items if items else b""
+
+
+def _attachment(item: object) -> Attachment:
+    if not isinstance(item, dict) or len(item.keys() & {"base64", "data", "url"}) != 1:
+        raise AttachmentError("attachments: each item needs exactly one of base64, data and url")
+    labels = [_text(item.get(key) or "", key, LABEL_MAX_CHARS) for key in ("name", "media_type")]
+    if "data" in item:
+        text = json.dumps(item["data"], ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        return Attachment("data", text.encode(), *labels)
+    if "url" in item:
+        return Attachment("url", _text(item["url"], "url", URL_MAX_CHARS).encode(), *labels)
+    encoded = _text(item["base64"], "base64", FIELD_MAX_BYTES)
+    return Attachment("base64", base64.b64decode(encoded, validate=True), *labels)
+
+
+def _text(value: object, key: str, max_chars: int) -> str:
+    if not isinstance(value, str) or len(value) > max_chars:
+        raise AttachmentError(f"attachments: {key} must be text of at most {max_chars} characters")
+    return value
+
+
+def _item(attachment: Attachment) -> bytes:
+    labels = {"name": attachment.name, "media_type": attachment.media_type}
+    members = {key: json.dumps(value).encode() for key, value in labels.items() if value}
+    match attachment.kind:
+        case "base64":
+            members["base64"] = b'"%s"' % base64.b64encode(attachment.body)
+        case "url":
+            members["url"] = json.dumps(attachment.body.decode()).encode()
+        case "data":
+            members["data"] = attachment.body  # already JSON
+    return b"{%s}" % b",".join(b'"%s":%s' % (key.encode(), text) for key, text in members.items())

@@ -1,0 +1,77 @@
+"""Permission requests: the question shown to a person, and the meaning of their answer."""
+
+import json
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from corral.cowboy.attachments import Attachment
+
+SHOWN_MAX_CHARS = 4000
+ANSWER_MAX_BYTES = 512
+
+_YES = frozenset({"yes", "y", "approve", "approved", "allow", "ok", "okay", "👍", "✅"})
+_NO = frozenset({"no", "n", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
+_MENTION = re.compile(r"\A(@\S+|[\w.-]+:)\s+")
+_EMOJI_MODIFIERS = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
+
+
+def decision(answer: bytes) -> bool | None:
+    """Return True to approve, False to deny, None if unclear.
+
+    Only a bare yes approves. "Yes, but not in /etc" sets a condition that nobody would enforce.
+    """
+    text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
+    text = text.casefold().strip()
+    if text.partition(":")[0] not in _NO:
+        text = _MENTION.sub("", text)
+    words = [word for word in re.split(r"[\s.,:!*]+", text) if word not in {"", "please"}]
+    if words and words[0] in _NO:
+        return False
+    return True if words and _YES.issuperset(words) and len(answer) <= ANSWER_MAX_BYTES else None
+
+
+def option(options: object, kind: str) -> str | None:
+    """Return the id of the first permission option of this kind. Agents order them differently."""
+    for offered in options if isinstance(options, list) else ():
+        match offered:
+            case {"kind": its_kind, "optionId": str(option_id)} if its_kind == kind:
+                return option_id
+    return None
+
+
+def question(tool_call: Mapping[str, Any], left_s: float) -> tuple[str, list[Attachment]]:
+    """Return the question as Markdown, with the whole request attached if it is too long."""
+    details = _details(tool_call)
+    shown = details[:SHOWN_MAX_CHARS]
+    fence = "`" * max(3, 1 + max(map(len, re.findall("`+", shown)), default=0))
+    paragraphs = ["The agent asks for permission to use a tool:", f"{fence}\n{shown}\n{fence}"]
+    attached = []
+    if shown != details:
+        hidden = len(details) - len(shown)
+        paragraphs.append(f"**{hidden} more characters are not shown.** See request.txt.")
+        attached.append(Attachment("base64", details.encode(), "request.txt", "text/plain"))
+    left = f"{left_s / 60:.0f} minutes" if left_s >= 120 else f"{left_s:.0f} seconds"
+    paragraphs.append(f"Reply **yes** or **no**. No answer within {left} means no.")
+    return "\n\n".join(paragraphs), attached
+
+
+def _details(tool_call: Mapping[str, Any]) -> str:
+    lines = [str(tool_call.get("title") or tool_call.get("kind") or "unnamed tool")]
+    arguments, content = tool_call.get("rawInput"), tool_call.get("content")
+    if arguments:
+        lines.append(json.dumps(arguments, indent=2, ensure_ascii=False))
+    for item in content if isinstance(content, list) else ():
+        match item:
+            case {"type": "diff", "path": str(path), "newText": str(new)}:
+                lines.append(f"New text in {path}:\n{new}")
+            case {"content": {"text": str(text)}} if not arguments:
+                lines.append(text)
+    if not arguments and tool_call.get("locations"):
+        lines.append(json.dumps(tool_call["locations"], ensure_ascii=False))
+    # Control and bidirectional characters could make a command look like another one.
+    return re.sub(r"[^\n\t -~]", _visible, "\n".join(lines))
+
+
+def _visible(found: re.Match[str]) -> str:
+    return found[0] if found[0].isprintable() else ascii(found[0])[1:-1]

@@ -1,0 +1,9 @@
+"""Crash points of the ACP runner."""
+
+from corral.core.crashpoints import register
+
+SESSION_CREATED = register("runner.acp.session.created", "the session exists; its id is not stored")
+SESSION_COMMITTED = register("runner.acp.session.committed", "the id is stored; no prompt was sent")
+ASKED = register("runner.acp.asked", "the agent waits for permission; the daemon was not told")
+DECIDED = register("runner.acp.decided", "the answer is accepted; the agent was not told")
+PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no result is held")

@@ -1,0 +1,118 @@
+"""The warm conversations of one source, bounded in number and idle time."""
+
+import asyncio
+import importlib
+from pathlib import Path
+
+from corral.core import logs
+from corral.core.clock import mono_s
+from corral.cowboy.runner.acp import approvals
+from corral.cowboy.runner.acp.conversation import Conversation
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.launcher import Launcher
+from corral.cowboy.runner.plan import AcpPlan
+from corral.cowboy.runner.protocol import PrepareRequest
+
+_log = logs.get("cowboy.runner")
+
+
+class Pool:
+    """A conversation is claimed by a turn, or waits for an answer, or is idle."""
+
+    def __init__(self, agent: str, plan: AcpPlan, channels: Path, launcher: Launcher) -> None:
+        importlib.import_module("acp")  # now, so that it does not block the first turn
+        self.plan = plan
+        self.limits = launcher.limits
+        self._agent, self._channels, self._launcher = agent, channels, launcher
+        self._open: dict[str, Conversation] = {}  # by session
+        self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
+        self._closing: set[Conversation] = set()
+
+    @property
+    def leaders(self) -> set[int]:
+        """Pids that only their own conversation may reap."""
+        return {one.process.pid for one in (*self._open.values(), *self._closing) if one.process}
+
+    def must_wait(self, request: PrepareRequest) -> bool:
+        """Whether the turn's channel is occupied, or it needs a process and none can be freed."""
+        if self._is_stale_answer(request):
+            return False
+        found = self._open.get(request.session)
+        if found is None:
+            return len(self._open) >= self.plan.processes_max and self._oldest_idle() is None
+        if found not in self._unclaimed:
+            return True
+        if found.question is None or request.approval is not None:
+            return False
+        # A yes without the id decides nothing, but its sender should hear that now.
+        return request.sender != found.asker or approvals.decision(request.prompt) is None
+
+    def claim(self, request: PrepareRequest) -> Conversation | None:
+        """Reserve the conversation of a turn that need not wait. None for a stale answer."""
+        if self._is_stale_answer(request):
+            return None
+        if found := self._open.get(request.session):
+            self._unclaimed.pop(found).cancel()
+            return found
+        if len(self._open) >= self.plan.processes_max and (oldest := self._oldest_idle()):
+            self.retire(oldest)
+        channel = Channel(self._channels, request.session)
+        created = Conversation(self._agent, self.plan, channel, self._launcher, self._exited)
+        self._open[request.session] = created
+        return created
+
+    def release(self, conversation: Conversation) -> None:
+        """End a claim and start the approval timeout or the idle timeout."""
+        process, question = conversation.process, conversation.question
+        if conversation.closing or process is None or process.exited.is_set():
+            self.retire(conversation)
+            return
+        delay_s = question.expires_at_s - mono_s() if question else self.plan.idle_timeout_s
+        timer = asyncio.get_running_loop().call_later(delay_s, self.retire, conversation)
+        self._unclaimed[conversation] = timer
+
+    def retire(self, conversation: Conversation) -> None:
+        """Close a conversation, denying its open question. The session id stays on disk."""
+        if conversation.question is not None:
+            _log.info("approval_closed", approval=conversation.question.id)
+        self._open = {key: one for key, one in self._open.items() if one is not conversation}
+        if timer := self._unclaimed.pop(conversation, None):
+            timer.cancel()
+        self._closing.add(conversation)
+        conversation.close().add_done_callback(lambda _: self._closing.discard(conversation))
+
+    async def stop(self, conversation: Conversation) -> None:
+        """Retire a conversation and wait until its processes are gone."""
+        self.retire(conversation)
+        await conversation.close()
+
+    def withdraw(self, turn: str) -> None:
+        """Deny the open question that was this turn's reply, if there is one."""
+        for conversation in self._open.values():
+            question = conversation.question
+            if question is not None and turn in (question.id, question.turn):
+                self.retire(conversation)
+                return
+
+    async def retired(self) -> None:
+        """Wait for closing processes, so that a new one overlaps with none of them."""
+        if self._closing:
+            await asyncio.wait([conversation.close() for conversation in self._closing])
+
+    async def close(self) -> None:
+        for conversation in list(self._open.values()):
+            self.retire(conversation)
+        await self.retired()
+
+    def _is_stale_answer(self, request: PrepareRequest) -> bool:
+        found = self._open.get(request.session)
+        open_id = found.question.id.encode() if found and found.question else None
+        return request.approval not in (None, open_id)
+
+    def _oldest_idle(self) -> Conversation | None:
+        return next((one for one in self._unclaimed if one.question is None), None)
+
+    def _exited(self, conversation: Conversation) -> None:
+        conversation.changed.set()
+        if conversation in self._unclaimed:
+            self.retire(conversation)

@@ -1,0 +1,234 @@
+"""One turn of an ACP agent.
+
+A permission request ends the turn with an `input_required` reply while the agent keeps waiting.
+The answer arrives as a new turn, which takes over the same prompt. Questions and answers are
+therefore as durable as any other message.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import PurePath
+
+from corral.core import logs
+from corral.core.clock import mono_s, wall_ms
+from corral.core.crashpoints import crashpoint
+from corral.cowboy.runner.acp import approvals, crashpoints
+from corral.cowboy.runner.acp.conversation import AgentError, Conversation, Permission, Question
+from corral.cowboy.runner.acp.pool import Pool
+from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
+from corral.cowboy.runner.outcome import Cause, diagnosed, with_attachments
+from corral.cowboy.runner.protocol import (
+    REPLY_OUTCOMES,
+    PrepareRequest,
+    Progress,
+    RunIdentity,
+    RunOutcome,
+    RunPhase,
+    RunResult,
+)
+from corral.cowboy.runner.tasks import watched
+
+PROGRESS_INTERVAL_S = 1.0
+PROGRESS_SLOWDOWN = 1.06  # per report: the last one comes after about 90 minutes
+PROGRESS_REPORTS_MAX = 100
+
+_STOP_NOTES = {
+    "max_tokens": "The agent stopped at its token limit.",
+    "max_turn_requests": "The agent stopped at its limit of model requests.",
+    "refusal": "The agent refused to continue.",
+    "cancelled": "The agent stopped before it finished.",
+}
+
+_log = logs.get("cowboy.runner")
+
+
+class AcpRun:
+    """`on_over` is called once. Unless the result is a reply, the agent is gone by then."""
+
+    def __init__(
+        self, pool: Pool, request: PrepareRequest, on_over: Callable[[], None],
+        on_progress: Callable[[Progress], None],
+    ) -> None:  # fmt: skip
+        self.identity = RunIdentity(0, 0, "none")
+        self.phase = RunPhase.PREPARED
+        self.result: RunResult | None = None
+        self.stderr_bytes = 0
+        self._pool, self._plan, self._request = pool, pool.plan, request
+        self._on_over, self._on_progress = on_over, on_progress
+        self._conversation = pool.claim(request)
+        self._answers = self._conversation is None or self._conversation.question is not None
+        self._cause: Cause | None = None
+        self._note = ""
+        self._task: asyncio.Task[None] | None = None
+
+    @property
+    def ending(self) -> bool:
+        return self._cause is not None
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the runner's shutdown ended the turn, which leaves its outcome unknown."""
+        own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
+        return self._cause is Cause.STOP and not own_end
+
+    def go(self) -> None:
+        self.phase = RunPhase.RUNNING
+        if self._conversation is None:
+            self._finish(_notice(RunOutcome.APPROVAL_EXPIRED))
+        else:
+            self._task = watched(asyncio.create_task(self._run(self._conversation)))
+
+    def end(self, cause: Cause, note: str) -> None:
+        if self.ending:
+            return
+        self._cause, self._note = cause, note
+        if self._conversation is not None:
+            self._conversation.changed.set()
+        if self.phase is RunPhase.PREPARED:
+            if self._conversation is not None and self._answers:
+                self._pool.retire(self._conversation)
+            self._finish(RunResult(RunOutcome.KILLED, b"", note, went=False))
+
+    def _finish(self, result: RunResult) -> None:
+        if self._conversation is not None:
+            self._pool.release(self._conversation)
+        self.result, self.phase = result, RunPhase.FINISHED
+        self._on_over()
+
+    async def _run(self, conversation: Conversation) -> None:
+        exceeded = self._pool.limits.watch()
+        if process := conversation.process:
+            process.stderr_bytes, process.stdout.tail = 0, b""
+        result = self._begin(conversation) or await self._follow(conversation)
+        if result.outcome not in REPLY_OUTCOMES:
+            await self._pool.stop(conversation)
+        if result.outcome == RunOutcome.EXIT_NONZERO:
+            result = self._after_exit(conversation)
+        stdout = stderr = b""
+        if process := conversation.process:
+            stdout, stderr = process.stdout.tail, process.stderr_tail
+            self.stderr_bytes = process.stderr_bytes
+        if isinstance(conversation.result, AgentError):
+            stderr += conversation.result.diagnosis.encode(errors="replace")
+        self._finish(diagnosed(result, stdout, stderr, exceeded))
+
+    def _begin(self, conversation: Conversation) -> RunResult | None:
+        """Send the prompt or apply the answer. Returns a result if the turn ends here."""
+        request, question = self._request, conversation.question
+        if self.ending:
+            return _notice(RunOutcome.KILLED, self._note)
+        if not self._answers:
+            conversation.prompt(request, self._pool.retired)
+            return None
+        if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
+            return _notice(RunOutcome.APPROVAL_EXPIRED)
+        allowed = approvals.decision(request.prompt)
+        if request.sender != conversation.asker:
+            return self._show(question, "Only the person who made the request can answer.\n\n")
+        if request.approval is None:
+            return self._show(question, "Please answer by replying to this question.\n\n")
+        if allowed is None:
+            return self._show(question, "That was not a plain yes or no.\n\n")
+        conversation.question = None
+        crashpoint(crashpoints.DECIDED)
+        if question.permission.allowed.done():
+            conversation.transcript.note("The agent withdrew its request before your answer.")
+        else:
+            question.permission.allowed.set_result(allowed)
+            _log.info("approval_decided", approval=question.id, allowed=allowed)
+        return None
+
+    async def _follow(self, conversation: Conversation) -> RunResult:
+        """Wait until the prompt ends, needs permission, or must be stopped."""
+        reporter = watched(asyncio.create_task(self._report_progress(conversation)))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._plan.turn_timeout_s):
+                while not self._needs_attention(conversation):
+                    conversation.changed.clear()
+                    await conversation.changed.wait()
+        reporter.cancel()
+        if _has_exited(conversation):
+            await self._pool.stop(conversation)  # its last response may still be in the pipe
+        if isinstance(conversation.result, str) or conversation.transcript.too_large:
+            return self._reply(conversation)
+        if self.ending:
+            return _notice(RunOutcome.KILLED, self._note)
+        if conversation.result is not None:
+            return _notice(conversation.result.outcome, conversation.result.detail)
+        if _has_exited(conversation):
+            return _notice(RunOutcome.EXIT_NONZERO)
+        if permission := _next_permission(conversation):
+            return self._ask(conversation, permission)
+        return _notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
+
+    def _needs_attention(self, conversation: Conversation) -> bool:
+        return (
+            self.ending
+            or conversation.result is not None
+            or conversation.transcript.too_large
+            or _has_exited(conversation)
+            or _next_permission(conversation) is not None
+        )
+
+    async def _report_progress(self, conversation: Conversation) -> None:
+        reports, last = 0, (b"", b"")
+        while self._plan.progress and reports < PROGRESS_REPORTS_MAX:
+            await asyncio.sleep(PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**reports)
+            if (current := conversation.transcript.progress()) != last:
+                reports, last = reports + 1, current
+                self._on_progress(Progress(self._request.turn, self._request.attempt, *current))
+
+    def _ask(self, conversation: Conversation, permission: Permission) -> RunResult:
+        turn, timeout_s = self._request.turn, self._plan.approval_timeout_s
+        conversation.question = Question(
+            turn, turn, permission, mono_s() + timeout_s, wall_ms() + round(timeout_s * 1000)
+        )
+        crashpoint(crashpoints.ASKED)
+        return self._show(conversation.question)
+
+    def _show(self, question: Question, preface: str = "") -> RunResult:
+        question.turn = self._request.turn
+        left_s = question.expires_at_s - mono_s()
+        text, attached = approvals.question(question.permission.tool_call, left_s)
+        result = RunResult(RunOutcome.INPUT_REQUIRED, (preface + text).encode(), "", went=True)
+        result = replace(result, approval=question.id, expires_at_ms=question.expires_at_ms)
+        return with_attachments(self._plan.output, result, attached)
+
+    def _reply(self, conversation: Conversation) -> RunResult:
+        transcript, rules = conversation.transcript, self._plan.output
+        if conversation.denied and not transcript.text.strip():
+            transcript.note("Permission was denied, and the agent stopped.")
+        elif note := _STOP_NOTES.get(str(conversation.result)):
+            transcript.note(note)
+        if len(transcript.text) > rules.reply_max_bytes:
+            return _notice(RunOutcome.REPLY_TOO_LARGE, f"more than {rules.reply_max_bytes} bytes")
+        outcome = RunOutcome.FAILED if conversation.result == "refusal" else RunOutcome.COMPLETED
+        result = RunResult(outcome, bytes(transcript.text), "", went=True)
+        return with_attachments(rules, result, transcript.files)
+
+    def _after_exit(self, conversation: Conversation) -> RunResult:
+        end = conversation.exit
+        if end.start_error is not None:
+            program = PurePath(self._plan.command[0]).name
+            return _notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
+        if conversation.process is not None and conversation.process.stdout.overflowed:
+            detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"
+            return _notice(RunOutcome.OUTPUT_INVALID, detail)
+        if end.exit_status == 0:
+            return _notice(RunOutcome.OUTPUT_INVALID, "it exited without an ACP response")
+        how = f"signal {end.signal}" if end.signal else f"exit status {end.exit_status}"
+        return _notice(RunOutcome.EXIT_NONZERO, how)
+
+
+def _has_exited(conversation: Conversation) -> bool:
+    return conversation.process is not None and conversation.process.exited.is_set()
+
+
+def _next_permission(conversation: Conversation) -> Permission | None:
+    return next((one for one in conversation.permissions if not one.allowed.done()), None)
+
+
+def _notice(outcome: RunOutcome, detail: str = "") -> RunResult:
+    return RunResult(outcome, b"", detail, went=True)

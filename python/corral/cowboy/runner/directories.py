@@ -1,0 +1,148 @@
+"""The agent's files: a directory per channel, ACP session ids, and a turn's attachments."""
+
+import contextlib
+import mimetypes
+import os
+import re
+import shutil
+from collections.abc import Iterable
+from itertools import islice
+from pathlib import Path
+
+from corral.cowboy.attachments import COUNT_MAX, Attachment, AttachmentError
+from corral.cowboy.runner.plan import session_uuid
+
+NAME_MAX_BYTES = 200
+_SUFFIXES = {"data": ".json", "url": ".url"}
+
+
+class OutputTooLargeError(AttachmentError):
+    """The files that a run returned exceed `attachments_max_bytes`."""
+
+
+class Channel:
+    """The persistent state of one channel. Methods raise `OSError`."""
+
+    def __init__(self, root: Path, session: str) -> None:
+        self.directory = root / session_uuid(session)
+        self._session_file = self.directory.with_suffix(".session")
+
+    def create(self) -> None:
+        _make_private(self.directory)
+
+    def remove_if_empty(self) -> None:
+        """Most channels never store anything, and a producer may use one per message."""
+        with contextlib.suppress(OSError):
+            self.directory.rmdir()
+
+    def session_id(self) -> str | None:
+        """Return the id of the channel's ACP session, if it has one."""
+        try:
+            return self._session_file.read_bytes().decode(errors="replace")
+        except FileNotFoundError:
+            return None
+
+    def commit_session_id(self, session_id: str) -> None:
+        """Store the id atomically and flush it to disk."""
+        temporary = self._session_file.with_suffix(".new")
+        temporary.write_bytes(session_id.encode(errors="replace"))
+        _flush(temporary)
+        temporary.replace(self._session_file)
+        _flush(self._session_file.parent)
+
+
+class TurnFiles:
+    """The directories of one exec run."""
+
+    def __init__(self, channel: Channel, scratch: Path, token: str) -> None:
+        self._channel = channel
+        self._input = scratch / f"{token}.in"
+        self._output = scratch / f"{token}.out"
+
+    def create(self, attachments: list[Attachment]) -> dict[bytes, bytes]:
+        """Create the directories and return their environment variables. Raises `OSError`."""
+        self._channel.create()
+        _make_private(self._output)
+        paths = {b"CORRAL_CHANNEL_DIR": self._channel.directory, b"CORRAL_OUTPUT_DIR": self._output}
+        if attachments:
+            write_attachments(self._input, attachments)
+            paths[b"CORRAL_ATTACHMENTS_DIR"] = self._input
+        return {name: os.fsencode(path) for name, path in paths.items()}
+
+    def collect(self, max_bytes: int) -> list[Attachment]:
+        """Read the files that the run returned, in name order. Raises `AttachmentError`."""
+        try:
+            with os.scandir(self._output) as listing:
+                entries = sorted(islice(listing, COUNT_MAX + 1), key=lambda entry: entry.name)
+            if not all(entry.is_file(follow_symlinks=False) for entry in entries):
+                raise AttachmentError("CORRAL_OUTPUT_DIR may contain only regular files")
+            if sum(entry.stat().st_size for entry in entries) > max_bytes:
+                raise OutputTooLargeError
+            return [_read_attachment(Path(entry)) for entry in entries]
+        except FileNotFoundError:
+            return []
+        except OSError as error:
+            raise AttachmentError(f"CORRAL_OUTPUT_DIR: {error.strerror}") from error
+
+    def remove(self) -> None:
+        remove_tree(self._input)
+        remove_tree(self._output)
+        self._channel.remove_if_empty()
+
+
+def write_attachments(directory: Path, attachments: Iterable[Attachment]) -> list[Path]:
+    """Write each attachment under a safe, unique form of its name. Raises `OSError`."""
+    _make_private(directory)
+    paths = []
+    for attachment in attachments:
+        name = _file_name(attachment)
+        path, number = directory / name, 1
+        while os.path.lexists(path):
+            number += 1
+            path = directory / f"{number}-{name}"
+        path.write_bytes(attachment.body)
+        paths.append(path)
+    return paths
+
+
+def remove_tree(directory: Path) -> None:
+    try:
+        directory.rmdir()
+    except FileNotFoundError:
+        pass
+    except OSError:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def _file_name(attachment: Attachment) -> str:
+    """The sender chooses the name, so it must not act as a path, an option or shell syntax."""
+    name = re.sub(r"[^\w.-]", "_", attachment.name.rpartition("/")[2])
+    name = name.encode()[-NAME_MAX_BYTES:].decode(errors="ignore").lstrip(".-")
+    if suffix := _SUFFIXES.get(attachment.kind):
+        return (name or "attachment").removesuffix(suffix) + suffix
+    return name or "attachment" + (mimetypes.guess_extension(attachment.media_type) or "")
+
+
+def _read_attachment(path: Path) -> Attachment:
+    media_type, compression = mimetypes.guess_type(path)
+    if media_type is None or compression:
+        media_type = "application/octet-stream"
+    name = os.fsencode(path.name).decode(errors="replace")
+    return Attachment("base64", path.read_bytes(), name, media_type)
+
+
+def _make_private(directory: Path) -> None:
+    """Like `mkdir -p`, but the parents get mode 0700 too."""
+    try:
+        directory.mkdir(mode=0o700, exist_ok=True)
+    except FileNotFoundError:
+        _make_private(directory.parent)
+        directory.mkdir(mode=0o700, exist_ok=True)
+
+
+def _flush(path: Path) -> None:
+    fd = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(fd)
+    finally:
+        os.close(fd)

@@ -1,0 +1,14 @@
+-- name: put
+INSERT OR REPLACE INTO turn_extras (turn, name, value) VALUES (?, ?, ?);
+
+-- name: kept_in_memory
+SELECT name, value FROM turn_extras WHERE turn = ? AND (name = 'approval' OR name GLOB 'corral_*');
+
+-- name: attachments
+SELECT value FROM turn_extras WHERE turn = ? AND name = 'attachments';
+
+-- name: output_tails
+SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('stderr', 'stdout');
+
+-- name: drop_content
+DELETE FROM turn_extras WHERE turn = ? AND name NOT IN ('stderr', 'stdout');

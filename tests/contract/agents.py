@@ -1,0 +1,62 @@
+"""Talk to exec and ACP agents through a real Redis, daemon and runner."""
+
+import sys
+import uuid
+
+from corral.local.agents import acp_scripted
+from tests.contract.kit import PAIRS, House
+
+PATIENCE_S = 90
+
+
+def scripted(state, **settings):
+    """The runner settings of the scripted ACP agent."""
+    command = [sys.executable, "-I", acp_scripted.__file__, str(state)]
+    return {"kind": "acp", "command": command, **settings}
+
+
+def house_with(runner, arms=None, **settings):
+    """A deployment whose only source, `a2a`, has this runner."""
+    source = {"runner": runner, "on_interrupt": "notify", **settings}
+    return House(PAIRS[0], only=("a2a",), changes={"a2a": source}, arms=arms)
+
+
+def lines(path):
+    return path.read_text().splitlines() if path.exists() else []
+
+
+class Chat:
+    """A new channel, in which ann writes unless another sender is given."""
+
+    def __init__(self, house, source="a2a"):
+        self.house, self.source, self.channel = house, source, uuid.uuid4().hex
+
+    async def send(self, text, sender="ann", **fields):
+        return await self.house.send(
+            self.source, text, sender=sender, channel=self.channel, **fields
+        )
+
+    async def entries(self, entry, *slots):
+        """Wait for outbox entries about `entry` in one of the slots."""
+
+        async def found():
+            about = (await self.house.by_entry(self.source)).get(entry, [])
+            return [one for one in about if one.slot in slots]
+
+        return await self.house.until_async(found, f"{slots} for {entry}", PATIENCE_S)
+
+    async def reply(self, entry):
+        (only,) = await self.entries(entry, "reply", "notice")
+        return only
+
+    async def say(self, text, **fields):
+        return await self.reply(await self.send(text, **fields))
+
+    async def answer(self, question, text, **fields):
+        assert question.outcome == "input_required", question
+        return await self.say(text, corral_approval=question.fields[b"corral_approval"], **fields)
+
+    async def output(self, answer):
+        """The output tails that the operator sees for an outbox entry's turn."""
+        found = await self.house.ask("find", id=answer.turn_id)
+        return found["sources"][0]["turns"][0].get("output")

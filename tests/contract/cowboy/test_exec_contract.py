@@ -1,0 +1,110 @@
+"""Directories, attachments and failure reports of exec runs. Each message is a shell script."""
+
+import base64
+import json
+import uuid
+
+import pytest
+import pytest_asyncio
+
+from corral.local.stack.cowboy import DAEMON, RUNNER
+from tests.contract.agents import Chat
+from tests.contract.kit import AGENT, PAIRS, House
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def house():
+    changes = {
+        "a2a": {"runner": {"kind": "exec", "command": ["sh"]}, "channel_backlog_max": 1},
+        "chat": {"runner": {"kind": "exec", "command": ["sh"], "output": "json"}},
+    }
+    async with House(PAIRS[0], changes=changes) as started:
+        await started.start()
+        yield started
+
+
+def file(name, data, **more):
+    return {"name": name, "base64": base64.b64encode(data).decode(), **more}
+
+
+def returned(reply):
+    return json.loads(reply.fields[b"corral_attachments"])
+
+
+async def test_each_channel_has_its_own_directory_and_uuid(house):
+    script = 'cd "$CORRAL_CHANNEL_DIR" && echo $CORRAL_SESSION_UUID >> seen && cat seen'
+    chat = Chat(house)
+    (first,) = (await chat.say(script)).content.decode().split()
+    (other,) = (await Chat(house).say(script)).content.decode().split()
+    assert (await chat.say(script)).content.decode().split() == [first, first]
+    assert str(uuid.UUID(first, version=4)) == first != other
+
+
+async def test_attachments_arrive_as_files_with_safe_names(house):
+    attached = [
+        file("../../up.txt", b"1"), file("up.txt", b"2"), file("-r $(x)\n", b"3"),
+        file("..", b"4", media_type="image/png"), {"data": {"a": "ü"}},
+        {"name": "page", "url": "https://example.org/"},
+    ]  # fmt: skip
+    script = 'cd "$CORRAL_ATTACHMENTS_DIR" && grep "" *'
+    reply = await Chat(house).say(script, corral_attachments=json.dumps(attached))
+    assert reply.content.decode().split() == [
+        "2-up.txt:2", 'attachment.json:{"a":"ü"}', "attachment.png:4",
+        "page.url:https://example.org/", "r___x__:3", "up.txt:1",
+    ]  # fmt: skip
+
+
+async def test_files_survive_parking_and_a_kill_and_are_then_deleted(house):
+    chat, gate = Chat(house), house.base / "gate"
+    big = file("big.pdf", bytes(range(256)) * 24_000, media_type="application/pdf")
+    await chat.send(f"until test -e {gate}; do sleep 0.1; done")
+    copy = 'cp "$CORRAL_ATTACHMENTS_DIR"/* "$CORRAL_OUTPUT_DIR"'
+    parked = await chat.send(copy, corral_attachments=json.dumps([big]))
+    no_text = await chat.send(None, corral_attachments='[{"data": 1}]')
+    await house.until_status("a2a", turns={"dispatched": 1, "received": 2})
+    await house.slay(DAEMON)
+    gate.touch()
+    await house.start(DAEMON)
+    assert returned(await chat.reply(parked)) == [big]
+    assert (await chat.reply(no_text)).outcome == "reply_blank"
+    await house.until_quiet("a2a")
+    assert house.ledger_rows("SELECT name FROM turn_extras WHERE name NOT LIKE 'std%'") == []
+    assert list((house.topology.state_dir / AGENT / "channels/turns-scout").iterdir()) == []
+
+
+async def test_the_envelope_and_the_echo_runner_return_data(house):
+    data = [{"name": "result", "data": {"n": [1, None]}}]
+    envelope = json.dumps({"state": "completed", "text": "", "attachments": data})
+    assert returned(await Chat(house, "chat").say(f"echo '{envelope}'")) == data
+    assert returned(await Chat(house, "echo").say("", corral_attachments=json.dumps(data))) == data
+
+
+@pytest.mark.parametrize(
+    ("script", "outcome"),
+    [
+        ("echo ' '", "reply_blank"),
+        ("touch a; ln -s a b", "output_invalid"),
+        ("mkfifo pipe", "output_invalid"),
+        ("touch $(seq 32)", "completed"),
+        ("touch $(seq 33)", "reply_too_large"),
+        ("truncate -s 7M big", "reply_too_large"),
+        ("truncate -s 10G sparse", "reply_too_large"),
+    ],
+)
+async def test_unusable_output_gets_a_notice(house, script, outcome):
+    reply = await Chat(house).say(f'cd "${{CORRAL_OUTPUT_DIR:?}}" || exit; {script}')
+    assert reply.outcome == outcome
+
+
+@pytest.mark.quick
+async def test_only_the_operator_sees_the_tail_of_a_failed_run(house):
+    chat = Chat(house)
+    failed = await chat.say(r"echo partial; seq 99999 >&2; printf '\033[2Jbad key' >&2; exit 1")
+    assert failed.content == b"The agent ended with an error. (exit status 1)"
+    assert len((await chat.output(failed))["stderr"]) == 4096
+    shown = await house.cowboy("explain", AGENT, failed.turn_id, identity="operator")
+    assert "stderr       \\x1b[2Jbad key\n  stdout       partial" in shown.out
+    assert "bad key" not in house.log(RUNNER) + house.log(DAEMON)
+    assert await chat.output(await chat.say("echo fine; echo warning >&2")) is None

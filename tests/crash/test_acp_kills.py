@@ -1,0 +1,70 @@
+"""SIGKILL around ACP sessions and approvals: one reply per entry, and no tool runs twice."""
+
+import pytest
+
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
+from tests.contract.agents import Chat, house_with, lines, scripted
+from tests.harness.armed import alive
+from tests.harness.boundaries import ACP
+
+
+def in_turn(points):
+    """Arm one point for each successive start of a process."""
+    return {start: (f"{point}:1=self",) for start, point in enumerate(points)}
+
+
+async def assert_one_reply_each(house):
+    await house.until_quiet("a2a")
+    assert {len(replies) for replies in (await house.by_entry("a2a")).values()} == {1}
+
+
+@pytest.mark.quick
+async def test_the_runner_dies_at_every_point(tmp_path):
+    async with house_with(scripted(tmp_path), {RUNNER: in_turn(ACP)}) as house:
+        await house.start()
+        chat = Chat(house)
+        for prompt in ("id not stored", "id stored", "run unasked"):
+            assert (await chat.say(prompt)).outcome == "interrupted"
+        stale = await chat.say("run undelivered")
+        assert (await chat.answer(stale, "yes")).outcome == "interrupted"
+        question = await chat.say("run approved")
+        assert (await chat.answer(stale, "yes")).outcome == "approval_expired"
+        assert lines(tmp_path / "ran") == []
+        assert (await chat.answer(question, "yes")).outcome == "interrupted"
+        history = await chat.say("history")
+        assert history.content == b"run unasked | run undelivered | run approved"
+        assert lines(tmp_path / "ran") == ["approved"]
+        assert len(list(tmp_path.glob("session-*"))) == 2  # the first was never stored or used
+        assert not any(alive(int(pid)) for pid in lines(tmp_path / "pids")[:-1])
+        assert sorted(house.kills()) == sorted(ACP)
+        await assert_one_reply_each(house)
+
+
+async def test_question_and_answer_survive_the_daemon_and_redis(tmp_path):
+    steps = (
+        "received.committed", "started.committed", "go.sent", "result.received",
+        "replying.committed", "outbox.added",
+    )  # fmt: skip
+    points = [f"cowboy.{step}" for step in steps] * 2  # for the question, then for the answer
+    async with house_with(scripted(tmp_path), {DAEMON: in_turn(points)}) as house:
+        await house.start()
+        chat = Chat(house)
+        question = await chat.say("run once")
+        await house.slay(REDIS)
+        await house.close()
+        await house.start(REDIS)
+        assert (await chat.answer(question, "yes")).content == b"ran once"
+        await assert_one_reply_each(house)
+        assert sorted(house.kills()) == sorted(points)
+        assert lines(tmp_path / "ran") == ["once"]
+
+
+async def test_resume_repeats_a_prompt_but_never_an_approval(tmp_path):
+    arms = {RUNNER: in_turn(["runner.acp.asked", "runner.acp.prompt.ended"])}
+    async with house_with(scripted(tmp_path), arms, on_interrupt="resume") as house:
+        await house.start()
+        chat = Chat(house)
+        assert (await chat.answer(await chat.say("run once"), "yes")).outcome == "interrupted"
+        assert len(house.kills()) == 2
+        assert lines(tmp_path / "ran") == ["once"]
+        await assert_one_reply_each(house)
