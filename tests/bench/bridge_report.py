@@ -7,8 +7,8 @@ from tests.bench.report import MIB, Bounds, judged, listed, show_bounds, show_di
 
 RATIOS = ("throughput", "ratios")
 BOUNDS: Bounds = {
-    "1 event, of a bare insert": ((*RATIOS, "1 of bare insert"), 0.4, 0.28, True),
-    "100 events, of a bare insert": ((*RATIOS, "100 of bare insert"), 0.4, 0.3, True),
+    "1 event, of bare SQL": ((*RATIOS, "1 of bare, bridge's tables"), 0.6, 0.42, True),
+    "100 events, of bare SQL": ((*RATIOS, "100 of bare, bridge's tables"), 0.5, 0.3, True),
     "100 events, of mautrix": ((*RATIOS, "100 of plain mautrix"), 1.8, 1.4, True),
     "full queue, resident MiB": (("when_full", "resident_mib"), 120.0, 120.0, False),
     "SIGKILL to next job, s": (("after_a_kill_s", "max"), 1.0, 2.0, False),
@@ -16,7 +16,8 @@ BOUNDS: Bounds = {
     "claim, in a large ledger": (("growth", "claim_ratio"), 1.3, 1.3, False),
     "admission, likewise": (("growth", "admission_ratio"), 1.3, None, False),
     "10 x 10 mentions, s": (("rooms", "load_s"), 25.0, 39.0, False),
-    "mention to answer, p50 ms": (("rooms", "alone_ms", "p50"), 150.0, 250.0, False),
+    "reply time, of a bare bot": (("rooms", "of_bare_bot"), 1.3, 1.8, False),
+    "60 s task, of an instant one": (("rooms", "long_of_instant"), 1.5, 3.0, False),
 }
 
 
@@ -65,3 +66,5 @@ def _show_rest(figures: Mapping[str, Any]) -> None:
         rooms = figures["rooms"]
         print(f"{rooms['jobs']} mentions in Synapse's rooms: {rooms['load_s']:.1f} s")
         print(f"one mention at a time, ms: {listed(rooms['alone_ms'])}")
+        print(f"the same with a bare echo bot, ms: {listed(rooms['bare_ms'])}")
+        print(f"agent's finish to room, median ms: {listed(rooms['finish_ms'])}")

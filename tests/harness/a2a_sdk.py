@@ -11,14 +11,21 @@ word of a message is what the agent does:
 | `artifact` | completes with the rest as a text artifact, a file and data |
 | `message` | answers with a message, without a task |
 | `ask` | asks for input, and completes with what it is given |
+| `chunks`, `history`, `thought` | replies in chunks, only in the history, after a thought |
+| `form` | asks for input with a data part |
+| `files` | replies with the attached files' names and contents |
+| `large` | completes with a file of 6.5 MB |
+| `stamp` | works for that many seconds, then replies with its monotonic clock |
 | `work` | works until it is canceled |
 | `login`, `fail`, `reject`, `crash` | ends in that way |
 """
 
 import argparse
 import asyncio
+import base64
 import importlib.metadata
 import os
+import time
 import uuid
 from typing import Any
 
@@ -49,10 +56,34 @@ class Scripted(AgentExecutor):  # type: ignore[misc]  # not installed where type
             await event_queue.enqueue_event(new_task(context))
         updater = TaskUpdater(event_queue, context.task_id, context.context_id)
         if context.current_task is not None:
+            if word == "slowly":
+                await asyncio.sleep(0.3)
+            if rest == "again":
+                await updater.requires_input(text_message(updater, "Which city?"))
+                return
             await updater.complete(text_message(updater, f"got {context.get_user_input()}"))
             return
         await updater.start_work()
-        await self._act(word, rest, updater)
+        if word == "files":
+            rest = " ".join(file_text(part) for part in context.message.parts[1:])
+        if word in {"chunks", "history", "thought", "large"}:
+            await self._produce(word, rest, updater)
+            await updater.complete()
+        else:
+            await self._act(word, rest, updater)
+
+    async def _produce(self, word, rest, updater):
+        if word == "history":
+            await updater.start_work(text_message(updater, rest))
+        elif word == "thought":
+            thought = text_part("Hmm. ", metadata={"adk_thought": True})
+            await updater.add_artifact([thought, text_part(rest)])
+        elif word == "large":
+            await updater.add_artifact([file_part(bytes(6_500_000))])
+        else:
+            for at in range(0, len(rest), 4):
+                await asyncio.sleep(0.1)
+                await updater.add_artifact([text_part(rest[at : at + 4])], "a", append=at > 0)
 
     async def _act(self, word: str, rest: str, updater: Any) -> None:
         match word:
@@ -62,6 +93,11 @@ class Scripted(AgentExecutor):  # type: ignore[misc]  # not installed where type
                 await updater.complete()
             case "ask":
                 await updater.requires_input(text_message(updater, rest))
+            case "form":
+                await updater.requires_input(updater.new_agent_message([data_part({"ask": rest})]))
+            case "stamp":
+                await asyncio.sleep(float(rest))
+                await updater.complete(text_message(updater, f"finished {time.monotonic()}"))
             case "login":
                 await updater.requires_auth(text_message(updater, rest))
             case "fail":
@@ -86,26 +122,30 @@ def text_message(updater: Any, text: str) -> Any:
 # ---- what differs between the releases ------------------------------------------------------
 
 
-def text_part(text: str) -> Any:
+def text_part(text: str, **more) -> Any:
     if IS_1:
         from a2a.types import Part
 
-        return Part(text=text)
+        return Part(text=text, **more)
     from a2a.types import Part, TextPart
 
-    return Part(root=TextPart(text=text))
+    return Part(root=TextPart(text=text, **more))
 
 
-def file_part() -> Any:
+def file_text(part):
+    if IS_1:
+        return f"{part.filename}={part.raw.decode()}"
+    return f"{part.root.file.name}={base64.b64decode(part.root.file.bytes).decode()}"
+
+
+def file_part(data=FILE) -> Any:
     if IS_1:
         from a2a.types import Part
 
-        return Part(raw=FILE, media_type="image/png", filename="picture.png")
-    import base64
-
+        return Part(raw=data, media_type="image/png", filename="picture.png")
     from a2a.types import FilePart, FileWithBytes, Part
 
-    encoded = base64.b64encode(FILE).decode()
+    encoded = base64.b64encode(data).decode()
     file = FileWithBytes(bytes=encoded, mime_type="image/png", name="picture.png")
     return Part(root=FilePart(file=file))
 

@@ -17,6 +17,9 @@ ENDINGS: Mapping[str, frozenset[Reason]] = {
     "artifacts": frozenset({Reason.ANSWERED}),
     "down": frozenset({Reason.ANSWERED}),
     "ask": frozenset({Reason.ANSWERED}),
+    "slow": frozenset({Reason.ANSWERED}),
+    "quiz": frozenset({Reason.ANSWERED}),
+    "stream": frozenset({Reason.ANSWERED}),
     "fail": frozenset({Reason.TASK_FAILED}),
 }
 # Somebody cancels it: at once, in the middle, or too late.
@@ -24,11 +27,12 @@ CANCELLED = frozenset({Reason.ANSWERED, Reason.TASK_CANCELED, Reason.CANCELED})
 # A call was under way when the worker was killed; a room was full.
 AT_ANY_TIME = frozenset({Reason.CALL_UNCERTAIN, Reason.ROOM_QUEUE_FULL})
 ANSWER = "blue"  # to every question
+UNDELIVERED = Reason.ANSWER_NOT_DELIVERED.value
 
 
 def told_once(event: Event) -> bool:
     """Whether an event is the one visible end of a mention, or the placeholder that became it."""
-    return not event.text.startswith(BESIDE) and "edits" not in event.content
+    return not _beside(event) and "edits" not in event.content
 
 
 def told(world: World) -> Counter[str]:
@@ -44,7 +48,8 @@ def violations(
     controls: Sequence[Any],
 ) -> list[str]:
     """`cancelled`: the events that somebody wanted to cancel."""
-    found: list[str] = []
+    rows = [row for row in rows if row["reason"] != UNDELIVERED]
+    found = _answers(world, rows, controls)
     by_event = {one.event_id: one for one in mentions}
     if sorted(row["event_id"] for row in rows) != sorted(by_event):
         found.append("jobs and mentions differ")
@@ -57,6 +62,33 @@ def violations(
         if one["state"] not in CONTROL_TERMINAL or one["payload"] is not None
     ]
     return found + _agent(world, rows) + _rooms(world, rows, controls, by_event)
+
+
+def _answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list[str]:
+    """Each answer is applied to its own question or gets a notice. No question is repeated,
+    except after an answer whose outcome is unknown."""
+    found = []
+    events = world.rooms.events
+    notices = Counter(e.content["reply_to"] for e in events if e.text.endswith(UNDELIVERED))
+    begun = {one.message_id for one in world.agent.begun}
+    answers = [one for one in controls if one["kind"] == "continuation"]
+    for one in answers:
+        outcomes = notices[one["source_event"]] + (one["message_id"] in begun)
+        if outcomes > 1 or (not outcomes and one["state"] != "ambiguous"):
+            found.append(f"answer {one['source_event']} has {outcomes} outcomes")
+    posted = Counter(e.content["reply_to"] for e in events if e.text.startswith("QUESTION "))
+    unknown = Counter(one["job_id"] for one in answers if one["state"] == "ambiguous")
+    by_message = {row["a2a_message_id"]: row for row in rows}
+    for task in world.agent.tasks.values():
+        if (row := by_message.get(task.submission.message_id)) is None:
+            continue
+        count = posted[row["primary_event_id"]]
+        if not task.answers <= count <= max(task.questions, 1) + unknown[row["job_id"]]:
+            found.append(f"{row['event_id']}: {count} questions for {task.answers} answers")
+        named = [one.question_id for one in world.agent.begun if one.task_id == task.task_id]
+        if named != [f"q{number + 1}" for number in range(len(named))]:
+            found.append(f"{row['event_id']}: answers were bound to {named}")
+    return found
 
 
 def _row(row: Any, text: str, *, canceled: bool) -> list[str]:
@@ -105,7 +137,7 @@ def _rooms(
     found += [
         f"{event.content['reply_to']} has a placeholder still"
         for event in shown.values()
-        if event.text == "PLACEHOLDER"
+        if event.text == "PLACEHOLDER" or event.content.get("corral.partial")
     ]
     texts = {str(e.content["reply_to"]): e.text for e in shown.values() if not _beside(e)}
     for row in rows:
@@ -126,7 +158,7 @@ def _rooms(
 
 
 def _beside(event: Event) -> bool:
-    return event.text.startswith(BESIDE)
+    return event.text.startswith((*BESIDE, f"NOTICE {UNDELIVERED}"))
 
 
 def answer_to(text: str) -> str:
@@ -137,4 +169,7 @@ def answer_to(text: str) -> str:
             return rest
         case "ask":
             return f"{rest}: {ANSWER}"
+        case "slow" | "quiz":
+            number, _, said = rest.partition(" ")
+            return said + f": {ANSWER}" * (int(number) if word == "quiz" else 1)
     return rest.partition(" ")[2]

@@ -28,7 +28,7 @@ from corral.local.servers.wait import at, until_true
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import postgres
 from tests.harness.armed import read_hits
-from tests.harness.bridge_judge import ANSWER, told, violations
+from tests.harness.bridge_judge import ANSWER, UNDELIVERED, told, violations
 from tests.harness.bridge_process import BridgeProcess, ledger, over
 from tests.harness.bridge_world import World
 
@@ -36,10 +36,12 @@ OPEN_MAX = 120  # paced below the capacity
 LOOK_EVERY_S = 0.02
 TELL_EVERY_S = 30.0
 START_S = 120.0
-CANCELLED = "task 1.5 {n}"
+CANCELLED = ("task 1.5 {n}", "slow 0.5 {n}", "quiz 3 {n}")
+TWICE_SHARE = 0.25  # of the questions get two answers in one transaction
 TEXTS = (
     "reply {n}", "reply {n}", "task 0.05 {n}", "task 0.4 {n}", "task 0.8 {n}", "artifacts 1 {n}",
-    "down 1 {n}", "fail", "progress 0.6 {n}", "ask {n}", CANCELLED,
+    "down 1 {n}", "fail", "progress 0.6 {n}", "ask {n}", "slow 0.3 {n}", "quiz 2 {n}",
+    "stream 0.6 {n}", *CANCELLED,
 )  # fmt: skip
 FAULTS = ("one", "two", "both", "postgres", "pause")
 FAULT_WEIGHTS = (30, 30, 15, 15, 10)
@@ -109,6 +111,7 @@ class Run:
         self.world = World()
         self.result = Result(trial)
         policy: dict[str, Any] = {"lease_s": LEASE_S, "placeholder_after_s": 0.2, "pin": True}
+        policy["partial_output_interval_s"] = 0.1
         if self.rng.random() < SMALL_ROOM_SHARE:
             policy["limits"] = Limits(room_queue_capacity=SMALL_ROOM)
         self.workers = [
@@ -152,6 +155,7 @@ class Run:
                 for task in beside:
                     task.cancel()
             self.result.ends = Counter(str(row["reason"]) for row in rows)
+            del self.result.ends[UNDELIVERED]  # notices for answers, not for mentions
             self.result.violations += violations(
                 self.mentions, frozenset(self.cancelled), self.world, rows, controls
             )
@@ -222,7 +226,7 @@ class Run:
         due = {
             one.event_id: (one, rng.uniform(0.0, 0.8))
             for one, text in zip(self.mentions, self.texts, strict=True)
-            if text == CANCELLED
+            if text in CANCELLED
         }
         began: dict[str, float] = {}
         looked = 0
@@ -234,9 +238,11 @@ class Run:
                 if event.text.startswith("QUESTION "):
                     answers += 1
                     root, reply = str(event.content["thread"]), f"$answer{answers}"
-                    await self.workers[0].deliver(
-                        Continuation(reply, event.room_id, ALICE, root, ANSWER, 0)
-                    )
+                    replies = [
+                        Continuation(f"{reply}-{n}", event.room_id, ALICE, root, ANSWER, n)
+                        for n in range(2 if rng.random() < TWICE_SHARE else 1)
+                    ]
+                    await self.workers[0].deliver(*replies)
             for name in self.acknowledged:
                 began.setdefault(name, time.monotonic())
             for name, (one, after_s) in list(due.items()):

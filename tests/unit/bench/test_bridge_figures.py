@@ -51,7 +51,8 @@ def figures(**changes: Any) -> dict[str, Any]:
             "admission_ms": 1.0, "admission_ratio": 1.2,
         },
         "rooms": {
-            "load_s": 23.0, "jobs": 100,
+            "load_s": 23.0, "jobs": 100, "of_bare_bot": 1.2, "long_of_instant": 1.1,
+            "bare_ms": {"p50": 100.0}, "finish_ms": {"long": 66.0, "instant": 60.0},
             "alone_ms": {"p50": 120.0, "p95": 140.0, "p99": 150.0, "max": 150.0},
         },
     } | changes  # fmt: skip

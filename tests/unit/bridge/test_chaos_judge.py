@@ -13,7 +13,7 @@ from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import chaos_bridge
 from tests.harness.bridge_judge import violations
 from tests.harness.bridge_trial import Result, Trial
-from tests.harness.bridge_world import World
+from tests.harness.bridge_world import OneTask, World
 
 TEXTS = ("reply zero", "task 0 one", "ask two", "fail")
 
@@ -22,7 +22,7 @@ def row(number: int, reason: Reason) -> dict[str, Any]:
     return {
         "event_id": f"$m{number}", "room_id": "!room", "seq": number + 1, "reason": reason.value,
         "state": ENDS[reason].value, "a2a_message_id": f"message-{number}", "prompt": None,
-        "result": None, "artifacts": None,
+        "result": None, "artifacts": None, "job_id": number, "primary_event_id": f"$ours{number}",
     }  # fmt: skip
 
 
@@ -47,6 +47,7 @@ class Ended:
             asked = Submission("scout", f"message-{number}", None, None, "text", ALICE)
             self.world.agent.sends.append(asked)
             self.world.agent.begun.append(asked)
+            self.world.agent.tasks[f"t{number}"] = OneTask(asked, f"t{number}", "c", 0, 0, "")
 
     def post(self, text: str, reply_to: str, **more: str) -> None:
         content = {"body": text, "our_id": "x", "reply_to": reply_to, "thread": None, **more}
@@ -71,6 +72,11 @@ def swapped(ended: Ended) -> None:
     begun[0], begun[1] = begun[1], begun[0]
 
 
+DROPPED = {
+    "kind": "continuation", "state": "denied", "payload": None, "source_event": "$yes",
+    "message_id": "yes", "job_id": 2,
+}  # fmt: skip
+MISBOUND = Submission("scout", "yes", "c", "t2", "yes", ALICE, question_id="q2")
 BROKEN: tuple[tuple[str, Callable[[Ended], object]], ...] = (
     ("jobs and mentions differ", lambda ended: ended.rows.pop()),
     ("$m0 (reply zero) ended task_lost", changed(0, reason="task_lost", state="ambiguous")),
@@ -89,6 +95,9 @@ BROKEN: tuple[tuple[str, Callable[[Ended], object]], ...] = (
     ("$m9 was told, and nobody asked", lambda e: e.post("nine", "$m9")),
     ("$m2 has a placeholder still", lambda e: e.post("PLACEHOLDER", "$m2", edits="$ours2")),
     ("2 events for 1 controls: QUESTION", lambda e: e.post("QUESTION two", "$ours2")),
+    ("$m2: 2 questions for 0 answers", lambda e: e.post("QUESTION two", "$ours2")),
+    ("answer $yes has 0 outcomes", lambda e: e.controls.append(DROPPED)),
+    ("$m2: answers were bound to ['q2']", lambda e: e.world.agent.begun.append(MISBOUND)),
     ("!room has a pin still", lambda e: e.world.rooms.pinned.update({"!room": ("$ours2",)})),
 )
 

@@ -1,0 +1,188 @@
+"""Following a task: questions, approvals, failed polls and partial output."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from corral.bridge.incoming import Continuation
+from corral.bridge.ports import MayHaveLeft, Refused, TaskState, Unreachable
+from corral.bridge.worker.context import AgentPolicy
+from corral.bridge.worker.questions import STILL_WAITING
+from corral.local.servers.wait import until_true
+from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
+from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
+
+ANSWERED = ("delivered", "answered")
+NOT_APPLIED = "NOTICE answer_not_delivered"
+QUESTION = "QUESTION which one?"
+NUMBERS = itertools.count()
+
+
+@pytest.fixture
+async def bridge(one_target):
+    async with Bridge(one_target, reconcile_timeout_s=PATIENCE_S) as made:
+        yield made
+
+
+def questions(bridge):
+    return [one for one in bridge.world.rooms.said() if one.startswith("QUESTION")]
+
+
+async def asked(bridge, count=1):
+    await until_true(lambda: len(questions(bridge)) >= count, PATIENCE_S, f"question {count}")
+
+
+async def answer(bridge, text="blue", *, question=1, sender=ALICE):
+    await asked(bridge, question)
+    root = bridge.world.rooms.events[0].event_id
+    await bridge.receive(Continuation(f"$answer{next(NUMBERS)}", ROOM, sender, root, text, 0))
+
+
+async def polled(bridge, times):
+    wanted = bridge.world.agent.gets + times
+    await until_true(lambda: bridge.world.agent.gets >= wanted, PATIENCE_S, "more polls")
+
+
+def next_send(agent, response, *, arrives):
+    async def send(submission):
+        del agent.send
+        if arrives:
+            await agent.send(submission)
+        return response
+
+    agent.send = send
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("times_out", [False, True])
+async def test_an_unchanged_status_is_no_new_question(bridge, times_out):
+    agent = bridge.world.agent
+    await bridge.receive(mention("a", text="slow inf color"))
+    await asked(bridge)
+    if times_out:
+        next_send(agent, MayHaveLeft("a2a_timeout"), arrives=True)
+    await answer(bridge)
+    await polled(bridge, 5)
+    agent.tasks["task-1"].lag_s = 0
+    assert await bridge.quiet() == [ANSWERED]
+    assert bridge.world.rooms.said() == ["color: blue", QUESTION]
+    assert len(agent.sends) == 2
+
+
+async def test_a_question_is_repeated_if_the_answer_seems_lost(one_target):
+    async with Bridge(one_target, reconcile_timeout_s=0.1) as bridge:
+        await bridge.receive(mention("a", text="ask color"))
+        await asked(bridge)
+        next_send(bridge.world.agent, MayHaveLeft("a2a_timeout"), arrives=False)
+        await answer(bridge)
+        await answer(bridge, "red", question=2)
+        assert await bridge.quiet() == [ANSWERED]
+        assert bridge.world.rooms.said() == ["color: red", QUESTION, QUESTION + STILL_WAITING]
+
+
+async def test_a_refused_answer_gets_a_notice_and_another_chance(bridge):
+    await bridge.receive(mention("a", text="ask color"))
+    await asked(bridge)
+    next_send(bridge.world.agent, Refused("a2a_rpc_invalid_params"), arrives=False)
+    await answer(bridge)
+    await answer(bridge, "red", question=2)
+    assert await bridge.quiet(2) == [ANSWERED, ("denied", "answer_not_delivered")]
+    assert {"color: red", NOT_APPLIED} <= set(bridge.world.rooms.said())
+
+
+@pytest.mark.quick
+async def test_thirty_identical_questions_each_get_the_askers_answer(bridge):
+    await bridge.receive(mention("a", text="quiz 30 x"))
+    await answer(bridge, "not mine", sender="@bob:example.org")
+    for number in range(1, 31):
+        await answer(bridge, str(number), question=number)
+    assert await bridge.quiet() == [ANSWERED]
+    assert questions(bridge) == [QUESTION] * 30
+    sent = [(one.question_id, one.text) for one in bridge.world.agent.sends[1:]]
+    assert sent == [(f"q{number}", str(number)) for number in range(1, 31)]
+
+
+async def test_an_answer_cannot_approve_a_question_that_was_not_shown(bridge):
+    rooms = bridge.world.rooms
+    await bridge.receive(mention("a", text="quiz 2 x"))
+    await asked(bridge)
+    rooms.problems = [Unreachable("down")] * 10_000
+    await answer(bridge, "yes")
+    await until_true(lambda: len(rooms.problems) < 10_000, PATIENCE_S, "the second question")
+    await answer(bridge, "yes")
+    await bridge.reaches("denied")
+    rooms.problems.clear()
+    await answer(bridge, "no", question=2)
+    await bridge.quiet(2)
+    assert {"x: yes: no", NOT_APPLIED} <= set(rooms.said())
+
+
+@pytest.mark.parametrize(("state", "said"), [
+    (TaskState.WORKING, "color"), (TaskState.FAILED, "NOTICE task_failed"),
+])  # fmt: skip
+async def test_a_task_is_followed_while_its_question_is_open(bridge, state, said):
+    await bridge.receive(mention("a", text="ask color"))
+    await asked(bridge)
+    task = bridge.world.agent.tasks["task-1"]
+    task.state, task.polls_left = state, 2
+    await bridge.quiet()
+    assert bridge.world.rooms.said() == [said, QUESTION]
+
+
+async def test_a_question_stored_without_its_identity_is_not_repeated(bridge):
+    """Schema version 4 had no question id."""
+    await bridge.receive(mention("a", text="slow 0.3 color"))
+    await asked(bridge)
+    await bridge.pool.execute("UPDATE bridge_delegations SET question_id = NULL")
+    await polled(bridge, 1)
+    await answer(bridge)
+    assert await bridge.quiet() == [ANSWERED]
+    assert bridge.world.rooms.said() == ["color: blue", QUESTION]
+
+
+async def test_a_direct_reply_commits_with_its_answer(one_target):
+    async with Bridge(one_target, lease_s=3_600.0) as bridge:  # no renewal rewrites the row
+        await bridge.receive(mention("a", text="direct color"))
+        await asked(bridge)
+        bridge.world.rooms.send = lambda *_: asyncio.Event().wait()
+        await answer(bridge)
+        await bridge.reaches("reply_pending")
+        row = await bridge.pool.fetchrow(
+            "SELECT result, d.xmin = c.xmin FROM bridge_delegations d"
+            " JOIN bridge_delegation_controls c USING (job_id) WHERE kind = 'continuation'"
+        )
+        assert tuple(row) == ("color: blue", True)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("code", "reason", "polls"), [
+    ("a2a_http_500", "task_unreachable", 5), ("a2a_answer_too_large", "result_too_large", 1),
+])  # fmt: skip
+async def test_failed_polls_end_dead_with_their_cause(bridge, code, reason, polls):
+    bridge.world.agent.get_answers = [Unreachable(code)] * 34
+    await bridge.receive(mention("a", text="task inf x"))
+    assert await bridge.quiet() == [("dead", reason)]
+    assert ((await bridge.rows())[0]["error_code"], bridge.world.agent.gets) == (code, polls)
+    assert bridge.world.rooms.said() == [f"NOTICE {reason}"]
+
+
+async def test_a_proposed_context_is_dropped_if_the_agent_refuses_it(one_target):
+    async with Bridge(one_target, agent=AgentPolicy(reconcile=True)) as bridge:
+        next_send(bridge.world.agent, Refused("a2a_rpc_invalid_params"), arrives=False)
+        await bridge.receive(mention("a", text="reply x"))
+        assert await bridge.quiet() == [ANSWERED]
+        assert [one.context_id for one in bridge.world.agent.begun] == [None]
+
+
+@pytest.mark.parametrize(("interval_s", "edits"), [(3_600, ["so far 1 …"]), (0, [])])
+async def test_partial_output_is_a_rate_limited_edit(one_target, interval_s, edits):
+    policy = {"placeholder_after_s": 0.0, "partial_output_interval_s": interval_s}
+    async with Bridge(one_target, **policy) as bridge:
+        await bridge.receive(mention("a", text="stream inf done"))
+        await polled(bridge, 5)
+        bridge.world.agent.finish()
+        await bridge.quiet()
+        rooms = bridge.world.rooms
+        assert [one.text for one in rooms.events if one.content.get("corral.partial")] == edits
+        assert rooms.said() == ["done"]

@@ -1,0 +1,99 @@
+"""The reply that a person reads, for each way of shaping an A2A result."""
+
+import itertools
+import json
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from corral.bridge.a2a import card, card_checks, content, responses
+from corral.bridge.a2a.target import Target
+
+CHUNKS = ("The cap", "ital is", " Par", "is.")
+WHOLE = "The capital is Paris."
+UUID = "7d3f0c1e-52a4-4b8e-9c55-0a1b2c3d4e5f"
+THOUGHT = {"text": "Hmm. ", "metadata": {"adk_thought": True}}
+USER = {"role": "ROLE_USER", "parts": [{"text": "question"}]}
+
+
+def parts(*pieces, **more):
+    found = [{"text": one} if isinstance(one, str) else one for one in pieces]
+    return {"role": "agent", "artifactId": UUID, "parts": found, **more}
+
+
+def apart(*pieces):
+    return [parts(one, artifactId=f"a{number}") for number, one in enumerate(pieces)]
+
+
+def view(state="completed", message=None, **task):
+    return responses.view({"id": "t", "status": {"state": state, "message": message}, **task})
+
+
+def reply(**task):
+    found = view(**task)
+    return content.compose(found.text, found.artifacts)
+
+
+@pytest.mark.parametrize(("task", "text"), [
+    ({"artifacts": [parts("Paris")]}, "Paris"),
+    ({"artifacts": [parts("Paris", name="result")]}, "Paris"),
+    ({"artifacts": [parts("Par"), parts("is")]}, "Paris"),
+    ({"artifacts": apart(*CHUNKS)}, WHOLE),
+    ({"artifacts": apart(*CHUNKS, WHOLE)}, WHOLE),
+    ({"artifacts": apart("首都", "是巴", "黎。")}, "首都是巴黎。"),
+    ({"artifacts": apart("Paris", "Rome")}, "Paris\n\nRome"),
+    ({"artifacts": [parts("\ud83d", "\ude00")]}, "😀"),
+    ({"artifacts": [parts("7", name="min"), parts("7", name="max")]}, "min:\n7\n\nmax:\n7"),
+    ({"message": parts(*CHUNKS)}, WHOLE),
+    ({"message": parts("It is Paris.", "Anything else?")}, "It is Paris.\nAnything else?"),
+    ({"message": parts(WHOLE), "artifacts": [parts(*CHUNKS)]}, WHOLE),
+    ({"message": parts("Took 4 s"), "artifacts": [parts("4")]}, "Took 4 s\n\n4"),
+    ({"history": [parts("old"), USER, parts("Searching"), parts("Paris")]}, "Paris"),
+    ({"history": [USER, *apart(*CHUNKS)]}, WHOLE),
+    ({"history": [USER, *apart(*CHUNKS, WHOLE)]}, WHOLE),
+    ({"history": [USER, *apart("The ", "The capital ", WHOLE)]}, WHOLE),
+    ({"history": [parts("old"), USER]}, ""),
+    ({"history": [parts("Searching")], "artifacts": [parts("Paris")]}, "Paris"),
+    ({"artifacts": [parts(THOUGHT, "Paris")]}, "Paris"),
+    ({"message": parts(THOUGHT), "history": [parts("Paris"), parts(THOUGHT)]}, "Paris"),
+    ({"artifacts": [parts("Hmm", metadata={"type": "thinking"}), parts("Paris")]}, "Paris"),
+    ({"artifacts": [parts({"text": "Paris", "metadata": {"thought": False}})]}, "Paris"),
+    ({"artifacts": [parts({"data": {"city": "Paris"}})]}, '```json\n{\n  "city": "Paris"\n}\n```'),
+])  # fmt: skip
+def test_one_reply(task, text):
+    assert reply(**task) == (text, ())
+
+
+@given(st.sets(st.integers(0, 30)))
+def test_an_artifact_is_whole_wherever_it_is_cut(cuts):
+    text = "Use System.Console:\n\n  ha ha ha"
+    pieces = [text[a:b] for a, b in itertools.pairwise([0, *sorted(cuts), len(text)])]
+    assert reply(artifacts=[parts(*pieces)]) == (text, ())
+
+
+def test_what_does_not_fit_becomes_a_file_with_a_readable_name():
+    longest = "x" * content.INLINE_TEXT_MAX_BYTES
+    assert reply(artifacts=[parts(longest)]) == (longest, ())
+    picture = {"raw": "aGk=", "mediaType": "image/png"}
+    _, files = reply(artifacts=[parts(longest, "x", {"data": [longest]}, picture, name=UUID)])
+    assert [one.name for one in files] == ["file.txt", "data.json", "file.png"]
+    assert files[0].text == f"{longest}x"
+
+
+@pytest.mark.parametrize("task", [
+    {"message": parts({"data": {"question": "Which city?"}})},
+    {"history": [USER, parts("Which city?")]},
+    {"artifacts": [parts("Which city?")]},
+])  # fmt: skip
+def test_a_question_is_found_outside_the_status_text(task):
+    assert "Which city?" in content.question(view("input-required", **task))
+
+
+@pytest.mark.parametrize(("ours", "codes"), [(600, ["card_timeout_mismatch"]), (14_400, [])])
+def test_a_timeout_below_the_agents_is_reported(ours, codes):
+    extension = {"uri": card.TURN_TIMEOUT_URI, "params": {"turnTimeoutSeconds": 14_400}}
+    body = {"name": "a", "url": "/", "capabilities": {"extensions": [extension]}}
+    target = Target("a", "unix:/agent:/", task_timeout_s=ours)
+    found = card_checks.of_card(target, card.parse(json.dumps(body).encode()))
+    assert [one.code for one in found] == codes
