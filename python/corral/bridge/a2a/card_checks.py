@@ -1,8 +1,4 @@
-"""What is wrong with an agent's card, for `a2a-bridge card AGENT` and `doctor`.
-
-The judgements are pure functions of what was fetched; `examine` fetches it. Nothing here has an
-effect at the agent, and no finding holds content or a token.
-"""
+"""Check an agent's card and endpoint, for `a2a-bridge card` and `doctor`. Starts no task."""
 
 import urllib.parse
 from collections.abc import Iterator
@@ -71,15 +67,17 @@ def of_fetch(fault: Fault) -> Finding:
     """Why there is no card."""
     if fault.kind is Kind.AUTH and fault.code.startswith("a2a_http_"):
         hint = "the agent refuses the bridge's bearer token, or asks for one: see its token file"
-        return Finding(fault.code, Severity.ERROR, "the agent does not accept the bridge", hint)
-    hint = _FETCH_HINTS.get(fault.code, "ask for the card's URL with another program")
+        return Finding(
+            fault.code, Severity.ERROR, "the agent rejects the bridge's credentials", hint
+        )
+    hint = _FETCH_HINTS.get(fault.code, "try the card's URL with curl")
     if fault.code.startswith("a2a_http_3"):
         hint = "redirects are not followed: set the URL that it leads to"
     return Finding(fault.code, Severity.ERROR, "the agent's card cannot be fetched", hint)
 
 
 def of_card(target: Target, card: AgentCard) -> Iterator[Finding]:
-    """What the card says that does not go with the configuration."""
+    """Find mismatches between the card and the settings."""
     interface = card.choose(target.version)
     if interface is None:
         offered = ", ".join(f"{one.binding} {one.declared}" for one in card.interfaces)
@@ -90,8 +88,8 @@ def of_card(target: Target, card: AgentCard) -> Iterator[Finding]:
         yield Finding(
             "card_extension_required",
             Severity.ERROR,
-            f"the agent accepts only callers that know the extension {uri}",
-            "the bridge does not know it: ask the agent's operator",
+            f"the agent requires the extension {uri}",
+            "the bridge does not support it: ask the agent's operator",
         )
     yield from _idempotency(target, card)
     ours, theirs = target.task_timeout_s, card.turn_timeout_s
@@ -105,7 +103,7 @@ def of_card(target: Target, card: AgentCard) -> Iterator[Finding]:
 
 
 def of_target(target: Target) -> Iterator[Finding]:
-    """What is unsafe about the configuration itself."""
+    """Find unsafe settings."""
     address = Address.parse(target.url)
     host = urllib.parse.urlsplit(address.origin).hostname
     clear = address.origin.startswith("http:") and address.socket is None
@@ -119,14 +117,14 @@ def of_target(target: Target) -> Iterator[Finding]:
 
 
 def of_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Finding]:
-    """What answers to a harmless question in each version show of the wire."""
+    """Interpret the responses to a test request in each protocol version."""
     fault = tried[said]
     if fault is None:
         return
     if fault.code not in errors.OTHER_VERSION:
         auth = fault.kind is Kind.AUTH
         hint = "see its token file" if auth else "see the agent's own log"
-        text = f"the agent gives no proper answer to a question ({fault.code})"
+        text = f"a test GetTask failed ({fault.code})"
         yield Finding("agent_unhealthy", Severity.ERROR, text, hint)
         return
     if tried.get(said.other, fault) is None:
@@ -161,7 +159,7 @@ async def _examined(caller: Caller, target: Target) -> Examination:
     try:
         card = cards.parse(body)
     except BadAnswerError:
-        text = "what is served as the agent's card is none"
+        text = "the response is not a valid agent card"
         finding = Finding("card_invalid", Severity.ERROR, text, "set the full URL of the card")
         return Examination(target.agent, (*of_target(target), finding))
     findings = [*of_target(target), *of_card(target, card)]
@@ -200,7 +198,7 @@ def _elsewhere(target: Target, interface: Interface) -> Iterator[Finding]:
         yield Finding(
             "card_other_server",
             Severity.ERROR,
-            "the card sends callers to another server than the one it came from",
+            "the card points to another server",
             "set the agent's endpoint to that URL if it is trusted with the bearer token",
         )
 
@@ -217,6 +215,6 @@ def _idempotency(target: Target, card: AgentCard) -> Iterator[Finding]:
         yield Finding(
             "card_idempotent",
             Severity.NOTE,
-            "the agent knows messages that come again, and idempotent is not set",
-            "with it, a lost answer is asked for again instead of being reported as uncertain",
+            "the card declares idempotency, but idempotent is not set",
+            "set idempotent = true, so that the bridge can retry after a lost response",
         )

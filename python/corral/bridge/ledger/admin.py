@@ -1,4 +1,4 @@
-"""What an operator asks of the ledger, and does to a job: content-free, never a second send."""
+"""Operator commands: list, explain, resolve and cancel jobs. They show no message content."""
 
 import os
 import pwd
@@ -22,7 +22,7 @@ Row = dict[str, Any]
 
 
 async def listed(ledger: Ledger, states: list[str] | None, most: int) -> list[Row]:
-    """The newest first; without states what is open, and what ended uncertain or dead."""
+    """List jobs, newest first. By default: open, ambiguous and dead ones."""
     return [_plain(row) for row in await ledger.fetch(SQL["list"], states, most)]
 
 
@@ -36,7 +36,7 @@ async def find(ledger: Ledger, any_id: str) -> str:
     if not found:
         raise NoSuchJobError(
             f"no job has the id {any_id}",
-            hint="a2a-bridge jobs list shows the open ones; delivered ones are forgotten in time",
+            hint="a2a-bridge jobs list shows the open ones; delivered jobs expire",
         )
     if len(found) > 1:
         raise JobStateError(
@@ -65,7 +65,7 @@ async def _has_session(ledger: Ledger, worker: str | None) -> bool:
 
 
 def whoami() -> str:
-    """Who asks, as the ledger keeps it: the account, or the one that became root."""
+    """The operator's account name, from before `sudo`."""
     try:
         name = os.environ.get("SUDO_USER") or pwd.getpwuid(os.getuid()).pw_name
     except KeyError:
@@ -80,7 +80,7 @@ async def resolve(ledger: Ledger, job_id: str, note: str, *, by: str = OPERATOR)
         row = await shown(ledger, job_id)
         state = "resolved" if row["resolved_at"] else row["state"]
         raise JobStateError(
-            f"job {job_id} is {state}: only what ended ambiguous or dead is resolved",
+            f"job {job_id} is {state}: only ambiguous or dead jobs can be resolved",
             hint=f"see a2a-bridge jobs explain {job_id}",
             ids={"job_id": job_id},
         )
@@ -88,7 +88,7 @@ async def resolve(ledger: Ledger, job_id: str, note: str, *, by: str = OPERATOR)
 
 
 async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
-    """As the one who asked could: `ended` if it was queued, `asked` if a worker has to do it."""
+    """Cancel a job. Return `ended` if it was queued, or `asked` if a worker must do it."""
     if await ledger.fetch(INTAKE["cancel_queued"], [job_id], [by]):
         audit.operated("canceled", job_id, by, before=State.PENDING, after=State.REPLY_PENDING)
         return "ended"
@@ -107,7 +107,7 @@ async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
 
 
 def explained(row: Row) -> list[str]:
-    """What is certain about a job, what is not, and what to do: a line each."""
+    """Describe a job's state and the next step, one sentence per line."""
     lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
     if row["waits_for"]:
         lines.append(f"It waits for the older job {row['waits_for']} of its room.")
@@ -121,17 +121,17 @@ def explained(row: Row) -> list[str]:
 
 def _of_call(row: Row) -> list[str]:
     if row["attempts"] == 0:
-        return ["The agent was not called: nothing of it was executed."]
+        return ["The agent was not called."]
     if row["attempts"] == row["never_left"]:
-        return [f"Of {row['attempts']} attempts none left this machine, or found room there."]
+        return [f"The agent was unreachable or full on all {row['attempts']} attempts."]
     if row["task_id"]:
-        return [f"The agent has it as task {row['task_id']}; it was asked {row['polls']} times."]
+        return [f"The agent has it as task {row['task_id']}; it was polled {row['polls']} times."]
     if row["state"] == State.A2A_PREPARED:
-        return ["A call is under way, or was when its worker ended: nobody knows yet."]
+        return ["A call is in flight or was interrupted. Its outcome is not known yet."]
     if row["reason"] == "call_uncertain":
         return [
-            "One call may have reached the agent, and it is not known whether it did.",
-            f"Look for the message id {row['a2a_message_id']} (context {row['context_id']}) in",
+            "One call may have reached the agent. The outcome is unknown.",
+            f"Look for the message id {row['a2a_message_id']} in",
             "the agent's own log. It will not be sent again.",
         ]
     return ["The agent answered the call."]
@@ -144,11 +144,11 @@ def _of_work(row: Row) -> list[str]:
     elif row["due_in_s"] > 0:
         lines.append(f"It is due again in {row['due_in_s']:.0f} s.")
     else:
-        lines.append("It is due: a worker takes it when its turn has come.")
+        lines.append("It is due and waits for a worker.")
     if row["error_code"]:
-        lines.append(f"Last trouble: {row['error_code']}, {row['failures']} failures in a row.")
+        lines.append(f"Last error: {row['error_code']}, {row['failures']} failures in a row.")
     if row["state"] == State.AWAITING_INPUT:
-        lines.append(f"{row['sender']} was asked for something, until {row['input_deadline_at']}.")
+        lines.append(f"{row['sender']} can answer the question until {row['input_deadline_at']}.")
     return lines
 
 
@@ -164,6 +164,8 @@ def _of_lease(row: Row) -> str:
 
 def _of_end(row: Row) -> list[str]:
     lines = [f"It ended {row['terminal_at']}: {row['reason']}."]
+    if row["error_code"]:
+        lines.append(f"Cause: {row['error_code']}.")
     if row["canceled_by"]:
         lines.append(f"It was canceled by {row['canceled_by']}, before the agent was called.")
     shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
@@ -177,14 +179,12 @@ def _of_end(row: Row) -> list[str]:
         who = row["resolved_by"] or OPERATOR
         lines.append(f"Resolved {row['resolved_at']} by {who}: {row['resolved_note']}")
     elif row["state"] in {State.AMBIGUOUS, State.DEAD}:
-        lines.append(
-            f"When you know what came of it: a2a-bridge resolve {row['job_id']} --note TEXT"
-        )
+        lines.append(f"When you know the outcome: a2a-bridge resolve {row['job_id']} --note TEXT")
     return lines
 
 
 def _plain(row: Any) -> Row:
-    """As JSON can have it."""
+    """Convert a row to JSON values."""
     return {
         key: value.isoformat() if hasattr(value, "isoformat") else value
         for key, value in dict(row).items()

@@ -1,7 +1,6 @@
-"""The audit records: a line of the log for each decision and each effect, by ids, never by content.
+"""Audit log: one record per decision and effect, with ids and no content.
 
-They are written after what they tell is committed. A kill in between leaves one out: the ledger is
-what counts, and has the same evidence (`a2a-bridge jobs show`).
+Records are written after the commit, so a kill can drop one. The ledger is authoritative.
 """
 
 import os

@@ -1,11 +1,8 @@
-"""Which of several processes takes transactions: the one that holds the intake's lock.
+"""Leader election for the intake.
 
-The lock belongs to a database transaction that stays open. So it ends with the connection, also
-behind a pooler of transactions, where a session's lock would stay with a server connection that
-nobody has any more; and a process that stands still is cut off by the server and loses it. The
-transaction reads no table and holds back no cleaning.
-
-What is admitted does not depend on it: the admission has a lock of its own.
+The lock belongs to an open transaction, so it ends with the connection even behind a pooler, and
+PostgreSQL disconnects a stalled holder. The transaction reads no table and does not block vacuum.
+Admission is serialised separately and stays correct without this lock.
 """
 
 import asyncio
@@ -26,8 +23,7 @@ _log = logs.get("bridge.replica")
 
 
 class Replica:
-    """`active` is set while this process is the one. `told` hears of every change, first of all
-    how it begins."""
+    """`active` is set while this process leads. `told` gets the first state and each change."""
 
     def __init__(self, target: Target, told: Callable[[bool], None] = lambda _: None) -> None:
         self.active = asyncio.Event()

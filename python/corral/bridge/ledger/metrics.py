@@ -1,4 +1,4 @@
-"""What the worker and the ledger count. No label names a room, a user or an id."""
+"""Job metrics. No label holds a room, user or id."""
 
 from typing import Final
 

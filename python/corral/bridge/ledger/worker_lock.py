@@ -1,8 +1,7 @@
-"""A worker's session: the lock that shows it lives, what it listens to, who is dead.
+"""Worker liveness and work notifications, over one database session.
 
-The lock is a session's advisory lock: it is free as soon as the session has ended, whatever became
-of the process. A worker whose session is lost claims nothing new until it has another. Behind a
-pooler of transactions there are no sessions: no lock, no notifications, leases only expire.
+A session advisory lock shows that the worker is connected. Without a session, it claims nothing.
+Behind a transaction pooler there is no lock and no notification, and leases only expire.
 """
 
 import asyncio
@@ -32,7 +31,7 @@ _log = logs.get("bridge.session")
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """What makes a process recognisable on its host, for as long as the host is up."""
+    """A process's identity on its host, valid until a reboot."""
 
     boot_id: str
     pid_namespace: str
@@ -50,7 +49,7 @@ class Process:
         )
 
     def gone(self) -> bool:
-        """Whether it was a process of this host, in sight of this one, and is no more."""
+        """Whether the process ran in this PID namespace and has exited."""
         if (self.boot_id, self.pid_namespace) != (procfs.boot_id(), _namespace()):
             return False
         return _start_ticks(self.pid) != self.start_ticks

@@ -20,7 +20,9 @@ SELECT job_id FROM bridge_delegations AS d
     OR $1 = ANY (part_event_ids)
     OR transaction_id IN (SELECT id FROM bridge_appservice_transactions WHERE txn_id = $1)
     OR EXISTS (SELECT FROM bridge_delegation_controls AS c
-                WHERE c.job_id = d.job_id AND $1 IN (c.control_id, c.source_event, c.event_id))
+                WHERE c.job_id = d.job_id AND $1 IN (c.control_id, c.source_event, c.event_id)
+                  -- An undelivered answer has a job of its own.
+                  AND NOT EXISTS (SELECT FROM bridge_delegations WHERE job_id = c.control_id))
  ORDER BY seq LIMIT 20;
 
 -- name: show
