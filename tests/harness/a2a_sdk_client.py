@@ -6,6 +6,7 @@ with X, asks at `ask X`, fails at `fail X`, and works for ever at `work`.
 """
 
 import asyncio
+import base64
 import importlib.metadata
 import json
 import sys
@@ -45,6 +46,7 @@ class Talk:
             return [
                 seen_1(one)
                 async for one in self.client.send_message(SendMessageRequest(message=sent))
+                if not one.HasField("artifact_update")
             ]
         return [seen_task(task) async for task, _ in self.client.send_message(sent)]
 
@@ -229,11 +231,40 @@ async def tell_more(http: httpx.AsyncClient, card: Any, talks: dict[str, "Talk"]
     return found
 
 
+async def send_file(http: httpx.AsyncClient, url: str, token: str) -> list[str]:
+    """Stream a file there and back. The SDK learns from the card how to present the token."""
+    from a2a import types
+    from a2a.client import AuthInterceptor, CredentialService
+
+    class Credentials(CredentialService):
+        async def get_credentials(self, *_: Any) -> str:
+            return token
+
+    card = await A2ACardResolver(http, url).get_agent_card()
+    factory = ClientFactory(ClientConfig(httpx_client=http, streaming=True))
+    client = factory.create(card, interceptors=[AuthInterceptor(Credentials())])
+    sent = message("say here")
+    if IS_1:
+        sent.parts.append(types.Part(raw=b"hi", filename="note.txt"))
+        parts = []
+        async for event in client.send_message(types.SendMessageRequest(message=sent)):
+            for artifact in (*event.task.artifacts, event.artifact_update.artifact):
+                parts += artifact.parts
+        text, file = parts
+        return [text.text, f"{file.filename}: {file.raw.decode()}"]
+    file = types.FileWithBytes(bytes="aGk=", name="note.txt")
+    sent.parts.append(types.Part(root=types.FilePart(file=file)))
+    task = [task async for task, _ in client.send_message(sent)][-1]
+    text, part = (artifact.parts[0].root for artifact in task.artifacts)
+    return [text.text, f"{part.file.name}: {base64.b64decode(part.file.bytes).decode()}"]
+
+
 async def main(socket: str, url: str, token: str) -> None:
     transport = httpx.AsyncHTTPTransport(uds=socket)
-    headers = {"Authorization": f"Bearer {token}"}
-    async with httpx.AsyncClient(transport=transport, headers=headers, timeout=60) as http:
-        print(json.dumps(await tell(http, url)))
+    async with httpx.AsyncClient(transport=transport, timeout=60) as http:
+        artifacts = await send_file(http, url, token)
+        http.headers["Authorization"] = f"Bearer {token}"
+        print(json.dumps(await tell(http, url) | {"artifacts": artifacts}))
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
-"""The gateway: an A2A server in front of agents that read a stream.
+"""The gateway: an A2A server in front of cowboy agents.
 
-Order of dependency: `domain`, `wire` and `card` are pure; `store` has the tables; `service` is what
-clients and the agent's side may do; `http` is how clients do it, `stream` the way to an agent and
-back; `daemon` puts them together.
+`domain`, `wire`, `attachments` and `card` do no I/O. `store` and `expiry` hold the SQLite
+transactions, and `service` runs them. `server` connects clients to the service over HTTP, and
+`relay` connects agents to it over Redis. `daemon` starts all of these.
 """

@@ -1,41 +1,82 @@
-"""The agent card, one document for both versions of the protocol. Pure."""
+"""Build the agent card: one document that both A2A 1.0 and 0.3 clients can read. No I/O."""
 
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from corral import __version__
 
-# A message that comes again under its id is not begun a second time (docs/reference/bridge-a2a.md).
 IDEMPOTENT_URI: Final = "urn:corral:a2a:idempotent-message:1"
+TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
+_BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
+_OLD_BEARER: Final = {"type": "http", "scheme": "bearer"}
 
 
-def card(agent: str, url: str, *, retention_s: int, description: str = "") -> dict[str, Any]:
-    """The card of an agent that is spoken to at `url`; message ids are known for `retention_s`."""
-    interfaces = [
-        {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": version}
-        for version in ("1.0", "0.3")
-    ]
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """Optional facts about an agent. `skills` are A2A AgentSkill objects."""
+
+    skills: Sequence[Mapping[str, Any]] = ()
+    turn_timeout_s: float | None = None
+    input_modes: Sequence[str] = ("text/plain", "application/json", "*/*")
+
+
+def card(
+    agent: str,
+    url: str,
+    *,
+    retention_s: int,
+    description: str = "",
+    profile: Profile | None = None,
+) -> dict[str, Any]:
+    """Return the card of the agent served at `url`, which keeps message ids for `retention_s`."""
+    profile = profile or Profile()
     text = description or f"the agent {agent}"
-    extension = {
-        "uri": IDEMPOTENT_URI,
-        "description": "a message id that comes again has the task that it had",
-        "required": False,
-        "params": {"retentionSeconds": retention_s},
-    }
+    default_skill = {"id": "talk", "name": agent, "description": text, "tags": ["text"]}
     return {
         "name": agent,
         "description": text,
         "version": __version__,
-        "supportedInterfaces": interfaces,
-        # What 0.3 looks for.
-        "url": url,
-        "preferredTransport": "JSONRPC",
-        "protocolVersion": "0.3.0",
+        "supportedInterfaces": [
+            {"url": url, "protocolBinding": "JSONRPC", "protocolVersion": version}
+            for version in ("1.0", "0.3")
+        ],
         "capabilities": {
             "streaming": True,
             "pushNotifications": False,
-            "extensions": [extension],
+            "extensions": _extensions(retention_s, profile.turn_timeout_s),
         },
-        "defaultInputModes": ["text/plain"],
-        "defaultOutputModes": ["text/plain"],
-        "skills": [{"id": "talk", "name": agent, "description": text, "tags": ["text"]}],
+        "securitySchemes": {"bearer": {**_BEARER, **_OLD_BEARER}},
+        "securityRequirements": [{"schemes": {"bearer": {"list": []}}}],
+        "defaultInputModes": list(profile.input_modes),
+        "defaultOutputModes": ["text/plain", "application/json", "*/*"],
+        "skills": list(profile.skills) or [default_skill],
+        # The rest is for 0.3 clients.
+        "url": url,
+        "preferredTransport": "JSONRPC",
+        "protocolVersion": "0.3.0",
+        "security": [{"bearer": []}],
     }
+
+
+def without_old_fields(document: Mapping[str, Any]) -> dict[str, Any]:
+    """Drop the 0.3 fields, which a strict 1.0 parser rejects."""
+    old = {"url", "preferredTransport", "protocolVersion", "security"}
+    kept = {key: value for key, value in document.items() if key not in old}
+    return kept | {"securitySchemes": {"bearer": _BEARER}}
+
+
+def _extensions(retention_s: int, turn_timeout_s: float | None) -> list[dict[str, Any]]:
+    idempotent = {
+        "uri": IDEMPOTENT_URI,
+        "description": "Resending a message id returns its existing task.",
+        "required": False,
+        "params": {"retentionSeconds": retention_s},
+    }
+    timeout = {
+        "uri": TURN_TIMEOUT_URI,
+        "description": "The longest time that the agent may work on one message.",
+        "required": False,
+        "params": {"turnTimeoutSeconds": turn_timeout_s},
+    }
+    return [idempotent] if turn_timeout_s is None else [idempotent, timeout]

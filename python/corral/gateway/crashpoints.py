@@ -1,11 +1,11 @@
-"""The crash points of the gateway: after each commit, before anybody is told."""
+"""The gateway's crash points: between each commit and its acknowledgement."""
 
 from corral.core.crashpoints import register
 
-SENT = register("gateway.send.committed", "a message is taken, its client was not answered")
-CANCELED = register("gateway.cancel.committed", "a task is canceled, its client was not answered")
-ADDED = register("gateway.publish.added", "the inbox has an entry, that is not recorded")
-PUBLISHED = register("gateway.publish.committed", "a message is marked as passed on")
-READ = register("gateway.answer.read", "an answer was read from the outbox, nothing was done")
-SETTLED = register("gateway.settle.committed", "what became of a task is recorded, nobody was told")
-SWEPT = register("gateway.sweep.committed", "overdue tasks have ended, nobody was told")
+SENT = register("gateway.send.committed", "message stored; no response sent")
+CANCELED = register("gateway.cancel.committed", "task canceled; no response sent")
+ADDED = register("gateway.publish.added", "inbox entry added but not recorded")
+PUBLISHED = register("gateway.publish.committed", "delivery recorded as published")
+READ = register("gateway.answer.read", "outbox entry read but not applied")
+SETTLED = register("gateway.settle.committed", "outbox entry applied but not acknowledged")
+SWEPT = register("gateway.sweep.committed", "tasks timed out; client and agent not notified")

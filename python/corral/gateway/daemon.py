@@ -1,4 +1,4 @@
-"""The gateway as a service, from its lock to its last answer."""
+"""Start and stop the gateway process."""
 
 import asyncio
 import contextlib
@@ -9,6 +9,7 @@ from typing import NoReturn
 from corral.core import logs, sockets
 from corral.core.errors import StorageError, UnavailableError
 from corral.core.notify import Notifier
+from corral.core.redis import ClusterError
 from corral.gateway import tokens
 from corral.gateway.metrics import Figures
 from corral.gateway.relay import Carrier
@@ -16,7 +17,7 @@ from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.settings import GatewaySettings
 
-SWEEP_EVERY_S = 30.0
+SWEEP_EVERY_S = 5.0
 METRICS_EVERY_S = 5.0
 METRICS_FILE = "gateway.prom"
 
@@ -24,10 +25,10 @@ _log = logs.get(__name__)
 
 
 async def run(settings: GatewaySettings) -> None:
-    """Serve until SIGTERM or SIGINT. Every stop is safe: what is open goes on at the start.
+    """Serve until SIGTERM or SIGINT. Open tasks continue at the next start.
 
-    `ConfigError`, `StorageError`, `UnavailableError` (another gateway has the state or the socket).
-    Whatever else ends a part of it ends all of it, and is raised.
+    Raises `ConfigError`, `StorageError`, or `UnavailableError` if another gateway holds the state
+    directory or the socket. An unexpected error in any component stops the process.
     """
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -43,7 +44,7 @@ async def run(settings: GatewaySettings) -> None:
 
 
 class Daemon:
-    """What runs beside each other: the server, both legs of each agent, upkeep, metrics."""
+    """Runs the HTTP server, each agent's relay, expiry and metrics concurrently."""
 
     def __init__(
         self,
@@ -71,6 +72,8 @@ class Daemon:
             base_url=settings.base_url,
             trouble=self.trouble,
             figures=self._figures,
+            profiles={name: settings.profile(name) for name in settings.agents},
+            http_limits=settings.http_limits,
         )
         try:
             async with listening(server, listener), asyncio.TaskGroup() as group:
@@ -85,11 +88,16 @@ class Daemon:
                 self._notifier.stopping()
                 for task in tasks:
                     task.cancel()
+        except ExceptionGroup as errors:
+            refusal: BaseException | None = errors.subgroup(ClusterError)
+            while isinstance(refusal, ExceptionGroup):
+                refusal = refusal.exceptions[0]
+            raise refusal or errors from None
         finally:
             await asyncio.to_thread(sockets.unlink_own, settings.socket, inode)
 
     def trouble(self) -> dict[str, str]:
-        """A word for each leg that does not work, by `agent.leg`."""
+        """Return error codes of failing relays, keyed by `AGENT.publish` or `AGENT.read`."""
         return {
             f"{one.agent}.{leg}": word
             for one in self._carriers
@@ -102,11 +110,11 @@ class Daemon:
             try:
                 done = await self._gateway.sweep()
             except StorageError as error:
-                _log.warning("upkeep waits for the disk", code=error.code)
+                _log.warning("could not expire tasks; retrying", code=error.code)
             else:
                 self._figures.swept(done)
                 if done.ended:
-                    _log.info("overdue tasks have ended", tasks=len(done.ended))
+                    _log.info("tasks timed out", tasks=len(done.ended))
             await asyncio.sleep(SWEEP_EVERY_S)
 
     async def _watchdog(self) -> NoReturn:
@@ -130,12 +138,12 @@ class Daemon:
                     path = folder / METRICS_FILE
                     await asyncio.to_thread(self._figures.metrics.write_textfile, path)
             except (OSError, StorageError) as error:
-                _log.warning("no metrics", kind=type(error).__name__)
+                _log.warning("could not write metrics", kind=type(error).__name__)
             await asyncio.sleep(METRICS_EVERY_S)
 
 
 def _lock(settings: GatewaySettings, held: contextlib.ExitStack) -> None:
-    """The state's and the socket's lock, for as long as `held` is open. Blocks."""
+    """Lock the state directory and the socket until `held` is closed. Blocks."""
     sockets.check_path(settings.socket, "socket")
     beside = settings.socket.with_name(settings.socket.name + ".lock")
     for path, what in (
@@ -146,7 +154,7 @@ def _lock(settings: GatewaySettings, held: contextlib.ExitStack) -> None:
             handle = sockets.lock(path)
         except OSError as error:
             raise StorageError(
-                f"{path}: {error.strerror}", hint="is its folder there, and ours?"
+                f"{path}: {error.strerror}", hint="check that its directory exists and is writable"
             ) from error
         if handle is None:
             raise UnavailableError(f"another gateway serves {what}", hint="stop it first")

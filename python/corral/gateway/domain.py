@@ -1,17 +1,18 @@
-"""What the gateway decides about tasks. Pure: no I/O.
+"""Task states, limits and deterministic ids. No I/O.
 
 | state | goes to |
 | --- | --- |
 | `submitted` | `working`, `input-required`, `completed`, `failed`, `canceled`, `rejected` |
 | `working` | `input-required`, `completed`, `failed`, `canceled`, `rejected` |
-| `input-required` | `submitted`, `canceled` |
+| `input-required` | `submitted`, `failed`, `canceled` |
 | `completed` | |
 | `failed` | |
 | `canceled` | |
 | `rejected` | |
 
-A task is `submitted` from its message's commit on, and `working` once the message was passed on. An
-answer to a question makes it `submitted` again. What comes after an end is recorded, not shown.
+A task is `submitted` once its message is committed, and `working` once the message is in the
+agent's inbox. Answering a question makes it `submitted` again. An expired approval request fails
+it. A reply that arrives in a terminal state is recorded but not shown.
 """
 
 from collections.abc import Mapping
@@ -23,6 +24,7 @@ from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  public here too
 
 DAY_S: Final = 86_400
+ATTACHMENTS_MAX_BYTES: Final = 8 * 1024 * 1024  # the most that cowboy accepts
 
 
 class State(StrEnum):
@@ -41,32 +43,33 @@ _ANSWERS: Final = frozenset({
 TRANSITIONS: Final[Mapping[State, frozenset[State]]] = {
     State.SUBMITTED: _ANSWERS | {State.WORKING},
     State.WORKING: _ANSWERS,
-    State.INPUT_REQUIRED: frozenset({State.SUBMITTED, State.CANCELED}),
+    State.INPUT_REQUIRED: frozenset({State.SUBMITTED, State.FAILED, State.CANCELED}),
     State.COMPLETED: frozenset(),
     State.FAILED: frozenset(),
     State.CANCELED: frozenset(),
     State.REJECTED: frozenset(),
 }
 ENDED: Final = frozenset(state for state, following in TRANSITIONS.items() if not following)
-RESTING: Final = ENDED | {State.INPUT_REQUIRED}  # nothing follows without the client
+RESTING: Final = ENDED | {State.INPUT_REQUIRED}  # the agent has nothing to do
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Bounds of what one client may ask, and how long tasks are open and known."""
+    """Size limits, timeouts and retention periods."""
 
     body_max_bytes: int = 1024 * 1024
     parts_max: int = 64
     id_max_chars: int = 256
-    open_tasks_max: int = 256  # of one client, not ended
-    tasks_max: int = 1_000_000  # of all clients, ended ones too
-    task_timeout_s: float = DAY_S  # since it last moved; then it has failed
+    open_tasks_max: int = 256  # per client
+    tasks_max: int = 1_000_000  # all clients, finished tasks included
+    task_timeout_s: float = DAY_S  # since the last update
     input_timeout_s: float = DAY_S  # for the answer to a question
-    content_kept_s: float = DAY_S  # after the client first got the end
-    retention_s: int = 30 * DAY_S  # after the end: so long a message id is known
-    wait_max_s: float = 600.0  # of a call that waits for the task's end
+    content_kept_s: float = DAY_S  # after the client first read the result
+    retention_s: int = 30 * DAY_S  # of finished tasks and their message ids
+    wait_max_s: float = 600.0  # of a blocking SendMessage
     page_max: int = 100
     history_max: int = 1000
+    attachments_max_bytes: int = ATTACHMENTS_MAX_BYTES  # per message, encoded
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,11 +80,12 @@ class Message:
     role: str
     text: str
     at_ms: int
+    attachments: bytes | None = b""  # None: too large for the history
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """A task as its client may see it. `text` goes with the state; times are wall milliseconds."""
+    """A snapshot of a task. `text` is its status message; times are Unix milliseconds."""
 
     task_id: str
     agent: str
@@ -93,7 +97,11 @@ class Task:
     created_at_ms: int
     changed_at_ms: int
     messages: tuple[Message, ...] = ()
-    read: bool = False  # its client got its end before
+    read: bool = False  # the client has read the result
+    channel: str = ""  # empty: the context id
+    partial: str = ""  # output so far, while working
+    approval: str = ""  # id of the open approval request
+    attachments: bytes = b""  # of the reply or question in `text`
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,11 +114,13 @@ class Send:
     task_id: str | None = None
     user: str = ""  # as the client asserts
     traceparent: str = ""
+    attachments: bytes = b""
+    in_reply_to: str = ""  # message id of the question that the user saw
 
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """What the agent has yet to get: a message, or that a task is canceled."""
+    """A message or cancellation waiting to be published to the agent's inbox."""
 
     key: int
     task: Task
@@ -120,11 +130,13 @@ class Delivery:
     text: str
     user: str
     traceparent: str
+    attachments: bytes = b""
+    approval: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What the agent's outbox says of one entry. `entry_key`: of the entry that it answers."""
+    """An outbox entry. `entry_key` identifies the inbox entry that it replies to."""
 
     agent: str
     outbox_id: str
@@ -132,16 +144,30 @@ class Answer:
     task_id: str
     state: State
     text: str
+    attachments: bytes = b""
+    partial: str = ""
+    approval: str = ""
+    expires_at_ms: int | None = None  # of the approval request
 
 
 def task_id(client: str, message_id: str) -> str:
-    """The id of the task that a client's message begins: the same for the same message, always."""
+    """Derive the id of the task that a message starts."""
     return hex_id("corral.gateway.task/1", client, message_id)
 
 
 def context_id(client: str, message_id: str) -> str:
-    """The conversation of a message whose client names none."""
+    """Derive the context id for a message that has none."""
     return hex_id("corral.gateway.context/1", client, message_id)
+
+
+def channel(client: str, context_id: str) -> str:
+    """Derive the cowboy channel. Clients that choose the same context id get different ones."""
+    return hex_id("corral.gateway.channel/1", client, context_id)
+
+
+def status_id(task_id: str, generation: int) -> str:
+    """Derive the id of a task's status message."""
+    return f"{task_id}-{generation}"
 
 
 def entry_key(client: str, message_id: str) -> str:
@@ -155,13 +181,14 @@ def cancel_key(task_id: str) -> str:
 
 
 def fingerprint(agent: str, send: Send) -> bytes:
-    """What must be the same when a message id comes again (32 bytes)."""
+    """Hash the fields that must match when a message id is resent (32 bytes)."""
     return digest(
         "corral.gateway.message/1",
         agent,
         send.text,
         _optional(send.context_id),
         _optional(send.task_id),
+        *([send.attachments] if send.attachments else []),  # keeps stored fingerprints valid
     )
 
 
@@ -169,16 +196,18 @@ def _optional(text: str | None) -> str:
     return "-" if text is None else f"+{text}"
 
 
-# Outcomes of the stream's contract; a task of any other one has failed.
+# Outbox outcomes. Any other outcome fails the task.
 _OUTCOMES: Final[Mapping[str, State | None]] = {
     "completed": State.COMPLETED,
     "input_required": State.INPUT_REQUIRED,
     "cancelled": State.CANCELED,
+    "progress": State.WORKING,
     # Nothing ran.
+    "attachments_invalid": State.REJECTED,
     "content_too_large": State.REJECTED,
     "metadata_invalid": State.REJECTED,
     "kind_unknown": State.REJECTED,
-    # Says nothing of the task itself, or is not the end of it.
+    # These leave the task unchanged.
     "held": None,
     "cancel_applied": None,
     "cancel_too_late": None,
@@ -187,9 +216,19 @@ _OUTCOMES: Final[Mapping[str, State | None]] = {
 
 
 def state_of(outcome: str) -> State | None:
-    """What an outcome of an outbox entry makes of its task; None: nothing."""
+    """Map an outbox outcome to a task state, or to None if the task is unaffected."""
     return _OUTCOMES.get(outcome, State.FAILED)
 
 
 def may(state: State, target: State) -> bool:
     return target in TRANSITIONS[state]
+
+
+def accepts(state: State, reported: State) -> bool:
+    """Whether a state reported by the agent applies to a task that is in `state`.
+
+    A question is its turn's reply. A second reply, which a Redis failover can cause, is ignored.
+    """
+    if state is State.INPUT_REQUIRED:
+        return reported is State.CANCELED
+    return may(state, reported) or state is reported is State.WORKING

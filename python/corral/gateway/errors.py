@@ -1,4 +1,4 @@
-"""Errors that become JSON-RPC errors. Each is said before anything has begun."""
+"""Errors that map to JSON-RPC errors. Each subclass means that the request had no effect."""
 
 from typing import ClassVar
 
@@ -38,6 +38,10 @@ class MessageConflictError(InvalidParamsError):
     code: ClassVar[str] = "message_conflict"
 
 
+class AttachmentsTooLargeError(InvalidParamsError):
+    code: ClassVar[str] = "attachments_too_large"
+
+
 class TaskNotFoundError(GatewayError):
     code: ClassVar[str] = "task_not_found"
     rpc_code: ClassVar[int] = -32001
@@ -54,15 +58,27 @@ class PushUnsupportedError(GatewayError):
 
 
 class ExtendedCardError(GatewayError):
-    """There is no card beside the public one."""
+    """The card declares no extended card, so A2A treats the call as an unsupported operation."""
 
     code: ClassVar[str] = "no_extended_card"
-    rpc_code: ClassVar[int] = -32007
+    rpc_code: ClassVar[int] = -32004
 
 
 class UnsupportedOperationError(GatewayError):
     code: ClassVar[str] = "unsupported_operation"
     rpc_code: ClassVar[int] = -32004
+
+
+class QuestionExpiredError(UnsupportedOperationError):
+    """The message answers a question that is no longer open."""
+
+    code: ClassVar[str] = "question_expired"
+
+
+class NotTheAskerError(UnsupportedOperationError):
+    """Someone other than the user who made the request tried to answer an approval."""
+
+    code: ClassVar[str] = "not_the_asker"
 
 
 class ContentTypeError(GatewayError):
@@ -76,7 +92,7 @@ class VersionError(GatewayError):
 
 
 class TasksFullError(GatewayError):
-    """The client has as many open tasks as it may. Nothing was begun; later it may be."""
+    """A task limit is reached. The client can retry later."""
 
     code: ClassVar[str] = "tasks_full"
     rpc_code: ClassVar[int] = -32050

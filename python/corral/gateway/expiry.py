@@ -1,13 +1,13 @@
-"""What the gateway does to tasks by itself: open ones end in time, ended ones are forgotten.
+"""Time out open tasks and purge finished ones.
 
-| of a task | when |
+| action | when |
 | --- | --- |
-| its end | `task_timeout_s` after it last moved, a question `input_timeout_s` after it was asked |
-| its content | `content_kept_s` after its client first got the end |
-| its row and ids | `retention_s` after its end |
+| fail a task | `task_timeout_s` after its last update, or when its approval request expires |
+| cancel a question | `input_timeout_s` after it was asked |
+| delete content | `content_kept_s` after the client first read the result |
+| delete the task and its ids | `retention_s` after it finished |
 
-The agent is told of an end that it did not make, as of a cancellation. A row that the agent has
-yet to be told of is kept.
+The agent receives a cancellation for each task that times out.
 """
 
 import sqlite3
@@ -18,17 +18,18 @@ from corral.core.sqlite import load_sql
 from corral.gateway import store
 from corral.gateway.domain import Limits, State
 
-ANSWERS_KEPT_S: Final = 86_400.0  # the outbox has them no more
+ANSWERS_KEPT_S: Final = 86_400.0  # by then the outbox entries are trimmed
 BATCH: Final = 200
 
 SQL: Final = load_sql("corral.gateway", "sql/upkeep.sql")
-UNANSWERED: Final = "no answer came in time; what may come later is not shown"
-UNASKED: Final = "nobody answered the question in time"
+UNANSWERED: Final = "The agent did not reply in time. A later reply will not be shown."
+UNASKED: Final = "The question was not answered in time."
+DENIED: Final = "No answer in time, so the request was denied."
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """What one round did: tasks that ended, ids in `ended`; and how many rows of each kind."""
+    """The result of a sweep: ids of timed-out tasks, and counts of purged rows."""
 
     ended: tuple[str, ...] = ()
     cleared: int = 0
@@ -46,13 +47,13 @@ class Done:
     @property
     def more(self) -> bool:
         """Whether something may be left for another round."""
-        return BATCH in {len(self.ended), self.cleared, self.forgotten, self.answers}
+        return max(len(self.ended), self.cleared, self.forgotten, self.answers) >= BATCH
 
 
 def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> Done:
     """One round, of at most `BATCH` rows of each kind."""
     return Done(
-        ended=_end(conn, limits, now_ms),
+        ended=_deny(conn, now_ms) + _end(conn, limits, now_ms),
         cleared=_clear(conn, _before(now_ms, limits.content_kept_s)),
         forgotten=_forget(conn, _before(now_ms, limits.retention_s)),
         answers=conn.execute(
@@ -64,6 +65,13 @@ def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> Done:
 
 def _before(now_ms: int, seconds: float) -> int:
     return now_ms - round(seconds * 1000)
+
+
+def _deny(conn: sqlite3.Connection, now_ms: int) -> tuple[str, ...]:
+    rows = conn.execute(SQL["expired_approvals"], {"now_ms": now_ms, "count": BATCH}).fetchall()
+    for (task_id,) in rows:
+        store.end(conn, store.row_of(conn, task_id), State.FAILED, DENIED, now_ms)
+    return tuple(row[0] for row in rows)
 
 
 def _end(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> tuple[str, ...]:
@@ -82,14 +90,14 @@ def _end(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> tuple[str, ..
 
 
 def mark_read(conn: sqlite3.Connection, task_id: str, now_ms: int) -> None:
-    """The client got the end of a task. Only the first time counts."""
+    """Record when the client first read a task's result."""
     conn.execute(SQL["mark_read"], {"task_id": task_id, "now_ms": now_ms})
 
 
 def _clear(conn: sqlite3.Connection, before_ms: int) -> int:
     values = {"before_ms": before_ms, "count": BATCH}
     rows = [{"task": row[0]} for row in conn.execute(SQL["to_clear"], values).fetchall()]
-    for name in ("clear_messages", "clear_task"):
+    for name in ("delete_attachments", "clear_messages", "clear_task"):
         conn.executemany(SQL[name], rows)
     return len(rows)
 
@@ -97,6 +105,6 @@ def _clear(conn: sqlite3.Connection, before_ms: int) -> int:
 def _forget(conn: sqlite3.Connection, before_ms: int) -> int:
     values = {"before_ms": before_ms, "count": BATCH}
     rows = [{"task": row[0]} for row in conn.execute(SQL["to_forget"], values).fetchall()]
-    for name in ("forget_late", "forget_messages", "forget_task"):
+    for name in ("forget_late", "delete_attachments", "forget_messages", "forget_task"):
         conn.executemany(SQL[name], rows)
     return len(rows)

@@ -1,4 +1,4 @@
-"""The program `corral-gateway`: the service, and what an operator asks about it.
+"""The `corral-gateway` command line.
 
 Exit codes: 0 done, 1 something is wrong (doctor), 64 usage, 69 unavailable, 70 internal,
 74 storage, 78 configuration, 130 interrupted.
@@ -28,7 +28,7 @@ class GatewayGroup(ProgramGroup):
 @click.group(cls=GatewayGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(__version__, prog_name="corral-gateway")
 def cli() -> None:
-    """An A2A server in front of agents that read a stream.
+    """Serve cowboy agents over the A2A protocol.
 
     Settings come from the environment (GATEWAY_...) or from the file that GATEWAY_CONFIG names.
     """
@@ -57,7 +57,9 @@ def run(log_level: str) -> None:
 @json_option
 @click.pass_obj
 def check_config(output: Output) -> None:
-    """Read the settings, and say what is wrong with them. Exit status 78 when they are wrong.
+    """Validate the settings.
+
+    Exits with status 78 if they are invalid.
 
     \b
     Example:
@@ -70,17 +72,18 @@ def check_config(output: Output) -> None:
     settings = load(GatewaySettings)
     check_path(settings.socket, "socket")
     agents = sorted(settings.agents)
-    output.show({"ok": True, "agents": agents}, f"the settings are right; agents: {agents}")
+    settings.stream(agents[0])  # checks that the Redis settings fit together
+    output.show({"ok": True, "agents": agents}, f"the settings are valid; agents: {agents}")
 
 
 @cli.command()
 @json_option
 @click.pass_obj
 def doctor(output: Output) -> int:
-    """Check secrets, tasks, the service, and each agent's identity at Redis.
+    """Check secrets, storage, the service and Redis.
 
-    Exit status 1 when something is wrong; each line says what to do. Nothing is changed. What
-    Redis refuses leaves a line in its ACL LOG.
+    Exits with status 1 if a check fails. Nothing is changed, but a command that Redis denies
+    appears in its ACL LOG.
 
     \b
     Example:
@@ -96,14 +99,14 @@ def doctor(output: Output) -> int:
 
 @cli.command()
 @click.argument("any_id", metavar="[ID]", required=False)
-@click.option("--all", "every", is_flag=True, help="Ended ones, too.")
+@click.option("--all", "every", is_flag=True, help="Include finished tasks.")
 @click.option("--limit", type=click.IntRange(1, 10_000), default=50, show_default=True)
 @json_option
 @click.pass_obj
 def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:
-    """List tasks that have not ended, the newest first; or say what is certain about one.
+    """List open tasks, or explain one task.
 
-    ID is a task's, a message's or a context's. Nothing of it shows what was said.
+    ID is a task, message or context id. Message content is never shown.
 
     \b
     Examples:
@@ -119,7 +122,7 @@ def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:
 
     path = load(GatewaySettings).database
     if not path.exists():
-        raise UnavailableError(f"there is no {path}", hint="the first corral-gateway run makes it")
+        raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
 
     async def ask() -> list[task_queries.Row]:
         async with SqliteReader(path) as reader:
@@ -139,7 +142,9 @@ def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:
 @json_option
 @click.pass_obj
 def backup(output: Output) -> None:
-    """Write a consistent copy of the tasks, while the service works or not; prints its path.
+    """Back up the task database.
+
+    Prints the path of the copy. The service may keep running.
 
     \b
     Example:
@@ -152,7 +157,7 @@ def backup(output: Output) -> None:
 
     path = load(GatewaySettings).database
     if not path.exists():
-        raise UnavailableError(f"there is no {path}", hint="the first corral-gateway run makes it")
+        raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
     made = back_up(path)
     output.show({"path": str(made)}, str(made))
 

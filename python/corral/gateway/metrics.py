@@ -1,4 +1,4 @@
-"""What the gateway counts, and what it writes for a node exporter's textfile collector.
+"""Prometheus metrics, written for the node exporter's textfile collector.
 
 The tables are the reference: docs/reference/gateway.md is checked against them. No label names a
 task, a user or a message.
@@ -6,7 +6,7 @@ task, a user or a message.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from corral.core.metrics import Metrics
 from corral.core.sqlite import SqliteReader
@@ -14,29 +14,26 @@ from corral.gateway import expiry
 from corral.gateway.domain import Limits, State
 from corral.gateway.wire import Method
 
-if TYPE_CHECKING:
-    from corral.gateway.relay import Carrier
-
 NAMESPACE: Final = "gateway"
 GAUGES: Final = {
-    "tasks": (("agent", "client", "state"), "Tasks that have not ended, by state."),
-    "oldest_task_seconds": (("agent",), "Age of the oldest task that has not ended."),
-    "open_tasks_max": ((), "At this many tasks that have not ended a client is refused."),
-    "open_tasks": (("client",), "Tasks of a client that have not ended."),
-    "known_tasks": ((), "Tasks that are known, ended ones too; at most."),
-    "tasks_max": ((), "At this many known tasks no message is taken."),
-    "deliveries": (("agent",), "Messages and cancellations that the agent has yet to get."),
-    "oldest_delivery_seconds": (("agent",), "How long the oldest of them waits."),
-    "leg_works": (("agent", "leg"), "1 when `publish` or `read` got its last answer from Redis."),
-    "wal_bytes": ((), "Size of the write-ahead log of the tasks."),
-    "written_timestamp_seconds": ((), "When this file was written, in seconds since 1970."),
+    "tasks": (("agent", "client", "state"), "Open tasks by state."),
+    "oldest_task_seconds": (("agent",), "Age of the oldest open task."),
+    "open_tasks_max": ((), "Limit on open tasks per client."),
+    "open_tasks": (("client",), "Open tasks per client."),
+    "known_tasks": ((), "Upper estimate of stored tasks, finished ones included."),
+    "tasks_max": ((), "Limit on stored tasks."),
+    "deliveries": (("agent",), "Messages and cancellations not yet published."),
+    "oldest_delivery_seconds": (("agent",), "Age of the oldest unpublished delivery."),
+    "leg_works": (("agent", "leg"), "1 while the publisher (`publish`) or reader (`read`) works."),
+    "wal_bytes": ((), "Size of the SQLite write-ahead log."),
+    "written_timestamp_seconds": ((), "Unix time at which this file was written."),
 }
 COUNTERS: Final = {
-    "calls": (("method", "result"), "Calls by what they were answered: `ok`, or a reason."),
-    "unauthorized": ((), "Calls without the token of a client."),
-    "overdue": ((), "Tasks that ended because nothing came in time."),
+    "calls": (("method", "result"), "Requests by result: `ok` or an error reason."),
+    "unauthorized": ((), "Requests without a valid token."),
+    "overdue": ((), "Tasks that timed out."),
     "cleared": ((), "Tasks whose content was removed."),
-    "forgotten": ((), "Tasks that were forgotten."),
+    "forgotten": ((), "Tasks purged after their retention period."),
 }
 OPEN: Final = (State.SUBMITTED, State.WORKING, State.INPUT_REQUIRED)
 NO_METHOD: Final = "none"  # of calls that could not be read
@@ -44,7 +41,7 @@ NO_METHOD: Final = "none"  # of calls that could not be read
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """How full the gateway is. Times are milliseconds since 1970, 0 for none."""
+    """Task and delivery counts. Times are Unix milliseconds, or 0 for none."""
 
     tasks: dict[tuple[str, str, State], int]
     oldest_ms: dict[str, int]
@@ -69,6 +66,15 @@ async def standing(reader: SqliteReader) -> Standing:
     }
     [known] = await reader.fetch(expiry.SQL["count_all"], {})
     return Standing(tasks, oldest, deliveries, known["tasks"])
+
+
+class RelayStatus(Protocol):
+    """The part of `relay.Carrier` that the metrics read."""
+
+    trouble: dict[str, str]
+
+    @property
+    def agent(self) -> str: ...
 
 
 class Figures:
@@ -100,7 +106,7 @@ class Figures:
         self._counters["forgotten"].inc(done.forgotten)
 
     def update(
-        self, now: Standing, carriers: "Sequence[Carrier]", *, wal_bytes: int, now_ms: int
+        self, now: Standing, carriers: Sequence[RelayStatus], *, wal_bytes: int, now_ms: int
     ) -> None:
         def age(at_ms: int) -> float:
             return max(0.0, (now_ms - at_ms) / 1000) if at_ms else 0.0

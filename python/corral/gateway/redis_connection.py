@@ -1,18 +1,16 @@
-"""Where an agent's streams are, who we are there, and one connection to them without retries."""
+"""The location of an agent's streams, the Redis login, and the connection."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, cast
 
 import redis.asyncio
-from redis.asyncio.retry import Retry
-from redis.backoff import NoBackoff
-from redis.driver_info import DriverInfo
 
-from corral.core import redisurl
-from corral.core.errors import ConfigError
+import corral.core.redis
+from corral.core import files, redisurl
+from corral.core.redisurl import RedisEndpoint
 
 SOURCE: Final = "a2a"
 ANSWER_TIMEOUT_S: Final = 20.0
@@ -34,33 +32,34 @@ class Endpoint:
 
 
 def endpoint(url: str) -> Endpoint:
-    """`unix:///path.sock`, `redis://host:port` or `rediss://host:port`.
+    """Validate a Redis URL and return its address; for Sentinel, the first Sentinel's.
 
-    `ValueError` says what is wrong, without the URL: it may hold a password.
+    The `ValueError` never quotes the URL, which may contain a password.
     """
-    parts = redisurl.split(url, "each agent has a password_file")
-    if parts.query or parts.fragment:
-        raise ValueError("must have nothing after the path")
-    if parts.scheme == "unix":
-        if parts.netloc or not parts.path.startswith("/") or len(parts.path) == 1:
-            raise ValueError("must be unix:///path/of/the.sock")
-        return Endpoint(socket=parts.path)
-    if not parts.hostname or parts.path not in {"", "/"}:
-        raise ValueError("must be redis://host:port")
-    return Endpoint(
-        host=parts.hostname, port=parts.port or redisurl.PORT, tls=parts.scheme == "rediss"
-    )
+    parsed = redisurl.parse(url, "each agent has a password_file")
+    if parsed.socket == "/":
+        raise ValueError("must be unix:///path/of/the.sock")
+    host, port = parsed.sentinels[0] if parsed.sentinels else (parsed.host, parsed.port)
+    return Endpoint(parsed.socket, host, port, parsed.tls)
 
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """Where one agent's inbox and outbox are, and who we are there."""
+    """One agent's inbox and outbox, and the identity that may use them."""
 
     agent: str
     redis: Endpoint
     username: str
     password_file: Path
     source: str = SOURCE
+    options: RedisEndpoint | None = None  # replaces `redis`; adds Sentinel, TLS and replication
+
+    @property
+    def server(self) -> RedisEndpoint:
+        """All connection settings except the password."""
+        at = self.redis
+        plain = RedisEndpoint(self.username, None, 3, at.socket, at.host, at.port, at.tls)
+        return self.options or plain
 
     @property
     def inbox(self) -> str:
@@ -72,50 +71,22 @@ class Stream:
 
     @property
     def sent(self) -> str:
-        """The hash with our markers: which entries are in the inbox and not recorded here yet."""
+        """The hash that holds the fence and the deduplication keys."""
         return f"{self.agent}:{self.source}:sent"
 
     def password(self) -> str:
-        """Blocks. `ConfigError` when the file cannot be read; it is never quoted."""
-        try:
-            with self.password_file.open("rb") as file:
-                return file.read(PASSWORD_MAX_BYTES).decode().rstrip("\n")
-        except (OSError, UnicodeDecodeError) as error:
-            raise ConfigError(
-                f"{self.password_file}: cannot be read ({type(error).__name__})",
-                ids={"agent": self.agent},
-            ) from None
+        """Read the password file. Blocks. The `ConfigError` never quotes its content."""
+        return files.read_secret(self.password_file, PASSWORD_MAX_BYTES, allow_empty=True)
 
 
 async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "redis.asyncio.Redis":
-    """A connection of its own. Errors of the client library, `OSError`, `ConfigError`."""
-    where = stream.redis
-    place: dict[str, Any] = (
-        {"unix_socket_path": where.socket}
-        if where.socket
-        else {"host": where.host, "port": where.port, "ssl": where.tls}
-    )
-    client = redis.asyncio.Redis(
-        **place,
-        username=stream.username,
-        password=await asyncio.to_thread(stream.password),
-        # A lost answer is not asked for again by the library, and it sends no greetings that
-        # the identity may not send.
-        retry=Retry(NoBackoff(), 0),
-        driver_info=DriverInfo(name="", lib_version=""),
-        single_connection_client=True,
-        socket_timeout=timeout_s,
-        socket_connect_timeout=timeout_s,
-    )
-    try:
-        return await client.initialize()
-    except BaseException:
-        await client.aclose()
-        raise
+    """Open a connection to the primary. Raises `RedisError`, `OSError` or `ConfigError`."""
+    login = replace(stream.server, password=await asyncio.to_thread(stream.password))
+    return await corral.core.redis.connect(login, timeout_s)
 
 
 async def ask(client: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
-    """One command, one answer."""
+    """Run one command and return its response."""
     run = cast(Callable[..., Awaitable[Any]], client.execute_command)
     reply = await run(*words)
     obey()
@@ -123,7 +94,7 @@ async def ask(client: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
 
 
 def obey() -> None:
-    """The client library may lose a cancellation that comes while it connects: it counts anyway."""
+    """Raise a pending cancellation, which redis-py may swallow while it connects."""
     task = asyncio.current_task()
     if task is not None and task.cancelling():
         raise asyncio.CancelledError

@@ -1,18 +1,17 @@
-"""The way to an agent and back: its inbox and outbox, under the identity of their source.
+"""Publish messages to an agent's inbox and read replies from its outbox.
 
-A message is added by a script with a marker, so an addition whose answer was lost is simply made
-again: while its commit is not recorded here, the marker keeps the script from adding it twice,
-however long that takes. Each connection takes a fence, and the script refuses an older one: late
-bytes of a dead connection add nothing. Markers go once their entries are recorded, those that a
-kill left behind at the next start.
+The publisher adds each entry with a script that also sets a deduplication key. The key stays until
+SQLite has recorded the entry, so a retry never adds it twice. Each connection takes a new fence,
+and the script refuses older ones, so a delayed command from a dead connection adds nothing.
 
-An answer is acknowledged after its commit, and read again when that was not recorded; it counts
-once. Neither leg gives up: after a fault it pauses and goes on, and nothing is lost meanwhile.
+The reader acknowledges an entry after committing it. An entry that is read twice is applied once.
+After any failure both reconnect with backoff.
 """
 
 import asyncio
 import importlib.resources
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from redis.exceptions import NoScriptError, RedisError, ResponseError
@@ -22,8 +21,9 @@ from corral.core.backoff import Backoff
 from corral.core.clock import wall_ms
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, UnavailableError
-from corral.gateway import crashpoints, domain
-from corral.gateway.domain import Answer, Delivery
+from corral.core.redis import ClusterError, ReplicaAck
+from corral.gateway import attachments, crashpoints, domain
+from corral.gateway.domain import Answer, Delivery, State
 from corral.gateway.redis_connection import Stream, ask, connect, obey
 from corral.gateway.service import Gateway
 
@@ -33,14 +33,15 @@ if TYPE_CHECKING:
 GROUP: Final = "source"
 CONSUMER: Final = "gateway"
 BATCH: Final = 64
-BLOCK_MS: Final = 5_000  # less than the time that an answer may take
+READ_BATCH: Final = 4  # each entry may carry 8 MiB of attachments
+BLOCK_MS: Final = 5_000  # below the connection's response timeout
 LEGS: Final = ("publish", "read")
 
 _log = logs.get(__name__)
 
 
 class FencedError(UnavailableError):
-    """A newer connection of the same source adds entries: this one may not any more."""
+    """A newer connection has taken over publishing for this source."""
 
     code = "fenced"
 
@@ -54,41 +55,42 @@ FENCE: Final = _script("fence")
 
 
 class Carrier:
-    """Both legs of one agent; `run` until cancelled. `trouble` has the fault of each leg."""
+    """The publisher and reader of one agent. `trouble` holds the current error code of each."""
 
     def __init__(self, gateway: Gateway, stream: Stream) -> None:
         self._gateway = gateway
         self._stream = stream
         self.trouble: dict[str, str] = dict.fromkeys(LEGS, "not_connected")
+        self._backoff = {leg: Backoff(0.1, 10.0) for leg in LEGS}
 
     @property
     def agent(self) -> str:
         return self._stream.agent
 
     async def run(self) -> NoReturn:
-        """Raises cancellation, and what nobody foresaw."""
+        """Run until cancelled. Only `ClusterError` and unexpected errors are raised."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self._forever("publish", self._publish))
             group.create_task(self._forever("read", self._read))
-        raise AssertionError("neither leg ends")
+        raise AssertionError("the publisher and the reader never return")
 
     async def _forever(
         self, leg: str, work: Callable[["redis.asyncio.Redis"], Awaitable[NoReturn]]
     ) -> NoReturn:
-        backoff = Backoff(0.1, 10.0)
         while True:
             obey()
             client: redis.asyncio.Redis | None = None
             try:
                 client = await self._connect()
                 obey()
-                backoff.reset()
                 await work(client)
+            except ClusterError:
+                raise
             except (RedisError, OSError, CorralError) as error:
-                pause_s = backoff.next_s()
+                pause_s = self._backoff[leg].next_s()
                 self.trouble[leg] = getattr(error, "code", type(error).__name__)
                 _log.warning(
-                    "a leg pauses", leg=leg, agent=self._stream.agent,
+                    "Redis request failed; retrying", leg=leg, agent=self._stream.agent,
                     kind=type(error).__name__, pause_s=round(pause_s, 2),
                 )  # fmt: skip
                 await asyncio.sleep(pause_s)
@@ -99,7 +101,10 @@ class Carrier:
     async def _connect(self) -> "redis.asyncio.Redis":
         return await connect(self._stream)
 
-    # ---- there ---------------------------------------------------------------------------
+    def _succeeded(self, leg: str) -> None:
+        """Only completed work resets the backoff: a full Redis still accepts connections."""
+        self.trouble[leg] = ""
+        self._backoff[leg].reset()
 
     async def _publish(self, client: "redis.asyncio.Redis") -> NoReturn:
         agent = self._stream.agent
@@ -109,24 +114,23 @@ class Carrier:
             while taken := await self._gateway.take(agent, BATCH):
                 for one in taken:
                     await inbox.add(one)
-                    self.trouble["publish"] = ""
                     crashpoint(crashpoints.ADDED)
                     await self._gateway.published(one)
                     inbox.recorded(one.entry_key)
+                    self._succeeded("publish")
             await inbox.tidy()
-            self.trouble["publish"] = ""
+            self._succeeded("publish")
             await self._gateway.work(agent)
 
-    # ---- and back ------------------------------------------------------------------------
-
     async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
-        """The group is made only when it is missed: a full Redis refuses that, and it is this
-        leg that makes room."""
-        start = "0"  # first what was read before and not acknowledged
+        """Create the group only if it is missing: a full Redis refuses XGROUP CREATE."""
+        start = "0"  # pending entries first
         while True:
             entries = await self._entries(client, start)
-            self.trouble["read"] = ""
             if not entries:
+                self.trouble["read"] = ""
+                if start == ">":
+                    self._succeeded("read")
                 start = ">"
                 continue
             for outbox_id, fields in entries:
@@ -137,11 +141,12 @@ class Carrier:
             ids = [outbox_id for outbox_id, _ in entries]
             await ask(client, "XACK", self._stream.outbox, GROUP, *ids)
             await ask(client, "XTRIM", self._stream.outbox, "MINID", "=", ids[-1])
+            self._succeeded("read")
 
     async def _entries(
         self, client: "redis.asyncio.Redis", start: str
     ) -> list[tuple[bytes, Mapping[bytes, bytes]]]:
-        words = ("GROUP", GROUP, CONSUMER, "COUNT", BATCH, "BLOCK", BLOCK_MS)
+        words = ("GROUP", GROUP, CONSUMER, "COUNT", READ_BATCH, "BLOCK", BLOCK_MS)
         try:
             reply = await ask(client, "XREADGROUP", *words, "STREAMS", self._stream.outbox, start)
         except ResponseError as error:
@@ -170,12 +175,13 @@ class Inbox:
     def __init__(self, client: "redis.asyncio.Redis", stream: Stream) -> None:
         self._client = client
         self._stream = stream
+        self._replicas = ReplicaAck(stream.server)
         self._fence: bytes = b""
         self._add = ""
         self._recorded: list[str] = []
 
     async def attach(self, unrecorded: frozenset[str]) -> None:
-        """Cuts off older connections; removes markers of what is recorded, or is nobody's."""
+        """Fence off older connections and delete deduplication keys not in `unrecorded`."""
         sent = self._stream.sent
         self._add = _text(await ask(self._client, "SCRIPT LOAD", ADD))
         fence = _text(await ask(self._client, "SCRIPT LOAD", FENCE))
@@ -186,8 +192,10 @@ class Inbox:
             await ask(self._client, "HDEL", sent, *stale[first : first + BATCH])
 
     async def add(self, one: Delivery) -> str:
-        """The id of its entry, which is there once; "" for the message of a task that ended before
-        it was added: it is not added any more. `FencedError`."""
+        """Add an entry at most once and return its id. Raises `FencedError`.
+
+        The message of an already finished task is not added; the id is then empty.
+        """
         gone = self._recorded[:BATCH]
         over = one.kind == "message" and one.task.state in domain.ENDED
         verb = "look" if over else "add"
@@ -198,33 +206,35 @@ class Inbox:
                 self._client, "EVALSHA", self._add, 2, self._stream.inbox, self._stream.sent, *words
             )
         except NoScriptError as error:
-            raise UnavailableError("Redis has forgotten the script; it is loaded again") from error
+            raise UnavailableError("Redis lost the script; reloading it") from error
         if reply[0] == b"fenced":
             raise FencedError(
                 "another connection adds entries for this source",
-                hint="does a second gateway, or another program, use the same identity?",
+                hint="check that no other gateway or program uses this Redis identity",
                 ids={"agent": self._stream.agent},
             )
+        # Also for a known entry: the attempt that added it may not have reached a replica.
+        await self._replicas.wait(self._client.connection)
         del self._recorded[: len(gone)]
         return _text(reply[1])
 
     def recorded(self, marker: str) -> None:
-        """Its entry is recorded: the marker goes with the next call."""
+        """Schedule a recorded entry's deduplication key for deletion."""
         self._recorded.append(marker)
 
     async def tidy(self) -> None:
-        """Removes what `recorded` has left, when there is nothing to add."""
+        """Delete the deduplication keys scheduled by `recorded`."""
         while gone := self._recorded[:BATCH]:
             await ask(self._client, "HDEL", self._stream.sent, *gone)
             del self._recorded[: len(gone)]
 
 
 def fields_of(delivery: Delivery) -> list[str]:
-    """The fields of an inbox entry and their values, in turn. Pure."""
+    """Build an inbox entry as alternating field names and values."""
     task = delivery.task
     fields = {
         "message_id": delivery.entry_key,
-        "channel": task.context_id,
+        "channel": task.channel or task.context_id,
         "thread": task.task_id,
     }
     if delivery.kind == "cancel":
@@ -235,11 +245,15 @@ def fields_of(delivery: Delivery) -> list[str]:
             fields["sender"] = delivery.user
         if delivery.traceparent:
             fields["traceparent"] = delivery.traceparent
+        if delivery.attachments:
+            fields["corral_attachments"] = delivery.attachments.decode()
+        if delivery.approval:
+            fields["corral_approval"] = delivery.approval
     return [word for pair in fields.items() for word in pair]
 
 
 def answer_of(agent: str, outbox_id: bytes, fields: Mapping[bytes, bytes]) -> Answer | None:
-    """What an outbox entry says; None when it says nothing of a task. Pure."""
+    """Parse an outbox entry. Return None if it does not affect a task."""
 
     def text(name: bytes) -> str:
         return fields.get(name, b"").decode(errors="replace")
@@ -247,7 +261,7 @@ def answer_of(agent: str, outbox_id: bytes, fields: Mapping[bytes, bytes]) -> An
     state = domain.state_of(text(b"outcome"))
     if state is None or not fields:
         return None
-    return Answer(
+    answer = Answer(
         agent=agent,
         outbox_id=outbox_id.decode(errors="replace"),
         entry_key=text(b"message_id"),
@@ -255,6 +269,15 @@ def answer_of(agent: str, outbox_id: bytes, fields: Mapping[bytes, bytes]) -> An
         state=state,
         text=text(b"content"),
     )
+    if state is State.WORKING:
+        return replace(answer, text=text(b"corral_activity"), partial=answer.text)
+    if state is State.INPUT_REQUIRED:
+        expiry = fields.get(b"corral_expires_at_ms", b"")
+        expires_at_ms = int(expiry) if expiry.isdigit() and len(expiry) <= 18 else None
+        answer = replace(answer, approval=text(b"corral_approval"), expires_at_ms=expires_at_ms)
+    attached, note = attachments.from_outbox(fields.get(b"corral_attachments", b""))
+    content = "\n\n".join(filter(None, (answer.text, note)))
+    return replace(answer, text=content, attachments=attached)
 
 
 def _text(reply: bytes | str) -> str:

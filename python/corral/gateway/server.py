@@ -1,10 +1,10 @@
-"""The A2A server: JSON-RPC and streams at `/a2a/AGENT/`, the card below it.
+"""The HTTP server: JSON-RPC and event streams at `/a2a/AGENT/`, agent cards and health checks.
 
-Every client has a bearer token of its own. What a client may see are its own tasks. Nothing is
-answered before it is committed; a client that goes away changes nothing. Without a token there are
-the cards, `/healthz` (it serves) and `/readyz` (messages reach their agents, 503 when not).
+Each client has its own bearer token and sees only its own tasks. A request is committed before the
+response starts, and a disconnect does not affect the task. Cards and health checks need no token.
 """
 
+import asyncio
 import contextlib
 import hashlib
 import hmac
@@ -12,34 +12,45 @@ import json
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
+from email.utils import formatdate
 from typing import Any, Final
 
 from aiohttp import web
 
 from corral.core import logs
 from corral.core.errors import CorralError
-from corral.core.weblog import wire_logger
-from corral.gateway import card as cards
-from corral.gateway import wire
-from corral.gateway.domain import ENDED, Send
-from corral.gateway.errors import GatewayError, InvalidRequestError, UnsupportedOperationError
+from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
+from corral.gateway import card, wire
+from corral.gateway.domain import ENDED, Send, Task
+from corral.gateway.errors import (
+    ContentTypeError,
+    GatewayError,
+    InvalidRequestError,
+    ParseError,
+    UnsupportedOperationError,
+)
 from corral.gateway.metrics import NO_METHOD, Figures
 from corral.gateway.service import Gateway
-from corral.gateway.store import Caller, Wanted
+from corral.gateway.store import Caller, Page, Wanted
 from corral.gateway.wire import Call, Method
 
 CARD_PATH: Final = ".well-known/agent-card.json"
 EXTENSION_HEADERS: Final = ("A2A-Extensions", "X-A2A-Extensions")  # since 1.0, and before
 USER_HEADER: Final = "X-User-Id"
 USER_MAX_CHARS: Final = 512
-SHUTDOWN_TIMEOUT_S: Final = 2.0  # for calls that wait; their tasks go on
+SHUTDOWN_TIMEOUT_S: Final = 2.0  # for blocking calls; their tasks continue
+KEEP_ALIVE_S: Final = 15.0
+CARD_MAX_AGE_S: Final = 300
 
 _log = logs.get(__name__)
 
 
 class Server:
-    """`clients` maps names to bearer tokens; `agents` maps names to descriptions. `trouble` has a
-    word for each way to an agent that does not work."""
+    """The HTTP handlers.
+
+    `clients` maps names to bearer tokens and `agents` maps names to descriptions. `trouble`
+    returns an error code for each failing publisher or reader.
+    """
 
     def __init__(
         self,
@@ -50,6 +61,8 @@ class Server:
         base_url: str = "http://localhost",
         trouble: Callable[[], Mapping[str, str]] = dict,
         figures: Figures | None = None,
+        profiles: Mapping[str, card.Profile] | None = None,
+        http_limits: HttpLimits | None = None,
     ) -> None:
         self._gateway = gateway
         self._agents = dict(agents)
@@ -57,10 +70,14 @@ class Server:
         self._base_url = base_url.rstrip("/")
         self._trouble = trouble
         self._figures = figures
+        self._profiles = dict(profiles or {})
+        self._started = formatdate(usegmt=True)
+        self.http_limits = http_limits or HttpLimits()
+        request_max_bytes = gateway.limits.body_max_bytes + gateway.limits.attachments_max_bytes
+        self._bodies = BodyReader(request_max_bytes, self.http_limits)
 
     def app(self) -> web.Application:
-        # Whether the limit itself is still allowed depends on aiohttp's release: see _body.
-        app = web.Application(client_max_size=self._gateway.limits.body_max_bytes + 1)
+        app = web.Application()
         for path in ("/a2a/{agent}", "/a2a/{agent}/"):
             app.router.add_post(path, self._rpc)
         app.router.add_get(f"/a2a/{{agent}}/{CARD_PATH}", self._card)
@@ -78,11 +95,25 @@ class Server:
         agent = request.match_info["agent"]
         if agent not in self._agents:
             return web.Response(status=404)
-        url = f"{self._base_url}/a2a/{agent}/"
-        retention_s = self._gateway.limits.retention_s
-        return web.json_response(
-            cards.card(agent, url, retention_s=retention_s, description=self._agents[agent])
+        document = card.card(
+            agent,
+            f"{self._base_url}/a2a/{agent}/",
+            retention_s=self._gateway.limits.retention_s,
+            description=self._agents[agent],
+            profile=self._profiles.get(agent),
         )
+        strict = _version(request).startswith("1.")
+        body = json.dumps(card.without_old_fields(document) if strict else document)
+        tag = _hashed(body.encode()).hex()[:32]
+        headers = {
+            "Cache-Control": f"max-age={CARD_MAX_AGE_S}",
+            "ETag": f'"{tag}"',
+            "Last-Modified": self._started,
+            "Vary": wire.VERSION_HEADER,
+        }
+        if any(one.value in {tag, "*"} for one in request.if_none_match or ()):
+            return web.Response(status=304, headers=headers)
+        return web.json_response(text=body, headers=headers)
 
     async def _rpc(self, request: web.Request) -> web.StreamResponse:
         agent = request.match_info["agent"]
@@ -93,27 +124,31 @@ class Server:
             return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
         if agent not in self._agents:
             return web.Response(status=404)
+        caller = Caller(client, agent)
         given: wire.Envelope | None = None
         method = NO_METHOD
         try:
-            given = wire.envelope(await self._body(request))
-            call = wire.read(given, request.headers.get(wire.VERSION_HEADER), self._gateway.limits)
-            method = call.method.value
-            caller = Caller(client, agent)
-            if call.method in {Method.STREAM, Method.SUBSCRIBE}:
-                response = await self._stream(request, caller, call)
-            else:
-                answer = await self._answer(request, caller, call)
-                response = web.json_response(
-                    wire.result(call.request_id, answer), headers=_activated(request)
-                )
+            async with self._bodies.read(request) as body:
+                given = self._envelope(request, body)
+                call = self._call(request, given, len(body))
+                method = call.method.value
+                if call.send is not None:
+                    task_id = (await self._gateway.send(caller, _send_of(request, call))).task_id
+                    call = replace(call, send=None, task_id=task_id)
+            # The response may take minutes, so release the upload first.
+            del body
+            given.params.clear()
+            response = await self._respond(request, caller, call)
+        except BodyError as error:
+            self._called(method, error.code)
+            return web.Response(status=error.status, text=error.message)
         except GatewayError as error:
             self._called(method, error.code)
             return _refused(given, error)
         except CorralError as error:
             self._called(method, error.code)
-            _log.error("a call failed", code=error.code, client=client, agent=agent)
-            return _refused(given, GatewayError("not committed"))
+            _log.error("request failed", code=error.code, client=client, agent=agent)
+            return _refused(given, GatewayError("storage error; retry with the same message id"))
         self._called(method, "ok")
         return response
 
@@ -121,82 +156,127 @@ class Server:
         if self._figures is not None:
             self._figures.called(method, result)
 
-    async def _body(self, request: web.Request) -> bytes:
-        body = await request.read()
-        allowed = self._gateway.limits.body_max_bytes
-        if len(body) > allowed:
-            raise web.HTTPRequestEntityTooLarge(max_size=allowed, actual_size=len(body))
-        return body
+    def _envelope(self, request: web.Request, body: bytes) -> wire.Envelope:
+        if len(body) > self._gateway.limits.body_max_bytes:
+            # The room for attachments must not admit millions of JSON values, which cost far more.
+            self._check_size(2 * sum(body.count(mark) for mark in b",[{"))
+        try:
+            return wire.envelope(body)
+        except ParseError:
+            self._check_size(len(body))
+            if request.content_type.endswith(("json", "octet-stream", "form-urlencoded")):
+                raise  # the last two are the defaults of HTTP tools, and state no format
+            raise ContentTypeError("the body must be JSON (application/json)") from None
 
-    async def _answer(self, request: web.Request, caller: Caller, call: Call) -> dict[str, Any]:
+    def _call(self, request: web.Request, given: wire.Envelope, size: int) -> Call:
+        call = wire.read(given, _version(request), self._gateway.limits)
+        send = call.send
+        self._check_size(len(send.text.encode()) if send and send.attachments else size)
+        return call
+
+    def _check_size(self, size: int) -> None:
+        if size > (limit := self._gateway.limits.body_max_bytes):
+            raise BodyError(413, f"request too large ({limit} bytes, GATEWAY_BODY_MAX_BYTES)")
+
+    async def _respond(
+        self, request: web.Request, caller: Caller, call: Call
+    ) -> web.StreamResponse:
+        if call.method in {Method.STREAM, Method.SUBSCRIBE}:
+            return await self._stream(request, caller, call)
+        if call.method is Method.SEND and call.wait:
+            return await self._wait(request, caller, call)
+        return web.json_response(await self._result(caller, call), headers=_activated(request))
+
+    async def _result(self, caller: Caller, call: Call) -> dict[str, Any]:
         match call.method:
-            case Method.SEND:
-                task = await self._gateway.send(caller, _send_of(request, call))
-                if call.wait:
-                    task = await self._gateway.rested(caller, task.task_id)
-                self._gateway.handed_out(task)
-                return wire.sent(task, call)
+            case Method.LIST if call.listing is not None:
+                return wire.result(call.request_id, await self._list(caller, call.listing))
+            case Method.SEND if call.wait:
+                task = await self._gateway.rested(caller, call.task_id)
             case Method.CANCEL:
                 task = await self._gateway.cancel(caller, call.task_id)
-            case Method.LIST if call.listing is not None:
-                return await self._list(caller, call.listing)
             case _:
                 task = await self._gateway.get(caller, call.task_id)
         self._gateway.handed_out(task)
-        return wire.shown(task, old=call.old, history=call.history)
+        if call.method is Method.SEND:
+            return wire.result(call.request_id, wire.sent(task, call))
+        return wire.result(call.request_id, wire.shown(task, old=call.old, history=call.history))
 
     async def _list(self, caller: Caller, listing: wire.Listing) -> dict[str, Any]:
-        before = int(listing.token) if listing.token else Wanted(0).before
-        wanted = Wanted(listing.count, before, listing.context_id, listing.state, listing.since_ms)
-        page = await self._gateway.page(caller, wanted)
+        wanted = Wanted(
+            count=listing.count,
+            before=int(listing.token or 0),
+            context_id=listing.context_id,
+            state=listing.state,
+            since_ms=listing.since_ms,
+            attachments=listing.artifacts,
+        )
+        page = Page((), "", 0) if listing.impossible else await self._gateway.page(caller, wanted)
         for task in page.tasks:
-            self._gateway.handed_out(task)
+            if listing.artifacts or all(one.attachments == b"" for one in task.messages):
+                self._gateway.handed_out(task)
         return {
-            "tasks": [wire.shown(one, old=False, history=listing.history) for one in page.tasks],
+            "tasks": [
+                wire.shown(task, old=False, history=listing.history, artifacts=listing.artifacts)
+                for task in page.tasks
+            ],
             "nextPageToken": page.next_token,
             "pageSize": listing.count,
             "totalSize": page.total,
         }
 
+    async def _wait(self, request: web.Request, caller: Caller, call: Call) -> web.StreamResponse:
+        """Serve a blocking SendMessage. Its keep-alives are white space before the JSON."""
+        slow = web.StreamResponse(headers=_activated(request))
+        slow.content_type = "application/json"
+        try:
+            async with _keep_alive(request, slow, b"\n"):
+                result = await self._result(caller, call)
+        except CorralError as error:
+            if not slow.prepared:
+                raise
+            result = _interrupted(call, error)
+        if not slow.prepared:
+            return web.json_response(result, headers=_activated(request))
+        await slow.write_eof(json.dumps(result).encode())
+        return slow
+
     async def _stream(self, request: web.Request, caller: Caller, call: Call) -> web.StreamResponse:
-        """Server-sent events, from the task as it is to where nothing follows by itself."""
-        if call.method is Method.STREAM:
-            task = await self._gateway.send(caller, _send_of(request, call))
-        else:
-            task = await self._gateway.get(caller, call.task_id)
-            if task.state in ENDED and not call.old:  # the protocol, since 1.0
-                raise UnsupportedOperationError(f"the task is {task.state}: nothing follows")
+        """Send server-sent events until the task finishes or asks a question."""
+        if call.method is Method.SUBSCRIBE:
+            state = (await self._gateway.get(caller, call.task_id)).state
+            if state in ENDED and not call.old:  # required since 1.0
+                raise UnsupportedOperationError(f"the task is {state}; use GetTask to read it")
         response = web.StreamResponse(
             headers={
                 "Content-Type": "text/event-stream",
                 "Cache-Control": "no-store",
+                "X-Accel-Buffering": "no",
                 **_activated(request),
             }
         )
         await response.prepare(request)
         try:
-            await self._events(response, caller, call, task.task_id)
-        except CorralError as error:  # the answer has begun: it can only end with this
-            _log.error("a stream failed", code=error.code, task_id=task.task_id)
-            fault = wire.error(call.request_id, GatewayError("the stream ends early"))
-            await _event(response, fault)
+            async with _keep_alive(request, response, b": keep-alive\n\n"):
+                await self._events(response, caller, call)
+        except CorralError as error:
+            await _event(response, _interrupted(call, error))
         await response.write_eof()
         return response
 
-    async def _events(
-        self, response: web.StreamResponse, caller: Caller, call: Call, task_id: str
-    ) -> None:
-        async with contextlib.aclosing(self._gateway.follow(caller, task_id)) as tasks:
-            first = True
+    async def _events(self, response: web.StreamResponse, caller: Caller, call: Call) -> None:
+        past_question = call.method is Method.SUBSCRIBE and not call.old
+        changes = self._gateway.follow(caller, call.task_id, past_question)
+        async with contextlib.aclosing(changes) as tasks:
+            before: Task | None = None
             async for task in tasks:
-                event = wire.first_event(task, call) if first else wire.next_event(task, call)
-                await _event(response, wire.result(call.request_id, event))
+                for event in wire.events(before, task, call):
+                    await _event(response, wire.result(call.request_id, event))
                 self._gateway.handed_out(task)
-                first = False
+                before = task
 
     def _client(self, authorization: str) -> str | None:
-        """Whose token it is. The hashes of all are compared, each in constant time: how long that
-        takes says neither how long a token is nor how much of one was right."""
+        """Return the token's client. Comparing every hash keeps the timing constant."""
         scheme, _, token = authorization.partition(" ")
         given = _hashed(token.strip().encode("utf-8", "surrogateescape"))
         found = None
@@ -206,12 +286,41 @@ class Server:
         return found if scheme.lower() == "bearer" else None
 
 
+def _version(request: web.Request) -> str:
+    return request.headers.get(wire.VERSION_HEADER) or request.query.get(wire.VERSION_HEADER, "")
+
+
 def _hashed(token: bytes) -> bytes:
     return hashlib.sha256(token).digest()
 
 
 async def _healthy(_request: web.Request) -> web.StreamResponse:
     return web.json_response({"healthy": True})
+
+
+@contextlib.asynccontextmanager
+async def _keep_alive(
+    request: web.Request, response: web.StreamResponse, filler: bytes
+) -> AsyncIterator[None]:
+    """Write `filler` periodically. Proxies and Node's fetch close a silent connection."""
+
+    async def write() -> None:
+        with contextlib.suppress(ConnectionError):
+            while True:
+                await asyncio.sleep(KEEP_ALIVE_S)
+                await response.prepare(request)
+                await response.write(filler)
+
+    writer = asyncio.create_task(write())
+    try:
+        yield
+    finally:
+        writer.cancel()
+
+
+def _interrupted(call: Call, error: CorralError) -> dict[str, Any]:
+    _log.error("response interrupted", code=error.code, task_id=call.task_id)
+    return wire.error(call.request_id, GatewayError("could not read the task; retry the request"))
 
 
 async def _event(response: web.StreamResponse, value: dict[str, Any]) -> None:
@@ -227,16 +336,16 @@ def _refused(given: wire.Envelope | None, error: GatewayError) -> web.Response:
 
 
 def _activated(request: web.Request) -> dict[str, str]:
-    """Of the extensions that the client names, the one that is ours."""
+    """Build the header that confirms the idempotency extension, if the client requested it."""
     for name in EXTENSION_HEADERS:
         named = ",".join(request.headers.getall(name, ())).split(",")
-        if cards.IDEMPOTENT_URI in {one.strip() for one in named}:
-            return {name: cards.IDEMPOTENT_URI}
+        if card.IDEMPOTENT_URI in {one.strip() for one in named}:
+            return {name: card.IDEMPOTENT_URI}
     return {}
 
 
 def _send_of(request: web.Request, call: Call) -> Send:
-    """The message with what the headers say of it."""
+    """Add the user and trace context from the request headers to the message."""
     if call.send is None:
         raise InvalidRequestError("there is no message")
     trace = request.headers.get("traceparent", "")
@@ -249,11 +358,11 @@ def _send_of(request: web.Request, call: Call) -> Send:
 
 @contextlib.asynccontextmanager
 async def listening(server: Server, listener: socket.socket) -> AsyncIterator[None]:
-    """Serves meanwhile at a socket that is bound. A client that goes away ends its call."""
-    runner = web.AppRunner(
+    """Serve on a bound socket. A handler is cancelled when its client disconnects."""
+    runner = LimitedRunner(
         server.app(),
-        access_log=None,
-        logger=wire_logger("corral.gateway.wire"),
+        server.http_limits,
+        logger="corral.gateway.wire",
         handler_cancellation=True,
         shutdown_timeout=SHUTDOWN_TIMEOUT_S,
     )

@@ -1,4 +1,4 @@
-"""What clients may do with tasks, and what the agent's side reports. Commits before it answers."""
+"""Task operations for the HTTP server and the relay. Each commits before it returns."""
 
 import asyncio
 import contextlib
@@ -22,15 +22,15 @@ from corral.gateway.store import Caller, Page, Wanted
 T = TypeVar("T")
 
 
-def _begun() -> asyncio.Event:
-    """Set from the beginning: an earlier process may have left something."""
+def _set_event() -> asyncio.Event:
+    """Start set, because an earlier process may have left deliveries behind."""
     event = asyncio.Event()
     event.set()
     return event
 
 
-def _whatever_comes(_value: object, _error: BaseException | None) -> None:
-    """Nobody waits for this one."""
+def _ignore_result(_value: object, _error: BaseException | None) -> None:
+    """Callback for a write that nobody awaits."""
 
 
 class Gateway:
@@ -47,7 +47,7 @@ class Gateway:
         self._writer = store.open_writer(path)
         self._reader = SqliteReader(path)
         self._watchers: defaultdict[str, set[asyncio.Event]] = defaultdict(set)
-        self._work: defaultdict[str, asyncio.Event] = defaultdict(_begun)
+        self._work: defaultdict[str, asyncio.Event] = defaultdict(_set_event)
 
     async def __aenter__(self) -> Self:
         await self._writer.open()
@@ -66,7 +66,7 @@ class Gateway:
     # ---- clients -------------------------------------------------------------------------
 
     async def send(self, caller: Caller, message: Send) -> Task:
-        """Takes a message; its task as it is now."""
+        """Accept a message and return its task."""
         now_ms = self.clock.wall_ms()
 
         def write(conn: sqlite3.Connection) -> str:
@@ -86,19 +86,19 @@ class Gateway:
         return await self.get(caller, task_id)
 
     def handed_out(self, task: Task) -> None:
-        """The client gets this; of an end that is kept, for its content's time begins."""
+        """Note that the client received `task`. For a result, this starts `content_kept_s`."""
         if task.state in domain.ENDED and not task.read:
             now_ms = self.clock.wall_ms()
             with contextlib.suppress(StorageError):
                 self._writer.ask(
-                    lambda conn: expiry.mark_read(conn, task.task_id, now_ms), _whatever_comes
+                    lambda conn: expiry.mark_read(conn, task.task_id, now_ms), _ignore_result
                 )
 
     async def page(self, caller: Caller, wanted: Wanted) -> Page:
         return await store.page(self._reader, caller, wanted)
 
     async def rested(self, caller: Caller, task_id: str) -> Task:
-        """The task when nothing follows without the client, or after `wait_max_s`."""
+        """Wait until the task finishes or asks a question, for at most `wait_max_s`."""
         task = await self.get(caller, task_id)
         try:
             async with asyncio.timeout(self.limits.wait_max_s):
@@ -109,8 +109,13 @@ class Gateway:
             pass
         return task
 
-    async def follow(self, caller: Caller, task_id: str) -> AsyncGenerator[Task, None]:
-        """The task as it is, then after each change, until nothing follows without the client."""
+    async def follow(
+        self, caller: Caller, task_id: str, past_question: bool = False
+    ) -> AsyncGenerator[Task, None]:
+        """Yield the task now and after each change, until it finishes or asks a question.
+
+        With `past_question`, a question that is already open does not end the iteration.
+        """
         changed = asyncio.Event()
         watchers = self._watchers[task_id]
         watchers.add(changed)
@@ -120,10 +125,11 @@ class Gateway:
                 changed.clear()
                 task = await self.get(caller, task_id)
                 if task.generation > seen:
-                    seen = task.generation
                     yield task
-                if task.state in domain.RESTING:
-                    return
+                    final = domain.ENDED if past_question and not seen else domain.RESTING
+                    if task.state in final:
+                        return
+                    seen = task.generation
                 await changed.wait()
         finally:
             watchers.discard(changed)
@@ -133,20 +139,20 @@ class Gateway:
     # ---- the agent's side ----------------------------------------------------------------
 
     async def work(self, agent: str) -> None:
-        """Waits until there may be something to pass on to an agent."""
+        """Wait until there may be a delivery for the agent."""
         await self._work[agent].wait()
         self._work[agent].clear()
 
     async def take(self, agent: str, count: int) -> Sequence[Delivery]:
-        """What is to be passed on, in order; passing on the same again must be idempotent."""
+        """Return the next deliveries in order. Each is returned again until it is `published`."""
         return await self._writer.submit(lambda conn: store.take(conn, agent, count))
 
     async def unrecorded(self, agent: str) -> frozenset[str]:
-        """The entry keys of what was taken and is not `published`."""
+        """Return the entry keys of deliveries that were taken but are not yet `published`."""
         return await self._writer.submit(lambda conn: store.unrecorded(conn, agent))
 
     async def published(self, delivery: Delivery) -> None:
-        """The agent's stream has it."""
+        """Record that a delivery is in the agent's inbox."""
         now_ms = self.clock.wall_ms()
         await self._commit(
             lambda conn: store.published(conn, delivery, now_ms),
@@ -155,7 +161,7 @@ class Gateway:
         )
 
     async def settle(self, task_id: str, state: State, text: str) -> bool:
-        """What became of a task. False: it had ended before, so nobody is told."""
+        """Apply the agent's result. Return False if the task had already finished."""
         now_ms = self.clock.wall_ms()
         return await self._commit(
             lambda conn: store.settle(conn, task_id, state, domain.storable(text), now_ms),
@@ -164,17 +170,19 @@ class Gateway:
         )
 
     async def answered(self, answer: Answer) -> bool:
-        """An entry of the agent's outbox. False: it changed nothing."""
+        """Apply an outbox entry. Return whether it changed the task."""
         now_ms = self.clock.wall_ms()
-        clean = replace(answer, text=domain.storable(answer.text))
+        clean = replace(
+            answer, text=domain.storable(answer.text), partial=domain.storable(answer.partial)
+        )
         return await self._commit(
             lambda conn: store.answered(conn, clean, now_ms), crashpoints.SETTLED, answer.task_id
         )
 
-    # ---- what happens by itself ----------------------------------------------------------
+    # ---- expiry and metrics --------------------------------------------------------------
 
     async def sweep(self) -> expiry.Done:
-        """Ends what is overdue, and forgets what is old; until nothing is left to do."""
+        """Time out overdue tasks and purge expired ones."""
         whole = expiry.Done()
         while True:
             done = await self._writer.submit(
@@ -193,14 +201,14 @@ class Gateway:
     def wal_bytes(self) -> int:
         return self._writer.wal_bytes()
 
-    # ---- what both share -----------------------------------------------------------------
+    # ---- commits -------------------------------------------------------------------------
 
     async def _commit(
         self, write: Callable[[sqlite3.Connection], T], point: str, task_id: str | None = None
     ) -> T:
-        """Commits, then wakes those who follow the task (the one that `write` answers, if none).
+        """Commit, then wake the followers of `task_id` (default: the id that `write` returns).
 
-        Whoever asked may go away in the middle: what was begun is done, and others are woken.
+        Both steps complete even if the caller is cancelled.
         """
 
         async def whole() -> T:

@@ -6,12 +6,16 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from pydantic_settings import SettingsConfigDict
 
-from corral.core.settings import ServiceSettings
+from corral.core.httpserver import HttpLimits
+from corral.core.redis_settings import RedisSettings
+from corral.core.settings import FileMode
 from corral.gateway import redis_connection
+from corral.gateway.card import Profile
 from corral.gateway.domain import Limits
 from corral.gateway.redis_connection import SOURCE, Stream
 
 DEFAULTS: Final = Limits()
+HTTP_DEFAULTS: Final = HttpLimits()
 YEAR_S: Final = 365 * 86_400
 
 Name = Annotated[str, Field(pattern=r"^[a-z][a-z0-9-]{0,30}$")]
@@ -22,72 +26,118 @@ def _redis_url(value: str) -> str:
     return value
 
 
+class Skill(BaseModel):
+    """A skill listed in an agent's card."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
+
+    id: str = Field(min_length=1, max_length=200)
+    name: str = Field(min_length=1, max_length=200)
+    description: str = Field(min_length=1, max_length=2_000)
+    tags: tuple[str, ...] = ()
+    examples: tuple[str, ...] = ()
+
+
 class AgentEntry(BaseModel):
     """One agent that is served."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     password_file: Path = Field(description="The credential of `source.<agent>.<source>`.")
-    source: Name = Field(default=SOURCE, description="The source of the agent that is ours.")
+    source: Name = Field(default=SOURCE, description="The cowboy source that the gateway uses.")
     description: str = Field(default="", max_length=500, description="For the agent's card.")
+    skills: tuple[Skill, ...] = Field(default=(), description="Skills listed in the card.")
+    turn_timeout_s: float | None = Field(
+        default=None, gt=0, le=YEAR_S, description="The agent's turn timeout, stated in the card."
+    )
 
 
-class GatewaySettings(ServiceSettings):
+class GatewaySettings(RedisSettings):
     """The settings; read them with `corral.core.settings.load(GatewaySettings)`."""
 
     model_config = SettingsConfigDict(env_prefix="GATEWAY_")
 
-    socket: Path = Field(description="Where the gateway listens.")
-    socket_mode: int = Field(default=0o660, ge=0, le=0o777, description="Who may connect.")
-    state_dir: Path = Field(description="Has the tasks, `gateway.db`.")
+    socket: Path = Field(description="Path of the Unix socket to listen on.")
+    socket_mode: FileMode = Field(default=0o660, ge=0, le=0o777, description="Socket permissions.")
+    state_dir: Path = Field(description="Directory of the task database, `gateway.db`.")
     redis_url: Annotated[str, AfterValidator(_redis_url)] = Field(
-        description="`unix:///path.sock`, `redis://host:port` or `rediss://host:port`."
+        description="`unix:///path.sock`, `redis[s]://host:port` or `redis[s]+sentinel://…/name`."
     )
     agents: dict[Name, AgentEntry] = Field(min_length=1, description="By name.")
     clients: dict[Name, Path] = Field(min_length=1, description="Files with a bearer token each.")
     base_url: str = Field(
         default="http://localhost",
         pattern=r"^https?://[!-~]+$",
-        description="What clients see before `/a2a/`, for the cards.",
+        description="Public URL prefix before `/a2a/`, used in the cards.",
     )
     metrics_dir: Path | None = Field(
         default=None, description="`gateway.prom` is written there; unset: no metrics."
     )
     body_max_bytes: int = Field(
-        default=DEFAULTS.body_max_bytes, ge=1024, le=64 * 1024 * 1024, description="Of one call."
+        default=DEFAULTS.body_max_bytes,
+        ge=1024,
+        le=64 * 1024 * 1024,
+        description="Size limit for a request, not counting attachments.",
     )
     open_tasks_max: int = Field(
-        default=DEFAULTS.open_tasks_max, ge=1, le=100_000, description="Of one client."
+        default=DEFAULTS.open_tasks_max,
+        ge=1,
+        le=100_000,
+        description="Limit on open tasks per client.",
     )
     tasks_max: int = Field(
         default=DEFAULTS.tasks_max,
         ge=1,
         le=100_000_000,
-        description="That are known, ended ones too. At that many no message is taken.",
+        description="Limit on stored tasks, finished ones included.",
     )
     task_timeout_s: float = Field(
         default=DEFAULTS.task_timeout_s,
         gt=0,
         le=YEAR_S,
-        description="A task that has not moved for so long has failed, and its agent is told.",
+        description="A task fails after this long without an update.",
     )
     input_timeout_s: float = Field(
         default=DEFAULTS.input_timeout_s,
         gt=0,
         le=YEAR_S,
-        description="A question that is not answered for so long ends its task as canceled.",
+        description="A task is canceled when its question is unanswered for this long.",
     )
     content_kept_s: float = Field(
         default=DEFAULTS.content_kept_s,
         ge=60,
         le=YEAR_S,
-        description="The content of an ended task is removed so long after its client got it.",
+        description="Time to keep a task's content after the client has read the result.",
     )
     retention_s: int = Field(
         default=DEFAULTS.retention_s,
         ge=3_600,
         le=10 * YEAR_S,
-        description="An ended task, its content and its message ids are forgotten after that.",
+        description="Time to keep a finished task and its message ids.",
+    )
+    attachments_max_bytes: int = Field(
+        default=DEFAULTS.attachments_max_bytes,
+        ge=0,
+        le=DEFAULTS.attachments_max_bytes,
+        description="Size limit for a message's base64-encoded attachments. 0 allows only text.",
+    )
+    connections_max: int = Field(
+        default=HTTP_DEFAULTS.connections_max,
+        ge=1,
+        le=100_000,
+        description="Limit on open client connections.",
+    )
+    header_timeout_s: float = Field(
+        default=HTTP_DEFAULTS.header_timeout_s,
+        gt=0,
+        le=3_600,
+        description="Time allowed for a request's headers.",
+    )
+    body_timeout_s: float = Field(
+        default=HTTP_DEFAULTS.body_timeout_s,
+        gt=0,
+        le=3_600,
+        description="Time that an upload or a download may stall.",
     )
 
     @property
@@ -104,15 +154,31 @@ class GatewaySettings(ServiceSettings):
             input_timeout_s=self.input_timeout_s,
             content_kept_s=self.content_kept_s,
             retention_s=self.retention_s,
+            attachments_max_bytes=self.attachments_max_bytes,
         )
 
-    def stream(self, agent: str) -> Stream:
-        """Where the streams of an agent are."""
+    @property
+    def http_limits(self) -> HttpLimits:
+        return HttpLimits(self.header_timeout_s, self.body_timeout_s, self.connections_max)
+
+    def profile(self, agent: str) -> Profile:
+        """Collect the settings that appear in an agent's card."""
         entry = self.agents[agent]
+        # A2A requires at least one tag.
+        skills = [one.model_dump() | {"tags": one.tags or (one.id,)} for one in entry.skills]
+        if self.attachments_max_bytes:
+            return Profile(skills, entry.turn_timeout_s)
+        return Profile(skills, entry.turn_timeout_s, input_modes=("text/plain",))
+
+    def stream(self, agent: str) -> Stream:
+        """Return the location and credentials of an agent's streams."""
+        entry = self.agents[agent]
+        username = f"source.{agent}.{entry.source}"
         return Stream(
             agent=agent,
             redis=redis_connection.endpoint(self.redis_url),
-            username=f"source.{agent}.{entry.source}",
+            username=username,
             password_file=entry.password_file,
             source=entry.source,
+            options=self.endpoint_for(self.redis_url, username),
         )

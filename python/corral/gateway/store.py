@@ -1,12 +1,12 @@
-"""The tables of the gateway. The functions run in the transaction of the writer's group.
+"""SQLite transactions and queries for tasks.
 
-A decision is made from the row that the same transaction read, and written by an update that is
-guarded by that row's state and generation.
+Functions that take a connection run inside the writer's transaction. Every state change is guarded
+by the state and generation that the same transaction read.
 """
 
 import sqlite3
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,22 +18,28 @@ from corral.gateway.domain import Answer, Delivery, Limits, Message, Send, State
 from corral.gateway.errors import (
     InvalidParamsError,
     MessageConflictError,
+    NotTheAskerError,
+    QuestionExpiredError,
     TaskNotCancelableError,
     TaskNotFoundError,
     TasksFullError,
     UnsupportedOperationError,
 )
 
-APPLICATION_ID: Final = 0x4741_5445  # says whose file it is; never changed
+APPLICATION_ID: Final = 0x4741_5445  # identifies a gateway database; never change it
 _SQL: Final = load_sql("corral.gateway", "sql/tasks.sql")
 MIGRATIONS: Final = migrations("corral.gateway")
 SCHEMA: Final = Schema(APPLICATION_ID, tuple(MIGRATIONS))
-_NO_FINGERPRINT: Final = bytes(32)  # of messages of the agent
+_NO_FINGERPRINT: Final = bytes(32)  # for the agent's messages
+HISTORY_ATTACHMENTS_MAX_BYTES: Final = 64 * 1024  # larger ones are left out of a task's history
+# A page token is the decimal number _TOKEN_BASE + changed_at_ms * _ROW_IDS + row id.
+_TOKEN_BASE: Final = 10**27
+_ROW_IDS: Final = 10**12
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """Who asks which agent."""
+    """The authenticated client and the agent that it addresses."""
 
     client: str
     agent: str
@@ -50,29 +56,30 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Which tasks are listed. `before`: rows older than that one."""
+    """Filters for a task listing. `before` is the previous page's token, as a number."""
 
     count: int
     before: int = 2**62
     context_id: str | None = None
     state: State | None = None
     since_ms: int = 0
+    attachments: bool = False
 
 
 def open_writer(path: Path) -> SqliteWriter:
     return SqliteWriter(path, application_id=APPLICATION_ID, migrations=MIGRATIONS)
 
 
-# ---- what clients do ------------------------------------------------------------------------
+# ---- client requests ------------------------------------------------------------------------
 
 
 def send(
     conn: sqlite3.Connection, caller: Caller, message: Send, limits: Limits, now_ms: int
 ) -> str:
-    """Takes a message, once; the id of its task. A message that comes again has the task it had.
+    """Store a message and return its task id. A resent message returns its existing task.
 
-    `MessageConflictError`, `TasksFullError`; of a message that continues a task
-    `TaskNotFoundError`, `UnsupportedOperationError`, `InvalidParamsError`.
+    Raises `MessageConflictError` or `TasksFullError`. A follow-up may also raise
+    `TaskNotFoundError`, `UnsupportedOperationError` or `InvalidParamsError`.
     """
     fingerprint = domain.fingerprint(caller.agent, message)
     key = {"client": caller.client, "message_id": message.message_id}
@@ -87,9 +94,10 @@ def send(
         row = _begin(conn, caller, message, limits, now_ms)
     values = key | {
         "task": row["id"], "role": "user", "fingerprint": fingerprint, "text": message.text,
-        "user": message.user, "traceparent": message.traceparent, "now_ms": now_ms,
+        "user": message.user, "traceparent": message.traceparent, "approval": row["approval"],
+        "now_ms": now_ms,
     }  # fmt: skip
-    made = conn.execute(_SQL["insert_message"], values).lastrowid
+    made = _insert_message(conn, values, message.attachments)
     delivery = {"task": row["id"], "kind": "message", "message": made}
     conn.execute(_SQL["insert_delivery"], delivery)
     return str(row["task_id"])
@@ -101,13 +109,13 @@ def _begin(
     open_tasks = _all(conn, "count_open", {"client": caller.client})[0]["open"]
     if _all(conn, "is_full", {"tasks_max": limits.tasks_max})[0]["full"]:
         raise TasksFullError(
-            f"the gateway knows {limits.tasks_max} tasks, which is all that it may",
-            hint="try again when old ones are forgotten",
+            f"stored task limit reached ({limits.tasks_max}, GATEWAY_TASKS_MAX)",
+            hint="retry after old tasks have expired",
         )
     if open_tasks >= limits.open_tasks_max:
         raise TasksFullError(
-            f"{open_tasks} tasks of this client have not ended, which is all that it may have",
-            hint="try again when one has ended",
+            f"open task limit reached ({limits.open_tasks_max}, GATEWAY_OPEN_TASKS_MAX)",
+            hint="retry after a task has finished",
         )
     made = domain.task_id(caller.client, message.message_id)
     named = message.context_id or domain.context_id(caller.client, message.message_id)
@@ -115,6 +123,8 @@ def _begin(
         "task_id": made, "agent": caller.agent, "client": caller.client, "context_id": named,
         "now_ms": now_ms,
     }  # fmt: skip
+    unscoped = _one(conn, "unscoped_channel", values) is not None
+    values["channel"] = named if unscoped else domain.channel(caller.client, named)
     conn.execute(_SQL["insert_task"], values)
     return row_of(conn, made)
 
@@ -124,16 +134,18 @@ def _continue(conn: sqlite3.Connection, caller: Caller, message: Send, now_ms: i
     if message.context_id not in {None, row["context_id"]}:
         raise InvalidParamsError("the task belongs to another context", ids=_ids(row))
     if row["state"] != State.INPUT_REQUIRED:
-        raise UnsupportedOperationError("the task does not wait for an answer", ids=_ids(row))
+        raise UnsupportedOperationError("the task is not waiting for input", ids=_ids(row))
+    replaced = message.in_reply_to not in {"", domain.status_id(row["task_id"], row["generation"])}
+    if replaced or (row["expires_at_ms"] is not None and row["expires_at_ms"] <= now_ms):
+        raise QuestionExpiredError("that question is no longer open", ids=_ids(row))
+    if row["approval"] and message.user != _newest(conn, row)["user"]:
+        raise NotTheAskerError("only the user who made the request can answer", ids=_ids(row))
     _move(conn, row, State.SUBMITTED, "", now_ms)
     return row
 
 
 def cancel(conn: sqlite3.Connection, caller: Caller, task_id: str, now_ms: int) -> None:
-    """Ends a task. What was not passed on yet never is; else the agent is told.
-
-    `TaskNotFoundError`, `TaskNotCancelableError`.
-    """
+    """Cancel a task. Raises `TaskNotFoundError` or `TaskNotCancelableError`."""
     row = _own(conn, caller, task_id)
     if not domain.may(State(row["state"]), State.CANCELED):
         raise TaskNotCancelableError(f"the task is {row['state']}", ids=_ids(row))
@@ -141,34 +153,39 @@ def cancel(conn: sqlite3.Connection, caller: Caller, task_id: str, now_ms: int) 
 
 
 def end(conn: sqlite3.Connection, row: sqlite3.Row, state: State, text: str, now_ms: int) -> None:
-    """Ends a task without its agent, which is told if it may have heard of the task."""
+    """Finish a task without the agent: drop unsent messages, and cancel those possibly sent."""
     _move(conn, row, state, text, now_ms)
     untaken = conn.execute(_SQL["delete_untaken"], {"task": row["id"]}).rowcount
-    messages = _all(conn, "messages", {"task": row["id"]})
-    if untaken < len(messages):  # the agent may have heard of the task
+    messages = _all(conn, "messages", _history_of(row))
+    if untaken < len(messages):  # the agent may have received a message
         values = {"task": row["id"], "kind": "cancel", "message": None}
         conn.execute(_SQL["insert_delivery"], values)
 
 
-# ---- what the agent's side does -------------------------------------------------------------
+# ---- publishing and agent replies -------------------------------------------------------------
 
 
 def take(conn: sqlite3.Connection, agent: str, count: int) -> list[Delivery]:
-    """What is to be passed on to an agent, in order; from now on the agent may have it.
+    """Return the next deliveries in order, and mark them as possibly sent.
 
-    What was taken before and not `published` comes again: passing on must be idempotent.
+    A delivery is returned again until it is `published`, so publishing must be idempotent.
     """
-    found = _all(conn, "deliveries", {"agent": agent, "count": count})
-    for row in found:
+    taken, size = [], 0
+    for row in _all(conn, "deliveries", {"agent": agent, "count": count}):
         conn.execute(_SQL["take_delivery"], {"delivery": row["id"]})
-    return [_delivery(conn, row) for row in found]
+        taken.append(_delivery(conn, row))
+        size += len(taken[-1].attachments)
+        if size >= domain.ATTACHMENTS_MAX_BYTES:
+            break
+    return taken
 
 
 def _delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
     found = row_of(conn, row["task_id"])
     task = _task(conn, found)
-    newest = domain.entry_key(task.client, _newest(conn, found))
+    newest = domain.entry_key(task.client, _newest(conn, found)["message_id"])
     own = row["message_id"]
+    attached = _one(conn, "attachments", {"task": found["id"], "role": "user", "message_id": own})
     return Delivery(
         key=row["id"],
         task=task,
@@ -178,11 +195,13 @@ def _delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
         text=row["text"] or "",
         user=row["user"] or "",
         traceparent=row["traceparent"] or "",
+        attachments=attached["items"] if attached else b"",
+        approval=row["approval"] or "",
     )
 
 
 def unrecorded(conn: sqlite3.Connection, agent: str) -> frozenset[str]:
-    """The entry keys of what is not `published` yet, of which an entry may be there."""
+    """Return the entry keys of deliveries that were taken but are not yet `published`."""
     found = _all(conn, "taken", {"agent": agent})
     return frozenset(
         domain.entry_key(row["client"], row["message_id"])
@@ -192,12 +211,12 @@ def unrecorded(conn: sqlite3.Connection, agent: str) -> frozenset[str]:
     )
 
 
-def _newest(conn: sqlite3.Connection, row: sqlite3.Row) -> str:
-    return str(_all(conn, "newest_message", {"task": row["id"]})[0]["message_id"])
+def _newest(conn: sqlite3.Connection, row: sqlite3.Row) -> sqlite3.Row:
+    return _all(conn, "newest_message", {"task": row["id"]})[0]
 
 
 def published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None:
-    """It was passed on. `GuardError` when it had been already."""
+    """Record that a delivery is in the inbox. `GuardError` if that was already recorded."""
     gone = conn.execute(_SQL["delete_delivery"], {"delivery": delivery.key}).rowcount
     if gone != 1:
         raise GuardError("the delivery is not there any more", ids=_ids_of(delivery.task))
@@ -207,10 +226,9 @@ def published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None
 
 
 def answered(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
-    """An entry of an outbox, counted once. False: it changed nothing.
+    """Apply an outbox entry at most once. Return whether it changed the task.
 
-    It must answer the newest message of a task of that agent; an answer to a cancellation, to an
-    earlier message or to what we do not know changes nothing.
+    Only an entry for the newest message of one of that agent's tasks has an effect.
     """
     seen = {"agent": answer.agent, "outbox_id": answer.outbox_id, "now_ms": now_ms}
     if conn.execute(_SQL["insert_answer"], seen).rowcount == 0:
@@ -218,30 +236,52 @@ def answered(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
     row = _one(conn, "task", {"task_id": answer.task_id})
     if row is None or row["agent"] != answer.agent:
         return False
-    if answer.entry_key != domain.entry_key(row["client"], _newest(conn, row)):
+    if answer.entry_key != domain.entry_key(row["client"], _newest(conn, row)["message_id"]):
         return False
-    return settle(conn, answer.task_id, answer.state, answer.text, now_ms)
+    return _apply(conn, row, answer, now_ms)
 
 
 def settle(conn: sqlite3.Connection, task_id: str, state: State, text: str, now_ms: int) -> bool:
-    """What became of a task, by the agent. False: it had ended, so that is only recorded."""
+    """Apply the agent's result. Return False if it came too late and was only recorded."""
     row = row_of(conn, task_id)
-    if not domain.may(State(row["state"]), state):
-        values = {"task": row["id"], "state": state.value, "now_ms": now_ms}
-        conn.execute(_SQL["insert_late"], values)
+    return _apply(conn, row, Answer(row["agent"], "", "", task_id, state, text), now_ms)
+
+
+def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:
+    progress = answer.state is State.WORKING
+    if not domain.accepts(State(row["state"]), answer.state):
+        if not progress:
+            values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
+            conn.execute(_SQL["insert_late"], values)
         return False
-    _move(conn, row, state, text, now_ms)
-    if text:
+    _move(conn, row, answer.state, answer.text, now_ms)
+    if answer.partial or answer.approval:
+        values = {
+            "task": row["id"], "partial": answer.partial, "approval": answer.approval,
+            "expires_at_ms": answer.expires_at_ms,
+        }  # fmt: skip
+        conn.execute(_SQL["describe_state"], values)
+    if not progress and (answer.text or answer.attachments):
         values = {
             "task": row["id"], "client": row["client"], "role": "agent",
-            "message_id": f"{task_id}-{row['generation'] + 1}", "fingerprint": _NO_FINGERPRINT,
-            "text": text, "user": "", "traceparent": "", "now_ms": now_ms,
+            "message_id": domain.status_id(row["task_id"], row["generation"] + 1),
+            "fingerprint": _NO_FINGERPRINT, "text": answer.text, "user": "", "traceparent": "",
+            "approval": "", "now_ms": now_ms,
         }  # fmt: skip
-        conn.execute(_SQL["insert_message"], values)
+        _insert_message(conn, values, answer.attachments)
     return True
 
 
-# ---- looking --------------------------------------------------------------------------------
+def _insert_message(
+    conn: sqlite3.Connection, values: Mapping[str, Any], attachments: bytes
+) -> int | None:
+    message = conn.execute(_SQL["insert_message"], values).lastrowid
+    if attachments:
+        conn.execute(_SQL["insert_attachments"], {"message": message, "items": attachments})
+    return message
+
+
+# ---- queries --------------------------------------------------------------------------------
 
 
 async def look(reader: SqliteReader, caller: Caller, task_id: str) -> Task:
@@ -249,23 +289,42 @@ async def look(reader: SqliteReader, caller: Caller, task_id: str) -> Task:
     rows = await reader.fetch(_SQL["task"], {"task_id": task_id})
     if not rows or (rows[0]["client"], rows[0]["agent"]) != (caller.client, caller.agent):
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})
-    return _made(rows[0], await reader.fetch(_SQL["messages"], {"task": rows[0]["id"]}))
+    return await _load(reader, rows[0], attachments=True)
 
 
 async def page(reader: SqliteReader, caller: Caller, wanted: Wanted) -> Page:
-    """Tasks of this client and agent, the newest first."""
+    """List this client's tasks for this agent, most recently updated first."""
     values: dict[str, Any] = {
         "client": caller.client, "agent": caller.agent, "context_id": wanted.context_id,
         "state": wanted.state.value if wanted.state else None, "since_ms": wanted.since_ms,
     }  # fmt: skip
-    rows = await reader.fetch(
-        _SQL["list_tasks"], values | {"before": wanted.before, "count": wanted.count + 1}
-    )
+    first_page = wanted.before < _TOKEN_BASE
+    before = (2**62, 0) if first_page else divmod(wanted.before - _TOKEN_BASE, _ROW_IDS)
+    window = {"before_ms": before[0], "before_id": before[1], "count": wanted.count + 1}
+    rows = await reader.fetch(_SQL["list_tasks"], values | window)
     total = (await reader.fetch(_SQL["count_tasks"], values))[0]["total"]
-    shown = rows[: wanted.count]
-    tasks = [_made(row, await reader.fetch(_SQL["messages"], {"task": row["id"]})) for row in shown]
-    more = len(rows) > wanted.count
-    return Page(tuple(tasks), str(shown[-1]["id"]) if more else "", int(total))
+    tasks, size, token = [], 0, ""
+    for row in rows[: wanted.count]:
+        tasks.append(await _load(reader, row, attachments=wanted.attachments))
+        token = str(_TOKEN_BASE + row["changed_at_ms"] * _ROW_IDS + row["id"])
+        size += len(tasks[-1].attachments)
+        if size >= domain.ATTACHMENTS_MAX_BYTES:
+            break
+    return Page(tuple(tasks), token if len(rows) > len(tasks) else "", int(total))
+
+
+async def _load(reader: SqliteReader, row: sqlite3.Row, *, attachments: bool) -> Task:
+    task = _made(row, await reader.fetch(_SQL["messages"], _history_of(row)))
+    if not attachments or all(one.attachments == b"" for one in task.messages):
+        return task
+    status_id = domain.status_id(task.task_id, task.generation)
+    key = {"task": row["id"], "role": "agent", "message_id": status_id}
+    found = await reader.fetch(_SQL["attachments"], key)
+    return replace(task, attachments=found[0]["items"]) if found else task
+
+
+def _history_of(row: sqlite3.Row) -> dict[str, int]:
+    return {"task": row["id"], "inline_max_bytes": HISTORY_ATTACHMENTS_MAX_BYTES}
 
 
 # ---- rows -----------------------------------------------------------------------------------
@@ -306,7 +365,7 @@ def _move(conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_
 
 
 def _task(conn: sqlite3.Connection, row: sqlite3.Row) -> Task:
-    return _made(row, _all(conn, "messages", {"task": row["id"]}))
+    return _made(row, _all(conn, "messages", _history_of(row)))
 
 
 def _made(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
@@ -322,6 +381,9 @@ def _made(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         changed_at_ms=row["changed_at_ms"],
         messages=tuple(Message(**_fields(one)) for one in messages if not row["cleared"]),
         read=row["read_at_ms"] is not None,
+        channel=row["channel"],
+        partial=row["partial"],
+        approval=row["approval"],
     )
 
 

@@ -1,4 +1,4 @@
-"""What `corral-gateway tasks` shows: ids, states and times, never content."""
+"""Queries and output of `corral-gateway tasks`: ids, states and times, never content."""
 
 import sqlite3
 from typing import Any, Final
@@ -15,7 +15,7 @@ Row = dict[str, Any]
 
 
 class NoSuchTaskError(UsageError):
-    """No task has that id, or it was forgotten."""
+    """No task has that id, or it has expired."""
 
     code = "no_such_task"
 
@@ -35,7 +35,7 @@ async def shown(reader: SqliteReader, any_id: str, now_ms: int) -> list[Row]:
     if not rows:
         raise NoSuchTaskError(
             f"no task has the id {any_id}",
-            hint="ended tasks are forgotten in time; corral-gateway tasks --all shows the others",
+            hint="finished tasks expire; list the stored ones with corral-gateway tasks --all",
         )
     return [await _whole(reader, row, now_ms) for row in rows]
 
@@ -72,7 +72,7 @@ def line(row: Row) -> str:
 
 
 def explained(row: Row) -> list[str]:
-    """What is certain about one task, and where to look on."""
+    """Describe one task's state and the next place to look."""
     state = State(row["state"])
     lines = [
         f"Task {row['task_id']} of {row['client']}, for {row['agent']}: {state}.",
@@ -86,21 +86,21 @@ def explained(row: Row) -> list[str]:
     taken = {one["kind"]: one["taken"] for one in row["deliveries"]}
     if "message" in taken:
         lines.append(
-            "The agent may have its message, and the gateway does not know it yet."
+            "The message may be in the agent's inbox; Redis has not confirmed it."
             if taken["message"]
-            else "The agent does not have its message yet: nothing of it was executed."
+            else "The message is not published yet: nothing of it was executed."
         )
     elif state is State.WORKING:
-        lines.append(f"The agent has it: cowboy explain {row['agent']} ENTRY says what it does.")
+        lines.append(f"The message is published. Next: cowboy explain {row['agent']} ENTRY")
     if "cancel" in taken:
-        lines.append("The agent was not told of the end yet.")
+        lines.append("The cancellation is not published yet.")
     if row["late"]:
-        lines.append(f"{len(row['late'])} answers came after its end, and were not shown.")
+        lines.append(f"{len(row['late'])} late replies were not shown.")
     if state in ENDED:
         lines.append(
-            "Its client got the end."
+            "The client has read the result."
             if row["read_at_ms"]
-            else "Its client did not ask for the end."
+            else "The client has not read the result."
         )
         if not row["content_kept"]:
             lines.append("Its content was removed.")

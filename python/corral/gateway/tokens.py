@@ -1,4 +1,4 @@
-"""The bearer tokens of the clients, a file each. Blocks. No message quotes what a file holds."""
+"""Read the clients' bearer tokens. Blocks. Errors never quote a token."""
 
 import re
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ TOKEN_MAX_BYTES: Final = 4_096
 
 
 def read(files: Mapping[str, Path]) -> dict[str, str]:
-    """`ConfigError` for the first that is none, or that another client has, too."""
+    """Return the tokens by client. `ConfigError` if one is invalid or used twice."""
     found: dict[str, str] = {}
     for name, path in files.items():
         token = one(name, path)

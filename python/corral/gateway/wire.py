@@ -1,7 +1,6 @@
-"""What clients ask and how they are answered, in 1.0 and 0.3. Pure.
+"""Parse JSON-RPC requests and build responses for A2A 1.0 and 0.3. No I/O.
 
-`read` makes of a body one `Call`, or raises an error that becomes a JSON-RPC error. The words that
-differ between the versions are only here.
+Throughout, `old` selects the 0.3 format.
 """
 
 import json
@@ -12,10 +11,9 @@ from enum import StrEnum
 from typing import Any, Final, NoReturn
 
 from corral.core.text import has_control, is_storable, without_control
-from corral.gateway import domain
+from corral.gateway import attachments, domain
 from corral.gateway.domain import Limits, Message, Send, State, Task
 from corral.gateway.errors import (
-    ContentTypeError,
     ExtendedCardError,
     GatewayError,
     InvalidParamsError,
@@ -28,6 +26,27 @@ from corral.gateway.errors import (
 
 VERSION_HEADER: Final = "A2A-Version"
 TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
+# Keys in a message's metadata.
+APPROVAL_KEY: Final = "urn:corral:a2a:approval:1"
+IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"
+OMITTED_KEY: Final = "urn:corral:a2a:attachments-omitted:1"
+REPLY_ARTIFACT: Final = "reply"
+
+_VERSION: Final = re.compile(r"(1\.0|0\.3)(\.[0-9]+)?|1")
+_PAGE_TOKEN: Final = re.compile("(1[0-9]{27})?")
+# In the order of the protobuf enum, whose numbers ProtoJSON accepts too.
+_STATE_NAMES: Final = (
+    "unspecified", "submitted", "working", "completed", "failed", "canceled", "input-required",
+    "rejected", "auth-required",
+)  # fmt: skip
+_A2A_REASONS: Final = {
+    -32001: "TASK_NOT_FOUND",
+    -32002: "TASK_NOT_CANCELABLE",
+    -32003: "PUSH_NOTIFICATION_NOT_SUPPORTED",
+    -32004: "UNSUPPORTED_OPERATION",
+    -32005: "CONTENT_TYPE_NOT_SUPPORTED",
+    -32009: "VERSION_NOT_SUPPORTED",
+}
 
 
 class Method(StrEnum):
@@ -50,7 +69,7 @@ _OLD: Final = {
 }
 
 
-# What the protocol has for more than is offered here, and says of its absence.
+# Optional A2A methods that the gateway does not implement.
 _NOT_OFFERED: Final = {
     **dict.fromkeys(
         (
@@ -58,11 +77,11 @@ _NOT_OFFERED: Final = {
             *("ListTaskPushNotificationConfigs", "DeleteTaskPushNotificationConfig"),
             *(f"tasks/pushNotificationConfig/{verb}" for verb in ("set", "get", "list", "delete")),
         ),
-        PushUnsupportedError("this agent calls nobody"),
+        PushUnsupportedError("push notifications are not supported"),
     ),
     **dict.fromkeys(
         ("GetExtendedAgentCard", "agent/getAuthenticatedExtendedCard"),
-        ExtendedCardError("there is no card beside the public one"),
+        ExtendedCardError("this agent has no extended card"),
     ),
 }
 _PUSH: Final = ("taskPushNotificationConfig", "pushNotificationConfig")
@@ -70,7 +89,7 @@ _PUSH: Final = ("taskPushNotificationConfig", "pushNotificationConfig")
 
 @dataclass(frozen=True, slots=True)
 class Listing:
-    """Which tasks a client wants to see. `token` is an earlier page's."""
+    """The parameters of ListTasks."""
 
     count: int
     token: str
@@ -78,11 +97,13 @@ class Listing:
     state: State | None
     since_ms: int
     history: int
+    artifacts: bool = False
+    impossible: bool = False  # the filter names a state that gateway tasks never have
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One call. `old`: in the words of 0.3. `history`: how many messages are shown, at most."""
+    """A validated request. `history` is the most messages to return."""
 
     request_id: str | int | None
     method: Method
@@ -96,7 +117,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """What is known of a request before its parameters are read."""
+    """A JSON-RPC request whose parameters are not yet validated."""
 
     request_id: str | int | None
     method: str
@@ -108,15 +129,15 @@ class Envelope:
         return _OLD.get(self.method) in {Method.STREAM, Method.SUBSCRIBE}
 
 
-# ---- reading --------------------------------------------------------------------------------
+# ---- requests -------------------------------------------------------------------------------
 
 
 def envelope(body: bytes) -> Envelope:
-    """`ParseError` and `InvalidRequestError` for what is no JSON-RPC request."""
+    """Parse a request body. Raises `ParseError` or `InvalidRequestError`."""
     try:
         call = json.loads(body, parse_constant=_no_constant)
     except (ValueError, RecursionError):
-        raise ParseError("the body is no JSON") from None
+        raise ParseError("the body is not valid JSON") from None
     if not isinstance(call, dict) or call.get("jsonrpc") != "2.0":
         raise InvalidRequestError("not a JSON-RPC 2.0 request")
     request_id, method, params = call.get("id"), call.get("method"), call.get("params", {})
@@ -129,7 +150,10 @@ def envelope(body: bytes) -> Envelope:
 
 
 def read(given: Envelope, version: str | None, limits: Limits) -> Call:
-    """The call. `version` is the header's; a request without it speaks 0.3."""
+    """Validate a request, or raise a `GatewayError`. No `version` means 0.3."""
+    version = (version or "").strip() or "0.3"
+    if not _VERSION.fullmatch(version):
+        raise VersionError(f"A2A version {version[:16]!r} is not supported; use 1.0 or 0.3")
     if given.method in _NOT_OFFERED:
         error = _NOT_OFFERED[given.method]
         raise type(error)(error.message)
@@ -138,9 +162,10 @@ def read(given: Envelope, version: str | None, limits: Limits) -> Call:
         method = _OLD[given.method] if old else Method(given.method)
     except ValueError:
         raise MethodNotFoundError(f"no method {given.method[:64]!r}") from None
-    if (version or "0.3").split(".")[0] != ("0" if old else "1"):
-        raise VersionError(f"{given.method} is not a method of version {(version or '0.3')[:16]!r}")
-    params = given.params
+    if version.startswith("0") != old:
+        needed = "0.3" if old else "1.0"
+        raise VersionError(f"{given.method} needs the header {VERSION_HEADER}: {needed}")
+    params = _camel_case(given.params)
     if method in {Method.SEND, Method.STREAM}:
         return _send(given, method, limits, old=old)
     if method is Method.LIST:
@@ -152,20 +177,27 @@ def read(given: Envelope, version: str | None, limits: Limits) -> Call:
 
 
 def _send(given: Envelope, method: Method, limits: Limits, *, old: bool) -> Call:
-    message, configuration = given.params.get("message"), given.params.get("configuration", {})
+    message, configuration = given.params.get("message"), given.params.get("configuration")
+    configuration = {} if configuration is None else configuration
     if not isinstance(message, dict) or not isinstance(configuration, dict):
         raise InvalidParamsError("params needs a message, and configuration is an object")
+    message, configuration = _camel_case(message), _camel_case(configuration)
     if any(configuration.get(name) for name in _PUSH):
-        raise PushUnsupportedError("this agent calls nobody")
-    if message.get("role") != ("user" if old else "ROLE_USER"):
-        raise InvalidParamsError("the role of a message must be the user's")
+        raise PushUnsupportedError("push notifications are not supported")
+    if message.get("role") not in (("user",) if old else ("ROLE_USER", 1)):
+        raise InvalidParamsError("message.role must be the user role")
     if old:
         wait = configuration.get("blocking", True) is not False
     else:
         wait = configuration.get("returnImmediately", False) is not True
+    text, attached = _content(message.get("parts"), limits)
+    metadata = message["metadata"] if isinstance(message.get("metadata"), dict) else {}
+    question = _ident(metadata, IN_REPLY_TO_KEY, limits) if metadata.get(IN_REPLY_TO_KEY) else ""
     send = Send(
         message_id=_ident(message, "messageId", limits),
-        text=_text(message.get("parts"), limits),
+        text=text,
+        attachments=attached,
+        in_reply_to=question,
         context_id=_ident(message, "contextId", limits) if message.get("contextId") else None,
         task_id=_ident(message, "taskId", limits) if message.get("taskId") else None,
     )
@@ -173,65 +205,70 @@ def _send(given: Envelope, method: Method, limits: Limits, *, old: bool) -> Call
     return Call(given.request_id, method, old, send=send, wait=wait, history=history)
 
 
-def _text(parts: object, limits: Limits) -> str:
-    """The text of all parts, one below the other. Only text can be carried."""
+def _camel_case(fields: dict[str, Any]) -> dict[str, Any]:
+    """ProtoJSON accepts `context_id` as well as `contextId`."""
+    renamed = {
+        re.sub("_([a-z])", lambda match: match[1].upper(), name): value
+        for name, value in fields.items()
+        if "_" in name
+    }
+    return renamed | fields
+
+
+def _content(parts: object, limits: Limits) -> tuple[str, bytes]:
+    """Return the text parts joined by newlines, and the other parts as encoded attachments."""
     if not isinstance(parts, list) or not 0 < len(parts) <= limits.parts_max:
         raise InvalidParamsError(f"a message needs 1 to {limits.parts_max} parts")
-    texts = []
-    for part in parts:
-        if not isinstance(part, dict):
-            raise InvalidParamsError("a part must be an object")
-        text = part.get("text")
-        if not isinstance(text, str):
-            raise ContentTypeError("only text parts can be carried to this agent")
-        if not is_storable(text):
-            raise InvalidParamsError("the text holds NUL or half a character")
-        texts.append(text)
-    if not any(text.strip() for text in texts):
+    if not all(isinstance(part, dict) for part in parts):
+        raise InvalidParamsError("a part must be an object")
+    text = "\n".join(part["text"] for part in parts if isinstance(part.get("text"), str))
+    others = [_camel_case(part) for part in parts if not isinstance(part.get("text"), str)]
+    if not is_storable(text):
+        raise InvalidParamsError("the text contains NUL or a lone surrogate")
+    if not text.strip() and not others:
         raise InvalidParamsError("a message must not be blank")
-    return "\n".join(texts)
+    return text, attachments.from_parts(others, limits.attachments_max_bytes)
 
 
 def _listing(params: dict[str, Any], limits: Limits) -> Listing:
-    token, context_id = params.get("pageToken", ""), params.get("contextId") or None
-    status, since = params.get("status"), params.get("statusTimestampAfter")
-    if not isinstance(token, str) or (token and not token.isdecimal()) or len(token) > 18:
-        raise InvalidParamsError("pageToken is not one of ours")
-    if not isinstance(context_id, str | None):
-        raise InvalidParamsError("contextId must be text")
+    token, since = params.get("pageToken") or "", params.get("statusTimestampAfter")
+    if not isinstance(token, str) or not _PAGE_TOKEN.fullmatch(token):
+        raise InvalidParamsError("pageToken is invalid; start again from the first page")
+    state = _state_name(params.get("status") or 0)
     return Listing(
         count=min(_count(params, "pageSize", 50) or 50, limits.page_max),
         token=token,
-        context_id=context_id,
-        state=_state(status) if status else None,
+        context_id=_ident(params, "contextId", limits) if params.get("contextId") else None,
+        state=State(state) if state in set(State) else None,
         since_ms=_instant_ms(since) if since else 0,
         history=_count(params, "historyLength", 0),
+        artifacts=params.get("includeArtifacts") is True,
+        impossible=state == "auth-required",
     )
 
 
-def _state(name: object) -> State | None:
-    try:
-        return State(str(name).removeprefix("TASK_STATE_").lower().replace("_", "-"))
-    except ValueError:
-        if name == "TASK_STATE_UNSPECIFIED":
-            return None
-        raise InvalidParamsError("no tasks have that status") from None
+def _state_name(status: object) -> str:
+    if type(status) is int and 0 <= status < len(_STATE_NAMES):
+        return _STATE_NAMES[status]
+    name = str(status).removeprefix("TASK_STATE_").lower().replace("_", "-")
+    if name not in _STATE_NAMES:
+        raise InvalidParamsError("status must be a task state, such as TASK_STATE_WORKING")
+    return name
 
 
 def _instant_ms(text: object) -> int:
     try:
-        return round(datetime.fromisoformat(str(text)).timestamp() * 1000)
+        moment = datetime.fromisoformat(str(text))
+        return round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
     except (ValueError, OverflowError, OSError):
-        raise InvalidParamsError("statusTimestampAfter is no time") from None
+        raise InvalidParamsError("statusTimestampAfter must be an ISO 8601 timestamp") from None
 
 
 def _ident(holder: dict[str, Any], name: str, limits: Limits) -> str:
     value = holder.get(name)
     fits = isinstance(value, str) and 0 < len(value) <= limits.id_max_chars
     if not isinstance(value, str) or not fits or has_control(value):
-        raise InvalidParamsError(
-            f"{name} must be text of 1 to {limits.id_max_chars} characters without control ones"
-        )
+        raise InvalidParamsError(f"{name} must be 1 to {limits.id_max_chars} printable characters")
     return value
 
 
@@ -249,11 +286,11 @@ def _no_constant(name: str) -> NoReturn:
 
 
 def printable(text: str) -> str:
-    """A header's text without what cannot be stored or shown."""
+    """Replace control characters in a header value."""
     return without_control(text)
 
 
-# ---- answering ------------------------------------------------------------------------------
+# ---- responses ------------------------------------------------------------------------------
 
 
 def result(request_id: str | int | None, value: object) -> dict[str, Any]:
@@ -261,31 +298,63 @@ def result(request_id: str | int | None, value: object) -> dict[str, Any]:
 
 
 def error(request_id: str | int | None, fault: GatewayError) -> dict[str, Any]:
-    """The message is ours and holds no content; `data` has the stable code."""
-    body = {"code": fault.rpc_code, "message": fault.message, "data": [{"reason": fault.code}]}
+    """Build an error response. Its details are the gateway's own code, then A2A's ErrorInfo."""
+    standard = _A2A_REASONS.get(fault.rpc_code)
+    details = [
+        {"@type": "type.googleapis.com/corral.gateway.ErrorCode", "reason": fault.code},
+        {
+            "@type": "type.googleapis.com/google.rpc.ErrorInfo",
+            "reason": standard or fault.code.upper(),
+            "domain": "a2a-protocol.org" if standard else "corral",
+        },
+    ]
+    body = {"code": fault.rpc_code, "message": fault.message, "data": details}
     return {"jsonrpc": "2.0", "id": request_id, "error": body}
 
 
 def sent(task: Task, call: Call) -> dict[str, Any]:
-    """What `SendMessage` answers."""
+    """Build the result of SendMessage."""
     found = shown(task, old=call.old, history=call.history)
     return found if call.old else {"task": found}
 
 
-def shown(task: Task, *, old: bool, history: int) -> dict[str, Any]:
+def shown(task: Task, *, old: bool, history: int, artifacts: bool = True) -> dict[str, Any]:
     """A task with its newest `history` messages."""
     found: dict[str, Any] = {
         "id": task.task_id, "contextId": task.context_id, "status": _status(task, old=old),
     }  # fmt: skip
+    if artifacts and (results := _artifacts(task, old=old)):
+        found["artifacts"] = results
     if history and task.messages:
         found["history"] = [_message(task, one, old=old) for one in task.messages[-history:]]
     return found | ({"kind": "task"} if old else {})
 
 
 def first_event(task: Task, call: Call) -> dict[str, Any]:
-    """The beginning of a stream: the whole task."""
-    found = shown(task, old=call.old, history=call.history)
-    return found if call.old else {"task": found}
+    """Build the first event of a stream: the whole task."""
+    return sent(task, call)
+
+
+def events(before: Task | None, task: Task, call: Call) -> list[dict[str, Any]]:
+    """Build the stream events that take a client from the snapshot `before` to `task`."""
+    if before is None:
+        return [first_event(task, call)]
+    updates = []
+    last = task.state in domain.RESTING
+    seen, text = _reply_text(before), _reply_text(task)
+    if text != seen or (last and text):
+        append = bool(seen) and text.startswith(seen) and not last
+        reply = _reply_artifact(text.removeprefix(seen) if append else text, old=call.old)
+        updates.append({"artifact": reply, "append": append, "lastChunk": last})
+    updates += [{"artifact": one, "lastChunk": True} for one in _files(task, old=call.old)]
+    ids = {"taskId": task.task_id, "contextId": task.context_id}
+    found: list[dict[str, Any]] = [
+        {"kind": "artifact-update", **ids, **one} if call.old else {"artifactUpdate": ids | one}
+        for one in updates
+    ]
+    if last or (task.state, task.text) != (before.state, before.text):
+        found.append(next_event(task, call))
+    return found
 
 
 def next_event(task: Task, call: Call) -> dict[str, Any]:
@@ -305,21 +374,58 @@ def _status(task: Task, *, old: bool) -> dict[str, Any]:
         "state": state if old else f"TASK_STATE_{state.upper().replace('-', '_')}",
         "timestamp": _instant(task.changed_at_ms),
     }
-    if task.text:
-        ident = f"{task.task_id}-{task.generation}"
-        message = Message(ident, "agent", task.text, task.changed_at_ms)
+    attached = b"" if task.state is State.COMPLETED else task.attachments
+    if task.text or attached:
+        ident = domain.status_id(task.task_id, task.generation)
+        message = Message(ident, "agent", task.text, task.changed_at_ms, attached)
         status["message"] = _message(task, message, old=old)
+        if task.approval:
+            status["message"]["metadata"] = {APPROVAL_KEY: {"id": task.approval}}
     return status
 
 
 def _message(task: Task, message: Message, *, old: bool) -> dict[str, Any]:
+    items = attachments.decode(message.attachments or b"")
+    parts = [_text_part(message.text, old=old)] if message.text or not items else []
     found: dict[str, Any] = {
-        "messageId": message.message_id, "contextId": task.context_id, "taskId": task.task_id,
-    }  # fmt: skip
-    if old:
-        part = {"kind": "text", "text": message.text}
-        return found | {"kind": "message", "role": message.role, "parts": [part]}
-    return found | {"role": f"ROLE_{message.role.upper()}", "parts": [{"text": message.text}]}
+        "messageId": message.message_id,
+        "contextId": task.context_id,
+        "taskId": task.task_id,
+        "role": message.role if old else f"ROLE_{message.role.upper()}",
+        "parts": parts + [attachments.to_part(item, old=old) for item in items],
+    }
+    if message.attachments is None:
+        found["metadata"] = {OMITTED_KEY: True}
+    return found | ({"kind": "message"} if old else {})
+
+
+def _artifacts(task: Task, *, old: bool) -> list[dict[str, Any]]:
+    text = _reply_text(task)
+    return ([_reply_artifact(text, old=old)] if text else []) + _files(task, old=old)
+
+
+def _reply_text(task: Task) -> str:
+    return task.text if task.state is State.COMPLETED else task.partial
+
+
+def _reply_artifact(text: str, *, old: bool) -> dict[str, Any]:
+    return {"artifactId": REPLY_ARTIFACT, "parts": [_text_part(text, old=old)]}
+
+
+def _files(task: Task, *, old: bool) -> list[dict[str, Any]]:
+    items = attachments.decode(task.attachments) if task.state is State.COMPLETED else []
+    return [
+        {
+            "artifactId": f"file-{number}",
+            **({"name": item["name"]} if "name" in item else {}),
+            "parts": [attachments.to_part(item, old=old)],
+        }
+        for number, item in enumerate(items, 1)
+    ]
+
+
+def _text_part(text: str, *, old: bool) -> dict[str, Any]:
+    return {"kind": "text", "text": text} if old else {"text": text}
 
 
 def _instant(at_ms: int) -> str:

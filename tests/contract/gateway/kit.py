@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from corral.core import sockets
-from corral.gateway.domain import Delivery, Limits, State
+from corral.gateway.domain import Answer, Delivery, Limits, State
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 
@@ -47,4 +47,5 @@ async def answer(found: Gateway) -> None:
 async def settle(found: Gateway, one: Delivery) -> None:
     word, _, rest = one.text.partition(" ")
     if one.kind == "message" and word in ENDS:
-        await found.settle(one.task.task_id, ENDS[word], rest)
+        key, task_id = one.entry_key, one.task.task_id
+        await found.answered(Answer("scout", key, key, task_id, ENDS[word], rest, one.attachments))

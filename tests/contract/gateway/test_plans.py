@@ -14,7 +14,7 @@ OFTEN = ["overdue", "mark_read", "to_clear", "to_forget", "forget_answers", "gau
 TASKS = load_sql("corral.gateway", "sql/tasks.sql")
 
 
-@pytest.mark.parametrize("name", [*OFTEN, *TASKS])
+@pytest.mark.parametrize("name", [*OFTEN, "expired_approvals", "delete_attachments", *TASKS])
 def test_plan(name: str) -> None:
     statement = {**SQL, **TASKS}[name]
     values = dict.fromkeys(re.findall(r":(\w+)", statement), 1)

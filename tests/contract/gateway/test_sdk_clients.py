@@ -55,6 +55,7 @@ async def test_sdk_client(told: dict[str, Any]) -> None:
     assert told["followed"]["state"] == "canceled"
     if told["listed"]:
         assert told["listed"] == [[told["blocking"]["task"]]]
+    assert told["artifacts"] == ["here", "note.txt: hi"]
     more(told)
 
 
@@ -65,8 +66,8 @@ def more(told: dict[str, Any]) -> None:
     assert told["history"] == ["which?", "say blue", "blue"]
     assert "no such task" in told["stream of nothing"]
     assert "used for another message" in told["stream conflict"]
-    assert "calls nobody" in told["called"]
-    assert "all that it may" in told["full"]
+    assert "push notifications are not supported" in told["called"]
+    assert "GATEWAY_OPEN_TASKS_MAX" in told["full"]
     for name in ("stranger", "stranger's stream"):
         assert "401" in told[name]
     if told["listed"]:  # 1.x

@@ -9,6 +9,7 @@ from typing import NoReturn
 
 import pytest
 
+from corral.core.backoff import Backoff
 from corral.gateway.domain import Send, State, Task
 from corral.gateway.redis_connection import Endpoint, Stream, connect
 from corral.gateway.relay import Carrier, FencedError, Inbox
@@ -255,6 +256,26 @@ async def test_a_gateway_that_finds_redis_full_of_answers_makes_room(
     async with carried(each_house, tmp_path) as gateway:
         task = await gateway.send(ANN, Send("m", "hello"))
         assert (await rested(gateway, task)).state is State.COMPLETED
+
+
+async def test_backoff_grows_while_redis_is_full(house, tmp_path, monkeypatch):
+    """Connecting succeeds every time, and must not reset the delay."""
+    delays = {}
+
+    class Recorded(Backoff):
+        def next_s(self):
+            delays.setdefault(id(self), []).append(super().next_s())
+            return 0.01
+
+    monkeypatch.setattr("corral.gateway.relay.Backoff", Recorded)
+    await house.start(REDIS)
+    await house.admin("CONFIG", "SET", "maxmemory", "1")
+    async with carried(house, tmp_path) as gateway:
+        task = await gateway.send(ANN, Send("m", "hello"))
+        await until_true(lambda: sum(len(one) > 8 for one in delays.values()) == 2, WAIT_S, "retry")
+        assert all(one[8] >= 9 for one in delays.values())
+        await house.admin("CONFIG", "SET", "maxmemory", "0")
+        await until_async(lambda: passed_on(gateway, task), WAIT_S, "the message to be published")
 
 
 ASKS = """\

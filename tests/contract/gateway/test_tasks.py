@@ -19,6 +19,7 @@ from corral.gateway.errors import TaskNotCancelableError
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller, Wanted
+from corral.local.servers.wait import until_true
 from tests.contract.gateway.kit import AGENTS, CLIENTS
 
 ANN = Caller("ann", "scout")
@@ -105,12 +106,13 @@ async def test_wait_has_a_limit(tmp_path: Path) -> None:
 async def test_pages(alone: Gateway) -> None:
     made = [await alone.send(ANN, Send(f"m-{n}", "x", context_id="c")) for n in range(5)]
     await alone.send(ANN, Send("other", "x", context_id="d"))
+    await until_true(lambda: alone.clock.wall_ms() > made[4].changed_at_ms, 30, "the clock")
     await alone.settle(made[0].task_id, State.FAILED, "")
     first = await alone.page(ANN, Wanted(2, context_id="c"))
-    assert [one.task_id for one in first.tasks] == [made[4].task_id, made[3].task_id]
+    assert [one.task_id for one in first.tasks] == [made[0].task_id, made[4].task_id]
     assert first.total == 5
     rest = await alone.page(ANN, Wanted(9, before=int(first.next_token), context_id="c"))
-    assert [one.task_id for one in rest.tasks] == [made[n].task_id for n in (2, 1, 0)]
+    assert [one.task_id for one in rest.tasks] == [made[n].task_id for n in (3, 2, 1)]
     assert rest.next_token == ""
     failed = await alone.page(ANN, Wanted(9, state=State.FAILED))
     assert [one.task_id for one in failed.tasks] == [made[0].task_id]
@@ -223,9 +225,14 @@ async def test_what_is_wrong_has_a_code(door: Door) -> None:
         status, answer = await door.post(body)
         assert (status, answer["error"]["code"]) == (200, code)
     status, answer = await door.post(call("GetTask", id="t"))
-    assert answer["error"] == {
-        "code": -32001, "message": "no such task", "data": [{"reason": "task_not_found"}],
-    }  # fmt: skip
+    own, standard = answer["error"].pop("data")
+    assert answer["error"] == {"code": -32001, "message": "no such task"}
+    assert (own["reason"], "@type" in own) == ("task_not_found", True)
+    assert standard == {
+        "@type": "type.googleapis.com/google.rpc.ErrorInfo",
+        "reason": "TASK_NOT_FOUND",
+        "domain": "a2a-protocol.org",
+    }
 
 
 async def test_extension_is_named_to_who_names_it(door: Door) -> None:

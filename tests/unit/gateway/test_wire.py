@@ -17,7 +17,7 @@ LEAVES = st.none() | st.booleans() | st.integers() | st.text(max_size=4)
 KEYS = st.sampled_from([
     "message", "configuration", "messageId", "contextId", "taskId", "role", "parts", "text",
     "blocking", "returnImmediately", "historyLength", "id", "pageSize", "pageToken", "status",
-    "statusTimestampAfter",
+    "statusTimestampAfter", "raw", "url", "data", "file", "bytes", "filename", "metadata",
 ])  # fmt: skip
 SHAPED = st.recursive(
     LEAVES | st.sampled_from(["ROLE_USER", "user"]),
@@ -90,7 +90,11 @@ def test_what_is_no_request(body: bytes, code: int) -> None:
     ("method", "version", "code"),
     [
         ("SendMessage", "1.0", None),
-        ("SendMessage", "1.1", None),
+        ("SendMessage", "1.0.2", None),
+        ("SendMessage", "1.1", -32009),
+        ("message/send", "0.5", -32009),
+        ("message/send", "", None),
+        ("Other", "9.0", -32009),
         ("SendMessage", None, -32009),
         ("SendMessage", "0.3", -32009),
         ("SendMessage", "2.0", -32009),
@@ -101,8 +105,8 @@ def test_what_is_no_request(body: bytes, code: int) -> None:
         ("Other", "1.0", -32601),
         ("CreateTaskPushNotificationConfig", "1.0", -32003),
         ("tasks/pushNotificationConfig/set", "0.3", -32003),
-        ("GetExtendedAgentCard", "1.0", -32007),
-        ("agent/getAuthenticatedExtendedCard", None, -32007),
+        ("GetExtendedAgentCard", "1.0", -32004),
+        ("agent/getAuthenticatedExtendedCard", None, -32004),
     ],
 )
 def test_methods_belong_to_a_version(method: str, version: str | None, code: int | None) -> None:
@@ -164,8 +168,17 @@ def test_nobody_waits_for_a_call_that_never_comes(old: bool, name: str) -> None:
         ({"parts": []}, -32602),
         ({"parts": "x"}, -32602),
         ({"parts": ["x"]}, -32602),
-        ({"parts": [{"raw": "aGk="}]}, -32005),
-        ({"parts": [{"text": "x"}, {"data": {}}]}, -32005),
+        ({"parts": [{"raw": "aGk="}]}, None),
+        ({"parts": [{"text": "x"}, {"data": {}}]}, None),
+        ({"parts": [{"hologram": 1}]}, -32005),
+        ({"parts": [{"raw": "not base64!"}]}, -32602),
+        ({"parts": [{"raw": "\ud800"}]}, -32602),
+        ({"parts": [{"raw": "aGk=", "url": "x"}]}, -32602),
+        ({"parts": [{"raw": "aGk=", "filename": "\ud800"}]}, -32602),
+        ({"parts": [{"data": {"\ud800": 1}}]}, -32602),
+        ({"parts": [{"data": [float("inf")]}]}, -32602),
+        ({"parts": [{"data": json.loads("[" * 30 + "]" * 30)}]}, None),
+        ({"parts": [{"data": json.loads("[" * 31 + "]" * 31)}]}, -32602),
         ({"parts": [{"text": "a\0b"}]}, -32602),
         ({"parts": [{"text": "\ud800"}]}, -32602),
     ],
@@ -207,6 +220,7 @@ def test_pages_have_a_limit(params: dict[str, Any], count: int) -> None:
         {"status": "TASK_STATE_SLEEPING"},
         {"statusTimestampAfter": "yesterday"},
         {"contextId": 7},
+        {"contextId": "\ud800"},
     ],
 )
 def test_what_cannot_be_listed(params: dict[str, Any]) -> None:

@@ -1,9 +1,4 @@
-"""`corral-gateway doctor`: what is wrong, in words, with what to do about it.
-
-The judgements are pure functions of facts (`of_…`); the facts are gathered by `facts`. Nothing is
-changed anywhere: what the identity may do is asked with commands that are let through and do
-nothing. What is refused leaves a line in the server's `ACL LOG`.
-"""
+"""Turn the facts from `collect` into findings for `corral-gateway doctor`. No I/O."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,7 +9,7 @@ from corral.core.findings import Finding, fault, ok, warning
 from corral.gateway.domain import Limits
 
 FULL_WARN_SHARE: Final = 0.8
-WAITING_S: Final = 60.0  # a message that its agent has not got for so long
+WAITING_S: Final = 60.0  # warn about a delivery older than this
 
 
 # ---- secrets --------------------------------------------------------------------------------
@@ -34,15 +29,15 @@ class SecretFacts:
 def of_secret(facts: SecretFacts) -> Finding:
     check, path = facts.check, facts.path
     if facts.missing:
-        hint = "put one line of visible characters there, readable for the gateway alone"
-        return fault(check, "secret_missing", f"there is no {path}", hint)
+        hint = "write the secret there as one line, readable only by the gateway"
+        return fault(check, "secret_missing", f"{path} does not exist", hint)
     if facts.mode & 0o006:
         hint = f"chmod o-rw {path}, then change the secret: it may have been read"
-        return fault(check, "secret_readable", f"{path} is open to everybody", hint)
+        return fault(check, "secret_readable", f"{path} is accessible to all users", hint)
     if facts.trouble:
-        hint = "one line of visible characters, another one for each client"
+        hint = "use one line of visible characters, and a different token for each client"
         return fault(check, "secret_invalid", facts.trouble, hint)
-    return ok(check, f"{path} is there, for those alone who need it")
+    return ok(check, f"{path} is valid and private")
 
 
 # ---- the tasks ------------------------------------------------------------------------------
@@ -50,9 +45,10 @@ def of_secret(facts: SecretFacts) -> Finding:
 
 @dataclass(frozen=True, slots=True)
 class TaskFacts:
-    """`error` is set when the database could not be read; `there` is false before the first start.
-    Of the tasks that have not ended, how many each client has; how long the agents' next messages
-    wait, by agent."""
+    """The database: open tasks per client, and the age of each agent's oldest delivery.
+
+    `error` is set if it cannot be read. `there` is false before the first start.
+    """
 
     error: CorralError | None = None
     there: bool = True
@@ -67,27 +63,27 @@ def of_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:
         yield fault("database", code, facts.error.message, facts.error.hint)
         return
     if not facts.there:
-        hint = "the first start makes it; if there was one, look at state_dir"
-        yield warning("database", "database_missing", "there are no tasks yet", hint)
+        hint = "the first start creates it; otherwise check GATEWAY_STATE_DIR"
+        yield warning("database", "database_missing", "the task database does not exist", hint)
         return
-    yield ok("database", "it is the gateway's, of this release, and can be read")
+    yield ok("database", "readable, with a supported schema")
     for client, count in facts.open_tasks.items():
-        yield _room(f"client {client}", count, limits.open_tasks_max, "tasks that have not ended")
-    yield _room("known tasks", facts.known, limits.tasks_max, "tasks that are known")
+        yield _room(f"client {client}", count, limits.open_tasks_max, "open tasks")
+    yield _room("known tasks", facts.known, limits.tasks_max, "stored tasks")
     for agent, seconds in facts.waiting_s.items():
         if seconds > WAITING_S:
-            text = f"a message for {agent} waits for {seconds:.0f} s"
-            hint = "it is kept; see what is found about redis and the service"
+            text = f"a message for {agent} has been unpublished for {seconds:.0f} s"
+            hint = "the message is safe; see the redis and service checks"
             yield warning(f"deliveries {agent}", "deliveries_wait", text, hint)
 
 
 def _room(check: str, count: int, most: int, what: str) -> Finding:
     text = f"{count} of {most} {what}"
     if count >= most:
-        hint = "new messages are refused; corral-gateway tasks shows which, and for how long"
+        hint = "new messages are refused; list the tasks with corral-gateway tasks"
         return fault(check, "tasks_full", text, hint)
     if count >= FULL_WARN_SHARE * most:
-        hint = "at the limit new messages are refused; does an agent not answer?"
+        hint = "at the limit new messages are refused; check for a stalled agent"
         return warning(check, "tasks_nearly_full", text, hint)
     return ok(check, text)
 
@@ -97,8 +93,7 @@ def _room(check: str, count: int, most: int, what: str) -> Finding:
 
 @dataclass(frozen=True, slots=True)
 class ServiceFacts:
-    """`trouble` when nobody answers at the socket; `legs` that are in trouble; `refused` are the
-    clients whose token in the file is not the one that the service knows."""
+    """The running service: a connection error, failing relays, and clients that get 401."""
 
     socket: str
     trouble: str = ""
@@ -108,16 +103,16 @@ class ServiceFacts:
 
 def of_service(facts: ServiceFacts) -> Iterator[Finding]:
     if facts.trouble:
-        hint = "start it: corral-gateway run; messages that were taken are kept"
-        text = f"nobody answers at {facts.socket}: {facts.trouble}"
+        hint = "start it: corral-gateway run; accepted messages are safe"
+        text = f"no response at {facts.socket}: {facts.trouble}"
         yield fault("service", "not_serving", text, hint)
         return
-    yield ok("service", f"it answers at {facts.socket}")
+    yield ok("service", f"responding at {facts.socket}")
     for leg, word in facts.legs.items():
-        hint = "it goes on by itself when that is over; see the checks of redis"
-        yield fault(f"leg {leg}", "leg_in_trouble", f"it pauses: {word}", hint)
+        hint = "it retries automatically; see the redis checks"
+        yield fault(f"leg {leg}", "leg_in_trouble", f"failing: {word}", hint)
     for client in facts.refused:
-        text = "the service does not know the token that is in the file"
+        text = "the running service rejects the token in the file"
         hint = "restart it: tokens are read at the start"
         yield fault(f"client {client}", "token_stale", text, hint)
 
@@ -127,7 +122,7 @@ def of_service(facts: ServiceFacts) -> Iterator[Finding]:
 
 @dataclass(frozen=True, slots=True)
 class RedisFacts:
-    """What one agent's identity met. `denied` are commands that it may not use."""
+    """The result of probing Redis as one agent's source. `denied` lists forbidden commands."""
 
     agent: str
     where: str
@@ -141,11 +136,11 @@ class RedisFacts:
 def of_redis(facts: RedisFacts) -> Iterator[Finding]:
     check = f"redis {facts.agent}"
     if facts.unreachable:
-        text = f"no answer at {facts.where}: {facts.unreachable}"
-        hint = "is it running, and is the gateway in its network namespace?"
+        text = f"cannot connect to {facts.where}: {facts.unreachable}"
+        hint = "check that Redis is running and reachable from the gateway's network namespace"
         yield fault(check, "redis_unreachable", text, hint)
     elif facts.unauthorized:
-        hint = "does the password_file hold the credential of this identity, of this server?"
+        hint = "check that password_file holds this identity's password on this server"
         yield fault(check, "redis_denied", f"{facts.where} refuses the credential", hint)
     elif facts.denied:
         text = f"the identity may not use {', '.join(facts.denied)}"
@@ -153,9 +148,9 @@ def of_redis(facts: RedisFacts) -> Iterator[Finding]:
         yield fault(check, "acl_wrong", text, hint)
     elif facts.full:
         hint = "raise maxmemory, or wait until the streams are trimmed; nothing is lost meanwhile"
-        yield fault(check, "redis_full", "the server takes nothing more (maxmemory)", hint)
+        yield fault(check, "redis_full", "Redis has reached maxmemory", hint)
     elif not facts.group:
-        hint = "the gateway makes it when it connects: is it running? Then see its log"
-        yield fault(check, "group_missing", "the outbox has no group of ours", hint)
+        hint = "the gateway creates it on connecting; start the gateway or check its log"
+        yield fault(check, "group_missing", "the outbox has no consumer group", hint)
     else:
-        yield ok(check, f"{facts.where} lets the identity do what it must, and has its group")
+        yield ok(check, f"{facts.where} allows the required commands and has the consumer group")

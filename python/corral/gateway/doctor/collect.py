@@ -1,4 +1,4 @@
-"""What `corral-gateway doctor` looks at."""
+"""Collect the facts that `corral-gateway doctor` checks."""
 
 import asyncio
 import contextlib
@@ -44,7 +44,7 @@ NOTHING: Final = "corral-gateway-doctor"  # a field that is not there
 
 
 async def examine(settings: GatewaySettings) -> list[Finding]:
-    """Everything, one finding at least for each check."""
+    """Run every check."""
     found = [of_secret(one) for one in await asyncio.to_thread(secrets, settings)]
     found += of_tasks(await tasks(settings), settings.limits)
     found += of_service(await service(settings))
@@ -57,7 +57,7 @@ async def examine(settings: GatewaySettings) -> list[Finding]:
 
 
 def secrets(settings: GatewaySettings) -> list[SecretFacts]:
-    """Blocks."""
+    """Inspect the token and password files. Blocks."""
     found, known = [], set[str]()
     for name, path in settings.clients.items():
         trouble = ""
@@ -136,8 +136,7 @@ async def service(settings: GatewaySettings) -> ServiceFacts:
 
 
 async def _knows(http: aiohttp.ClientSession, settings: GatewaySettings, client: str) -> bool:
-    """Whether the service takes the token that is in the file now. A file without one is no
-    question for it."""
+    """Whether the service accepts the token in the file. An unreadable file is reported earlier."""
     try:
         token = await asyncio.to_thread(tokens.one, client, settings.clients[client])
     except ConfigError:
@@ -152,7 +151,7 @@ async def _knows(http: aiohttp.ClientSession, settings: GatewaySettings, client:
 
 
 def probes(stream: Stream) -> dict[str, Sequence[str | int]]:
-    """Each verb of the identity as a command that is let through, and then does nothing."""
+    """Return each required command in a form that passes the ACL but has no effect."""
     inbox, outbox, sent = stream.inbox, stream.outbox, stream.sent
     return {
         "XADD": ("XADD", inbox, "NOMKSTREAM", "MAXLEN", "none", "*", "content", ""),
@@ -165,11 +164,12 @@ def probes(stream: Stream) -> dict[str, Sequence[str | int]]:
         "XGROUP CREATE": ("XGROUP CREATE", outbox, GROUP, "none"),
         "XACK": ("XACK", outbox, GROUP, "0-0"),
         "XTRIM": ("XTRIM", outbox, "MINID", "=", "0-0"),
+        **({"WAIT": ("WAIT", 0, 1)} if stream.server.min_replicas else {}),
     }
 
 
 async def redis_of(stream: Stream) -> RedisFacts:
-    where = stream.redis.where
+    where = stream.server.where
     try:
         async with asyncio.timeout(ASK_TIMEOUT_S):
             client = await connect(stream, timeout_s=ASK_TIMEOUT_S)
@@ -180,7 +180,7 @@ async def redis_of(stream: Stream) -> RedisFacts:
     except (RedisError, OSError, TimeoutError) as error:
         if isinstance(error.__cause__, AuthenticationError):
             return RedisFacts(stream.agent, where, unauthorized=True)
-        return RedisFacts(stream.agent, where, unreachable=type(error).__name__)
+        return RedisFacts(stream.agent, where, unreachable=str(error) or type(error).__name__)
     try:
         async with asyncio.timeout(ASK_TIMEOUT_S):
             return await _asked(client, stream)
@@ -203,5 +203,5 @@ async def _asked(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
             full = True
         except ResponseError as error:
             group = group and not str(error).startswith("NOGROUP")
-    where = stream.redis.where
+    where = stream.server.where
     return RedisFacts(stream.agent, where, denied=denied, full=full, group=group)

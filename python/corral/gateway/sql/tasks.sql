@@ -16,30 +16,53 @@ END AS full;
 -- name: task
 SELECT * FROM tasks WHERE task_id = :task_id;
 
+-- `attachments` is NULL where they exceed :inline_max_bytes.
 -- name: messages
-SELECT message_id, role, text, at_ms FROM messages WHERE task = :task ORDER BY id;
+SELECT m.message_id, m.role, m.text, m.at_ms,
+       CASE WHEN a.message IS NULL THEN x''
+            WHEN length(a.items) <= :inline_max_bytes THEN a.items END AS attachments
+FROM messages m LEFT JOIN attachments a ON a.message = m.id
+WHERE m.task = :task ORDER BY m.id;
+
+-- name: attachments
+SELECT a.items FROM messages m JOIN attachments a ON a.message = m.id
+WHERE m.task = :task AND m.role = :role AND m.message_id = :message_id;
+
+-- name: unscoped_channel
+SELECT 1 FROM unscoped_channels
+WHERE agent = :agent AND context_id = :context_id AND client = :client;
 
 -- name: insert_task
-INSERT INTO tasks (task_id, agent, client, context_id, state, generation, text,
+INSERT INTO tasks (task_id, agent, client, context_id, channel, state, generation, text,
                    created_at_ms, changed_at_ms)
-VALUES (:task_id, :agent, :client, :context_id, 'submitted', 1, '', :now_ms, :now_ms);
+VALUES (:task_id, :agent, :client, :context_id, :channel, 'submitted', 1, '', :now_ms, :now_ms);
 
 -- name: insert_message
-INSERT INTO messages (task, client, role, message_id, fingerprint, text, user, traceparent, at_ms)
-VALUES (:task, :client, :role, :message_id, :fingerprint, :text, :user, :traceparent, :now_ms);
+INSERT INTO messages (task, client, role, message_id, fingerprint, text, user, traceparent,
+                      approval, at_ms)
+VALUES (:task, :client, :role, :message_id, :fingerprint, :text, :user, :traceparent,
+        :approval, :now_ms);
+
+-- name: insert_attachments
+INSERT INTO attachments (message, items) VALUES (:message, :items);
 
 -- name: insert_delivery
 INSERT INTO deliveries (task, kind, message) VALUES (:task, :kind, :message);
 
 -- name: move
-UPDATE tasks SET state = :to, generation = generation + 1, text = :text, changed_at_ms = :now_ms
+UPDATE tasks SET state = :to, generation = generation + 1, text = :text, changed_at_ms = :now_ms,
+                 partial = '', approval = '', expires_at_ms = NULL
 WHERE id = :task AND state = :from AND generation = :generation;
+
+-- name: describe_state
+UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expires_at_ms
+WHERE id = :task;
 
 -- name: insert_late
 INSERT INTO late (task, state, at_ms) VALUES (:task, :state, :now_ms);
 
 -- name: deliveries
-SELECT d.id, d.kind, t.task_id, m.message_id, m.text, m.user, m.traceparent
+SELECT d.id, d.kind, t.task_id, m.message_id, m.text, m.user, m.traceparent, m.approval
 FROM deliveries d JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.id = d.message
 WHERE t.agent = :agent ORDER BY d.id LIMIT :count;
 
@@ -49,7 +72,8 @@ FROM deliveries d JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.id = d
 WHERE t.agent = :agent AND d.taken = 1;
 
 -- name: newest_message
-SELECT message_id FROM messages WHERE task = :task AND role = 'user' ORDER BY id DESC LIMIT 1;
+SELECT message_id, user FROM messages
+WHERE task = :task AND role = 'user' ORDER BY id DESC LIMIT 1;
 
 -- name: insert_answer
 INSERT INTO answers (agent, outbox_id, at_ms) VALUES (:agent, :outbox_id, :now_ms)
@@ -64,14 +88,14 @@ UPDATE deliveries SET taken = 1 WHERE id = :delivery;
 -- name: delete_untaken
 DELETE FROM deliveries WHERE task = :task AND kind = 'message' AND taken = 0;
 
--- The newest first; `before` is the row id of the page's token.
+-- Most recently updated first.
 -- name: list_tasks
 SELECT * FROM tasks
-WHERE client = :client AND agent = :agent AND id < :before
+WHERE client = :client AND agent = :agent AND (changed_at_ms, id) < (:before_ms, :before_id)
   AND (:context_id IS NULL OR context_id = :context_id)
   AND (:state IS NULL OR state = :state)
   AND changed_at_ms >= :since_ms
-ORDER BY id DESC LIMIT :count;
+ORDER BY changed_at_ms DESC, id DESC LIMIT :count;
 
 -- name: count_tasks
 SELECT count(*) AS total FROM tasks

@@ -5,6 +5,9 @@ WHERE state IN ('submitted', 'working', 'input-required')
   AND changed_at_ms <= CASE state WHEN 'input-required' THEN :input_before_ms ELSE :task_before_ms END
 ORDER BY changed_at_ms LIMIT :count;
 
+-- name: expired_approvals
+SELECT task_id FROM tasks WHERE expires_at_ms <= :now_ms LIMIT :count;
+
 -- name: mark_read
 UPDATE tasks SET read_at_ms = :now_ms
 WHERE task_id = :task_id AND read_at_ms IS NULL
@@ -16,10 +19,13 @@ SELECT id FROM tasks WHERE read_at_ms <= :before_ms AND cleared = 0 LIMIT :count
 -- name: clear_task
 UPDATE tasks SET text = '', cleared = 1 WHERE id = :task;
 
+-- name: delete_attachments
+DELETE FROM attachments WHERE message IN (SELECT id FROM messages WHERE task = :task);
+
 -- name: clear_messages
 UPDATE messages SET text = '' WHERE task = :task;
 
--- Not what the agent still has to get: a cancel outlives its task's end.
+-- A task is kept until its cancellation has been published.
 -- name: to_forget
 SELECT id FROM tasks
 WHERE state NOT IN ('submitted', 'working', 'input-required') AND changed_at_ms <= :before_ms
