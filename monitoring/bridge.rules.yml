@@ -8,14 +8,14 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: No bridge tells its metrics; mentions wait at the homeserver.
+          summary: No bridge is reporting metrics; mentions wait at the homeserver.
           runbook: docs/runbooks/bridge-down.md
 
       - alert: BridgeTransactionsRefused
         expr: increase(bridge_transactions_total{result=~"conflict|failed|m_missing_token|m_forbidden|m_too_large|m_not_json|m_bad_json|m_invalid_param"}[15m]) > 3
         labels: { severity: critical }
         annotations:
-          summary: The homeserver is refused again and again ({{ $labels.result }}); it delivers nothing more until that ends.
+          summary: The bridge keeps rejecting transactions ({{ $labels.result }}); later events are blocked.
           runbook: docs/runbooks/bridge-transactions-refused.md
 
       - alert: BridgeJobWaits
@@ -23,19 +23,19 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: A mention has stood at {{ $labels.state }} for five minutes.
+          summary: A job has been stalled in {{ $labels.state }} for five minutes.
           runbook: docs/runbooks/bridge-job-waits.md
 
       - alert: BridgeJobUnresolved
         expr: bridge_jobs_unresolved > 0
         labels: { severity: warning }
         annotations:
-          summary: '{{ $value }} mentions ended {{ $labels.state }}; a person must look.'
+          summary: '{{ $value }} mentions ended {{ $labels.state }}; review them.'
           runbook: docs/runbooks/bridge-job-unresolved.md
 
       - alert: BridgeQueueFull
         expr: increase(bridge_queue_full_total[15m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: Mentions are denied for want of room ({{ $labels.reason }}).
+          summary: Mentions are denied at a capacity limit ({{ $labels.reason }}).
           runbook: docs/runbooks/bridge-queue-full.md

@@ -16,7 +16,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: The leg {{ $labels.leg }} between the gateway and {{ $labels.agent }} does not work.
+          summary: The relay task {{ $labels.leg }} between the gateway and {{ $labels.agent }} is failing.
           runbook: docs/runbooks/gateway-leg.md
 
       - alert: GatewayDeliveryWaits
@@ -32,14 +32,14 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A task of {{ $labels.agent }} has not ended for half an hour.
+          summary: A task of {{ $labels.agent }} has been open for 30 minutes.
           runbook: docs/runbooks/gateway-task-old.md
 
       - alert: GatewayTasksOverdue
         expr: increase(gateway_overdue_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: Tasks ended because nothing came in time.
+          summary: Gateway tasks timed out.
           runbook: docs/runbooks/gateway-task-old.md
 
       - alert: GatewayClientFull
@@ -47,7 +47,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The client {{ $labels.client }} has as many open tasks as it may; its messages are refused.
+          summary: The client {{ $labels.client }} is at its open task limit; its messages are refused.
           runbook: docs/runbooks/gateway-full.md
 
       - alert: GatewayFull
@@ -55,7 +55,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: The gateway knows as many tasks as it may, and takes no message.
+          summary: The gateway is at its stored task limit and rejects new tasks.
           runbook: docs/runbooks/gateway-full.md
 
       - alert: GatewayNearlyFull
@@ -63,14 +63,14 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The gateway knows nine tenths of the tasks that it may.
+          summary: The gateway is at 90% of its stored task limit.
           runbook: docs/runbooks/gateway-full.md
 
       - alert: GatewayUnauthorized
         expr: increase(gateway_unauthorized_total[15m]) > 3
         labels: { severity: warning }
         annotations:
-          summary: Somebody calls the gateway again and again without the token of a client.
+          summary: The gateway keeps receiving requests without a valid token.
           runbook: docs/runbooks/gateway-unauthorized.md
 
       - alert: GatewayLogLarge

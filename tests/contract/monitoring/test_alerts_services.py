@@ -53,7 +53,7 @@ GATEWAY = Rules(
         ),
         "GatewayLegBroken": Case(
             WORKS, "1x120 0x120", "critical",
-            "The leg publish between the gateway and scout does not work.", "gateway-leg", LEG,
+            "The relay task publish between the gateway and scout is failing.", "gateway-leg", LEG,
         ),
         "GatewayDeliveryWaits": Case(
             DELIVERY, "60x120 61x120", "warning",
@@ -61,29 +61,29 @@ GATEWAY = Rules(
         ),
         "GatewayTaskUnanswered": Case(
             TASK, "1800x120 1801x120", "warning",
-            "A task of scout has not ended for half an hour.", "gateway-task-old", AGENT,
+            "A task of scout has been open for 30 minutes.", "gateway-task-old", AGENT,
         ),
         "GatewayTasksOverdue": Case(
             OVERDUE, "5x120 6x120", "warning",
-            "Tasks ended because nothing came in time.", "gateway-task-old",
+            "Gateway tasks timed out.", "gateway-task-old",
         ),
         "GatewayClientFull": Case(
             OPEN, "99x120 100x120", "warning",
-            "The client bridge has as many open tasks as it may; its messages are refused.",
+            "The client bridge is at its open task limit; its messages are refused.",
             "gateway-full", CLIENT,
         ),
         "GatewayFull": Case(
             KNOWN, "900x120 1000x120", "critical",
-            "The gateway knows as many tasks as it may, and takes no message.", "gateway-full",
+            "The gateway is at its stored task limit and rejects new tasks.", "gateway-full",
             also=frozenset({"GatewayNearlyFull"}),
         ),
         "GatewayNearlyFull": Case(
             KNOWN, "900x120 901x120", "warning",
-            "The gateway knows nine tenths of the tasks that it may.", "gateway-full",
+            "The gateway is at 90% of its stored task limit.", "gateway-full",
         ),
         "GatewayUnauthorized": Case(
             UNAUTHORIZED, RISES, "warning",
-            "Somebody calls the gateway again and again without the token of a client.",
+            "The gateway keeps receiving requests without a valid token.",
             "gateway-unauthorized",
         ),
         "GatewayLogLarge": Case(
@@ -120,26 +120,26 @@ BRIDGE = Rules(
     {
         "BridgeDown": Case(
             LAST, "7x120 stale", "critical",
-            "No bridge tells its metrics; mentions wait at the homeserver.", "bridge-down",
+            "No bridge is reporting metrics; mentions wait at the homeserver.", "bridge-down",
         ),
         "BridgeTransactionsRefused": Case(
             TRANSACTIONS, RISES, "critical",
-            "The homeserver is refused again and again (conflict); it delivers nothing more "
-            "until that ends.", "bridge-transactions-refused", REFUSED,
+            "The bridge keeps rejecting transactions (conflict); later events are blocked.",
+            "bridge-transactions-refused", REFUSED,
         ),
         "BridgeJobWaits": Case(
             oldest("pending"), "300x120 301x120", "warning",
-            "A mention has stood at pending for five minutes.", "bridge-job-waits",
+            "A job has been stalled in pending for five minutes.", "bridge-job-waits",
             {"state": "pending"},
         ),
         "BridgeJobUnresolved": Case(
             unresolved("ambiguous"), "0x120 2x120", "warning",
-            "2 mentions ended ambiguous; a person must look.", "bridge-job-unresolved",
+            "2 mentions ended ambiguous; review them.", "bridge-job-unresolved",
             {"state": "ambiguous"},
         ),
         "BridgeQueueFull": Case(
             QUEUE, "5x120 6x120", "warning",
-            "Mentions are denied for want of room (queue_room_capacity_rejected).",
+            "Mentions are denied at a capacity limit (queue_room_capacity_rejected).",
             "bridge-queue-full", DENIED,
         ),
     },
