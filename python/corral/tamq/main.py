@@ -15,7 +15,7 @@ from corral import __version__
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 from corral.core.findings import MARKS
 from corral.tamq import host_config
-from corral.tamq.cli import agents, messages, sessions
+from corral.tamq.cli import agents, messages, screen, sessions
 from corral.tamq.cli.connect import Place
 
 
@@ -222,7 +222,7 @@ def replay(context: click.Context, output: Output, file: Any) -> int:
     return 1 if report.refused else 0
 
 
-for _command in (*messages.COMMANDS, *sessions.COMMANDS, *agents.COMMANDS):
+for _command in (*messages.COMMANDS, *sessions.COMMANDS, *agents.COMMANDS, screen.screen):
     cli.add_command(_command)
 
 

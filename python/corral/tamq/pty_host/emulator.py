@@ -35,6 +35,7 @@ _SEQUENCE: Final = re.compile(
 )
 _UNFINISHED: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|[P\]X^_][^\x07\x1b\x9c]*\x1b?|[ -/]*)$")
 _CONTROL: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x1f\x7f-\x9f]")
+_TITLE: Final = re.compile(r"\x1b\][02];([^\x07\x1b\x9c]{0,1024})")
 _PIECES: Final = re.compile(r"(?=\x1b)")
 
 
@@ -59,6 +60,8 @@ class Emulator:
         unfinished = _UNFINISHED.search(text, max(0, len(text) - CARRY_MAX_CHARS))
         end = len(text) if unfinished is None else unfinished.start()
         self._carry = text[end:]
+        for title in _TITLE.findall(text, 0, end):
+            self._screen.set_title(title)
         for piece in _PIECES.split(_SEQUENCE.sub(_known, text[:end])):
             try:
                 self._stream.feed(piece)
@@ -73,7 +76,7 @@ class Emulator:
         screen = self._screen
         rows = tuple(_row(screen.buffer[row], screen.columns) for row in range(screen.lines))
         column = min(screen.cursor.x, screen.columns - 1)
-        return Screen(rows, screen.cursor.y, column, screen.columns)
+        return Screen(rows, screen.cursor.y, column, screen.columns, screen.title)
 
 
 def _known(found: re.Match[str]) -> str:

@@ -183,7 +183,9 @@ class Host:
                 return hostwire.injection_as_dict(injection)
             case "capture":
                 return {"lines": list(self._emulator.screen().texts)}
-        raise InvalidRequestError("op: must be readiness, inject or capture")
+            case "explain":
+                return await self._injector.explain()
+        raise InvalidRequestError("op: must be readiness, inject, capture or explain")
 
     async def _readiness(self, wake: Wake | None) -> Readiness:
         for before in self._earlier(wake):

@@ -3,6 +3,7 @@
 {"op": "readiness", "wake": {…} or null}    {"state", "reason", "pasted"}
 {"op": "inject", "wake": {…}}               {"outcome", "reason", "typed", "enters"}
 {"op": "capture"}                           {"lines": […]}
+{"op": "explain"}                           the result of `Injector.explain`
 """
 
 from collections.abc import Mapping

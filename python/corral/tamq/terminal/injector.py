@@ -46,6 +46,7 @@ from corral.tamq.terminal.view import View, look, shows_collapsed
 
 POLL_MS: Final = 50
 SEEN_MAX_MS: Final = 4_000  # from the paste until the composer shows it
+IDLE_MAX_MS: Final = 4_000  # from the paste until a turn that started meanwhile ends
 DRAINED_MAX_MS: Final = 2_500  # from an Enter until the composer is empty
 READ_MAX_MS: Final = 5_000  # from an Enter until the program has read a line that was echoed
 UNREAD_MAX: Final = 64  # attempts that are remembered for a daemon that did not record them
@@ -114,6 +115,24 @@ class Injector:
                 return self._judge(await self._port.sight(), wake)[0]
         except TimeoutError:
             return Readiness(Ready.UNREACHABLE, "look_timeout")
+
+    async def explain(self) -> dict[str, object]:
+        """Return the screen, its readiness and the evidence, as the JSON of `tamq screen`."""
+        sight = await self._port.sight()
+        readiness = self._judge(sight, None)[0]
+        screen, view = Screen((), 0, 0), View(readiness.state, readiness.reason)
+        if sight.screen is not None:
+            screen, view = sight.screen, see(sight, sight.screen, self._profile)
+        return {
+            "profile": self._profile.name,
+            "state": readiness.state,
+            "reason": readiness.reason,
+            "evidence": view.evidence,
+            "title": screen.title,
+            "cursor": [screen.row, screen.column],
+            "composer_rows": list(view.rows),
+            "lines": list(screen.texts),
+        }
 
     async def inject(self, wake: Wake) -> Injection:
         attempt = _Attempt(self._port, self._profile, self._clock, self._judge)
@@ -279,12 +298,14 @@ class _Attempt:
         if not self._profile.submits:
             return self._end(Outcome.INJECTED, "shown")
         for _ in range(ENTERS_MAX):
-            view = await self._view()
+            view = await self._view_when_idle(paste)
             if view is None:
                 return self._end(Outcome.UNKNOWN, "gone_after_paste")
             if not self._ours(view, paste):
                 # Somebody else typed or pressed Enter; or a question came up.
                 return self._not_ours(view, paste)
+            if view.working:  # a turn started after the paste, and Enter could cut it off
+                return self._end(Outcome.NOT_SUBMITTED, "working")
             try:
                 await self._port.enter()
             except NotWrittenError as error:
@@ -341,6 +362,14 @@ class _Attempt:
         if sight.hindrance is not None or sight.screen is None:
             return View(Ready.UNREACHABLE, "hindered")
         return see(sight, sight.screen, self._profile)
+
+    async def _view_when_idle(self, paste: Paste) -> View | None:
+        """Like `_view`, but wait a little for a turn to end while our text is in the composer."""
+        view = None
+        async for view in self._views(IDLE_MAX_MS):
+            if view is None or not view.working or not self._ours(view, paste):
+                break
+        return view
 
     async def _views(self, max_ms: int) -> AsyncIterator[View | None]:
         """What is shown from now on, every `POLL_MS`, for at most `max_ms`."""

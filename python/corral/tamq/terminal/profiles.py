@@ -1,11 +1,8 @@
-"""Profiles: what a program looks like when it can be written to, as regular expressions.
+"""Profiles: regular expressions that describe a program's composer, status line and title.
 
-The texts of `claude-code` are those of Claude Code from 2.1.29 (public screen recordings of
-February 2026) to 2.1.328 (November 2026), those of `codex` of the Codex CLI from its published
-rendering tests of 2025 to 0.171.0 (November 2026). The two last versions were tried as they are,
-on 2026-11-30, against a local server: ready, draft, working, menus, long and short pastes. A
-program that changes its looks makes messages wait with the reason `no_composer` or `draft`; it
-never makes them go astray.
+Agents indent the transcript, so a pattern for a status line is anchored at the left margin, where
+no message or answer can appear. If an agent changes its interface, messages wait with the reason
+`no_composer` or `draft`. Recorded screens are in tests/unit/tamq/terminal/screens.
 """
 
 import re
@@ -24,21 +21,18 @@ SUBMIT_DELAY_MAX_MS: Final = 2_000
 
 
 class Layout(StrEnum):
-    """Where the place to write is."""
+    """How to find the composer."""
 
     LINE = "line"  # the line with the cursor, behind a prompt
     BOX = "box"  # between the last two rules; its first line begins with the prompt
     TAIL = "tail"  # from the last line that begins with the prompt to the footer
+    CURSOR = "cursor"  # from the prompt above the cursor to the next rule or the last block of rows
+    GUTTER = "gutter"  # the rows above the last rule that all begin with the prompt, less the last
 
 
 @dataclass(frozen=True)
 class Profile:
-    """`prompt`, `rule` and `footer` are matched from the start of a line, the rest searched for.
-
-    `collapsed` recognises what a program shows instead of a long paste; its groups `lines` and
-    `chars` are compared with ours. `submits`: Enter is sent. `bracketed`: the program asks for
-    bracketed paste whenever its composer is there, where the terminal cannot be asked.
-    """
+    """The keys are documented in docs/reference/tamq-terminals.md."""
 
     name: str
     layout: Layout
@@ -51,9 +45,17 @@ class Profile:
     submits: bool = True
     bracketed: bool = False
     submit_delay_ms: int = 300
+    busy_footer: re.Pattern[str] | None = None
+    title_busy: re.Pattern[str] | None = None
+    title_dialog: re.Pattern[str] | None = None
+    placeholder: re.Pattern[str] | None = None
+    scrolled: re.Pattern[str] | None = None
 
 
 _CHOICE: Final = r"^\s*[❯›>]\s*\d+[.)]\s"  # the selected line of a menu
+_SPINNER: Final = r"[\u2801-\u28ff◐◓◑◒]"
+_RULE: Final = re.compile(r"[─━]{10,}|[─━]+ .* [─━]+$")  # with or without a label in it
+_INTERRUPT_HINT: Final = r"(?:^ +|· )esc to interrupt(?=$|  | ·)"
 
 SHELL: Final = Profile(
     name="shell",
@@ -73,10 +75,14 @@ CLAUDE_CODE: Final = Profile(
     name="claude-code",
     layout=Layout.BOX,
     prompt=re.compile(r"[❯>](?:\s|$)"),
-    rule=re.compile(r"[─━]{10,}$"),
-    busy=re.compile(r"\besc to interrupt\b|^\s?[·✢✳✶✻✽∗*] \S+…", re.IGNORECASE | re.MULTILINE),
+    rule=_RULE,
+    scrolled=re.compile(r"↑ ?\d+"),
+    title_busy=re.compile(f"^{_SPINNER} "),
+    busy=re.compile(r"^ ?[·✢✳✶✻✽∗*] \S[^·\n]*…", re.MULTILINE),
+    busy_footer=re.compile(_INTERRUPT_HINT, re.MULTILINE),
     dialog=re.compile(
-        rf"{_CHOICE}|\bDo you want to\b|\bEsc to (?:cancel|exit|go back)\b|\bEnter to \w+",
+        rf"{_CHOICE}|\bDo you want to\b|\b[Ee]sc to (?:cancel|exit|go back|decline)\b"
+        r"|\bEnter to \w+|\benter to (?:confirm|select|continue)\b",
         re.MULTILINE,
     ),
     collapsed=re.compile(r"\[Pasted text #\d+(?: \+(?P<lines>\d+) lines?)?\]"),
@@ -91,17 +97,55 @@ CODEX: Final = Profile(
         r"\s+(?!\[end of TAMQ)\S?.*(?:\? for shortcuts| · |context left|% left|⏎ send|newline"
         r"|\b(?:esc|tab|f\d+|enter|ctrl \+ \w) to |⌃|ctrl\+|\besc (?:close|back)\b)"
     ),
-    busy=re.compile(r"\besc to interrupt\b", re.IGNORECASE),
+    rule=_RULE,
+    scrolled=re.compile("↑$"),
+    title_busy=re.compile(f"^{_SPINNER} "),
+    title_dialog=re.compile(r"^\[ . \] Action Required"),
+    busy=re.compile(
+        r"^ ?[^\s›▌].* \(\d+[hms][^()\n]*[Ee]sc to interrupt\)(?![\s\S]*Worked for)", re.MULTILINE
+    ),
+    # Hints count only in the last row: the status line above it quotes the first message.
+    busy_footer=re.compile(rf"{_INTERRUPT_HINT}.*\Z", re.MULTILINE),
     dialog=re.compile(
-        rf"{_CHOICE}|\bPress enter to \w+|\benter to (?:submit|select|confirm)\b"
-        r"|\besc to (?:cancel|go back|dismiss)\b",
+        rf"{_CHOICE}|\b(?:Press enter to \w+|enter to (?:submit|select|confirm)"
+        r"|esc to (?:cancel|go back|dismiss))\b.*\Z",
         re.IGNORECASE | re.MULTILINE,
     ),
     collapsed=re.compile(r"\[Pasted Content (?P<chars>\d+) chars\](?: #\d+)?"),
     bracketed=True,
 )
+GEMINI: Final = Profile(
+    name="gemini",
+    layout=Layout.CURSOR,
+    prompt=re.compile(r" ?[>*](?:\s|$)"),
+    rule=re.compile(r"[─▀▄]{10,}|[╭╰]─"),
+    placeholder=re.compile("Type your message or|Press '.+' for [A-Z]+ mode"),
+    title_busy=re.compile("^[✦⏲] "),
+    title_dialog=re.compile("^✋ "),
+    busy=re.compile(f"^ {_SPINNER} .*", re.MULTILINE),
+    dialog=re.compile(r"^ ?│ +● +\d+\. |\(Press Esc to close\)", re.MULTILINE),
+    collapsed=re.compile(
+        r"\[Pasted Text: (?:(?P<lines>\d+) lines|(?P<chars>\d+) chars)(?: #\d+)?\]"
+    ),
+    bracketed=True,
+)
+OPENCODE: Final = Profile(
+    name="opencode",
+    layout=Layout.GUTTER,
+    prompt=re.compile(r" *┃"),
+    rule=re.compile(r" *╹▀{10,}"),
+    placeholder=re.compile(r"Ask anything(?:…|\.\.\.)"),
+    busy_footer=re.compile(r"\besc (?:again to )?interrupt\b|[■⬝]{8}"),
+    dialog=re.compile(
+        r"△ Permission required|┃  Shell\b|\bexit shell mode\b|\w {8,}esc(?:$|  )", re.MULTILINE
+    ),
+    collapsed=re.compile(r"\[Pasted ~(?P<lines>\d+) lines\]"),
+    bracketed=True,
+)
+# An operator's file may use the other names: it could do so before they were built in.
+_RESERVED: Final = frozenset(one.name for one in (SHELL, PLAIN, CLAUDE_CODE, CODEX))
 BUILT_IN: Final[Mapping[str, Profile]] = {
-    one.name: one for one in (SHELL, PLAIN, CLAUDE_CODE, CODEX)
+    one.name: one for one in (SHELL, PLAIN, CLAUDE_CODE, CODEX, GEMINI, OPENCODE)
 }
 
 
@@ -110,6 +154,8 @@ _PROGRAMS: Final[Mapping[str, str]] = {
     **dict.fromkeys(_SHELLS, SHELL.name),
     "claude": CLAUDE_CODE.name,
     "codex": CODEX.name,
+    "gemini": GEMINI.name,
+    "opencode": OPENCODE.name,
 }
 
 
@@ -134,20 +180,20 @@ def load(path: Path) -> dict[str, Profile]:
 
 def parse(name: str, table: object) -> Profile:
     """A profile from its table. `ConfigError` names the key."""
-    if name in BUILT_IN:
+    if name in _RESERVED:
         raise ConfigError(f"{name}: is a built-in profile", hint="give yours another name")
     if not isinstance(table, Mapping):
         raise ConfigError(f"{name}: must be a table")
     known = {field.name for field in fields(Profile)} - {"name"}
     for key in sorted(set(table) - known):
-        raise ConfigError(f"{name}.{key}: unknown key", hint=f"there are: {', '.join(known)}")
+        raise ConfigError(f"{name}.{key}: unknown key", hint=f"use {', '.join(sorted(known))}")
     for key in ("layout", "prompt"):
         if key not in table:
             raise ConfigError(f"{name}.{key}: is missing")
     given: dict[str, Any] = {key: _value(name, key, table[key]) for key in table}
     profile = Profile(name=name, **given)
-    if profile.layout is Layout.BOX and profile.rule is None:
-        raise ConfigError(f"{name}.rule: is missing", hint="the layout box needs it")
+    if profile.layout in {Layout.BOX, Layout.GUTTER} and profile.rule is None:
+        raise ConfigError(f"{name}.rule: is missing", hint=f"the layout {profile.layout} needs it")
     return profile
 
 

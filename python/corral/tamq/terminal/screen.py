@@ -46,6 +46,7 @@ class Screen:
     row: int
     column: int
     columns: int = 80
+    title: str = ""
 
     @property
     def texts(self) -> tuple[str, ...]:
@@ -58,10 +59,12 @@ class Screen:
         return max([*written, self.row])
 
 
-def from_rows(rows: Iterable[str], row: int, column: int, columns: int = 80) -> Screen:
+def from_rows(
+    rows: Iterable[str], row: int, column: int, columns: int = 80, title: str = ""
+) -> Screen:
     """From rows with SGR escapes, as `tmux capture-pane -e` prints them."""
     looks = _Looks()
-    return Screen(tuple(looks.line(one) for one in rows), row, column, columns)
+    return Screen(tuple(looks.line(one) for one in rows), row, column, columns, title)
 
 
 class _Looks:

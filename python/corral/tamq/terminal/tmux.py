@@ -43,6 +43,7 @@ _FIELDS: Final = (
     "cursor_y",
     "pane_width",
     "bracket_paste_flag",  # tmux 3.6 and later; empty before
+    "pane_title",  # last, because it may contain the separator
 )
 _FORMAT: Final = "|".join(f"#{{{name}}}" for name in _FIELDS)
 _REFUSED: Final = "corral-refused"
@@ -116,7 +117,7 @@ class TmuxPort(Port):
         if answer.status != 0:
             return _failed(answer, self._address)
         head, _, rows = answer.output.partition("\n")
-        pane_state = dict(zip(_FIELDS, head.split("|"), strict=True))
+        pane_state = dict(zip(_FIELDS, head.split("|", len(_FIELDS) - 1), strict=True))
         tty = process.terminal_at(pane_state["pane_tty"])
         hindrance = self._hindrance(pane_state, target, None if tty is None else tty.device)
         column, row, columns = (
@@ -124,7 +125,9 @@ class TmuxPort(Port):
         )
         return Sight(
             hindrance,
-            from_rows(rows.removesuffix("\n").split("\n"), row, column, columns),
+            from_rows(
+                rows.removesuffix("\n").split("\n"), row, column, columns, pane_state["pane_title"]
+            ),
             {"1": True, "0": False}.get(pane_state["bracket_paste_flag"]),
             None if tty is None else tty.mode,
             0 if tty is None else tty.unread,

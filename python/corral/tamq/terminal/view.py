@@ -1,18 +1,21 @@
-"""What a screen means under a profile. Pure: a screen in, a verdict out.
+"""Decide from a screen and its title whether a program can accept a message. Pure: no I/O.
 
-| the screen shows                                  | state  | reason        |
-| ------------------------------------------------- | ------ | ------------- |
-| an empty composer, or only its hint               | ready  | `ready`       |
-| text in the composer                              | draft  | `draft`       |
-| a menu, a question, a request for permission      | dialog | `dialog`      |
-| an empty composer, and the program is at work     | busy   | `working`     |
-| no composer (of `shell`: no prompt at the cursor) | busy   | `no_composer` |
+| the screen shows                              | state  | reason        |
+| --------------------------------------------- | ------ | ------------- |
+| an empty composer, or only its placeholder    | ready  | `ready`       |
+| text in the composer                          | draft  | `draft`       |
+| a menu, a question or a permission request    | dialog | `dialog`      |
+| an empty composer while the agent works       | busy   | `working`     |
+| no composer, or no shell prompt at the cursor | busy   | `no_composer` |
+
+The title can only make a message wait. Writing always requires an empty composer on the screen.
 """
 
-import itertools
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from corral.tamq.terminal import composer
 from corral.tamq.terminal.base import Ready
 from corral.tamq.terminal.profiles import Layout, Profile
 from corral.tamq.terminal.screen import Line, Screen
@@ -20,31 +23,26 @@ from corral.tamq.terminal.text import Paste, is_rendering, squeeze
 
 # Blanks between the cursor and what a shell shows at the right edge (zsh's RPROMPT).
 RIGHT_PROMPT_GAP = 4
-BOX_FOOTER_MAX_LINES = 16  # below the box of a composer: hints, menus, a status line
+BOX_FOOTER_MAX_LINES = composer.BOX_FOOTER_MAX_LINES
 WORKING_LINES = 24  # above the composer: what it is doing, a plan, messages that wait
 
 
 @dataclass(frozen=True)
 class View:
-    """`texts`: what may be the composer's text, squeezed, the likeliest first.
-
-    `tall`: the composer may be taller than what is seen of it. `working`: the program is at work.
-    `all`: the whole screen, squeezed. `typed`: the text, where it is known in which row it begins.
-    `unread`: the kernel echoed a line that the program has not read. `covers`: the kernel may hold
-    a line above, behind which the program printed something. `filled`: without a composer, all that
-    is above the footer: of one that is taller than the screen nothing else is left.
-    """
+    """The reading of one screen. All texts are squeezed."""
 
     state: Ready
     reason: str
-    texts: tuple[str, ...] = ()
-    tall: bool = False
-    working: bool = False
-    typed: str | None = None
-    all: str = ""
-    unread: bool = False
-    covers: bool = False
-    filled: str = ""
+    texts: tuple[str, ...] = ()  # candidates for the composer's text, most likely first
+    tall: bool = False  # the start of the composer may be out of sight
+    working: bool = False  # the agent is in a turn
+    typed: str | None = None  # the typed text, if its first row is known
+    all: str = ""  # the whole screen
+    unread: bool = False  # the kernel echoed a line that the program has not read
+    covers: bool = False  # output may have hidden a line that the kernel still holds
+    filled: str = ""  # without a composer: everything above the footer
+    rows: range = range(0)  # where the composer is
+    evidence: str = ""  # the pattern that matched; it quotes the screen, so never log it
 
     def shows(self, paste: Paste) -> bool:
         """Whether the composer holds exactly this text, or as much of its end as can be seen."""
@@ -77,10 +75,14 @@ def look(screen: Screen, profile: Profile, *, echoed: bool = False) -> View:
     `echoed`: the kernel shows what is typed, in one line, until the program reads it.
     """
     if profile.layout is Layout.LINE:
-        return _line(screen, profile, echoed=echoed)
-    readers = {Layout.BOX: _box, Layout.TAIL: _tail}
-    view = View(*readers[profile.layout](screen, profile), all=squeeze("".join(screen.texts)))
-    return replace(view, filled=_filled(screen, profile)) if view.reason == "no_composer" else view
+        return replace(
+            _line(screen, profile, echoed=echoed), rows=range(screen.row, screen.row + 1)
+        )
+    found = composer.find(screen, profile)
+    view = _in_composer(screen, profile, found) if found else _without_composer(screen, profile)
+    if asks := _match(profile, "title_dialog", [screen.title]):
+        view = replace(view, state=Ready.DIALOG, reason="dialog", working=True, evidence=asks)
+    return replace(view, all=squeeze("".join(screen.texts)))
 
 
 def shows_collapsed(view: View, paste: Paste, profile: Profile) -> bool:
@@ -94,7 +96,8 @@ def shows_collapsed(view: View, paste: Paste, profile: Profile) -> bool:
             continue
         counts = {key: int(value) for key, value in found.groupdict().items() if value}
         lines_agree = counts.get("lines", paste.lines - 1) in {paste.lines - 1, paste.lines}
-        if lines_agree and counts.get("chars", len(paste.text)) == len(paste.text):
+        lengths = {len(paste.text), len(paste.text.encode("utf-16-le")) // 2}  # as in JavaScript
+        if lines_agree and counts.get("chars", len(paste.text)) in lengths:
             return True
     return False
 
@@ -103,9 +106,6 @@ def squeeze_pattern(profile: Profile) -> "re.Pattern[str]":
     """The pattern of a collapsed paste, for text without blanks."""
     assert profile.collapsed is not None  # noqa: S101  the caller asked
     return re.compile(profile.collapsed.pattern.replace(" ", ""))
-
-
-_Found = tuple[Ready, str, tuple[str, ...], bool, bool]
 
 
 # ---- the line with the cursor ---------------------------------------------------------------
@@ -185,102 +185,56 @@ def _at_cursor(screen: Screen, profile: Profile) -> tuple[Ready, str]:
     return Ready.READY, "ready"
 
 
-# ---- a box between two rules ----------------------------------------------------------------
+# ---- full-screen agents ---------------------------------------------------------------------
 
 
-def _box(screen: Screen, profile: Profile) -> _Found:
-    assert profile.rule is not None  # noqa: S101  `parse` saw to it
-    rules = [row for row, text in enumerate(screen.texts) if profile.rule.match(text)]
-    for top, bottom in reversed(list(itertools.pairwise(rules))):
-        inside = screen.lines[top + 1 : bottom]
-        if inside and profile.prompt.match(inside[0].text):
-            return _in_box(screen, profile, top, bottom)
-    return _without_composer(screen, profile)
+def _in_composer(screen: Screen, profile: Profile, found: composer.Composer) -> View:
+    rows = found.rows
+    working = _working(screen, profile, rows)
+    view = View(
+        Ready.READY, "ready", (found.text,), found.tall, bool(working), rows=rows, evidence=working
+    )
+    if profile.layout is Layout.TAIL:  # a menu's selected row looks like a prompt
+        if asks := _match(profile, "dialog", screen.texts[rows.start :]):
+            return replace(view, state=Ready.DIALOG, reason="dialog", evidence=asks)
+    elif asks := _match(profile, "dialog", screen.texts[rows.stop :]):
+        return View(Ready.DIALOG, "dialog", rows=rows, evidence=asks)
+    if found.text or found.scrolled:
+        return replace(view, state=Ready.DRAFT, reason="draft")
+    return replace(view, state=Ready.BUSY, reason="working") if working else view
 
 
-def _in_box(screen: Screen, profile: Profile, top: int, bottom: int) -> _Found:
-    below = screen.texts[bottom + 1 :]
-    if _matches(profile.dialog, below):
-        return Ready.DIALOG, "dialog", (), False, False
-    if len([text for text in below if text]) > BOX_FOOTER_MAX_LINES:
-        return Ready.BUSY, "no_composer", (), False, False
-    text, hint = _inside(screen.lines[top + 1 : bottom], profile)
-    working = _matches(profile.busy, (*screen.texts[max(0, top - WORKING_LINES) : top], *below))
-    if text and not hint:
-        return Ready.DRAFT, "draft", (text,), False, working
-    if working:
-        return Ready.BUSY, "working", ("",), False, True
-    return Ready.READY, "ready", ("",), False, False
+def _working(screen: Screen, profile: Profile, rows: range) -> str:
+    """Return the evidence that the agent is in a turn, or ""."""
+    above = screen.lines[max(0, rows.start - WORKING_LINES) : rows.start]
+    below = screen.texts[rows.stop :]
+    if profile.busy_footer is None:
+        near = [*(one.text for one in above), *(below if profile.layout is Layout.BOX else ())]
+    else:  # a faint bullet before normal text starts an answer, whatever that says
+        near = [one.text for one in above if one.faint != {0, 1}]
+    return (
+        _match(profile, "title_busy", [screen.title])
+        or _match(profile, "busy_footer", below)
+        or _match(profile, "busy", near)
+    )
 
 
-# ---- from the last prompt to the footer -----------------------------------------------------
-
-
-def _tail(screen: Screen, profile: Profile) -> _Found:
-    rows = screen.texts
-    starts = [row for row, text in enumerate(rows) if profile.prompt.match(text)]
-    if not starts:
-        return _without_composer(screen, profile)
-    top = starts[-1]
-    bottom = len(rows) - 1
-    while bottom > top and (not rows[bottom] or _is_footer(profile, rows[bottom])):
-        bottom -= 1
-    text, hint = _inside(screen.lines[top : bottom + 1], profile)
-    tall = top == 0 or 3 * (bottom + 1 - top) >= len(rows)
-    texts = (text,) if text and not hint else ("",)
-    working = _matches(profile.busy, rows[max(0, top - WORKING_LINES) : top])
-    if _matches(profile.dialog, rows[top:]):
-        return Ready.DIALOG, "dialog", texts, tall, working
-    if text and not hint:
-        return Ready.DRAFT, "draft", texts, tall, working
-    if working:
-        return Ready.BUSY, "working", texts, False, True
-    return Ready.READY, "ready", texts, False, False
-
-
-def _is_footer(profile: Profile, row: str) -> bool:
-    return profile.footer is not None and profile.footer.match(row) is not None
-
-
-# ---- both -----------------------------------------------------------------------------------
-
-
-def _inside(lines: tuple[Line, ...], profile: Profile) -> tuple[str, bool]:
-    """The text behind the prompt, squeezed; and whether it is only the program's own hint.
-
-    A hint is faint; the cursor may stand, reversed, on its first letter.
-    """
-    found = profile.prompt.match(lines[0].text)
-    start = found.end() if found is not None else 0
-    text = squeeze(lines[0].text[start:] + "".join(one.text for one in lines[1:]))
-    loud = faint = 0
-    for number, one in enumerate(lines):
-        for at, letter in enumerate(one.text):
-            if letter.isspace() or (number == 0 and at < start):
-                continue
-            if at in one.faint:
-                faint += 1
-            elif not (number == 0 and at == start and at in one.reverse):
-                loud += 1
-    return text, not loud and faint > 0
-
-
-def _filled(screen: Screen, profile: Profile) -> str:
-    """What is above the last rule or the footer; nothing while the program works."""
-    rows, bottom = screen.texts, len(screen.texts)
+def _without_composer(screen: Screen, profile: Profile) -> View:
+    if asks := _match(profile, "dialog", screen.texts):
+        return View(Ready.DIALOG, "dialog", evidence=asks)
+    # A composer taller than the screen fills everything above the last rule or the footer.
+    rows, end = screen.texts, len(screen.texts)
     if profile.rule is not None:
-        bottom = max((at for at, row in enumerate(rows) if profile.rule.match(row)), default=bottom)
-    while bottom and (not rows[bottom - 1] or _is_footer(profile, rows[bottom - 1])):
-        bottom -= 1
-    below = rows[bottom:]
-    return "" if _matches(profile.busy, below) else squeeze("".join(rows[:bottom]))
+        end = max((at for at, row in enumerate(rows) if profile.rule.match(row)), default=end)
+    while end and (not rows[end - 1] or (profile.footer and profile.footer.match(rows[end - 1]))):
+        end -= 1
+    working = _working(screen, profile, range(end)) or _match(profile, "busy", rows[end:])
+    filled = "" if working else squeeze("".join(rows[:end]))
+    return View(Ready.BUSY, "no_composer", filled=filled, evidence=working)
 
 
-def _without_composer(screen: Screen, profile: Profile) -> _Found:
-    if _matches(profile.dialog, screen.texts):
-        return Ready.DIALOG, "dialog", (), False, False
-    return Ready.BUSY, "no_composer", (), False, False
-
-
-def _matches(pattern: "re.Pattern[str] | None", rows: tuple[str, ...]) -> bool:
-    return pattern is not None and pattern.search("\n".join(rows)) is not None
+def _match(profile: Profile, key: str, rows: Sequence[str]) -> str:
+    """Search the rows for one of the profile's patterns. Describe the match, or return ""."""
+    pattern: re.Pattern[str] | None = getattr(profile, key)
+    found = pattern.search("\n".join(rows).rstrip()) if pattern else None
+    return f"the pattern {key} matches {found[0].strip()!r}" if found else ""

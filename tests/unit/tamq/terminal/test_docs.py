@@ -10,7 +10,14 @@ from corral.tamq.terminal.profiles import BUILT_IN
 FOLDER = Path(package.__file__).parent
 PAGE = Path(__file__).resolve().parents[4] / "docs" / "reference" / "tamq-terminals.md"
 # What makes an answer, and where its reason stands among the arguments.
-MAKERS = {"Readiness": 1, "Injection": 1, "_end": 1, "_hindered": 1, "NotWrittenError": 0}
+MAKERS = {
+    "Readiness": 1,
+    "Injection": 1,
+    "View": 1,
+    "_end": 1,
+    "_hindered": 1,
+    "NotWrittenError": 0,
+}
 STATES = {"READY", "BUSY", "DRAFT", "DIALOG"}
 # Only seen from inside: it never leaves an attempt.
 INTERNAL = {"hindered"}

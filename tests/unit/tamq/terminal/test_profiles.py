@@ -25,7 +25,7 @@ submit_delay_ms = 2000
 
 
 def test_the_built_in_ones() -> None:
-    assert sorted(BUILT_IN) == ["claude-code", "codex", "plain", "shell"]
+    assert sorted(BUILT_IN) == ["claude-code", "codex", "gemini", "opencode", "plain", "shell"]
     assert not BUILT_IN["shell"].submits
 
 

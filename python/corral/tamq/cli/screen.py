@@ -1,0 +1,101 @@
+"""`tamq screen`: show how TAMQ reads a session's screen."""
+
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from corral.core.cli import Output, json_option
+from corral.core.text import without_control
+from corral.tamq.cli import completion
+from corral.tamq.cli.connect import Place
+from corral.tamq.client import Client
+from corral.tamq.errors import (
+    AmbiguousEndpointError,
+    InvalidRequestError,
+    NotFoundError,
+    UnavailableTamqError,
+)
+
+_MEANINGS: Final = {
+    "ready": "the composer is empty and nothing shows a running turn",
+    "working": "the agent is in a turn",
+    "draft": "the rows marked > contain text; submit or clear it",
+    "dialog": "a menu or a question is open; answer it",
+    "no_composer": "the profile finds no composer; check that it is the right one",
+    "copy_mode": "tmux is in copy mode; leave it",
+    "other_program": "another program is in the foreground",
+    "unread_input": "the program is not reading its input",
+}
+
+
+@click.command()
+@click.argument("endpoint_id", required=False, shell_complete=completion.endpoints)
+@click.option(
+    "--repo", metavar="NAME", help="Select the session by repository.",
+    shell_complete=completion.repos,
+)  # fmt: skip
+@json_option
+@click.pass_obj
+@click.pass_context
+def screen(
+    context: click.Context, output: Output, endpoint_id: str | None, repo: str | None
+) -> None:
+    """Show how TAMQ reads a session's screen.
+
+    Prints the screen with the composer's rows marked, then the readiness and its cause. Nothing is
+    typed. ENDPOINT_ID is needed only if there are several sessions.
+
+    \b
+    Example:
+      tamq screen --repo shop
+    """
+    sessions = Place.of(context).endpoints(repo)
+    matches = [one for one in sessions if endpoint_id in {None, one["endpoint_id"]}]
+    if not matches:
+        raise NotFoundError("no such live session", hint="see 'tamq endpoints'")
+    if len(matches) > 1:
+        raise AmbiguousEndpointError(
+            f"{len(matches)} live sessions match", hint="pass an id from 'tamq endpoints'"
+        )
+    reading = _read(matches[0])
+    output.show(reading, "\n".join(map(without_control, _lines(reading))))
+
+
+def _read(session: dict[str, Any]) -> dict[str, Any]:
+    import asyncio
+
+    from corral.core.settings import load
+    from corral.tamq.delivery.open_terminal import Sessions
+    from corral.tamq.settings import TamqSettings
+    from corral.tamq.terminal import address, process
+    from corral.tamq.terminal.base import TmuxAddress
+    from corral.tamq.terminal.injector import Injector
+    from corral.tamq.terminal.tmux import TmuxPort
+
+    where = address.of_boot(address.parse(session["terminal"]), process.boot_id())
+    if isinstance(where, TmuxAddress):
+        profile = Sessions(load(TamqSettings).profiles).profile(session["profile"])
+        return asyncio.run(Injector(TmuxPort(where), profile).explain())
+    try:
+        return Client(Path(where.socket)).request({"op": "explain"})
+    except InvalidRequestError:
+        raise UnavailableTamqError(
+            "the session runs under an older 'tamq run'", hint="restart the session"
+        ) from None
+
+
+def _lines(reading: dict[str, Any]) -> list[str]:
+    lines = [
+        f"{row:3} {'>' if row in reading['composer_rows'] else '|'} {text}".rstrip()
+        for row, text in enumerate(reading["lines"])
+    ]
+    why = "; ".join(filter(None, [_MEANINGS.get(reading["reason"]), reading["evidence"]]))
+    return [
+        *lines,
+        f"profile: {reading['profile']}",
+        f"title:   {reading['title']}",
+        "cursor:  row {}, column {}".format(*reading["cursor"]),
+        f"state:   {reading['state']} ({reading['reason']})",
+        f"why:     {why or 'see docs/reference/tamq-terminals.md'}",
+    ]

@@ -1,0 +1,133 @@
+"""Locate the composer, an agent's input field, on a full-screen interface. Pure: no I/O."""
+
+import itertools
+import re
+from dataclasses import dataclass, replace
+from typing import Final
+
+from corral.tamq.terminal.profiles import Layout, Profile
+from corral.tamq.terminal.screen import Line, Screen
+from corral.tamq.terminal.text import squeeze
+
+BOX_FOOTER_MAX_LINES: Final = 16  # hints, menus and a status line; a box above more is transcript
+
+
+@dataclass(frozen=True)
+class Composer:
+    """`text` is squeezed, without prompt, border or placeholder.
+
+    `scrolled`: the agent shows that text is hidden above. `tall`: some may be.
+    """
+
+    rows: range
+    text: str
+    scrolled: bool = False
+    tall: bool = False
+
+
+def find(screen: Screen, profile: Profile) -> Composer | None:
+    """Return the composer, or `None` if none is visible. Not for the layout `line`."""
+    finders = {Layout.BOX: _box, Layout.TAIL: _tail, Layout.CURSOR: _cursor, Layout.GUTTER: _gutter}
+    return finders[profile.layout](screen, profile)
+
+
+def _box(screen: Screen, profile: Profile) -> Composer | None:
+    texts = screen.texts
+    for above, below in reversed(list(itertools.pairwise(_rows(profile.rule, screen)))):
+        rows = range(above + 1, below)
+        if sum(map(bool, texts[below + 1 :])) > BOX_FOOTER_MAX_LINES:
+            break
+        if rows and profile.scrolled is not None and profile.scrolled.search(texts[above]):
+            return replace(_read(screen, profile, rows), scrolled=True, tall=True)
+        if rows and profile.prompt.match(texts[rows.start]):
+            return _read(screen, profile, rows)
+    return None
+
+
+def _tail(screen: Screen, profile: Profile) -> Composer | None:
+    top = max(_rows(profile.prompt, screen), default=None)
+    if top is None:
+        return None
+    rules, footers = _rows(profile.rule, screen), _rows(profile.footer, screen)
+    block = _last_block(screen)
+    if top - 1 in rules and rules[-1] > top:
+        end = min(row for row in rules if row > top)
+    elif top <= screen.row < block.start and any(row in block for row in footers):
+        end = block.start - 1  # a status line wraps, so not all of its rows look like a footer
+    else:
+        end = len(screen.lines)
+        while end > top + 1 and (not screen.lines[end - 1].text or end - 1 in footers):
+            end -= 1
+    return _read_growing(screen, profile, range(top, end))
+
+
+def _cursor(screen: Screen, profile: Profile) -> Composer | None:
+    top = max((row for row in _rows(profile.prompt, screen) if row <= screen.row), default=None)
+    if top is None:
+        return None
+    block = _last_block(screen)
+    end = block.start - 1 if screen.row < block.start else block.stop
+    rows = range(top, min((row for row in _rows(profile.rule, screen) if row > top), default=end))
+    return _read_growing(screen, profile, rows) if screen.row in rows else None
+
+
+def _gutter(screen: Screen, profile: Profile) -> Composer | None:
+    below = max(_rows(profile.rule, screen), default=0)
+    barred, top = _rows(profile.prompt, screen), below
+    while top - 1 in barred:
+        top -= 1
+    rows = range(top, below - 1)  # the last barred row names the mode and the model
+    rule = profile.rule.match(screen.lines[below].text) if profile.rule else None
+    if rule is None or screen.row not in rows:
+        return None
+    # A sidebar may begin where the rule ends.
+    cropped = tuple(replace(one, text=one.text[: one.index(rule.end())]) for one in screen.lines)
+    return _read_growing(replace(screen, lines=cropped), profile, rows)
+
+
+def _rows(pattern: re.Pattern[str] | None, screen: Screen) -> list[int]:
+    return [row for row, text in enumerate(screen.texts) if pattern and pattern.match(text)]
+
+
+def _last_block(screen: Screen) -> range:
+    """Return the last run of non-blank rows."""
+    texts = screen.texts
+    stop = max((row + 1 for row, text in enumerate(texts) if text), default=0)
+    return range(max((row + 1 for row in range(stop) if not texts[row]), default=0), stop)
+
+
+def _read_growing(screen: Screen, profile: Profile, rows: range) -> Composer:
+    """Read a composer that may scroll without saying so, once it fills a third of the screen."""
+    found = _read(screen, profile, rows)
+    return replace(found, tall=found.tall or rows.start == 0 or 3 * len(rows) >= len(screen.lines))
+
+
+def _read(screen: Screen, profile: Profile, rows: range) -> Composer:
+    parts: list[tuple[Line, range]] = []
+    scrolled = False
+    for row in rows:
+        line = screen.lines[row]
+        has_prompt = row == rows.start or profile.layout is Layout.GUTTER
+        prompt = profile.prompt.match(line.text) if has_prompt else None
+        start, stop = prompt.end() if prompt else 0, len(line.text)
+        marker = profile.scrolled.search(line.text) if profile.scrolled else None
+        if marker and marker.start() in line.faint:  # typed text is never faint
+            stop, scrolled = marker.start(), True
+        at_start = row == screen.row and not line.text[start : line.index(screen.column)].strip()
+        if (
+            at_start
+            and profile.placeholder
+            and profile.placeholder.match(line.text[start:].strip())
+        ):
+            return Composer(rows, _text(parts))
+        parts.append((line, range(start, stop)))
+    return Composer(rows, _text(parts), scrolled, scrolled)
+
+
+def _text(parts: list[tuple[Line, range]]) -> str:
+    """Return the squeezed text, or "" for a faint hint. A cursor may invert its first letter."""
+    cells = [(line, at) for line, span in parts for at in span if not line.text[at].isspace()]
+    rest = cells[1:] if cells and cells[0][1] in cells[0][0].reverse else cells
+    if rest and all(at in line.faint for line, at in rest):
+        return ""
+    return squeeze("".join(line.text[span.start : span.stop] for line, span in parts))
