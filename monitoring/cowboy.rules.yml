@@ -95,10 +95,10 @@ groups:
           runbook: docs/runbooks/entry-lost.md
 
       - alert: CowboyRedisLostData
-        expr: increase(cowboy_events{kind="incarnation_began"}[1h]) > 0
+        expr: increase(cowboy_events{kind=~"incarnation_began|redis_rolled_back"}[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: The stream of {{ $labels.agent }}/{{ $labels.source }} was gone and began anew.
+          summary: The stream of {{ $labels.agent }}/{{ $labels.source }} was deleted or rolled back.
           runbook: docs/runbooks/redis-lost-data.md
 
       - alert: CowboyLedgerLogLarge

@@ -98,7 +98,7 @@ async def connect(endpoint: RedisEndpoint, timeout_s: float) -> Redis:
     """Open a client to the primary. Raises `RedisError`, `OSError` or `ConfigError`."""
     client = client_for(endpoint, timeout_s)
     try:
-        await client.initialize()
+        client = await client.initialize()
         require_primary(await _call(client.connection, "HELLO"))
     except BaseException:
         await client.aclose()

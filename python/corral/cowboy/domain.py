@@ -68,7 +68,7 @@ class Ack(StrEnum):
 
     UNACKED = "unacked"
     ACKED = "acked"
-    FORGOTTEN = "forgotten"  # the retry budget is spent; the next re-offer tries again
+    FORGOTTEN = "forgotten"  # out of attempts; retried on redelivery and once a minute
 
 
 class Kind(StrEnum):
@@ -106,6 +106,7 @@ class Outcome(StrEnum):
     HELD = "held"
     ABANDONED = "abandoned"
     PAYLOAD_LOST = "payload_lost"
+    REPLY_LOST = "reply_lost"
     CANCEL_APPLIED = "cancel_applied"
     CANCEL_TOO_LATE = "cancel_too_late"
     CANCEL_UNKNOWN = "cancel_unknown"
@@ -136,6 +137,8 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.HELD: "The agent was interrupted; an operator will decide how this goes on.",
     Outcome.ABANDONED: "An operator ended this request.",
     Outcome.PAYLOAD_LOST: "The message was removed before it was read.",
+    Outcome.REPLY_LOST: "The agent replied, but a storage failure lost the reply. If you did not "
+    "receive it, check what the agent did before you ask again.",
     Outcome.CANCEL_APPLIED: "The request was cancelled.",
     Outcome.CANCEL_TOO_LATE: "Too late to cancel: the request has already ended.",
     Outcome.CANCEL_UNKNOWN: "No such request to cancel.",

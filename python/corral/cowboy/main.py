@@ -178,7 +178,9 @@ def check_config(output: Output, file: Path) -> int:
     Example:
       cowboy check-config /etc/cowboy/scout/sources.json
     """
+    from corral.core.text import printable
     from corral.cowboy.config import load_sources
+    from corral.cowboy.doctor import commands
     from corral.cowboy.strictjson import RefusedError
 
     try:
@@ -189,10 +191,14 @@ def check_config(output: Output, file: Path) -> int:
         output.show(fields, "\n".join(str(fault) for fault in error.problems))
         return error.exit_code
     names = list(sources.sources)
-    output.show(
-        {"ok": True, "file": str(file), "agent": sources.agent, "sources": names, "errors": []},
-        f"ok: agent {sources.agent}, sources {', '.join(names)}",
-    )
+    fields = {"ok": True, "file": str(file), "agent": sources.agent, "sources": names, "errors": []}
+    if warnings := list(commands.check(sources.sources, commands.DEFAULT_PATH)):
+        fields["warnings"] = [
+            {"path": w.check, "message": w.text, "hint": w.hint} for w in warnings
+        ]
+    output.show(fields, f"ok: agent {sources.agent}, sources {', '.join(names)}")
+    for one in () if output.as_json else warnings:
+        click.echo(printable(f"warning: {one.check}: {one.text} ({one.hint})"), err=True)
     return 0
 
 

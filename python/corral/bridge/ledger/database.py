@@ -1,4 +1,4 @@
-"""Connections to the ledger's PostgreSQL: made, recognised, migrated; their faults named."""
+"""Connect to the bridge's PostgreSQL primary, migrate its schema, and classify its errors."""
 
 import asyncio
 import contextlib
@@ -11,6 +11,7 @@ from typing import Any, Final, Self
 import asyncpg
 
 from corral.bridge.errors import LedgerError, PooledError
+from corral.bridge.ledger.primary import connect_primary
 from corral.core.errors import ForeignDatabaseError
 from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql, migrations
@@ -71,7 +72,7 @@ def faults_named() -> Iterator[None]:
             raise _pooled("it refuses the settings of a session") from None
         text = getattr(error, "sqlstate", None) or type(error).__name__
         raise LedgerError(
-            f"the ledger's database does not do what it was asked ({text})",
+            f"a request to the ledger's database failed ({text})",
             hint="check that PostgreSQL runs, takes writes and has space: a2a-bridge doctor",
         ) from error
 
@@ -95,7 +96,7 @@ def _options(target: Target) -> dict[str, Any]:
 async def connect(target: Target) -> "asyncpg.Connection[asyncpg.Record]":
     """One connection. `LedgerError` when there is none."""
     with faults_named():
-        return await asyncpg.connect(**_options(target))
+        return await connect_primary(**_options(target))
 
 
 async def check_sessions(target: Target) -> None:
@@ -120,7 +121,9 @@ class Ledger:
 
     def __init__(self, target: Target, size: int) -> None:
         self.pooled: Final = target.pooled
-        self._pool = asyncpg.create_pool(min_size=0, max_size=size, reset=_keep, **_options(target))
+        self._pool = asyncpg.create_pool(
+            min_size=0, max_size=size, reset=_keep, connect=connect_primary, **_options(target)
+        )
 
     async def __aenter__(self) -> Self:
         await self._pool

@@ -12,7 +12,7 @@ GREEN: Final = frozenset({Result.OK, Result.ABSENT})
 
 def is_green(findings: Sequence[Finding]) -> bool:
     """Whether nothing failed and everything that applies was checked."""
-    return all(finding.result in GREEN for finding in findings)
+    return all(finding.result in {*GREEN, Result.WARNING} for finding in findings)
 
 
 def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
@@ -32,6 +32,8 @@ def text(agent: str, findings: Sequence[Finding], *, show_all: bool) -> str:
     parts = [f"{counts[Result.OK]} checks ok"]
     if counts[Result.FAILED]:
         parts.append(f"{counts[Result.FAILED]} FAILED")
+    if counts[Result.WARNING]:
+        parts.append(f"{counts[Result.WARNING]} with a warning")
     if counts[Result.UNKNOWN]:
         parts.append(f"{counts[Result.UNKNOWN]} could not run")
     lines = [f"agent {agent}: {', '.join(parts)}"]
@@ -50,4 +52,5 @@ _MARKS: Final = {
     Result.FAILED: "FAILED ",
     Result.UNKNOWN: "UNKNOWN",
     Result.ABSENT: "absent ",
+    Result.WARNING: "warning",
 }

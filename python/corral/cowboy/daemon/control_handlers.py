@@ -58,6 +58,7 @@ class Operations:
         return {
             "agent": daemon.agent,
             "version": __version__,
+            "min_replicas": daemon.settings.redis_min_replicas,
             "pid": os.getpid(),
             "clock_step_s": daemon.clock_step_s(),
             "healthy": all(source["healthy"] for source in sources),
@@ -85,6 +86,7 @@ class Operations:
             "state": state,
             "healthy": not reason,
             "reason": reason,
+            "error_code": session.fault.code if session.fault else None,
             "last_poll_age_s": self._poll_age_s(session),
             "turns": self._counts(engine),
             "open": len(book.open) + sum(book.parked.values()),

@@ -55,6 +55,7 @@ KINDS: Final = {
     "passed_over": "times that the group did not offer the next entry of its stream",
     "below_watermark": "entries offered again long after they ended",
     "incarnation_began": "times that Redis had lost the stream",
+    "redis_rolled_back": "times that Redis returned with older data and lacked replies",
     "adopted": "times that a ledger took the stream over",
     "resubmitted": "messages that an operator sent again",
     "purged": "rows of ended turns that were deleted",

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from corral.core import files
 from corral.core.errors import CorralError
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.doctor.facts import Finding, Result
@@ -102,11 +103,9 @@ def probe_all(
 def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
     check, path = f"acl {probe.identity}", folder / f"redis-{probe.identity}"
     try:
-        with path.open("rb") as file:
-            secret = file.read(SECRET_MAX_BYTES).decode().removesuffix("\n")
-    except (OSError, UnicodeDecodeError) as error:
-        why = getattr(error, "strerror", None) or "is not text"
-        text = f"could not be probed: {path}: {why}"
+        secret = files.read_secret(path, SECRET_MAX_BYTES)
+    except files.FileError as error:
+        text = f"could not be probed: {error.message}"
         return Finding(check, Result.UNKNOWN, text, "name the folder with the secrets, as root")
     identity = replace(endpoint, username=probe.identity, password=secret)
     try:

@@ -6,6 +6,7 @@ A check that could not run is `unknown`, never `ok`. Every finding that is not g
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from corral.cowboy.doctor import storage
 from corral.cowboy.doctor.facts import Examined, Finding, Result
 from corral.cowboy.domain import pack_id
 
@@ -34,6 +35,8 @@ ANOMALIES: Final = {
     "passed_over": "the group was set past entries, or another consumer took them: 'cowboy status' "
     "names the first; 'cowboy explain' it and those after it",
     "payload_lost": "somebody removes entries before they are read: find who trims the inbox",
+    "redis_rolled_back": "Redis returned with older data, and senders of lost replies got a "
+    "notice: docs/runbooks/redis-lost-data.md",
     "incarnation_began": "Redis lost its data: check its append-only file and its disk",
 }
 
@@ -61,6 +64,7 @@ def configuration(facts: Examined) -> Iterator[Finding]:
         yield _failed("configuration", facts.config_error, fix)
     else:
         yield _ok("configuration", f"{len(facts.consumers)} sources")
+    yield from map(Finding.of, facts.commands)
 
 
 def files(facts: Examined) -> Iterator[Finding]:
@@ -117,7 +121,9 @@ def poll(facts: Examined) -> Iterator[Finding]:
             yield _unknown(check, "the daemon cannot be asked", _ASK_AGAIN)
         elif status.get("healthy") is not True:
             state = str(status.get("state"))
-            fix = _POLL_FIXES.get(state, "look at the daemon's log")
+            fix = _POLL_FIXES.get(state, "read the daemon's log")
+            if state == "disconnected":
+                fix = _CONNECTION_FIXES.get(status.get("error_code", ""), fix)
             yield _failed(check, f"{state}: {status.get('reason')}", fix)
         elif status.get("last_poll_age_s") is None:
             yield _unknown(check, "no poll was answered so far", "ask again in a moment")
@@ -125,6 +131,12 @@ def poll(facts: Examined) -> Iterator[Finding]:
             yield _ok(check, f"last answered {status['last_poll_age_s']:.1f} s ago")
 
 
+_CONNECTION_FIXES: Final = {
+    "redis_unreachable": "start Redis, or correct redis_url or the TLS certificates",
+    "redis_not_now": "wait if Redis is loading; if it is a replica, point redis_url at the "
+    "primary or the Sentinels: docs/how-to/replication.md",
+    "redis_not_replicated": "start a replica, and work resumes: docs/how-to/replication.md",
+}
 _POLL_FIXES: Final = {
     "stalled": "look whether Redis answers ('redis-cli ping'); else restart the daemon",
     "blocked": "'cowboy adopt' explains whose ledger it is and takes over",
@@ -291,7 +303,9 @@ def _ms(entry: str) -> int:
 def redis(facts: Examined) -> Iterator[Finding]:
     if facts.redis.error:
         if facts.redis.down:
-            fix = "start Redis; or correct the operator's credential, socket or namespace"
+            fix = "start Redis, or correct redis_url, the namespace or the TLS certificates"
+            if facts.redis.error_code == "redis_denied":
+                fix = "correct the operator's credential, or install the ACL on this server"
             yield _failed("redis", facts.redis.error, fix)
         else:
             fix = "run this as root, or set COWBOY_REDIS_URL and the operator's credential"
@@ -303,6 +317,12 @@ def redis(facts: Examined) -> Iterator[Finding]:
         yield _failed("redis", f"{name} is too old", "install Redis 7.0 or newer, or Valkey")
     else:
         yield _ok("redis", f"{name} answers the operator")
+    if facts.redis.info_error:
+        fix = "add +info to the operator's ACL: docs/reference/identities.md"
+        yield _unknown("redis storage", facts.redis.info_error, fix)
+    elif facts.redis.info:
+        found = storage.check(facts.redis.info, facts.message_max_bytes, facts.min_replicas)
+        yield from map(Finding.of, found)
 
 
 def anonymous(facts: Examined) -> Iterator[Finding]:

@@ -1,7 +1,6 @@
-"""Gathers what `doctor` judges: the host, Redis as the operator, the daemon. Writes nothing.
+"""Collect the doctor's facts from the host, Redis and the daemon. Writes nothing.
 
-Redis is read before the daemon is asked: so what the daemon says is never older than what Redis
-showed, and an entry that moved meanwhile is no finding.
+Redis is read first, so that an entry processed in between does not look like a lost one.
 """
 
 import asyncio
@@ -15,7 +14,7 @@ from corral.core.errors import CorralError
 from corral.core.sqlite import migrations
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.control_socket import ask
-from corral.cowboy.doctor import collect_host, collect_tamq
+from corral.cowboy.doctor import collect_host, collect_tamq, commands, storage
 from corral.cowboy.doctor.checks import ANOMALIES_WINDOW_MS
 from corral.cowboy.doctor.facts import Consumer, DaemonFacts, Examined, RedisFacts, StreamFacts
 from corral.cowboy.domain import pack_id
@@ -62,6 +61,9 @@ def examine(settings: CowboySettings, agent: str) -> Examined:
         application_id=APPLICATION_ID,
         version=__version__,
         sessions=collect_tamq.sessions(sources, settings.runner_socket(agent)),
+        commands=tuple(commands.check(sources, collect_host.search_path(settings, agent))),
+        message_max_bytes=max((one.content_limit_bytes for one in sources.values()), default=0),
+        min_replicas=daemon.status.get("min_replicas", endpoint.min_replicas if endpoint else 0),
     )
 
 
@@ -104,7 +106,7 @@ def _redis(
     (anonymous, anonymous_error), looked = asyncio.run(_both(endpoint, sources))
     facts = RedisFacts(anonymous=anonymous, anonymous_error=anonymous_error)
     if isinstance(looked, RedisFault):
-        return replace(facts, error=looked.message, down=True), {}, None
+        return replace(facts, error=looked.message, error_code=looked.code, down=True), {}, None
     found, marks = looked
     return replace(facts, **found), marks, endpoint
 
@@ -145,8 +147,14 @@ async def _look(endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]) ->
         found, marks = {}, {}
         for name, source in sources.items():
             found[name], marks[name] = await _stream(wire, source)
+        (info,) = await wire.pipeline([("INFO",)])
     version = _text(hello.get("version")) or ""
-    return {"server": server, "version": version, "sources": found}, marks
+    facts: dict[str, Any] = {"server": server, "version": version, "sources": found}
+    if isinstance(info, RedisFault):
+        facts["info_error"] = info.message
+    else:
+        facts["info"] = storage.parse_info(_text(info) or "")
+    return facts, marks
 
 
 def _text(value: object) -> str | None:

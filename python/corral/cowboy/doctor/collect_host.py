@@ -4,7 +4,6 @@ Reads only, and no file's content but the first bytes of the ledger (and of its 
 numbers of SQLite's own.
 """
 
-import json
 import os
 import re
 import socket
@@ -12,9 +11,11 @@ import stat
 import struct
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from corral.core.errors import CorralError
+from corral.core.errors import ConfigError, CorralError
+from corral.core.files import read_config
+from corral.cowboy.doctor.commands import DEFAULT_PATH
 from corral.cowboy.doctor.facts import DiskFact, FileFact, LedgerFile, NamespaceFacts
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams import netns
@@ -36,13 +37,18 @@ def unit_settings(settings: CowboySettings, agent: str) -> CowboySettings:
     read changes nothing.
     """
     try:
-        text = (settings.config_dir / agent / "settings.json").read_text()
-        found: Any = json.loads(text)
+        found = read_config(settings.config_dir / agent / "settings.json")
         given = {name: Path(found[name]) for name in _UNIT_SETTINGS if found.get(name)}
-    except (OSError, ValueError, TypeError, AttributeError):
+    except (ConfigError, TypeError):
         return settings
     new = {name: path for name, path in given.items() if name not in settings.model_fields_set}
     return settings.model_copy(update=new)
+
+
+def search_path(settings: CowboySettings, agent: str) -> str | None:
+    """Return the PATH of the agent's runs, or None if they inherit it, as from a NixOS unit."""
+    from_unit = os.path.lexists(settings.config_dir / agent / "settings.json")
+    return None if from_unit or settings.runs_inherit else DEFAULT_PATH
 
 
 # ---------------------------------------------------------------- files and disks

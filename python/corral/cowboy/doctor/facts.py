@@ -1,6 +1,6 @@
-"""What `doctor` looked at: plain facts, gathered by `examination`, judged by `diagnosis`. Pure.
+"""The facts that `collect` gathers and `checks` evaluates.
 
-A field that could not be found out is None, and a text beside it says why.
+A fact that could not be collected is None, and a neighbouring field gives the reason.
 """
 
 from collections.abc import Mapping
@@ -8,14 +8,17 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from corral.core import findings
+
 
 class Result(StrEnum):
-    """What a check came to. Only `ok` and `absent` are green."""
+    """The result of a check. `failed` and `unknown` make an agent unhealthy."""
 
     OK = "ok"
     FAILED = "failed"
     UNKNOWN = "unknown"  # it could not run
     ABSENT = "absent"  # it does not apply to this host, or was not asked for
+    WARNING = "warning"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +29,12 @@ class Finding:
     result: Result
     text: str
     fix: str = ""
+
+    @classmethod
+    def of(cls, shared: findings.Finding) -> "Finding":
+        """Convert a finding of the shared type to cowboy's JSON vocabulary."""
+        result = Result.FAILED if shared.level is findings.Level.FAULT else Result(shared.level)
+        return cls(shared.check, result, shared.text, shared.hint)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +115,9 @@ class RedisFacts:
     anonymous: str = ""  # "refused", "admitted", or empty: see `anonymous_error`
     anonymous_error: str = ""
     sources: Mapping[str, StreamFacts] = field(default_factory=dict)
+    info: Mapping[str, str] = field(default_factory=dict)
+    info_error: str = ""
+    error_code: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,3 +162,6 @@ class Examined:
     application_id: int
     version: str
     sessions: tuple[TamqFacts, ...] = ()
+    commands: tuple[findings.Finding, ...] = ()  # warnings about the agent's commands
+    message_max_bytes: int = 0
+    min_replicas: int = 0

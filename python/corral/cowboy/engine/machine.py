@@ -382,7 +382,7 @@ class Machine:
                 continue
             self.book.touch(turn)
             if turn.ack_attempts >= self.config.ack_attempts_max:
-                turn.ack = Ack.FORGOTTEN
+                self.book.forget_ack(turn)
                 self.batch.note("ack_forgotten", turn.entry)
                 continue
             turn.ack_attempts += 1

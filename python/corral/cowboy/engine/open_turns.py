@@ -11,6 +11,7 @@ from corral.cowboy.domain import Ack, Kind, State
 from corral.cowboy.turn import ANSWER_LANE_SUFFIX, Guard, Turn
 
 RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last repeats
+FORGOTTEN_RETRY_MS = 60_000
 
 
 def retry_delay_ms(attempts: int) -> int:
@@ -77,6 +78,7 @@ class Book:
         self.loose: dict[bytes, None] = {}  # entries to acknowledge that need no turn
         self.forget: list[str] = []  # outbox markers whose ids are committed
         self.retries: list[tuple[int, Turn]] = []
+        self.forgotten_at_ms: int | None = None  # when to retry forgotten acknowledgements
         self.prepare_again: list[tuple[int, Turn]] = []  # the runner had no room for these
         self.refusals: dict[int, str] = {}  # by row: why the system lets its run not start
         self.ended_runs: list[tuple[str, int]] = []  # results that a former daemon committed
@@ -206,7 +208,7 @@ class Book:
             for row, turn in self.open.items()
             if turn.ack is not Ack.ACKED and turn.ack_attempts > 0
         }
-        self.repeated.update(row for row, turn in self.acks.items() if turn.ack is Ack.FORGOTTEN)
+        self._retry_forgotten()
         self.effects = {}
         for row, turn in self.open.items():
             if turn.state is not State.REPLYING:
@@ -218,8 +220,25 @@ class Book:
             else:
                 self.effects[row] = turn
 
+    def forget_ack(self, turn: Turn) -> None:
+        """Stop the quick retries of a refused acknowledgement."""
+        turn.ack = Ack.FORGOTTEN
+        self.forgotten_at_ms = self.forgotten_at_ms or self.batch.now_ms + FORGOTTEN_RETRY_MS
+
+    def _retry_forgotten(self) -> None:
+        """If an earlier XACK succeeded unnoticed, Redis never redelivers the entry.
+
+        Without this retry the turn would stay open and block trimming.
+        """
+        forgotten = {row: turn for row, turn in self.open.items() if turn.ack is Ack.FORGOTTEN}
+        self.acks.update(forgotten)
+        self.repeated.update(forgotten)
+        self.forgotten_at_ms = self.batch.now_ms + FORGOTTEN_RETRY_MS if forgotten else None
+
     def due(self, now_ms: int) -> None:
         """Move retries whose time has come back to the work that is due."""
+        if self.forgotten_at_ms is not None and self.forgotten_at_ms <= now_ms:
+            self._retry_forgotten()
         later: list[tuple[int, Turn]] = []
         for at_ms, turn in self.retries:
             if at_ms > now_ms:
@@ -239,7 +258,10 @@ class Book:
 
     def next_due_ms(self) -> int | None:
         """When the first retry is due; None without one."""
-        return min((at_ms for at_ms, _ in [*self.retries, *self.prepare_again]), default=None)
+        times = [at_ms for at_ms, _ in [*self.retries, *self.prepare_again]]
+        if self.forgotten_at_ms is not None:
+            times.append(self.forgotten_at_ms)
+        return min(times, default=None)
 
     def states(self) -> dict[str, int]:
         """Open turns by state, parked ones among the received."""

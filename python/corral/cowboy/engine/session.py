@@ -1,15 +1,21 @@
-"""One source's life with Redis: attach, drain, then read and settle side by side until a fault."""
+"""One source's Redis session: attach, drain pending entries, then read and reply."""
 
 import asyncio
+import sqlite3
 from collections.abc import Callable
+from typing import TypeVar
 
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
+from corral.core.redis import ClusterError
 from corral.cowboy import crashpoints
 from corral.cowboy.domain import ZERO_ID, Entry
+from corral.cowboy.engine import rollback
 from corral.cowboy.engine.engine import SCAN_INTERVAL_MAX_S, Engine
+from corral.cowboy.engine.store import SourceLedger
+from corral.cowboy.engine.trimming import Trimmer
 from corral.cowboy.streams.connection import Full, NotNow, RedisFault, Refused, Unreachable, Wire
 from corral.cowboy.streams.consumer import Attachment, Claimed, Reader, Settler
 
@@ -20,6 +26,8 @@ ANSWER_TIMEOUT_S = 5.0
 BLOCK_MARGIN_S = 3.0  # the read times out this long after the longest block
 NOT_NOW_WAIT_S = 0.5
 OFFERED_MAX_BATCHES = 3
+
+T = TypeVar("T")
 
 _log = logs.get("cowboy.session")
 
@@ -43,9 +51,8 @@ class Session:
         self.last_poll_s: float | None = None  # monotonic
         self.adopt = False  # an operator accepted the consequences
         self._retry = asyncio.Event()
-        self._trimmed = ZERO_ID
+        self._restorable = ZERO_ID  # entries up to this id may have come back in a rollback
         self._passed = ZERO_ID  # the last that was put on record as passed over
-        self._trim_at_s = 0.0
 
     def retry_now(self) -> None:
         self._retry.set()
@@ -60,6 +67,10 @@ class Session:
                 # In a task of its own: before Python 3.13 a task group that failed leaves a
                 # cancellation counted on its task, and the timeout below would obey it.
                 await asyncio.create_task(self._serve(backoff))
+            except* ClusterError as group:
+                if self.last_poll_s is None:
+                    raise
+                self._down("disconnected", group)
             except* Blocked as group:
                 self._down("blocked", group)
                 pause = BLOCKED_RETRY_S
@@ -100,6 +111,7 @@ class Session:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._watch_reload())
                 await wire.connect()
+                await wire.require_primary()
                 settler = Settler(wire, engine.config)
                 attachment = await self._attach(settler)
                 await read_wire.connect()
@@ -107,8 +119,9 @@ class Session:
                 engine.out.open(await settler.markers())
                 self.state, self.fault = "draining", None
                 reader = Reader(read_wire, engine.config, attachment.fence)
-                group.create_task(self._settle_loop(settler))
-                group.create_task(self._read_loop(reader, backoff))
+                trimmer = Trimmer(engine, settler)
+                group.create_task(self._settle_loop(settler, trimmer))
+                group.create_task(self._read_loop(reader, backoff, trimmer))
         finally:
             engine.drained = False
             engine.out.close()
@@ -128,7 +141,9 @@ class Session:
         found = await settler.attach(shared.uuid, engine.sequence, take_over=self.adopt)
         ours = engine.intake.incarnation
         incarnation = ours
-        if found.uuid == shared.uuid and found.sequence <= engine.sequence and ours > 0:
+        same = found.uuid == shared.uuid and found.sequence <= engine.sequence and ours > 0
+        if same or await self._predates_first_start(found, settler):
+            await self._recover_rollback(found)
             if found.stream_was_gone and engine.intake.last_taken != ZERO_ID:
                 _log.warning("stream_was_deleted", source=engine.name)
                 incarnation = ours + 1
@@ -151,11 +166,47 @@ class Session:
                     engine.machine.batch.note("incarnation_began", None, str(incarnation))
 
             await engine.command(begin, urgent=True)
-        if (found.uuid, found.incarnation) != (shared.uuid, incarnation):
-            await settler.claim_ledger(found.uuid, shared.uuid, engine.sequence, incarnation)
+        last_outbox = found.last_outbox
+        if not same or last_outbox is None:
+            last_outbox = max(await self._query(rollback.newest_outbox_id), last_outbox or ZERO_ID)
+        wanted = (shared.uuid, incarnation, last_outbox)
+        if (found.uuid, found.incarnation, found.last_outbox) != wanted:
+            await settler.claim_ledger(
+                found.uuid, shared.uuid, engine.sequence, incarnation, last_outbox
+            )
+        self._restorable = await self._query(lambda ledger: rollback.newest_entry(ledger, ours))
         self.adopt = False
         engine.verify()
         return found
+
+    async def _query(self, read: Callable[[SourceLedger], T]) -> T:
+        ledger = self._engine.ledger
+
+        def run(conn: sqlite3.Connection) -> T:
+            ledger.use(conn)
+            return read(ledger)
+
+        return await self._engine.shared.writer.submit(run)
+
+    async def _predates_first_start(self, found: Attachment, settler: Settler) -> bool:
+        """Whether Redis has entries that we ingested, but nothing that we ever wrote."""
+        ours = self._engine.intake.incarnation
+        if found.uuid or found.last_outbox != ZERO_ID or not ours:
+            return False
+        entry, reply = await settler.first_ids()
+        if entry is None or reply is not None:
+            return False
+        return await self._query(lambda ledger: rollback.has_turn(ledger, ours, entry))
+
+    async def _recover_rollback(self, found: Attachment) -> None:
+        """Reopen the turns whose outbox entries Redis no longer has."""
+        engine, last_kept = self._engine, found.last_outbox
+        if engine.verified:  # first commit the responses that the previous connection received
+            await engine.command(lambda: None)
+        if last_kept is not None and found.sequence < engine.sequence:
+            await engine.command(
+                lambda: rollback.reopen_lost(engine.machine, engine.ledger, last_kept), urgent=True
+            )
 
     async def _adopt(self, found: Attachment) -> None:
         """Lift this ledger over what Redis has seen, so that the stream is its own from now on."""
@@ -170,7 +221,7 @@ class Session:
 
     # ------------------------------------------------------------ reading
 
-    async def _read_loop(self, reader: Reader, backoff: Backoff) -> None:
+    async def _read_loop(self, reader: Reader, backoff: Backoff, trimmer: Trimmer) -> None:
         seen = await self._drain(reader)
         self.state = "running"
         self._engine.settled.set()
@@ -187,6 +238,7 @@ class Session:
             claim = reader.cursor != b"0-0" or self._engine.shared.clock.mono_s() >= scan_at_s
             claimed, new = await reader.poll(count, claim=claim)
             self.full = reader.full
+            trimmer.observe(new, full=reader.full)
             self._polled()
             backoff.reset()
             if claim and claimed.cursor == b"0-0":  # once around the pending list
@@ -239,8 +291,12 @@ class Session:
 
         def offer() -> None:
             # What was read from a stream that is gone must not count as of the new one.
-            if engine.intake.incarnation == incarnation:
-                engine.intake.offer(entries, engine.ledger)
+            if engine.intake.incarnation != incarnation:
+                return
+            fresh = entries
+            if entries[0].entry <= self._restorable:
+                fresh = rollback.skip_restored(engine.intake, engine.ledger, entries)
+            engine.intake.offer(fresh, engine.ledger)
 
         engine.post(offer)
 
@@ -290,7 +346,7 @@ class Session:
 
     # ------------------------------------------------------------ settling
 
-    async def _settle_loop(self, settler: Settler) -> None:
+    async def _settle_loop(self, settler: Settler, trimmer: Trimmer) -> None:
         out = self._engine.out
         while True:
             out.wake.clear()
@@ -299,7 +355,9 @@ class Session:
                     await self._settle(settler)
                 if out.fetches:
                     await self._fetch(settler)
-            await self._trim(settler)
+                if trimmer.urgent:
+                    await trimmer.trim()
+            await trimmer.trim()
             try:
                 async with asyncio.timeout(self._engine.config.trim_interval_ms / 1000):
                     await out.wake.wait()
@@ -353,22 +411,6 @@ class Session:
         if out.fetches and out.fetches[0][0] == lane:
             out.fetches.popleft()
         self._engine.fetched(lane, contents)
-
-    async def _trim(self, settler: Settler) -> None:
-        """Now and then drop what is below the watermark."""
-        now_s = self._engine.shared.clock.mono_s()
-        keep_from = self._engine.kept_from
-        if now_s < self._trim_at_s or keep_from <= self._trimmed:
-            return
-        self._trim_at_s = now_s + self._engine.config.trim_interval_ms / 1000
-        crashpoint(crashpoints.TRIM_BEFORE)
-        try:
-            await settler.trim(keep_from)
-        except (NotNow, Refused) as fault:
-            _log.warning("trim_refused", source=self._engine.name, code=fault.code)
-            return
-        self._trimmed = keep_from
-        crashpoint(crashpoints.TRIM_DONE)
 
 
 def _blocked(source: str, found: Attachment, uuid: str) -> Blocked:

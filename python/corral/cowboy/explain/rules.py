@@ -169,8 +169,10 @@ _OPEN: Final[Mapping[str, Callable[[Mapping[str, Any], Seen, Known], Explanation
 _ANSWERED: Final = ("completed", "input_required", "failed")
 _MAY_HAVE_ACTED: Final = ("interrupted", "timeout", "exit_nonzero", "output_invalid",
                           "reply_too_large", "poisoned", "abandoned", "cancelled",
-                          "reply_blank", "limit_exceeded", "agent_error")  # fmt: skip
+                          "reply_blank", "limit_exceeded", "agent_error",
+                          "reply_lost")  # fmt: skip
 _WORDS: Final[Mapping[str, str]] = {
+    "reply_lost": "the agent replied, a Redis rollback lost the reply, and a notice was sent",
     "interrupted": "its run was interrupted, and its sender was told that the outcome is uncertain",
     "timeout": "its run was stopped when its time was over, and its sender was told",
     "exit_nonzero": "its program ended with an error, and its sender was told",

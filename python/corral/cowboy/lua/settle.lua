@@ -1,4 +1,4 @@
--- One tick's words to Redis, in this order: outbox entries (each once, by its marker), the
+-- Apply one tick's writes, in this order: outbox entries (each once, by its marker), the
 -- acknowledgements, the ledger's sequence, markers whose ids are committed.
 -- KEYS: fence, ledger, inbox, replies, outbox, dead.
 -- ARGV: fence, uuid, sequence, group, then four counted lists:
@@ -7,7 +7,7 @@
 --   effects: n, the field of each
 --   and for each effect: 'o' or 'd' (outbox or dead letter), entry id to acknowledge or '', number
 --            of strings, strings (the entry's fields and values)
--- Answers {'fenced'} or {'ledger'}, or
+-- Returns {'fenced'} or {'ledger'}, or
 --   {'ok', count or '!error' of the acknowledgements, then for each effect: id or '!error',
 --    count or '!error' or '' of its own acknowledgement (a repeated one counts as the first did)}
 -- The markers are written together, after their entries: the script is one step, for the
@@ -36,6 +36,7 @@ local first_gone, gone = list()
 local first_field, effects = list()
 local out = {'ok', 0}
 local made = {}
+local newest
 for i = 1, effects do
   local target, own_ack, n = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
   local first = at + 3
@@ -50,6 +51,7 @@ for i = 1, effects do
     if string.sub(id, 1, 1) ~= '!' then
       made[#made + 1] = field
       made[#made + 1] = id
+      if target ~= 'd' then newest = id end
     end
   end
   local acked = ''
@@ -61,6 +63,8 @@ for i = 1, effects do
   out[2 * i + 2] = acked
 end
 if #made > 0 then redis.call('HSET', KEYS[4], unpack(made)) end
+-- The daemon compares this with its ledger to detect a rollback.
+if newest then redis.call('HSET', KEYS[2], 'outbox', newest) end
 if acks > 0 then
   out[2] = answer(redis.pcall('XACK', KEYS[3], group, unpack(ARGV, first_ack, first_ack + acks - 1)))
 end

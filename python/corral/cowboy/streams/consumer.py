@@ -1,8 +1,8 @@
-"""What cowboy says to Redis for one source, and how it reads the answers.
+"""The Redis commands of one source: poll (XAUTOCLAIM, XREADGROUP), reply, acknowledge and trim.
 
-Two connections per source: one that may block (in `XREAD`, which takes nothing), one for everything
-else. Both use the fence that the second took when it attached; the scripts refuse an older one, so
-the delayed bytes of a dead connection take and add nothing.
+A source has two connections. `Reader` may block, and `Settler` does everything else. Both present
+the fence that `Settler.attach` took. The scripts reject an older fence, so delayed commands from a
+dead connection have no effect.
 """
 
 import time
@@ -19,7 +19,9 @@ from corral.cowboy.streams.connection import (
     Full,
     NoGroup,
     NotNow,
+    NotReplicated,
     RedisFault,
+    Refused,
     Reply,
     ScriptGone,
     Wire,
@@ -32,7 +34,8 @@ SETTLE_MAX = 256  # turns in one settle script: Lua's unpack and a fair share of
 _PAST_ALL = f"{2**64 - 1}-0"  # not the very last id: to Redis that one means ">"
 _LUA = files("corral.cowboy.lua")
 SCRIPTS = {
-    name: (_LUA / f"{name}.lua").read_text() for name in ("attach", "claim", "poll", "settle")
+    name: (_LUA / f"{name}.lua").read_text()
+    for name in ("attach", "claim", "oldest", "poll", "settle")
 }
 
 
@@ -45,6 +48,7 @@ class Attachment:
     sequence: int
     incarnation: int
     stream_was_gone: bool
+    last_outbox: bytes | None = None  # packed id of the last reply that Redis has, if recorded
 
 
 @dataclass(slots=True)
@@ -175,6 +179,9 @@ class Reader:
         if reply[0] == b"gone":
             raise LedgerGone("the source's keys are gone: Redis was emptied")
         claimed = claimed_of(reply[1:4])
+        if claimed.entries or reply[4]:
+            # Never start work on an entry that a failover could still remove.
+            await self._wire.replicated()
         self.cursor, self.full = claimed.cursor, bool(reply[5])
         return claimed, flat_entries(reply[4])
 
@@ -213,7 +220,7 @@ class Settler:
         to a newer copy of this one; unless it is taken over.
         """
         config = self._config
-        names = ("attach", "claim", "settle")
+        names = ("attach", "claim", "oldest", "settle")
         loads = [("SCRIPT", "LOAD", SCRIPTS[name]) for name in names]
         for name, reply in zip(names, await self._wire.pipeline(loads), strict=True):
             if isinstance(reply, RedisFault):
@@ -225,7 +232,9 @@ class Settler:
         self._fence = reply[0]
         owner, seen, incarnation = (part.decode() for part in reply[1:4])
         gone = await self._ensure_group() if self._fence else False
-        return Attachment(self._fence, owner, int(seen or 0), int(incarnation or 0), gone)
+        await self._wire.replicated()  # covers everything that earlier connections wrote
+        last = pack_id(reply[4]) if reply[4] else None
+        return Attachment(self._fence, owner, int(seen or 0), int(incarnation or 0), gone, last)
 
     async def _ensure_group(self) -> bool:
         """The group exists afterwards, from the stream's beginning; whether the stream did not."""
@@ -252,15 +261,25 @@ class Settler:
             return False
         return True
 
-    async def claim_ledger(self, expected: str, uuid: str, sequence: int, incarnation: int) -> None:
+    async def claim_ledger(
+        self,
+        expected: str,
+        uuid: str,
+        sequence: int,
+        incarnation: int,
+        last_outbox: bytes | None = None,
+    ) -> None:
         """Write whose ledger this is; `LedgerGone` when the former owner is not the expected."""
         keys = (self._config.fence_key, self._config.ledger_key)
-        args = (self._fence, expected, uuid, sequence, incarnation)
+        args = [self._fence, expected, uuid, sequence, incarnation]
+        if last_outbox is not None:
+            args.append(unpack_id(last_outbox))
         answer = await self._script("claim", keys, *args)
         if answer == b"fenced":
             raise Fenced("another connection has taken over this source")
         if answer != b"ok":
             raise LedgerGone("the ledger key changed meanwhile")
+        await self._wire.replicated()
 
     async def settle(self, uuid: str, work: Settlement) -> Settled:
         """Send one settlement. Raises `Fenced`, `LedgerGone` or another `RedisFault`."""
@@ -278,6 +297,11 @@ class Settler:
             raise Fenced("another connection has taken over this source")
         if reply[0] == b"ledger":
             raise LedgerGone("the ledger key is gone or names another ledger")
+        if work.acks or work.effects:
+            try:
+                await self._wire.replicated()
+            except (NotNow, Refused) as fault:  # the script ran, so this is not a refusal of it
+                raise NotReplicated(fault.message, hint=fault.hint) from fault
         effects = [
             (_id(added), None if own == b"" else _count(own))
             for added, own in zip(reply[2::2], reply[3::2], strict=True)
@@ -302,6 +326,21 @@ class Settler:
             only_files = b"" if fields and attachments.FIELD.encode() in fields else None
             contents[entry] = fields.get(b"content", only_files) if fields else None
         return contents
+
+    async def first_ids(self) -> list[bytes | None]:
+        """Return the packed ids of the first inbox entry and the first outbox entry."""
+        streams = (self._config.stream, self._config.outbox)
+        pages = await self._wire.pipeline([("XRANGE", s, "-", "+", "COUNT", 1) for s in streams])
+        for page in pages:
+            if isinstance(page, NotNow):
+                raise page
+        return [pack_id(page[0][0]) if isinstance(page, list) and page else None for page in pages]
+
+    async def oldest(self, upto: bytes, count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+        """Return the total size and the packed ids of the oldest inbox entries."""
+        keys = (self._config.stream,)
+        size, ids = await self._script("oldest", keys, unpack_id(upto), count, max_bytes)
+        return size, [pack_id(item) for item in ids]
 
     async def trim(self, keep_from: bytes) -> int:
         """Drop inbox entries below this packed id; how many went."""

@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy.domain import Ack, Outcome, State
-from corral.cowboy.engine.open_turns import RETRY_MS, retry_delay_ms
+from corral.cowboy.engine.open_turns import FORGOTTEN_RETRY_MS, RETRY_MS, retry_delay_ms
 from corral.cowboy.streams.connection import NotNow
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.model_redis import Faults
@@ -142,6 +142,29 @@ def test_what_was_forgotten_after_it_was_done_does_not_stay_open_for_ever() -> N
     world.settle_all()
     assert world.turn(entry).closed
     assert world.driver.intake.watermark == entry
+    world.finish()
+
+
+@pytest.mark.parametrize("policy", ["dispatch", "reply"])
+@pytest.mark.parametrize("restart", [False, True])
+def test_a_lost_response_and_refused_retries_do_not_block_trimming(policy, restart):
+    world = World(ack_attempts_max=1, ack=policy)
+    entry = stages.replying(world)
+    world.lose_answer()
+    assert world.redis.pending == set(), "the XACK succeeded, so nothing is redelivered"
+    (world.restart if restart else world.attach)()
+    for faults in (stages.ACK_REFUSED, stages.ACK_REFUSED, NOT_NOW):
+        world.tick()
+        world.settle_all(faults)
+        assert world.turn(entry).ack is Ack.FORGOTTEN
+        assert world.driver.machine.book.next_due_ms() is not None
+        world.later(FORGOTTEN_RETRY_MS)
+    world.tick()  # on the same connection
+    world.settle_all()
+    assert world.turn(entry).closed
+    assert len(world.notes("ack_forgotten")) == 1
+    world.trim()
+    assert not world.redis.entries
     world.finish()
 
 

@@ -1,0 +1,83 @@
+"""Recover when Redis returns with older data, from a snapshot or a lagging replica.
+
+The script that adds a reply also stores its id in the source's ledger key. If the ledger records a
+later outbox id than that key, Redis has lost the reply. The ledger has erased the text by then, so
+the sender gets a `reply_lost` notice. A lost notice is sent again. The agent is never restarted.
+
+Every function here runs inside a ledger transaction.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from corral.core.sqlite import load_sql
+from corral.cowboy.domain import ZERO_ID, Ack, Entry, Outcome, Slot, State, pack_id
+from corral.cowboy.engine.intake import Intake
+from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.store import SourceLedger, turns_of
+
+SQL: Final = load_sql("corral.cowboy", "sql/recovery.sql")
+# Smaller ids are not timestamps. A producer chose them, and may use them again in a new stream.
+_FIRST_GENERATED_ID: Final = pack_id(b"1000000000000-0")
+
+
+def newest_outbox_id(ledger: SourceLedger) -> bytes:
+    """Return the packed id of the last outbox entry that the ledger knows."""
+    row = ledger.conn.execute(SQL["newest_outbox_id"], (ledger.source_id,)).fetchone()
+    return pack_id(row[0]) if row else ZERO_ID
+
+
+def newest_entry(ledger: SourceLedger, incarnation: int) -> bytes:
+    """Return the highest inbox id with a turn, in this incarnation or an earlier one."""
+    ids: list[bytes] = [
+        ledger.conn.execute(SQL["newest_entry"], (ledger.source_id, each)).fetchone()[0]
+        for each in range(1, incarnation + 1)
+    ]
+    return max(filter(None, ids), default=ZERO_ID)
+
+
+def has_turn(ledger: SourceLedger, incarnation: int, entry: bytes) -> bool:
+    """Whether a Redis-generated id has a turn in this incarnation or an earlier one."""
+    return entry >= _FIRST_GENERATED_ID and any(
+        ledger.by_entries(each, [entry]) for each in range(incarnation, 0, -1)
+    )
+
+
+def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes) -> None:
+    """Queue a notice for every turn whose outbox entry came after the packed id `last_kept`."""
+    book, lost = machine.book, 0
+    since_ms = min(int.from_bytes(last_kept[:8], "big"), 2**63 - 1)
+    for stored in turns_of(ledger.conn.execute(SQL["replied_since"], (ledger.source_id, since_ms))):
+        turn = book.open.get(stored.row, stored)
+        if turn.outbox_id is None or pack_id(turn.outbox_id) <= last_kept:
+            continue
+        lost += 1
+        book.adopt(turn)
+        book.touch(turn)
+        turn.outbox_id = None
+        state, outcome, detail = turn.state, turn.outcome, turn.detail
+        if not (turn.terminal or (state is State.HELD and not turn.release)):
+            continue  # released since its `held` notice: a reply will follow
+        if turn.slot is Slot.REPLY or outcome is None:
+            outcome, detail = Outcome.REPLY_LOST, f"outcome: {outcome}"
+        # This takes back the outbox's confirmation. It is the only way out of a terminal state.
+        turn.state, turn.terminal_at_ms = State.REPLYING, None
+        machine.reply(turn, state, outcome, detail=detail)
+    if lost:
+        book.batch.note("redis_rolled_back", None, f"{lost} outbox entries lost")
+
+
+def skip_restored(intake: Intake, ledger: SourceLedger, entries: Sequence[Entry]) -> list[Entry]:
+    """Acknowledge entries that only a rollback can have brought back, and return the others."""
+    book, others = intake.machine.book, []
+    for item in entries:
+        turn = book.by_entry.get((intake.incarnation, item.entry))
+        if turn is not None and turn.ack is Ack.ACKED:
+            book.loose[item.entry] = None
+        elif turn is None and has_turn(ledger, intake.incarnation - 1, item.entry):
+            book.loose[item.entry] = None
+            book.batch.note("duplicate", item.entry, "restored from an earlier stream")
+            intake.last_taken = max(intake.last_taken, item.entry)
+        else:
+            others.append(item)
+    return others

@@ -1,0 +1,107 @@
+"""Remove answered entries from an inbox: after a delay, or at once under memory pressure.
+
+The delay leaves time to reclaim entries that another consumer of the group left pending. An early
+trim cannot wait for that, so it checks each entry in the ledger before removing it.
+"""
+
+import sqlite3
+from collections.abc import Sequence
+from typing import Final
+
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+from corral.cowboy import crashpoints
+from corral.cowboy.domain import ZERO_ID, Entry, after
+from corral.cowboy.engine.engine import Engine
+from corral.cowboy.engine.rollback import SQL
+from corral.cowboy.streams.connection import NotNow, Refused
+from corral.cowboy.streams.consumer import Settler
+
+# An agent's identity cannot read Redis' memory use, and Redis rejects a large entry before it
+# rejects a small probe. So this many bytes in large entries count as pressure too.
+PRESSURE_BYTES: Final = 4 * 1024 * 1024
+LARGE_ENTRY_BYTES: Final = 32 * 1024
+PAGE_ENTRIES: Final = 256
+
+_log = logs.get("cowboy.session")
+
+
+class Trimmer:
+    """Trims one source's inbox for the lifetime of one connection."""
+
+    def __init__(self, engine: Engine, settler: Settler) -> None:
+        self._engine = engine
+        self._settler = settler
+        self._now_s = engine.shared.clock.mono_s
+        self._trimmed = ZERO_ID
+        self._trim_at_s = 0.0
+        self._large_bytes = 0
+        self._large_until_s = 0.0
+        self._pressure_until_s = 0.0
+        self._checked = ZERO_ID  # the watermark at which an early trim last found nothing more
+        self._measured = engine.intake.watermark == ZERO_ID  # entries left by an earlier run
+
+    def observe(self, entries: Sequence[Entry], *, full: bool) -> None:
+        """Update the memory pressure from the result of a poll."""
+        now_s = self._now_s()
+        if now_s > self._large_until_s:
+            self._large_bytes, self._large_until_s = 0, now_s + self._engine.trim_delay_s
+        for _, fields in entries:
+            if fields and (size := sum(map(len, fields.values()))) >= LARGE_ENTRY_BYTES:
+                self._large_bytes += size
+        if full or self._large_bytes >= PRESSURE_BYTES:
+            self._pressure_until_s = now_s + self._engine.trim_delay_s
+        if self.urgent:
+            self._engine.out.wake.set()
+
+    @property
+    def urgent(self) -> bool:
+        """Whether memory is under pressure and an early trim may free some."""
+        closed_more = self._engine.intake.watermark > self._checked
+        return closed_more and self._now_s() < self._pressure_until_s
+
+    async def trim(self) -> None:
+        """Do one trim, if one is due."""
+        engine = self._engine
+        try:
+            if self.urgent or not self._measured:
+                await self._trim_early()
+            keep_from = engine.kept_from
+            if self._now_s() >= self._trim_at_s and keep_from > self._trimmed:
+                self._trim_at_s = self._now_s() + engine.config.trim_interval_ms / 1000
+                await self._remove_below(keep_from)
+        except (NotNow, Refused) as fault:
+            self._checked = engine.intake.watermark
+            _log.warning("trim_refused", source=engine.name, code=fault.code)
+
+    async def _trim_early(self) -> None:
+        engine, self._measured = self._engine, True
+        watermark = engine.intake.watermark
+        size, entries = await self._settler.oldest(watermark, PAGE_ENTRIES, PRESSURE_BYTES)
+        if size >= PRESSURE_BYTES:
+            self._pressure_until_s = self._now_s() + engine.trim_delay_s
+        if not self.urgent:
+            return
+        closed = await engine.shared.writer.submit(lambda conn: self._count_closed(conn, entries))
+        if closed:
+            await self._remove_below(after(entries[closed - 1]))
+            engine.out.wake.set()  # there may be another page
+        else:
+            self._checked = watermark
+
+    def _count_closed(self, conn: sqlite3.Connection, entries: Sequence[bytes]) -> int:
+        """Count the leading entries that are closed turns or known duplicates."""
+        ledger = self._engine.ledger
+        ledger.use(conn)
+        turns = ledger.by_entries(self._engine.intake.incarnation, entries)
+        closed = {entry for entry, turn in turns.items() if turn.closed}
+        if len(turns) < len(entries):
+            bounds = (ledger.source_id, entries[0], entries[-1])
+            closed.update(row[0] for row in conn.execute(SQL["duplicates_between"], bounds))
+        return next((n for n, entry in enumerate(entries) if entry not in closed), len(entries))
+
+    async def _remove_below(self, keep_from: bytes) -> None:
+        crashpoint(crashpoints.TRIM_BEFORE)
+        await self._settler.trim(keep_from)
+        self._trimmed = max(self._trimmed, keep_from)
+        crashpoint(crashpoints.TRIM_DONE)
