@@ -80,6 +80,11 @@ class CowboySettings(RedisSettings):
         description="ACL user. Unset: `agent-<agent>` for `run`, `operator` for `send`, `status`.",
     )
     redis_password: SecretStr | None = Field(default=None, description="Password of that user.")
+    redis_metrics_password: SecretStr | None = Field(
+        default=None,
+        description="For `doctor`: password of the ACL user `metrics`, to read `INFO`. Unset: the "
+        "file `redis-metrics` next to a password file named `redis-operator`.",
+    )
     redis_protocol: int = Field(
         default=3, ge=2, le=3, description="Version of the Redis protocol, RESP2 or RESP3."
     )

@@ -44,7 +44,7 @@ async def test_only_lost_replies_get_a_notice(backend, source):
         entries += [await house.send(source, f"lost {n}", sender=f"s{n}") for n in range(3)]
         await snapshot(house)
         await house.start(DAEMON)
-        entries.append(await house.send(source, prompt_for(b"not in the snapshot", action="fail")))
+        entries.append(await house.send(source, prompt_for(b"not in the snapshot", action="exit")))
         await answered(house, source, entries)
         for _ in range(2):  # the second rollback loses the notices
             await restore(house)

@@ -318,8 +318,9 @@ def redis(facts: Examined) -> Iterator[Finding]:
     else:
         yield _ok("redis", f"{name} answers the operator")
     if facts.redis.info_error:
-        fix = "add +info to the operator's ACL: docs/reference/identities.md"
-        yield _unknown("redis storage", facts.redis.info_error, fix)
+        text = f"persistence, eviction and memory were not checked: {facts.redis.info_error}"
+        fix = "set COWBOY_REDIS_METRICS_PASSWORD_FILE to the password of the user 'metrics'"
+        yield Finding("redis storage", Result.WARNING, text, fix)
     elif facts.redis.info:
         found = storage.check(facts.redis.info, facts.message_max_bytes, facts.min_replicas)
         yield from map(Finding.of, found)

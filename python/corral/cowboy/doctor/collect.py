@@ -21,7 +21,11 @@ from corral.cowboy.domain import pack_id
 from corral.cowboy.engine.store import APPLICATION_ID
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
 from corral.cowboy.streams.admin import connected, groups_of, is_absence, pairs_of
-from corral.cowboy.streams.admin_access import configured_namespace, operator_endpoint
+from corral.cowboy.streams.admin_access import (
+    configured_namespace,
+    info_endpoint,
+    operator_endpoint,
+)
 from corral.cowboy.streams.connection import Denied, RedisFault, Refused, Wire
 
 ASK_TIMEOUT_S: Final = 10.0
@@ -108,6 +112,10 @@ def _redis(
     if isinstance(looked, RedisFault):
         return replace(facts, error=looked.message, error_code=looked.code, down=True), {}, None
     found, marks = looked
+    try:
+        found["info"] = asyncio.run(_info(info_endpoint(settings, endpoint)))
+    except CorralError as error:
+        found["info_error"] = error.message
     return replace(facts, **found), marks, endpoint
 
 
@@ -147,14 +155,13 @@ async def _look(endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]) ->
         found, marks = {}, {}
         for name, source in sources.items():
             found[name], marks[name] = await _stream(wire, source)
-        (info,) = await wire.pipeline([("INFO",)])
     version = _text(hello.get("version")) or ""
-    facts: dict[str, Any] = {"server": server, "version": version, "sources": found}
-    if isinstance(info, RedisFault):
-        facts["info_error"] = info.message
-    else:
-        facts["info"] = storage.parse_info(_text(info) or "")
-    return facts, marks
+    return {"server": server, "version": version, "sources": found}, marks
+
+
+async def _info(endpoint: RedisEndpoint) -> dict[str, str]:
+    async with connected(endpoint) as wire:
+        return storage.parse_info(_text(await wire.call("INFO")) or "")
 
 
 def _text(value: object) -> str | None:

@@ -34,7 +34,7 @@ def _persistence(info: Info) -> Finding:
         if info.get(field, "ok") != "ok":
             text = f"Redis cannot write to its disk ({field})"
             return fault(name, "disk_error", text, "check Redis' log, disk space and permissions")
-    return ok(name, "appendonly yes (appendfsync is not visible to the operator)")
+    return ok(name, "appendonly yes (appendfsync cannot be checked)")
 
 
 def _eviction(info: Info) -> Finding:

@@ -68,10 +68,11 @@ def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes) -> Non
 
 
 def skip_restored(intake: Intake, ledger: SourceLedger, entries: Sequence[Entry]) -> list[Entry]:
-    """Acknowledge entries that only a rollback can have brought back, and return the others."""
+    """Acknowledge entries that were acknowledged before a rollback, and return the others."""
     book, others = intake.machine.book, []
+    stored = ledger.by_entries(intake.incarnation, [item.entry for item in entries])
     for item in entries:
-        turn = book.by_entry.get((intake.incarnation, item.entry))
+        turn = book.by_entry.get((intake.incarnation, item.entry)) or stored.get(item.entry)
         if turn is not None and turn.ack is Ack.ACKED:
             book.loose[item.entry] = None
         elif turn is None and has_turn(ledger, intake.incarnation - 1, item.entry):

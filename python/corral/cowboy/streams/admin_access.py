@@ -1,5 +1,8 @@
 """Find the operator's Redis address and credential, and enter Redis' network namespace."""
 
+import os
+from dataclasses import replace
+from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit, urlunsplit
 
@@ -31,6 +34,18 @@ def operator_endpoint(settings: CowboySettings) -> RedisEndpoint:
     return endpoint
 
 
+def info_endpoint(settings: CowboySettings, operator: RedisEndpoint) -> RedisEndpoint:
+    """Return the `metrics` login, which may run INFO, or `operator` if its password is unknown."""
+    secret = with_operator_env(settings).redis_metrics_password
+    own = Path(os.environ.get("COWBOY_REDIS_PASSWORD_FILE", ""))
+    beside = own.parent / "redis-metrics"
+    if secret:
+        return replace(operator, username="metrics", password=secret.get_secret_value())
+    if own.name == f"redis-{OPERATOR}" and os.access(beside, os.R_OK):
+        return replace(operator, username="metrics", password=files.read_secret(beside))
+    return operator
+
+
 def configured_namespace(settings: CowboySettings) -> str | None:
     """The namespace of Redis: a setting, or what the host's configuration says beside agents."""
     if settings.redis_netns is not None:
@@ -59,11 +74,10 @@ def with_operator_env(settings: CowboySettings) -> CowboySettings:
     if "REDIS_URL" not in found:
         raise ConfigError(f"operator_env: {settings.operator_env} does not set REDIS_URL")
     url, username, password = split_url(found["REDIS_URL"])
-    unset = RedisSettings.model_fields.keys() - settings.model_fields_set
-    shared = {
-        key: found.get(f"COWBOY_{key.upper()}") or None if key in unset else getattr(settings, key)
-        for key in RedisSettings.model_fields
-    }
+    shared: dict[str, Any] = {}
+    for key in (*RedisSettings.model_fields, "redis_metrics_password"):
+        exported = found.get(f"COWBOY_{key.upper()}") or None
+        shared[key] = getattr(settings, key) if key in settings.model_fields_set else exported
     return load(
         CowboySettings,
         redis_url=url,
