@@ -57,6 +57,7 @@ let
         "+hkeys"
         "+evalsha"
         "+script|load"
+        "+wait"
       ]
     );
 
@@ -71,6 +72,7 @@ let
       handshake
       ++ [
         "+script|load"
+        "+wait"
         (selector [
           "%W~${keys.inbox}"
           "+xadd"
@@ -131,6 +133,7 @@ let
       "+xread"
       "+xinfo"
       "+xpending"
+      "+wait"
       (selector [
         "%W~*:inbox"
         "+xadd"

@@ -12,20 +12,20 @@ SOURCE_KEYS = (*STREAM_KEYS, "sent", "replies", "ledger", "fence")
 AGENT_VERBS = {
     *("xgroup|create", "xreadgroup", "xread", "xautoclaim", "xrange", "xtrim", "xadd", "xack"),
     *("get", "set", "incr", "hget", "hset", "hdel", "hkeys"),
-    *("evalsha", "script|load"),
+    *("evalsha", "script|load", "wait"),
 }
 SOURCE_VERBS = {
     "inbox": {"xadd", "evalsha"},
     "sent": {"hget", "hkeys", "hset", "hdel", "evalsha"},
     "outbox": {"xreadgroup", "xautoclaim", "xack", "xtrim", "xgroup|create"},
-    None: {"script|load"},
+    None: {"script|load", "wait"},
 }
 OPERATOR_READS = {
     *("exists", "type", "ttl", "pttl", "get", "strlen"),
     *("hget", "hmget", "hgetall", "hexists", "hlen", "hkeys", "hscan"),
     *("xlen", "xrange", "xrevrange", "xread", "xinfo", "xpending"),
 }
-OPERATOR_VERBS = OPERATOR_READS | {"command", "dbsize", "scan", "xadd"}
+OPERATOR_VERBS = OPERATOR_READS | {"command", "dbsize", "scan", "xadd", "wait"}
 METRICS_VERBS = {"info", "xinfo", "xlen"}
 
 
