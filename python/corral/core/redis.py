@@ -59,6 +59,15 @@ class _TcpConnection(Connection):
             self.host, self.port = await discover_primary(self._endpoint)
         await super()._connect()  # type: ignore[no-untyped-call]
 
+    async def on_connect_check_health(self, check_health: bool = True) -> None:
+        try:
+            await super().on_connect_check_health(check_health)
+        except RedisConnectionError as error:
+            if self._tls is None or type(error) is not RedisConnectionError:
+                raise
+            # In TLS 1.3, a rejected client certificate may show only as a closed connection.
+            raise RedisConnectionError(f"closed after the TLS handshake: {error}") from None
+
     def _connection_arguments(self) -> Mapping[str, Any]:
         return {**super()._connection_arguments(), "ssl": self._tls}
 

@@ -1,0 +1,114 @@
+"""Two bridge workers follow a promoted synchronous standby through a multi-host DSN.
+
+Run with `-s` to see the recovery time. CORRAL_FAILOVERS sets the number of seeds.
+"""
+
+import asyncio
+import random
+import shutil
+import statistics
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from corral.bridge.errors import LedgerError
+from corral.bridge.ledger.database import Ledger, Target
+from corral.local.servers.ports import LOOPBACK
+from corral.local.servers.postgres import SUPERUSER, find_postgres
+from corral.local.servers.wait import at, until_true
+from corral.local.stack.topology import passable_base
+from tests.harness import postgres
+from tests.harness.bridge_trial import Run, Trial
+from tests.harness.replication import FAILOVERS, PATIENCE_S, PostgresNode
+
+JOBS_PER_FAILOVER = 15
+
+pytestmark = [
+    pytest.mark.timeout(120 + 30 * FAILOVERS),
+    # The driver leaks connections whose server was killed during the handshake.
+    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
+]
+
+
+@pytest.fixture
+def nodes():
+    """The primary, then the standby."""
+    folder = passable_base("corral-pg-")
+    binaries = find_postgres()[min(find_postgres())]
+    pair = [PostgresNode(folder / name, binaries) for name in ("one", "two")]
+    try:
+        pair[0].start()
+        pair[1].follow(pair[0])
+        asyncio.run(postgres.create(pair[0], "ledger"))
+        yield pair
+    finally:
+        for node in pair:
+            node.stop()
+        shutil.rmtree(folder)
+
+
+def standby_first(nodes):
+    hosts = ",".join(f"{LOOPBACK}:{node.port}" for node in reversed(nodes))
+    return Target(f"postgresql://{SUPERUSER}@{hosts}/ledger")
+
+
+class Failovers(Run):
+    def __init__(self, trial, nodes, folder, thread):
+        super().__init__(trial, nodes[0], standby_first(nodes), folder, thread)
+        self.nodes = nodes
+        self.recovery_s = []
+
+    def swap(self):
+        old, new = self.nodes
+        old.kill()
+        new.promote()
+        old.follow(new)
+        self.nodes.reverse()
+
+    async def accepted(self, count):
+        count = min(count, self.trial.jobs)
+        await until_true(lambda: len(self.acknowledged) >= count, PATIENCE_S, "more mentions")
+
+    async def disturb(self):
+        for n in range(self.trial.faults):
+            rng = random.Random(self.trial.seed + n)
+            await self.accepted(n * JOBS_PER_FAILOVER + rng.randint(1, JOBS_PER_FAILOVER))
+            await at(time.monotonic() + rng.uniform(0, 0.1))
+            self.count()
+            killed = time.monotonic()
+            await asyncio.get_running_loop().run_in_executor(self.restarts, self.swap)
+            await self.accepted(len(self.acknowledged) + 1)
+            self.recovery_s.append(time.monotonic() - killed)
+
+
+def test_each_mention_gets_one_reply_or_notice_and_is_sent_once(nodes, tmp_path, seed):
+    trial = Trial(
+        seed, (FAILOVERS + 1) * JOBS_PER_FAILOVER, rooms=40, every_s=0.6, faults=FAILOVERS
+    )
+    with ThreadPoolExecutor(1) as thread:
+        run = Failovers(trial, nodes, tmp_path, thread)
+        result = asyncio.run(run.play())
+        for node in nodes:
+            node.stop()
+    assert result.violations == []
+    assert result.kills == FAILOVERS
+    assert result.kills_in_flight
+    print(f"\n{result}; median {statistics.median(run.recovery_s):.1f} s from kill to next commit")
+
+
+def test_a_frozen_first_host_is_skipped_and_a_missing_primary_is_named(nodes):
+    async def port():
+        async with Ledger(standby_first(nodes), 1) as ledger:
+            return await ledger.fetchval("SELECT inet_server_port()")
+
+    primary, standby = nodes
+    assert asyncio.run(port()) == primary.port
+    standby.pause()
+    assert asyncio.run(port()) == primary.port
+    standby.resume()
+    primary.stop()
+    with pytest.raises(
+        LedgerError, match=f"no PostgreSQL host accepts.*{standby.port} is read-only"
+    ):
+        asyncio.run(port())
