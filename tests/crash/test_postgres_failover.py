@@ -94,7 +94,8 @@ def test_each_mention_gets_one_reply_or_notice_and_is_sent_once(nodes, tmp_path,
     assert result.violations == []
     assert result.kills == FAILOVERS
     assert result.kills_in_flight
-    print(f"\n{result}; median {statistics.median(run.recovery_s):.1f} s from kill to next commit")
+    median_s = statistics.median(run.recovery_s)
+    print(f"\n{result}; median {median_s:.1f} s from kill to next commit")  # noqa: T201
 
 
 def test_a_frozen_first_host_is_skipped_and_a_missing_primary_is_named(nodes):

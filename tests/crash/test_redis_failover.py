@@ -186,7 +186,7 @@ async def test_with_replica_acknowledgement_each_message_has_one_reply(backend, 
         used = await in_thread(call, site.redis.primary, "INFO", "commandstats")
         assert used["cmdstat_waitaof" if backend.server == "valkey" else "cmdstat_wait"]["calls"]
     promotion_s, resume_s = map(statistics.median, zip(*times, strict=True))
-    print(
+    print(  # noqa: T201
         f"\n{backend}: {len(times)} failovers, {len(site.accepted)} messages; median "
         f"{promotion_s:.1f} s to promote, {resume_s:.1f} s to resume once a replica is back"
     )

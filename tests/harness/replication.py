@@ -29,11 +29,11 @@ def certificates(folder):
     """Create `ca.crt`, and `node.crt` and `node.key` for loopback. Return Redis' TLS settings."""
     folder.mkdir()
     common = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2"
+    leaf = f"-addext subjectAltName=IP:{LOOPBACK} -addext basicConstraints=CA:FALSE"
     for name, extra in (
         ("ca", "-addext keyUsage=keyCertSign"),
-        ("node", f"-CA ca.crt -CAkey ca.key -addext subjectAltName=IP:{LOOPBACK} "
-                 "-addext basicConstraints=CA:FALSE"),
-    ):  # fmt: skip
+        ("node", f"-CA ca.crt -CAkey ca.key {leaf}"),
+    ):
         words = f"{common} -subj /CN={name} -keyout {name}.key -out {name}.crt {extra}".split()
         subprocess.run(words, cwd=folder, check=True, capture_output=True)
     return {

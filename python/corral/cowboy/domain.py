@@ -23,6 +23,7 @@ One edge is not in the table because it leaves the state alone: a dispatched tur
 provably never went is handed over again under the next attempt number.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -322,3 +323,15 @@ def parse_turn_id(text: str) -> tuple[str, str, int, bytes]:
 def session_id(agent: str, source: str, channel: bytes) -> str:
     """Stable per source and channel, so that an agent can reopen its session."""
     return hex_id("cowboy/session/1", agent, source, channel)
+
+
+def kind_of(text: str) -> str:
+    """Classify an id by its form: `entry`, `turn`, or a producer's `message` id."""
+    try:
+        if re.fullmatch("[0-9]{1,20}-[0-9]{1,20}", text):
+            pack_id(text.encode())
+            return "entry"
+        parse_turn_id(text)
+    except (ValueError, OverflowError):
+        return "message"
+    return "turn"

@@ -75,9 +75,9 @@ def resubmit(
       cowboy resubmit scout 1732935482123-0 --reconciled "no mail was sent, nothing written"
     """
     from corral.cowboy.explain import collect
-    from corral.cowboy.explain import resubmit as resubmitting
+    from corral.cowboy.explain import resubmit as resubmission
 
-    resubmitting.check_note(reconciled)
+    resubmission.check_note(reconciled)
     settings = settings_of_host()
     cases = collect.cases_of(settings, agent, id_, source)
     if len(cases) > 1:
@@ -85,7 +85,7 @@ def resubmit(
         raise UsageError(f"several sources could have {id_}: {names}", hint="choose with --source")
     (case,) = cases
     body = _body(content, case)
-    again = resubmitting.decide(case.entry, case.known, case.evidence, reconciled, body)
+    again = resubmission.decide(case.entry, case.known, case.evidence, reconciled, body)
     entry_id = _send(case, again)
     turn: Any = case.known.turn
     fields = {

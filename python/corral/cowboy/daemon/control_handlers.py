@@ -3,20 +3,18 @@
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from corral import __version__
 from corral.core import logs
 from corral.core.errors import CorralError, UsageError
 from corral.cowboy.daemon.metrics import Gauges
+from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import TERMINAL, State, parse_turn_id, unpack_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.session import Blocked, Session
 from corral.cowboy.streams.connection import RedisFault, fault_of
 from corral.cowboy.turn import Turn
-
-if TYPE_CHECKING:
-    from corral.cowboy.daemon.service import Daemon
 
 POLL_AGE_MARGIN_S = 8.0  # beyond the longest block: older than this is no poll
 TURNS_SHOWN_MAX = 1_000
@@ -35,7 +33,7 @@ OPEN_STATES = tuple(state for state in State if state not in TERMINAL)
 class Operations:
     """Handlers of the control socket. All run in the daemon's event loop."""
 
-    def __init__(self, daemon: "Daemon") -> None:
+    def __init__(self, daemon: DaemonState) -> None:
         self._daemon = daemon
 
     def table(self) -> dict[str, Callable[[Request], Awaitable[Mapping[str, object]]]]:

@@ -6,21 +6,17 @@ holds up no commit.
 
 import asyncio
 import importlib
-import re
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader, load_sql
-from corral.cowboy.daemon.control_handlers import describe
-from corral.cowboy.domain import State, message_key, pack_id, parse_turn_id
+from corral.cowboy.daemon.control_handlers import Operations, describe
+from corral.cowboy.daemon.state import LedgerState
+from corral.cowboy.domain import State, kind_of, message_key, pack_id, parse_turn_id
+from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.store import EXTRAS_SQL, turns_of
 from corral.cowboy.turn import Turn
-
-if TYPE_CHECKING:
-    from corral.cowboy.daemon.control_handlers import Operations
-    from corral.cowboy.daemon.service import Daemon
-    from corral.cowboy.engine.engine import Engine
 
 SQL = load_sql("corral.cowboy", "sql/inquiry.sql")
 INCARNATIONS_MAX: Final = 100  # how far back an entry id is looked for
@@ -29,7 +25,6 @@ CANCEL_WAIT_S: Final = 8.0  # for the run of a cancelled turn to be over
 CANCEL_LOOK_S: Final = 0.05
 ENTRIES_MAX: Final = 200
 NOTE_MAX_CHARS: Final = 500
-_ENTRY = re.compile(r"[0-9]{1,20}-[0-9]{1,20}")
 
 Request = Mapping[str, Any]
 
@@ -37,7 +32,7 @@ Request = Mapping[str, Any]
 class Inquiry:
     """Handlers of the control socket beside those of `Operations`."""
 
-    def __init__(self, daemon: "Daemon", operations: "Operations") -> None:
+    def __init__(self, daemon: LedgerState, operations: Operations) -> None:
         self._daemon = daemon
         self._operations = operations
 
@@ -76,7 +71,7 @@ class Inquiry:
         return {"by": by, "sources": found}
 
     async def _of(
-        self, reader: SqliteReader, engine: "Engine", by: str, text: str
+        self, reader: SqliteReader, engine: Engine, by: str, text: str
     ) -> dict[str, object]:
         entry, rows = b"", []
         if by == "message":
@@ -177,7 +172,7 @@ class Inquiry:
         engine, turn_id = self._operations.engine_of(request)
         _, _, _, entry = parse_turn_id(turn_id)
         new, note = request.get("as"), request.get("note")
-        if not isinstance(new, str) or not _ENTRY.fullmatch(new) or not isinstance(note, str):
+        if not isinstance(new, str) or not kind_of(new) == "entry" or not isinstance(note, str):
             raise UsageError("'as' must be an entry id and 'note' a text")
         detail = f"as {new}: {note[:NOTE_MAX_CHARS]}"
         await engine.command(lambda: engine.machine.batch.note("resubmitted", entry, detail))
@@ -191,27 +186,15 @@ async def _with_output(reader: SqliteReader, turn: Turn) -> dict[str, object]:
     return describe(turn) | ({"output": tails} if tails else {})
 
 
-def _incarnations(engine: "Engine") -> range:
+def _incarnations(engine: Engine) -> range:
     """Those in which an entry is looked for, the present one first."""
     return range(engine.intake.incarnation, 0, -1)[:INCARNATIONS_MAX]
 
 
-async def _is_known(reader: SqliteReader, engine: "Engine", entry_id: str) -> bool:
+async def _is_known(reader: SqliteReader, engine: Engine, entry_id: str) -> bool:
     entry = pack_id(entry_id.encode())
     for number in _incarnations(engine):
         if await reader.fetch(SQL["turns_of_entry"], (engine.name, number, entry)):
             return True
     notes = await reader.fetch(SQL["notes_of_entry"], (engine.name, entry, FOUND_MAX))
     return any(note["kind"] != "passed_over" for note in notes)  # such a one it never had
-
-
-def kind_of(text: str) -> str:
-    """What an id is by its form: `entry`, `turn`, or else the `message` id of a producer."""
-    try:
-        if _ENTRY.fullmatch(text):
-            pack_id(text.encode())
-            return "entry"
-        parse_turn_id(text)
-    except (ValueError, OverflowError):
-        return "message"
-    return "turn"

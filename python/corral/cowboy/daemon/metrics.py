@@ -5,14 +5,11 @@ states and kinds, never content. Every kind and state is there from the start, w
 what appears with its first event cannot be seen to rise.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from corral.core.metrics import Metrics
+from corral.cowboy.daemon.state import DaemonState, SourceMetrics
 from corral.cowboy.domain import TERMINAL, State
-
-if TYPE_CHECKING:
-    from corral.cowboy.daemon.control_handlers import Operations
-    from corral.cowboy.daemon.service import Daemon
 
 NAMESPACE: Final = "cowboy"
 SOURCE: Final = {
@@ -73,7 +70,7 @@ class Gauges:
         self._kind = self.metrics.gauge("events", KIND["events"], (*labels, "kind"))
         self._agent = {n: self.metrics.gauge(n, doc, ("agent",)) for n, doc in AGENT.items()}
 
-    def update(self, daemon: "Daemon", operations: "Operations") -> None:
+    def update(self, daemon: DaemonState, operations: SourceMetrics) -> None:
         agent = daemon.agent
         for source, engine in daemon.engines.items():
             for name, value in operations.figures(source).items():

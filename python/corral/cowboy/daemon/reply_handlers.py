@@ -7,7 +7,7 @@ of it that the turn keeps. So a session repeats its reply until it is told that 
 import base64
 import binascii
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -15,13 +15,11 @@ from corral.core.errors import UsageError
 from corral.core.ids import hex_id
 from corral.cowboy import crashpoints
 from corral.cowboy.config import TamqRunner
+from corral.cowboy.daemon.control_handlers import Operations
+from corral.cowboy.daemon.state import LedgerState
 from corral.cowboy.domain import REPLY_OUTCOMES, Outcome, State, parse_turn_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.turn import Turn
-
-if TYPE_CHECKING:
-    from corral.cowboy.daemon.control_handlers import Operations
-    from corral.cowboy.daemon.service import Daemon
 
 MARK_HEX: Final = 16
 
@@ -37,7 +35,7 @@ class TurnOverError(UsageError):
 class Replying:
     """The handler of `reply.sock`. Runs in the daemon's event loop."""
 
-    def __init__(self, daemon: "Daemon", operations: "Operations") -> None:
+    def __init__(self, daemon: LedgerState, operations: Operations) -> None:
         self._daemon = daemon
         self._operations = operations
 

@@ -29,7 +29,7 @@ from corral.cowboy.engine.store import APPLICATION_ID, Rows, open_ledger
 from corral.cowboy.engine.tick import Shared
 from corral.cowboy.runner.protocol import PrepareRequest, RunnerEvent
 from corral.cowboy.settings import CowboySettings, agent_username
-from corral.cowboy.streams.connection import Wire, connection_to
+from corral.cowboy.streams.connection import Wire
 from corral.cowboy.turn import Turn
 
 _log = logs.get("cowboy.daemon")
@@ -145,7 +145,7 @@ class Daemon:
         _log.info("ready", agent=self.agent, sources=len(self.engines))
 
     def _wire(self, timeout_s: float) -> Wire:
-        return Wire(connection_to(self.endpoint, timeout_s))
+        return Wire.to(self.endpoint, timeout_s)
 
     # ------------------------------------------------------------ the runner
 

@@ -8,8 +8,7 @@ from typing import Any, Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.control_socket import RemoteError, ask
-from corral.cowboy.daemon.lookup_handlers import kind_of
-from corral.cowboy.domain import parse_turn_id, unpack_id
+from corral.cowboy.domain import kind_of, parse_turn_id, unpack_id
 from corral.cowboy.explain import collect_redis as evidence
 from corral.cowboy.explain.facts import Evidence, Known, Seen
 from corral.cowboy.explain.rules import Explanation, explain
