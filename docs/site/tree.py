@@ -26,7 +26,8 @@ Nav = list[dict[str, "str | list[str | dict[str, list[str]]]"]]
 def pages(root: Path) -> list[str]:
     """Every page has a place in the navigation; `missing` says which has none."""
     below = sorted(path.relative_to(root).as_posix() for path in root.glob("docs/**/*.md"))
-    return [START, *below, CHANGES]
+    beside = [path.name for path in root.glob("CONTRIBUTING.md")]
+    return [START, *below, *beside, CHANGES]
 
 
 @dataclass
