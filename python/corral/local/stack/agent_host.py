@@ -21,7 +21,7 @@ class GatewaySide:
 
     def __init__(self, base: Path, own: OwnAgent | None = None) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
-        edit = None if own else _answers_in_capitals
+        edit = _report_progress if own else _answers_in_capitals
         options = Options(agent=AGENT_NAME, base=base, sweep=False, edit=edit, own=own)
         self.deployment = Deployment(options)
         self.deployment.keep = True
@@ -44,6 +44,10 @@ class GatewaySide:
         """Ends what runs, also when not everything was started."""
         await self.supervisor.stop(GATEWAY, DAEMON, RUNNER)
         await self.deployment.__aexit__(None, None, None)
+
+
+def _report_progress(sources: dict[str, Any]) -> None:
+    sources["sources"][SOURCE]["progress"] = True
 
 
 def _answers_in_capitals(sources: dict[str, Any]) -> None:

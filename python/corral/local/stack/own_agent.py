@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
+from corral.cowboy import presets
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
 
@@ -67,6 +68,9 @@ class OwnAgent:
             hint = "make it executable" if "/" in program else f"write ./{program}"
         elif " " in program:
             hint = "write the program and its arguments as separate words, without quotes"
+        for preset in presets.load().values():
+            if preset.runner.command[0] == program:
+                hint = f"install it with: npm install -g {preset.npm}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
 
 
@@ -99,7 +103,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     )
     add = group.add_argument
     add("--acp", action="store_true", help="COMMAND speaks the Agent Client Protocol")
-    parser.set_defaults(preset=None)
+    add("--preset", choices=sorted(presets.load()), help="run this ACP agent")
     add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
     add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
     add("--model", metavar="NAME", help="the model for --model-url")
@@ -139,6 +143,8 @@ def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]
         chat = str(Path(__file__).parents[1] / "agents" / "chat.py")
         command = [sys.executable, "-IS", chat, "--url", given.model_url, "--model", given.model]
     runner: dict[str, Any] = {}
+    if given.preset:
+        runner = presets.load()[given.preset].runner.model_dump(mode="json", exclude_unset=True)
     if command:
         program = str(Path(command[0]).absolute()) if "/" in command[0] else command[0]
         runner |= {"kind": "exec", "command": [program, *command[1:]]}
