@@ -19,7 +19,7 @@ QUICK = (
     r"contract/cowboy/streams/test_(acl|consumer).py(?!.*valkey)",
     "contract/tamq/test_contract.py",
     "contract/tamq/terminal/test_injection.py::test_a_draft_defers",
-    "contract/bridge/ledger/test_(admission|machine).py",
+    "contract/bridge/ledger/test_(admission|machine).py(?!.*pg15)",
     "contract/gateway/test_stream.py(?!.*valkey)",
     # Each crash point, killing the process that owns it.
     r"crash/test_boundaries.py::test_kill\[((cowboy|core)\..*-daemon|runner\..*-runner)\]",

@@ -14,6 +14,7 @@ let
   # The pages, and what they link to: each of those is a page, too.
   parts = {
     "CHANGELOG.md" = ../../CHANGELOG.md;
+    "CONTRIBUTING.md" = ../../CONTRIBUTING.md;
     "README.md" = ../../README.md;
     docs = ../../docs;
     examples = ../../examples;
