@@ -34,7 +34,7 @@ from tests.harness.homeserver import ready_to_start
 TIMEOUT_S = 120.0
 LONG = "word " * 6_000  # two events
 # Before the first poll: so a slow task has its placeholder, however late that is.
-SETTINGS = {"placeholder_after_s": 0.0}
+SETTINGS = {"placeholder_after_s": 0.0, "welcome": False}
 
 
 @dataclass(frozen=True)

@@ -32,3 +32,8 @@ UNPIN_SENT = register("bridge.unpin.sent", "the placeholder is unpinned, that is
 CONTROL_PREPARED = register("bridge.control.prepared", "a control is prepared, its call not made")
 CANCEL_CALLED = register("bridge.cancel.answered", "the agent took a cancel, not recorded")
 ANSWER_CALLED = register("bridge.continuation.answered", "the agent has the answer, not recorded")
+ROOM_NOTICE = register("rooms.notice.committed", "a room notice is committed, but not sent")
+ROOM_NOTICE_SENT = register("rooms.notice.sent", "a room notice is sent, but not recorded")
+DOWNLOADED = register(
+    "rooms.attachment.downloaded", "files are downloaded; the agent is not called"
+)

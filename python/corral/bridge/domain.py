@@ -152,6 +152,14 @@ class Reason(StrEnum):
     SENDER_RATE_LIMITED = "sender_rate_limited"
     ROOM_RATE_LIMITED = "room_rate_limited"
     SENDER_NOT_ALLOWED = "sender_not_allowed"
+    ROOM_NOT_ALLOWED = "room_not_allowed"
+    NOT_A_MEMBER = "not_a_member"
+    MESSAGE_TOO_OLD = "message_too_old"
+    ATTACHMENT_TOO_LARGE = "attachment_too_large"
+    ATTACHMENT_TYPE_REFUSED = "attachment_type_refused"
+    ATTACHMENT_UNAVAILABLE = "attachment_unavailable"
+    ROOM_ENCRYPTED = "room_encrypted"
+    UNDECRYPTABLE = "undecryptable"
 
 
 # The terminal state that each reason leads to.
@@ -182,6 +190,14 @@ ENDS: Final[Mapping[Reason, State]] = {
     Reason.SENDER_RATE_LIMITED: State.DENIED,
     Reason.ROOM_RATE_LIMITED: State.DENIED,
     Reason.SENDER_NOT_ALLOWED: State.DENIED,
+    Reason.ROOM_NOT_ALLOWED: State.DENIED,
+    Reason.NOT_A_MEMBER: State.DENIED,
+    Reason.MESSAGE_TOO_OLD: State.DENIED,
+    Reason.ATTACHMENT_TOO_LARGE: State.DENIED,
+    Reason.ATTACHMENT_TYPE_REFUSED: State.DENIED,
+    Reason.ATTACHMENT_UNAVAILABLE: State.DENIED,
+    Reason.ROOM_ENCRYPTED: State.DENIED,
+    Reason.UNDECRYPTABLE: State.DENIED,
 }
 
 

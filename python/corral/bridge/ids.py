@@ -50,6 +50,11 @@ def matrix_txn(stage: Stage, slot: int, job_id: str, ghost: str) -> str:
     return hex_id("corral.bridge.matrix/1", stage.value, str(slot), job_id, ghost, length=64)
 
 
+def room_notice(kind: str, subject: str, ghost: str) -> str:
+    """The id of a room notice (64 hex digits). `subject` is a room id or a command's event id."""
+    return hex_id("corral.bridge.room-notice/1", str(kind), subject, ghost, length=64)
+
+
 def control(job_id: str, kind: str, source_event: str, slot: int) -> str:
     """The id of a control (32 hex digits). `source_event` is empty for those of the worker."""
     return hex_id("corral.bridge.control/1", job_id, kind, source_event, str(slot))

@@ -1,20 +1,40 @@
-"""What the intake hands to the ledger: a classified transaction, and the answer to it."""
+"""Types that intake passes to the ledger: a classified transaction and its result."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
-from typing import Protocol
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+from typing import Any, Protocol
 
-# What there is one of for each event is not frozen, though nobody changes it: to make a frozen one
-# takes three times as long. Its hash stays that of its values.
+
+@dataclass(frozen=True, slots=True)
+class Attachment:
+    """A file in a message. The type and size are the sender's claims."""
+
+    uri: str
+    name: str
+    media_type: str
+    size: int = 0
+    encrypted: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
+
+
+def pack_attachments(files: Sequence[Attachment]) -> str | None:
+    return json.dumps([asdict(file) for file in files]) if files else None
+
+
+def unpack_attachments(stored: str | None) -> list[Attachment]:
+    return [Attachment(**fields) for fields in json.loads(stored or "[]")]
+
+
+# Per-event classes are not frozen: a frozen instance takes three times as long to create.
 
 
 @dataclass(slots=True, unsafe_hash=True)
 class Mention:
-    """A message that asks an agent for something: one for each mentioned ghost.
+    """A message that addresses an agent; one per addressed ghost.
 
-    `position` counts the events of the transaction from 0, the ghosts of one event follow in the
-    order of mention. `thread_root` is the root of the thread that the message is in. A mention in
-    the thread of an open question of the same person is the answer to it.
+    `position` is the event's index in the transaction. The ledger makes it a job, or the answer
+    to a question that the agent asked the same sender.
     """
 
     event_id: str
@@ -26,13 +46,26 @@ class Mention:
     reply_to: str | None = None
     thread_root: str | None = None
     traceparent: str | None = None
+    # Filled in by `appservice.addressing`:
+    attachments: tuple[Attachment, ...] = ()
+    quote: str = ""  # the message that this one replies to, formatted for the agent
+    quoted_thread: str | None = None  # the thread of the ghost's message that it replies to
+    follows: str | None = None  # `m.in_reply_to`, even if that is only a thread's fallback
+    context_key: str | None = None  # None: the room's context
+    age_s: float | None = None
+    direct: bool = False  # written in a direct chat, without a mention or thread
+    may_answer: bool = True
+
+    @property
+    def prompt(self) -> str:
+        return f"{self.text}\n\n{self.quote}" if self.quote else self.text
 
 
 @dataclass(frozen=True, slots=True)
 class Cancel:
-    """A wish to cancel what `target` (a mention, or an event of ours) belongs to.
+    """A request to cancel the job of `target`, which is a request or a ghost's event.
 
-    `by_power`: the room's power levels allow it to others than the one who asked.
+    `by_power`: the sender's power level allows cancelling other people's jobs.
     """
 
     event_id: str
@@ -57,7 +90,7 @@ class Continuation:
 
 @dataclass(frozen=True, slots=True)
 class Redaction:
-    """`target` was redacted: what it asked for is not begun any more."""
+    """`target` was redacted: its job is dropped if it has not started."""
 
     event_id: str
     room_id: str
@@ -68,7 +101,7 @@ class Redaction:
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """A mention that policy refuses (rate limit, allow-list): its sender is told, once."""
+    """A request that policy refuses. Its sender gets one notice."""
 
     mention: Mention
     reason: str  # of corral.bridge.domain.Reason
@@ -76,22 +109,48 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Ignored:
-    """Nothing is done about it. `reason` is a stable word, for metrics."""
+    """An event that needs no action. `reason` is a metric label."""
 
     event_id: str
     reason: str
     position: int
 
 
-Classified = Mention | Refusal | Cancel | Continuation | Redaction | Ignored
+class NoticeKind(StrEnum):
+    WELCOME = "welcome"
+    JOINED = "joined"  # recorded instead of a welcome; nothing is posted
+    ENCRYPTED = "encrypted"
+    FOLLOW = "follow"  # join the successor of an upgraded room
+    MOVED = "moved"  # the ghost has joined it; nothing is posted
+    WAITING = "waiting"
+    HELP = "help"
+    AGENTS = "agents"
+    STATUS = "status"
+    NEW = "new"
+    NOTHING_TO_CANCEL = "nothing_to_cancel"
+
+
+@dataclass(frozen=True, slots=True)
+class RoomNotice:
+    """Something a ghost does in a room without calling its agent, once per `notice_id`."""
+
+    notice_id: str
+    kind: NoticeKind
+    room_id: str
+    ghost: str
+    sender: str = ""
+    reply_to: str | None = None
+    thread_root: str | None = None
+    context_key: str | None = None  # the context that NEW resets or MOVED carries over
+    position: int = 0
+
+
+Classified = Mention | Refusal | Cancel | Continuation | Redaction | Ignored | RoomNotice
 
 
 @dataclass(slots=True, unsafe_hash=True)
 class EventDigest:
-    """One event of a transaction: what of it may not change in a retry, as 32 bytes.
-
-    `redacted`: it has come in its redacted form.
-    """
+    """A 32-byte digest of the fields of an event that a retry must not change."""
 
     event_id: str
     digest: bytes
@@ -110,18 +169,19 @@ class Incoming:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """It is in the ledger. `epoch` is above 0 when the id had been used for other events."""
+    """The transaction is stored. `epoch` is above 0 if its id was used for other events."""
 
     accepted: int = 0
     denied: int = 0
     controls: int = 0
     ignored: int = 0
     epoch: int = 0
+    answers: tuple[Mention, ...] = field(default=(), compare=False)  # to agents' questions
 
 
 @dataclass(frozen=True, slots=True)
 class Replay:
-    """It was in the ledger already. `exact`: the very same bytes."""
+    """The transaction was already stored. `exact`: with the same bytes."""
 
     exact: bool
 
@@ -135,10 +195,10 @@ Admitted = Committed | Replay | Conflict
 
 
 class Admission(Protocol):
-    """Where a transaction becomes durable."""
+    """Stores transactions durably."""
 
     async def admit(self, incoming: Incoming) -> Admitted:
-        """Commits, then answers. `StorageError`: nothing was committed, or nobody knows: 5xx."""
+        """Commit the transaction. `StorageError` if it failed or the outcome is unknown."""
 
     async def fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
-        """Those that were never admitted, as far as is known now. `StorageError` as above."""
+        """Return the mentions that have never been admitted."""

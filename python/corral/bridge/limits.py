@@ -1,20 +1,19 @@
-"""Who may ask, and how often. Pure: the time is an argument.
+"""Access policy, rate limits and attachment limits. No I/O: the time is an argument.
 
-Rates bound the work that people start, beside the capacities that bound what is open. They live in
-memory: a restart forgets them, which lets a burst more through and loses nothing.
+Rate limits are kept in memory. A restart resets them, which allows one extra burst.
 """
 
 import re
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from corral.bridge.domain import Reason
-from corral.bridge.incoming import Classified, Mention, Refusal
+from corral.bridge.incoming import Attachment, Classified, Ignored, Mention, Refusal
 
 KEYS_MAX: Final = 10_000  # buckets and remembered verdicts; the oldest go first
-STRANGER: Final = "sender_not_on_list"  # why nothing is looked at
+STRANGER: Final = "sender_not_on_list"
 STRANGE_ROOM: Final = "room_not_on_list"
 
 
@@ -95,15 +94,35 @@ class AllowList:
 
 
 EVERYBODY: Final = AllowList()
+REFUSAL_RATE: Final = Rate(6, 20)  # notices to one unauthorised sender
+
+
+@dataclass(frozen=True)
+class RoomRules:
+    """Settings that apply to conversations in every room."""
+
+    message_age_max_s: float
+    attachment_max_bytes: int
+    attachment_types: AllowList = EVERYBODY
+    per_thread: frozenset[str] = frozenset()  # agents with one context per thread
+    welcome: bool = True
+    encryption: bool = False
+
+    def refusal(self, files: Sequence[Attachment]) -> Reason | None:
+        """Check the declared types and sizes. The download enforces the real size."""
+        if not all(self.attachment_types.allows(file.media_type) for file in files):
+            return Reason.ATTACHMENT_TYPE_REFUSED
+        if sum(file.size for file in files) > self.attachment_max_bytes:
+            return Reason.ATTACHMENT_TOO_LARGE
+        return None
 
 
 @dataclass
 class Policy:
-    """Turns mentions that may not start work into refusals; everything else passes unchanged.
+    """Decides who may use and invite each agent, and how often.
 
-    Who is not on the list of senders, or in no room of the list, is `unwelcome` and gets no answer:
-    the bridge does not talk to strangers, and does not look at what they say. Who may not use this
-    agent, or is too fast, is told (`Refusal`). A transaction that comes again spends nothing twice.
+    Events from outside `senders` or `rooms` are not read and get no reply. Other refusals get a
+    notice. A replayed transaction does not count against the rate limits again.
     """
 
     sender_rate: Rate
@@ -113,14 +132,18 @@ class Policy:
     inviters: AllowList = EVERYBODY
     agent_senders: dict[str, AllowList] = field(default_factory=dict)
     keys_max: int = KEYS_MAX
+    agent_rooms: dict[str, AllowList] = field(default_factory=dict)
+    agent_inviters: dict[str, AllowList] = field(default_factory=dict)
+    default_inviters: AllowList = EVERYBODY  # for agents without an entry in `agent_inviters`
 
     def __post_init__(self) -> None:
         self._by_sender = Buckets(self.sender_rate, self.keys_max)
         self._by_room = Buckets(self.room_rate, self.keys_max)
-        self._verdicts: OrderedDict[tuple[str, str], str] = OrderedDict()
+        self._refusals = Buckets(REFUSAL_RATE, self.keys_max)
+        self._verdicts: OrderedDict[tuple[str, str, str], str] = OrderedDict()
 
     def unwelcome(self, sender: str, room_id: str) -> str | None:
-        """Why nothing that they say there is looked at; None: it is."""
+        """Return why this sender's events in this room are not read, or None."""
         if not self.senders.allows(sender):
             return STRANGER
         return None if self.rooms.allows(room_id) else STRANGE_ROOM
@@ -131,19 +154,50 @@ class Policy:
             self._mention(one, now_s) if isinstance(one, Mention) else one for one in classified
         )
 
-    def may_invite(self, sender: str, room_id: str) -> bool:
-        return self.inviters.allows(sender) and self.rooms.allows(room_id)
+    def may_invite(self, sender: str, room_id: str, ghost: str = "") -> bool:
+        return (
+            self.inviters.allows(sender)
+            and self.rooms.allows(room_id)
+            and self.agent_inviters.get(ghost, self.default_inviters).allows(sender)
+            and self.agent_rooms.get(ghost, EVERYBODY).allows(room_id)
+        )
+
+    def access_refusal(self, sender: str, room_id: str, ghost: str) -> Reason | None:
+        """Return why the sender may not use this agent in this room, or None."""
+        if not self.agent_senders.get(ghost, EVERYBODY).allows(sender):
+            return Reason.SENDER_NOT_ALLOWED
+        if not self.agent_rooms.get(ghost, EVERYBODY).allows(room_id):
+            return Reason.ROOM_NOT_ALLOWED
+        return None
+
+    def refund(self, mention: Mention, now_s: float) -> None:
+        """Return the tokens of a message that turned out to answer an agent's question."""
+        if self._verdicts.get((mention.event_id, mention.ghost, mention.sender)) != "":
+            return
+        for buckets, key in ((self._by_sender, mention.sender), (self._by_room, mention.room_id)):
+            if bucket := buckets.look(key, now_s):
+                bucket.tokens += 1
 
     def _mention(self, mention: Mention, now_s: float) -> Classified:
-        if not self.agent_senders.get(mention.ghost, EVERYBODY).allows(mention.sender):
-            return Refusal(mention, Reason.SENDER_NOT_ALLOWED)
-        key = (mention.event_id, mention.ghost)
+        key = (mention.event_id, mention.ghost, mention.sender)
         verdict = self._verdicts.get(key)
         if verdict is None:
-            verdict = self._verdicts[key] = self._spend(mention, now_s)
+            verdict = self._verdicts[key] = self._refuse(mention, now_s) or self._spend(
+                mention, now_s
+            )
             if len(self._verdicts) > self.keys_max:
                 self._verdicts.popitem(last=False)
+        if verdict == STRANGER:
+            return Ignored(mention.event_id, STRANGER, mention.position)
         return Refusal(mention, verdict) if verdict else mention
+
+    def _refuse(self, mention: Mention, now_s: float) -> str | None:
+        reason = self.access_refusal(mention.sender, mention.room_id, mention.ghost)
+        if reason and (bucket := self._refusals.look(mention.sender, now_s)):
+            if not bucket.has_one:
+                return STRANGER
+            bucket.take()
+        return reason
 
     def _spend(self, mention: Mention, now_s: float) -> str:
         """A token of both buckets or of neither; the reason when there is none, else empty."""

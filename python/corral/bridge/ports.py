@@ -248,6 +248,7 @@ class Uploaded:
     """`uri` is the content's `mxc:` address."""
 
     uri: str
+    file: Mapping[str, Any] | None = None  # the `EncryptedFile`, in an encrypted room
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,6 +305,7 @@ class Place:
     room_id: str
     reply_to: str
     thread_root: str | None = None
+    notify: str | None = None  # the user who gets a notification
 
 
 class Contents(Protocol):

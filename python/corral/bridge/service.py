@@ -1,11 +1,12 @@
-"""The running bridge: intake, worker and both other sides, put together from the settings."""
+"""Assemble and run the bridge: intake, worker, Matrix client and A2A client."""
 
 import asyncio
 import contextlib
+import dataclasses
 import gc
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Final
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from typing import Any, Final
 
 from aiohttp import web
 
@@ -13,24 +14,39 @@ from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target as AgentTarget
 from corral.bridge.appservice import catchup, events, server
+from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.catchup import CatchUp
 from corral.bridge.appservice.invites import Joining
+from corral.bridge.appservice.lookups import Lookups
 from corral.bridge.appservice.mentions import Ghosts
+from corral.bridge.appservice.room_notices import RoomNotices
 from corral.bridge.errors import LedgerError
+from corral.bridge.ledger import conversations
 from corral.bridge.ledger.admission import LedgerAdmission
-from corral.bridge.ledger.database import Ledger, Target, check_sessions, connection, migrate
+from corral.bridge.ledger.database import (
+    Ledger,
+    Target,
+    check_sessions,
+    connection,
+    faults_named,
+    migrate,
+)
 from corral.bridge.ledger.leader_lock import Replica
 from corral.bridge.ledger.metrics import Counts
 from corral.bridge.ledger.worker_lock import Session
-from corral.bridge.matrix.client import MatrixRooms, Pinged
+from corral.bridge.matrix.activity import Activity
+from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
+from corral.bridge.matrix.command_replies import AgentProfile
+from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
+from corral.bridge.ports import Forbidden, JoinAnswer, Joined
 from corral.bridge.settings import BridgeSettings
-from corral.bridge.worker.context import AgentPolicy, Policy
+from corral.bridge.worker.context import AgentPolicy, Homeserver, Policy
 from corral.bridge.worker.coordinator import Coordinator, Sides
 from corral.core import logs
 from corral.core.backoff import Backoff
-from corral.core.errors import UnavailableError
+from corral.core.errors import CorralError, UnavailableError
 from corral.core.ids import new_uuid
 from corral.core.metrics import Metrics
 from corral.core.notify import Notifier
@@ -43,11 +59,13 @@ POOL_SPARE: Final = 4  # beside one connection for each job in work
 POOL_MAX: Final = 24
 
 _log = logs.get("bridge.service")
+Loop = Callable[[], Coroutine[Any, Any, None]]
 
 
 def users(settings: BridgeSettings) -> events.Users:
     localparts = {settings.localpart(key): key for key in settings.agents}
-    ghosts = Ghosts.of(settings.server_name, localparts)
+    names = rooms_options(settings).names
+    ghosts = dataclasses.replace(Ghosts.of(settings.server_name, localparts), names=names)
     own = f"@{settings.sender_localpart}:{settings.server_name}"
     return events.Users(ghosts, frozenset([*ghosts.by_user, own]))
 
@@ -61,6 +79,8 @@ def rooms_options(settings: BridgeSettings) -> RoomsOptions:
         ghosts={key: settings.localpart(key) for key in settings.agents},
         names={key: one.display_name for key, one in settings.agents.items() if one.display_name},
         timeout_s=settings.request_timeout_s,
+        avatars={key: one.avatar for key, one in settings.agents.items() if one.avatar},
+        join_on_demand=False,
     )
 
 
@@ -118,8 +138,22 @@ def _powerful(
     return ask
 
 
+async def _accept_invitation(
+    rooms: MatrixRooms, directory: RoomDirectory, intake: server.Intake, ghost: str, room_id: str
+) -> JoinAnswer:
+    """Join, then admit the messages written since the invitation: no transaction has them."""
+    joined = await rooms.accept(ghost, room_id)
+    if isinstance(joined, Joined):
+        directory.invalidate(room_id)
+        early = await rooms.since_invitation(ghost, room_id)
+        if isinstance(early, list):
+            with contextlib.suppress(CorralError):  # the periodic catch-up finds them later
+                await intake.catch_up(early)
+    return joined
+
+
 class Bridge:
-    """One process. Every stop is safe: what is open goes on at the next start, or elsewhere."""
+    """One bridge process. It can stop at any time: open jobs resume from the ledger."""
 
     def __init__(self, settings: BridgeSettings, *, notifier: Notifier | None = None) -> None:
         self.settings = settings
@@ -130,6 +164,8 @@ class Bridge:
         self.replica = Replica(self.target, self._told)
         self._ledger: Ledger | None = None
         self._coordinator: Coordinator | None = None
+        self._open_by_default = False
+        self._ghost_failing = False
 
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT, then drain."""
@@ -149,6 +185,12 @@ class Bridge:
     async def _serve(self, stop: asyncio.Event) -> None:
         settings = self.settings
         await self._migrated()
+        if self._open_by_default and settings.unset_access:
+            _log.warning(
+                "access is open to users of any server",
+                code="access_open",
+                hint=f"set {' and '.join(settings.unset_access)}",
+            )
         admission = LedgerAdmission(
             self.target,
             settings.limits,
@@ -164,30 +206,51 @@ class Bridge:
                 Ledger(self.target, size) as ledger,
             ):
                 self._ledger = ledger
+                directory, activity = RoomDirectory(rooms), Activity(rooms)
+                homeserver = Homeserver(
+                    rooms, directory, activity, settings.room_rules(), self.replica.active.is_set
+                )
                 self._coordinator = Coordinator(
                     ledger,
                     lambda heard: Session(self.target, heard),
-                    Sides(agents, rooms, RoomContents()),
+                    Sides(agents, rooms, RoomContents(), homeserver),
                     job_policy(settings),
                     concurrency=settings.concurrency,
                     claim_interval_s=settings.claim_interval_s,
                     retention_h=settings.tombstone_retention_h,
                     counts=self.counts,
                 )
-                await self._work(stop, admission, rooms)
+                intake, loops = self._appservice(admission, ledger, rooms, directory)
+                with contextlib.closing(activity):
+                    await self._work(stop, self._coordinator, intake, loops)
         finally:
             await agents.close()
             await admission.close()
 
-    async def _work(
-        self, stop: asyncio.Event, admission: LedgerAdmission, rooms: MatrixRooms
-    ) -> None:
-        coordinator, settings = self._coordinator, self.settings
-        if coordinator is None:
-            return
-        policy = settings.intake_policy()
-        joining = Joining(rooms, policy, rooms.options.ghosts)
-        intake = server.Intake(
+    def _appservice(
+        self,
+        admission: LedgerAdmission,
+        ledger: Ledger,
+        rooms: MatrixRooms,
+        directory: RoomDirectory,
+    ) -> tuple[server.Intake, list[Loop]]:
+        """Build the intake and the background loops that belong to it."""
+        settings, store = self.settings, conversations.Conversations(ledger)
+        policy = settings.intake_policy(open_by_default=self._open_by_default)
+        profiles = {
+            key: AgentProfile(rooms.user_id(key), one.display_name or key, one.description)
+            for key, one in settings.agents.items()
+        }
+        notices = RoomNotices(ledger, rooms, directory, policy, profiles)
+        lookups = Lookups(rooms, directory, store)
+        joining: Joining = Joining(
+            rooms,
+            policy,
+            rooms.options.ghosts,
+            accept=lambda ghost, room: _accept_invitation(rooms, directory, intake, ghost, room),
+            decline=rooms.decline,
+        )
+        intake: server.Intake = server.Intake(
             server.Options(settings.hs_token.get_secret_value(), settings.transaction_max_bytes),
             admission=admission,
             users=users(settings),
@@ -197,6 +260,8 @@ class Bridge:
             invited=joining.heard,
             accepting=self.replica.active.is_set,
             powerful=_powerful(rooms, settings.cancel_power_level),
+            addressing=Addressing(users(settings), policy, settings.room_rules(), store, lookups),
+            noticed=notices.wake.set,
         )
         catching = CatchUp(
             rooms,
@@ -211,23 +276,31 @@ class Bridge:
             invited=joining.heard,
         )
         intake.heard = catching.heard
+        return intake, [
+            joining.run,
+            catching.run,
+            lambda: notices.run(self.replica.active),
+            lambda: self._ping(rooms),
+            lambda: self._prepare_ghosts(rooms),
+        ]
+
+    async def _work(
+        self,
+        stop: asyncio.Event,
+        coordinator: Coordinator,
+        intake: server.Intake,
+        loops: list[Loop],
+    ) -> None:
+        loops = [self._intake, coordinator.run, self._watchdog, *loops]
         async with self._listening(intake), asyncio.TaskGroup() as group:
-            tasks = [
-                group.create_task(self._intake()),
-                group.create_task(coordinator.run()),
-                group.create_task(self._greet(rooms)),
-                group.create_task(joining.run()),
-                group.create_task(catching.run()),
-                group.create_task(self._watchdog()),
-            ]
-            # What was loaded stays: the collector need not look at it again, nor at what is new
-            # three times in each transaction of a hundred events.
+            tasks = [group.create_task(loop()) for loop in loops]
+            # With its defaults, the collector would run three times per 100-event transaction.
             gc.freeze()
             gc.set_threshold(GC_AFTER_OBJECTS, *gc.get_threshold()[1:])
             await stop.wait()
             self.notifier.stopping()
             _log.info("draining", jobs=coordinator.running)
-            await coordinator.drain(settings.shutdown_timeout_s)
+            await coordinator.drain(self.settings.shutdown_timeout_s)
             for task in tasks:
                 task.cancel()
 
@@ -249,12 +322,16 @@ class Bridge:
             await runner.cleanup()
 
     async def _migrated(self) -> None:
-        """The schema, as soon as the database answers."""
+        """Wait for the database and migrate it."""
         backoff = Backoff(0.1, MIGRATE_PAUSE_MAX_S)
         while True:
             try:
                 async with connection(self.target) as made:
                     await migrate(made)
+                    with faults_named():
+                        self._open_by_default = await made.fetchval(
+                            conversations.SQL["open_by_default"]
+                        )
                 await check_sessions(self.target)
                 return
             except LedgerError as error:
@@ -262,7 +339,7 @@ class Bridge:
                 await asyncio.sleep(backoff.next_s())
 
     async def _intake(self) -> None:
-        """Takes part in who takes transactions; whom no homeserver reaches must not have them."""
+        """Compete for the intake lock, unless this process is only a worker."""
         if self.settings.takes_transactions:
             await self.replica.run()
         else:
@@ -270,30 +347,43 @@ class Bridge:
             _log.info("ready", takes_transactions=False)
 
     def _told(self, active: bool) -> None:
-        """A replica that waits has started, too: it is ready to take over."""
+        """Report readiness to systemd. A standby counts as started."""
         status = "takes transactions" if active else "standby: another replica takes transactions"
         self.notifier.ready(status)
         if active:
             _log.info("ready", port=self.settings.listen_port)
 
-    async def _greet(self, rooms: MatrixRooms) -> None:
-        """Ghosts are there before anybody mentions them; a queue that is held back is flushed."""
+    async def _ping(self, rooms: MatrixRooms) -> None:
+        """Make the homeserver flush the transactions that it is holding back."""
         await self.replica.active.wait()
         backoff = Backoff(0.2, 30.0)
-        while True:
-            answer = await rooms.ping(new_uuid())
-            if isinstance(answer, Pinged):
-                _log.info("homeserver answers", duration_ms=answer.duration_ms)
-                break
-            code = getattr(answer, "code", type(answer).__name__.lower())
-            _log.warning("homeserver does not answer as it should", code=code)
+        while not isinstance(response := await rooms.ping(new_uuid()), Pinged):
+            code = getattr(response, "code", "limited")
+            if code in UNSUPPORTED and isinstance(await rooms.whoami(), str):
+                _log.info("the homeserver has no appservice ping")
+                return
+            _log.warning("appservice ping failed; retrying", code=code)
             await asyncio.sleep(backoff.next_s())
+        _log.info("homeserver answers", duration_ms=response.duration_ms)
+
+    async def _prepare_ghosts(self, rooms: MatrixRooms) -> None:
+        """Create the ghosts before anyone invites them. A rejected ghost turns readiness off."""
+        await self.replica.active.wait()
+        backoff = Backoff(0.2, 30.0)
         for ghost in rooms.options.ghosts:
             while problem := await rooms.prepare(ghost):
+                self._ghost_failing = isinstance(problem, Forbidden)
                 _log.warning(
                     "ghost not ready", ghost=ghost, code=getattr(problem, "code", "limited")
                 )
                 await asyncio.sleep(backoff.next_s())
+            self._ghost_failing = False
+            if problem := await rooms.set_avatar(ghost):
+                _log.warning(
+                    "could not set the avatar",
+                    ghost=ghost,
+                    code=getattr(problem, "code", "limited"),
+                )
 
     async def _watchdog(self) -> None:
         interval_s = self.notifier.watchdog_interval_s
@@ -314,6 +404,8 @@ class Bridge:
             return "database_read_only"
         if self.settings.takes_transactions and not self.replica.active.is_set():
             return "another_replica_takes_transactions"
+        if self._ghost_failing:
+            return "ghost_not_ready"
         if not coordinator.session.may_claim:
             return "worker_session_lost"
         if failing := coordinator.pauses.failing:

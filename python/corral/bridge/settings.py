@@ -10,39 +10,39 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator, m
 from pydantic_settings import SettingsConfigDict
 
 from corral.bridge import domain
-from corral.bridge.limits import AllowList, Policy, Rate
+from corral.bridge.limits import AllowList, Policy, Rate, RoomRules
 from corral.core.settings import ServiceSettings
 
 
 class AgentSettings(BaseModel):
-    """One agent: the ghost that stands for it in rooms, and where it is."""
+    """One agent: its ghost in Matrix and its A2A address."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     url: str = Field(
-        description="`http://…`, `https://…` or `unix:/socket:/path`: of the card when it ends in "
-        "`.json`, else the address below which the card is looked for."
+        description="`http://…`, `https://…` or `unix:/socket:/path`: the agent card if it ends in "
+        "`.json`, otherwise the base URL for card discovery."
     )
     localpart: str | None = Field(
-        default=None, description="Of the ghost's user id; unset: the agent's key."
+        default=None, description="Localpart of the ghost's user id. Unset: the agent's key."
     )
-    display_name: str | None = Field(default=None, description="Of the ghost.")
+    display_name: str | None = Field(default=None, description="The ghost's display name.")
     protocol: Literal["1.0", "0.3"] | None = Field(
-        default=None, description="Unset: what the card says."
+        default=None, description="A2A version. Unset: taken from the card."
     )
     endpoint: str | None = Field(
         default=None, description="Replaces the address that the card names."
     )
-    token_file: Path | None = Field(default=None, description="Has the agent's bearer token.")
+    token_file: Path | None = Field(default=None, description="File with the agent's bearer token.")
     allowed_senders: tuple[str, ...] = Field(
-        default=(), description="Who may ask it (`*` stands for anything). Empty: everybody."
+        default=(), description="Users who may use this agent. Empty: no further restriction."
     )
     reconcile: bool = Field(
         default=False, description="After a lost call, look for the task in the agent's list."
     )
     idempotent: bool = Field(
         default=False,
-        description="Send a lost message again, if the agent's card declares that it knows it.",
+        description="Retry a possibly sent message, if the card also declares idempotency.",
     )
     request_timeout_s: float | None = Field(default=None, gt=0, le=3_600)
     task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
@@ -51,6 +51,19 @@ class AgentSettings(BaseModel):
         ge=1_024,
         le=268_435_456,
         description="Largest response from the agent. Files count in base64.",
+    )
+    allowed_rooms: tuple[str, ...] = Field(
+        default=(), description="Rooms in which this agent works. Empty: no further restriction."
+    )
+    allowed_inviters: tuple[str, ...] = Field(
+        default=(), description="Users who may invite this agent. Empty: no further restriction."
+    )
+    avatar: str | None = Field(
+        default=None, description="Path of an image file, or an `mxc://` URI."
+    )
+    description: str | None = Field(default=None, max_length=500, description="Shown by `!agents`.")
+    context: Literal["room", "thread"] = Field(
+        default="room", description="Keep one conversation per room, or one per thread."
     )
 
 
@@ -65,34 +78,36 @@ class BridgeSettings(ServiceSettings):
     )
     appservice_id: str = Field(default="corral-bridge", pattern=r"^[A-Za-z0-9._-]{1,100}$")
     sender_localpart: str = Field(
-        default="a2a-bridge", description="Of the bridge's own user, which is in no room."
+        default="a2a-bridge", description="Localpart of the bridge's own user, which joins no room."
     )
-    as_token: SecretStr = Field(description="Shows the homeserver who we are.")
-    hs_token: SecretStr = Field(description="Shows us that it is the homeserver who calls.")
-    listen_host: str = Field(default="127.0.0.1", description="Where the homeserver calls us.")
+    as_token: SecretStr = Field(description="Authenticates the bridge to the homeserver.")
+    hs_token: SecretStr = Field(description="Authenticates the homeserver to the bridge.")
+    listen_host: str = Field(default="127.0.0.1", description="Address to listen on.")
     listen_port: int = Field(default=29_331, ge=1, le=65_535)
     url: str | None = Field(
         default=None,
-        description="How the homeserver reaches us; unset: `http://listen_host:listen_port`.",
+        description="The bridge's URL in the registration. Unset: `http://listen_host:listen_port`.",
     )
     database: SecretStr = Field(description="`postgresql://…` of the ledger.")
     database_pooled: bool = Field(
-        default=False, description="It is reached through a pooler of transactions."
+        default=False, description="The database is behind a transaction pooler."
     )
     takes_transactions: bool = Field(
         default=True,
-        description="Whether this process may be the one that takes transactions. False: it only "
+        description="Whether this process may accept transactions. False: it only "
         "works on jobs, for a process that the homeserver does not reach.",
     )
     txn_conflict: Literal["reject", "epoch"] = Field(
         default="reject",
-        description="When a transaction id comes with other events: refuse it (409), or take them "
-        "by their own ids. `epoch` is for a Synapse on SQLite, whose numbers begin again.",
+        description="When a transaction id comes with other events: refuse it (409), or admit them "
+        "by their own ids. `epoch` is for a Synapse on SQLite, which reuses ids after a restart.",
     )
     agents: dict[str, AgentSettings] = Field(min_length=1, max_length=1_000)
 
-    concurrency: int = Field(default=16, ge=1, le=1_000, description="Jobs in work.")
-    room_queue_capacity: int = Field(default=32, ge=1, le=100_000, description="Open, of a room.")
+    concurrency: int = Field(default=16, ge=1, le=1_000, description="Jobs that run at once.")
+    room_queue_capacity: int = Field(
+        default=32, ge=1, le=100_000, description="Open jobs per room."
+    )
     global_queue_capacity: int = Field(default=256, ge=1, le=1_000_000, description="Open jobs.")
     control_capacity_per_job: int = Field(default=128, ge=2, le=1_000)
     max_task_progress_posts: int = Field(default=3, ge=0, le=100)
@@ -100,7 +115,9 @@ class BridgeSettings(ServiceSettings):
     lease_s: float = Field(default=30.0, ge=3, le=3_600)
     retry_initial_s: float = Field(default=1.0, gt=0, le=3_600)
     retry_max_s: float = Field(default=30.0, gt=0, le=3_600)
-    attempts_max: int = Field(default=5, ge=1, le=100, description="Failures in a row.")
+    attempts_max: int = Field(
+        default=5, ge=1, le=100, description="Consecutive failures that end a job."
+    )
     poll_attempts_max: int | None = Field(
         default=None,
         ge=1,
@@ -125,24 +142,50 @@ class BridgeSettings(ServiceSettings):
     tombstone_retention_h: float = Field(default=24.0, ge=24, le=87_600)
     transaction_max_bytes: int = Field(default=16 * 1024 * 1024, ge=65_536, le=268_435_456)
     catch_up_interval_s: float = Field(
-        default=15.0, ge=0, le=3_600, description="Look so often for what the homeserver forgot to "
-        "deliver when it was killed. 0: never.",
+        default=15.0, ge=0, le=3_600, description="How often to look for events the server failed "
+        "to deliver. 0: never.",
     )  # fmt: skip
     catch_up_age_max_s: float = Field(
-        default=900.0, gt=0, le=86_400, description="What is older is not looked for."
+        default=900.0, gt=0, le=86_400, description="Catch-up ignores older events."
     )
-    pin_placeholders: bool = Field(default=False, description="Pin what is in work.")
+    pin_placeholders: bool = Field(
+        default=False, description="Pin the placeholders of running jobs."
+    )
     cancel_power_level: int | None = Field(
-        default=None, description="Whoever has it in a room may cancel what others asked for."
+        default=None, description="Power level that may cancel other people's requests."
     )
 
-    sender_rate_per_min: float = Field(default=6.0, ge=0, description="0: no limit.")
-    sender_burst: int = Field(default=3, ge=1, le=10_000)
-    room_rate_per_min: float = Field(default=30.0, ge=0, description="0: no limit.")
-    room_burst: int = Field(default=10, ge=1, le=10_000)
-    allowed_senders: tuple[str, ...] = Field(default=(), description="Empty: everybody.")
+    message_age_max_s: float = Field(
+        default=86_400.0,
+        ge=0,
+        description="An older request gets a notice instead of running. 0: no limit.",
+    )
+    attachment_max_bytes: int = Field(
+        default=5 * 1024 * 1024,
+        ge=0,
+        le=104_857_600,
+        description="Total size of a request's files.",
+    )
+    attachment_types: tuple[str, ...] = Field(
+        default=("*",), description="Accepted media types, such as `image/*`. Empty: all."
+    )
+    welcome: bool = Field(default=True, description="A ghost introduces itself when it joins.")
+
+    sender_rate_per_min: float = Field(default=20.0, ge=0, description="0: no limit.")
+    sender_burst: int = Field(default=10, ge=1, le=10_000)
+    room_rate_per_min: float = Field(default=60.0, ge=0, description="0: no limit.")
+    room_burst: int = Field(default=30, ge=1, le=10_000)
+    allowed_senders: tuple[str, ...] = Field(
+        default=(),
+        description="Users who may use agents; `*` is a wildcard. Unset: users of `server_name`. "
+        "Set to an empty list: everybody.",
+    )
     allowed_rooms: tuple[str, ...] = Field(default=(), description="Empty: every room.")
-    allowed_inviters: tuple[str, ...] = Field(default=(), description="Empty: everybody.")
+    allowed_inviters: tuple[str, ...] = Field(
+        default=(),
+        description="Users who may invite agents. Unset: users of `server_name`, and those whom "
+        "`allowed_senders` lists. Set to an empty list: everybody.",
+    )
 
     @field_validator("homeserver_url", "url")
     @classmethod
@@ -168,7 +211,7 @@ class BridgeSettings(ServiceSettings):
             raise ValueError("agents: each needs a localpart of its own, not sender_localpart")
         return self
 
-    # ------------------------------------------------------------ what is derived
+    # ------------------------------------------------------------ derived values
 
     def localpart(self, agent: str) -> str:
         return self.agents[agent].localpart or agent
@@ -192,12 +235,40 @@ class BridgeSettings(ServiceSettings):
             self.max_task_progress_posts,
         )
 
-    def intake_policy(self) -> Policy:
+    @property
+    def unset_access(self) -> list[str]:
+        """The access settings that the operator has not chosen."""
+        return [
+            one
+            for one in ("allowed_senders", "allowed_inviters")
+            if one not in self.model_fields_set
+        ]
+
+    def intake_policy(self, *, open_by_default: bool = False) -> Policy:
+        """`open_by_default`: unset lists allow everybody, as on a ledger of the first release."""
+        restricted = [] if open_by_default else self.unset_access
+        local, agents = f"@*:{self.server_name}", self.agents.items()
+        senders = (local,) if "allowed_senders" in restricted else ()
+        inviters = (local, *self.allowed_senders) if "allowed_inviters" in restricted else ()
         return Policy(
             Rate(self.sender_rate_per_min, self.sender_burst),
             Rate(self.room_rate_per_min, self.room_burst),
             AllowList(self.allowed_senders),
             AllowList(self.allowed_rooms),
             AllowList(self.allowed_inviters),
-            {key: AllowList(one.allowed_senders) for key, one in self.agents.items()},
+            {key: AllowList(one.allowed_senders or senders) for key, one in agents},
+            agent_rooms={key: AllowList(one.allowed_rooms) for key, one in agents},
+            agent_inviters={
+                key: AllowList(one.allowed_inviters or inviters) for key, one in agents
+            },
+            default_inviters=AllowList(inviters),
+        )
+
+    def room_rules(self) -> RoomRules:
+        return RoomRules(
+            self.message_age_max_s,
+            self.attachment_max_bytes,
+            AllowList(tuple(one.lower() for one in self.attachment_types)),
+            frozenset(key for key, one in self.agents.items() if one.context == "thread"),
+            self.welcome,
         )

@@ -138,7 +138,7 @@ def test_a_pill_counts_also_without_text_of_its_own() -> None:
     named = '<a href="https://matrix.to/#/%40scout%3Acorral.test">The Scout</a>: look'
     assert mentioned(html("The Scout: look", named)) == [("scout", "look")]
     uri = '<a href="matrix:u/scout:corral.test?action=chat">S</a> look'
-    assert mentioned(html("S look", uri)) == [("scout", "S look")]
+    assert mentioned(html("S look", uri)) == [("scout", "look")]
 
 
 def test_a_pill_for_another_is_no_mention_of_a_name_in_the_text() -> None:

@@ -1,12 +1,8 @@
-"""What a homeserver forgot to deliver: found in the ghosts' rooms, and admitted once.
+"""Find and admit events that the homeserver failed to deliver.
 
-A homeserver may note that it handed an event to its appservice sender before the transaction that
-carries it is stored: Synapse keeps what waits behind a transaction in memory. Killed then, it never
-delivers that event. So the bridge looks from time to time, as a client of each ghost does, at what
-is new in the rooms. What no transaction brought by the next look is admitted like one: the ledger
-knows an event again by its id, whichever way it comes first.
-
-Ages are the homeserver's: this machine's clock has no part in it.
+Synapse queues events for an appservice in memory and loses them if it is killed. The bridge
+therefore syncs each ghost periodically. An event that no transaction has delivered by the next
+sync is admitted like a transaction; the ledger deduplicates by event id.
 """
 
 import asyncio
@@ -31,15 +27,14 @@ _log = logs.get("bridge.catchup")
 
 
 class Host(Protocol):
-    """What is asked of the homeserver."""
+    """The homeserver call that `CatchUp` needs."""
 
     async def look(self, ghost: str, since: str | None) -> News | Problem: ...
 
 
 @dataclass(frozen=True)
 class Options:
-    """`own`: users whose events are the bridge's echo. `active`: whether to look at all, which
-    only the replica does that takes transactions."""
+    """`own`: the bridge's users. `active`: whether this process accepts transactions."""
 
     interval_s: float
     age_max_s: float
@@ -48,7 +43,7 @@ class Options:
 
 
 class CatchUp:
-    """`heard` is told what transactions brought; `run` looks for the rest."""
+    """`heard` records delivered events; `run` finds the others."""
 
     def __init__(
         self,
@@ -68,7 +63,7 @@ class CatchUp:
         self._waiting: dict[str, Event] = {}  # seen once, and not brought yet
 
     def heard(self, events: Sequence[Any]) -> None:
-        """Committed. Does not block."""
+        """Record events that are committed."""
         for event in events:
             if isinstance(event, dict) and isinstance(event.get("event_id"), str):
                 self._know(event["event_id"])
@@ -87,7 +82,7 @@ class CatchUp:
             await asyncio.sleep(self._options.interval_s if looked else AGAIN_S)
 
     async def look(self) -> bool:
-        """One look at every ghost's rooms. False: the homeserver, or the ledger, is away."""
+        """Sync every ghost once. False if the homeserver or the ledger is unavailable."""
         missed = dict(self._waiting)
         for ghost, since in self._positions.items():
             news = await self._host.look(ghost, since)
@@ -109,7 +104,8 @@ class CatchUp:
         self._positions[ghost] = news.position
         for event in news.events:
             event_id, sender = event.get("event_id"), event.get("sender")
-            if not isinstance(event_id, str) or sender in self._options.own:
+            echo = sender in self._options.own and "state_key" not in event
+            if not isinstance(event_id, str) or echo:
                 continue
             if event_id not in self._known and self._young(event):
                 self._waiting.setdefault(event_id, event)

@@ -1,8 +1,7 @@
-"""What each event of a transaction means to the bridge. Pure, and total: nothing is raised.
+"""Classify the events of a transaction, one at a time and without I/O.
 
-A homeserver forwards what other people's servers and clients made up: an event may lack any field,
-have one of another type, or hold text that no database takes. Such an event is classified as
-`Ignored` with a reason; it never keeps the others of its transaction from being stored.
+Events are untrusted. A malformed one becomes `Ignored` and never blocks the rest of its
+transaction. `addressing` then reconsiders those whose meaning depends on the room.
 
 | event | becomes |
 | --- | --- |
@@ -10,9 +9,9 @@ have one of another type, or hold text that no database takes. Such an event is 
 | `!cancel` as a reply or in a thread; the reaction ❌ | `Cancel` |
 | another message in a thread | `Continuation` |
 | `m.room.redaction` | `Redaction` |
-| a notice, an edit, our own, encrypted, state, anything else, all of strangers | `Ignored` |
+| a notice, an edit, a ghost's event, an unlisted sender's event, anything else | `Ignored` |
 
-Room ids are opaque: newer rooms have none of a server in theirs.
+Room ids are opaque: from version 12 they contain no server name.
 """
 
 import json
@@ -32,10 +31,13 @@ from corral.bridge.incoming import (
     Mention,
     Redaction,
 )
+from corral.bridge.matrix import fields
+from corral.bridge.matrix.fields import as_dict, as_id, as_text
+from corral.bridge.matrix.messages import AUTOMATED
 from corral.core.ids import digest
-from corral.core.text import is_storable, storable
+from corral.core.text import storable
 
-ID_MAX_BYTES: Final = 255  # of event, room and user ids, by the specification
+ID_MAX_BYTES: Final = fields.ID_MAX_BYTES
 CANCEL_WORD: Final = "!cancel"
 CANCEL_REACTION: Final = "\N{CROSS MARK}"
 TRACEPARENT_KEY: Final = "corral.traceparent"
@@ -43,12 +45,11 @@ _EMOJI_STYLE: Final = "\N{VARIATION SELECTOR-16}"
 _TEXT_TYPES: Final = frozenset({"m.text", "m.emote"})
 _TRACEPARENT: Final = re.compile(r"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _ENCODER: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
-# Text that neither a database nor UTF-8 takes.
 
 
 @dataclass(frozen=True)
 class Users:
-    """Who is who: the ghosts, and all users of the bridge, whose events are its own echo."""
+    """The ghosts, and all users of the bridge (`own`), whose events are ignored."""
 
     ghosts: Ghosts
     own: frozenset[str]
@@ -64,8 +65,8 @@ class Invite:
     ghost: str
 
 
-class _Message(NamedTuple):
-    """What all of one message's meanings share."""
+class Message(NamedTuple):
+    """A parsed message. `body` has no reply fallback."""
 
     event_id: str
     room_id: str
@@ -76,8 +77,15 @@ class _Message(NamedTuple):
     reply_to: str | None
     thread_root: str | None
 
+    def to(self, ghost: str, text: str) -> Mention:
+        """Return this message as a request to one agent."""
+        return Mention(
+            self.event_id, self.room_id, self.sender, ghost, text, self.position, self.reply_to,
+            self.thread_root, _traceparent(self.content),
+        )  # fmt: skip
 
-# Why nothing is done about what this sender says in this room; None: it may mean something.
+
+# Takes a sender and a room; returns why their events are not read, or None.
 Unwelcome = Callable[[str, str], str | None]
 
 
@@ -88,10 +96,9 @@ def _everybody(_sender: str, _room_id: str) -> str | None:
 def classify(
     events: Sequence[Any], users: Users, unwelcome: Unwelcome = _everybody
 ) -> tuple[Classified, ...]:
-    """One or more results for each event, in order; `position` counts the events from 0.
+    """Return one or more results per event, in order.
 
-    What an unwelcome sender says is not looked at, but for a redaction: whoever takes a message
-    away, the homeserver has let them.
+    Redactions count even from an unlisted sender, because the homeserver has authorised them.
     """
     found: list[Classified] = []
     for position, event in enumerate(events):
@@ -111,30 +118,27 @@ def invites(events: Sequence[Any], users: Users) -> list[Invite]:
         ids = _ids(event)
         if ids is None:
             continue
-        ghost = users.ghosts.by_user.get(_text(event.get("state_key")) or "")
-        if ghost is not None and _mapping(event.get("content")).get("membership") == "invite":
+        ghost = users.ghosts.by_user.get(as_text(event.get("state_key")) or "")
+        if ghost is not None and as_dict(event.get("content")).get("membership") == "invite":
             found.append(Invite(*ids, ghost))
     return found
 
 
 def digests(events: Sequence[Any]) -> tuple[EventDigest, ...]:
-    """What must be the same when an event is delivered again, in 32 bytes each.
-
-    `unsigned` and the times are left out: a homeserver writes them anew for each try.
-    """
+    """Digest each event without `unsigned` and timestamps, which change between retries."""
     return tuple(_digest(event, position) for position, event in enumerate(events))
 
 
 def _digest(event: Any, position: int) -> EventDigest:
-    fields = event if isinstance(event, dict) else {"malformed": event}
+    values = event if isinstance(event, dict) else {"malformed": event}
     parts = [
-        _canonical(fields.get(name))
+        _canonical(values.get(name))
         for name in ("event_id", "room_id", "sender", "type", "state_key", "content")
     ]
     # An event without a usable id is told apart by its place and its content.
     value = digest("corral.bridge.event/1", *parts)
-    redacted = "redacted_because" in _mapping(fields.get("unsigned")) or (
-        fields.get("type") == "m.room.message" and fields.get("content") == {}
+    redacted = "redacted_because" in as_dict(values.get("unsigned")) or (
+        values.get("type") == "m.room.message" and values.get("content") == {}
     )
     return EventDigest(_shown_id(event, position), value, redacted)
 
@@ -168,12 +172,14 @@ def _classify(event: Any, position: int, users: Users, unwelcome: Unwelcome) -> 
         return [Ignored(event_id, "state", position)]
     match kind:
         case "m.room.message":
-            return _message(event_id, room_id, sender, position, event, users)
+            if reason := why_ignored(event, content):
+                return [Ignored(event_id, reason, position)]
+            return _meanings(message_of(event, position), users)
         case "m.reaction":
             return [_reaction(event_id, room_id, sender, position, content)]
         case "m.room.redaction":
             # Up to room version 10 beside the content, from 11 on in it.
-            target = _id(content.get("redacts")) or _id(event.get("redacts"))
+            target = as_id(content.get("redacts")) or as_id(event.get("redacts"))
             if target is None:
                 return [Ignored(event_id, "malformed", position)]
             return [Redaction(event_id, room_id, sender, target, position)]
@@ -182,36 +188,28 @@ def _classify(event: Any, position: int, users: Users, unwelcome: Unwelcome) -> 
     return [Ignored(event_id, "other_type", position)]
 
 
-def _message(
-    event_id: str,
-    room_id: str,
-    sender: str,
-    position: int,
-    event: Mapping[str, Any],
-    users: Users,
-) -> list[Classified]:
-    content = _mapping(event.get("content"))
-    if reason := _never_starts(event, content):
-        return [Ignored(event_id, reason, position)]
-    relation = _mapping(content.get("m.relates_to"))
+def message_of(event: Mapping[str, Any], position: int) -> Message:
+    """Parse a message event that has valid ids and passes `why_ignored`."""
+    content = event["content"]
+    relation = as_dict(content.get("m.relates_to"))
     in_thread = relation.get("rel_type") == "m.thread"
-    thread_root = _id(relation.get("event_id")) if in_thread else None
-    reply_to = _id(_mapping(relation.get("m.in_reply_to")).get("event_id"))
+    thread_root = as_id(relation.get("event_id")) if in_thread else None
+    reply_to = as_id(as_dict(relation.get("m.in_reply_to")).get("event_id"))
     if thread_root is not None and relation.get("is_falling_back") is True:
         reply_to = None  # for clients without threads: not what the person replied to
     body = storable(str(content["body"]))
     body = mentions.without_fallback(body) if reply_to is not None else body
-    message = _Message(event_id, room_id, sender, position, content, body, reply_to, thread_root)
-    return _meanings(message, users)
+    source = event["event_id"], event["room_id"], event["sender"]
+    return Message(*source, position, content, body, reply_to, thread_root)
 
 
-def _never_starts(event: Mapping[str, Any], content: Mapping[str, Any]) -> str | None:
-    """Why a message is nothing to act on, if so."""
-    if not content or "redacted_because" in _mapping(event.get("unsigned")):
+def why_ignored(event: Mapping[str, Any], content: Mapping[str, Any]) -> str | None:
+    """Return why a message cannot be a request, or None."""
+    if not content or "redacted_because" in as_dict(event.get("unsigned")):
         return "redacted"
-    if content.get("msgtype") == "m.notice":
+    if content.get("msgtype") == "m.notice" or content.get(AUTOMATED):
         return "notice"
-    relation = _mapping(content.get("m.relates_to"))
+    relation = as_dict(content.get("m.relates_to"))
     if relation.get("rel_type") == "m.replace" or "m.new_content" in content:
         return "edit"
     if not isinstance(content.get("body"), str) or not isinstance(content.get("msgtype"), str):
@@ -219,29 +217,23 @@ def _never_starts(event: Mapping[str, Any], content: Mapping[str, Any]) -> str |
     return None
 
 
-def _meanings(message: _Message, users: Users) -> list[Classified]:
+def _meanings(message: Message, users: Users) -> list[Classified]:
     at = (message.event_id, message.room_id, message.sender)
     found = mentions.find(message.content, message.body, users.ghosts)
-    if message.content["msgtype"] not in _TEXT_TYPES and "m.mentions" not in message.content:
-        # The body of a picture or a file is its name.
+    content = message.content
+    # Unless it is a caption, the body of a file is its name, and mentions nobody.
+    written = content["msgtype"] in _TEXT_TYPES or content.get("filename") not in (
+        None,
+        content["body"],
+    )
+    if not written and not as_dict(content, "m.mentions").get("user_ids"):
         return [Ignored(message.event_id, "not_text", message.position)]
     if found.text.lower() == CANCEL_WORD:
         target = message.reply_to or message.thread_root
         if target is not None:
             return [Cancel(*at, target, message.position)]
     if found.users:
-        return [
-            Mention(
-                *at,
-                users.ghosts.by_user[user],
-                found.text,
-                message.position,
-                message.reply_to,
-                message.thread_root,
-                _traceparent(message.content),
-            )
-            for user in found.users
-        ]
+        return [message.to(users.ghosts.by_user[user], found.text) for user in found.users]
     if message.thread_root is not None:
         return [Continuation(*at, message.thread_root, message.body.strip(), message.position)]
     return [Ignored(message.event_id, "no_mention", message.position)]
@@ -250,8 +242,8 @@ def _meanings(message: _Message, users: Users) -> list[Classified]:
 def _reaction(
     event_id: str, room_id: str, sender: str, position: int, content: Mapping[str, Any]
 ) -> Classified:
-    relation = _mapping(content.get("m.relates_to"))
-    target, key = _id(relation.get("event_id")), _text(relation.get("key"))
+    relation = as_dict(content.get("m.relates_to"))
+    target, key = as_id(relation.get("event_id")), as_text(relation.get("key"))
     if relation.get("rel_type") != "m.annotation" or target is None or key is None:
         return Ignored(event_id, "redacted" if not content else "malformed", position)
     if key.removesuffix(_EMOJI_STYLE) != CANCEL_REACTION:
@@ -266,32 +258,16 @@ def _ids(event: Any) -> tuple[str, str, str] | None:
     """Event id, room id and sender, if all three can be ids."""
     if not isinstance(event, dict):
         return None
-    event_id, room_id = _id(event.get("event_id")), _id(event.get("room_id"))
-    sender = _id(event.get("sender"))
+    event_id, room_id = as_id(event.get("event_id")), as_id(event.get("room_id"))
+    sender = as_id(event.get("sender"))
     if event_id is None or room_id is None or sender is None:
         return None
     return (event_id, room_id, sender) if sender.startswith("@") and ":" in sender else None
 
 
-def _id(value: object) -> str | None:
-    text = _text(value)
-    if not text or len(text.encode()) > ID_MAX_BYTES:
-        return None
-    return text
-
-
-def _text(value: object) -> str | None:
-    """A string that can be stored; nothing else is an id or a key."""
-    return value if isinstance(value, str) and is_storable(value) else None
-
-
-def _mapping(value: object) -> Mapping[str, Any]:
-    return value if isinstance(value, dict) else {}
-
-
 def _shown_id(event: Any, position: int) -> str:
-    """The event's id, or a stand-in by its place that no event can have (ours begin with `$`)."""
-    found = _id(event.get("event_id")) if isinstance(event, dict) else None
+    """Return the event's id, or a substitute based on its position."""
+    found = as_id(event.get("event_id")) if isinstance(event, dict) else None
     return found or f"malformed:{position}"
 
 

@@ -1,6 +1,6 @@
-"""Ghosts go where they are invited: at once when it is heard, and at the start for what was missed.
+"""Accept or decline invitations of ghosts, including those sent while the bridge was down.
 
-Nothing of an invitation is stored: the homeserver has it until it is answered.
+Invitations are not stored: the homeserver keeps each one until it is answered.
 """
 
 import asyncio
@@ -9,23 +9,31 @@ from typing import Final, Protocol, TypeVar
 
 from corral.bridge.appservice.events import Invite
 from corral.bridge.limits import Policy
-from corral.bridge.ports import AuthFailed, JoinAnswer, Joined, Limited, TooLarge, Unreachable
-from corral.bridge.ports import Forbidden as Refused
+from corral.bridge.ports import (
+    AuthFailed,
+    Forbidden,
+    JoinAnswer,
+    Joined,
+    Limited,
+    TooLarge,
+    Unreachable,
+)
 from corral.core import logs
 from corral.core.backoff import Backoff
 
 WAITING_MAX: Final = 10_000
-AT_ONCE: Final = 16  # requests; a pause between two of one invitation holds up no other
+AT_ONCE: Final = 16  # concurrent requests
 TRIES_MAX: Final = 20
 PAUSE_MAX_S: Final = 30.0
+DECLINED: Final = "You are not allowed to invite this agent here. Ask the operator for access."
 
 _log = logs.get("bridge.joining")
-_Problem = Limited | TooLarge | Refused | Unreachable | AuthFailed
+_Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
 AnswerT = TypeVar("AnswerT")
 
 
 class Host(Protocol):
-    """What is asked of the homeserver."""
+    """The homeserver calls that `Joining` needs."""
 
     async def join(self, ghost: str, room_id: str) -> JoinAnswer: ...
 
@@ -33,26 +41,36 @@ class Host(Protocol):
 
 
 class Joining:
-    """`heard` takes invitations; `run` answers them, several at once, in no order."""
+    """`heard` queues invitations; `run` answers them concurrently.
 
-    def __init__(self, host: Host, policy: Policy, ghosts: Mapping[str, str]) -> None:
+    `accept` replaces `host.join`. Without `decline`, a refused invitation is left pending.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        policy: Policy,
+        ghosts: Mapping[str, str],
+        *,
+        accept: Callable[[str, str], Awaitable[JoinAnswer]] | None = None,
+        decline: Callable[[str, str, str], Awaitable[_Problem | None]] | None = None,
+    ) -> None:
+        self._accept = accept or host.join
+        self._decline = decline
         self._host = host
         self._policy = policy
         self._ghosts = tuple(ghosts)
-        self._waiting: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
-        self._open: set[tuple[str, str]] = set()
+        self._waiting: asyncio.Queue[tuple[str, str, bool]] = asyncio.Queue()
+        self._open: set[tuple[str, str, bool]] = set()
         self._at_once = asyncio.Semaphore(AT_ONCE)
 
     def heard(self, invites: Sequence[Invite]) -> None:
-        """Does not block. What does not fit is found again at the next start."""
+        """Queue invitations without blocking. Past the limit, the next start finds them."""
         for one in invites:
             self._take(one.ghost, one.room_id, one.sender)
 
     def _take(self, ghost: str, room_id: str, sender: str) -> None:
-        if not self._policy.may_invite(sender, room_id):
-            _log.info("invitation not accepted", ghost=ghost, room_id=room_id)
-            return
-        one = (ghost, room_id)
+        one = (ghost, room_id, self._policy.may_invite(sender, room_id, ghost))
         if one not in self._open and len(self._open) < WAITING_MAX:
             self._open.add(one)
             self._waiting.put_nowait(one)
@@ -63,13 +81,13 @@ class Joining:
             for ghost in self._ghosts:
                 group.create_task(self._missed(ghost))
             while True:
-                group.create_task(self._join(*await self._waiting.get()))
+                group.create_task(self._answer(*await self._waiting.get()))
 
     async def _ask(self, ask: Callable[[], Awaitable[AnswerT]]) -> AnswerT | Unreachable:
         async with self._at_once:
             try:
                 return await ask()
-            except Exception as error:  # one room's fault is no other's
+            except Exception as error:  # an error in one room must not stop the others
                 _log.error("fault", **logs.fault(error))
                 return Unreachable("fault")
 
@@ -85,20 +103,25 @@ class Joining:
                     self._take(ghost, room_id, sender)
             return
 
-    async def _join(self, ghost: str, room_id: str) -> None:
+    async def _answer(self, ghost: str, room_id: str, allowed: bool) -> None:
         try:
-            await self._tries(ghost, room_id)
+            if allowed:
+                await self._tries(ghost, room_id)
+                return
+            _log.info("invitation not accepted", ghost=ghost, room_id=room_id)
+            if decline := self._decline:
+                await self._ask(lambda: decline(ghost, room_id, DECLINED))
         finally:
-            self._open.discard((ghost, room_id))
+            self._open.discard((ghost, room_id, allowed))
 
     async def _tries(self, ghost: str, room_id: str) -> None:
         backoff = Backoff(0.2, PAUSE_MAX_S)
         for _ in range(TRIES_MAX):
-            answer = await self._ask(lambda: self._host.join(ghost, room_id))
+            answer = await self._ask(lambda: self._accept(ghost, room_id))
             if isinstance(answer, Joined):
                 _log.info("joined", ghost=ghost, room_id=room_id)
                 return
-            if isinstance(answer, Refused | TooLarge):
+            if isinstance(answer, Forbidden | TooLarge):
                 _log.info("not joined", ghost=ghost, room_id=room_id, code=answer.code)
                 return
             pause_s = answer.retry_after_ms / 1000 if isinstance(answer, Limited) else 0.0

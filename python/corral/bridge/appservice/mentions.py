@@ -1,29 +1,35 @@
-"""Who a message mentions, and what it says without the mention. Pure.
+"""Find the ghosts that a message mentions, and remove the mention from its text. No I/O.
 
-`m.mentions` decides where it is present, even when it is empty: that is how a client says that it
-mentions nobody. Only where it is absent (older clients) are pills, then names in the text, looked
-at, and never those that stand in a quotation of another message.
+`m.mentions` decides if it names anyone. If it is empty, a typed `@name` still counts, because
+clients list only pills there. Older clients send no `m.mentions`; then pills and names count.
+Names inside quotations, code and links never do.
 
-All of it is looked at before anybody knows whether the sender may ask for anything, and while
-everything else waits: the work grows with the length of a message, whatever stands in it.
+This runs in the event loop on untrusted text, so every pattern takes linear time.
 """
 
 import functools
 import html
+import itertools
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 from urllib.parse import unquote
 
-# A link is no mention, whatever its path or its user part are called.
-# The scheme's length is bounded: else a text of dots is read to its end from each of them.
+from corral.bridge.matrix.fields import as_dict
+
+# The scheme's length is limited to keep matching linear on a text full of dots.
 _LINK: Final = re.compile(r"(?:\b[a-z][a-z0-9+.-]{0,31}://|\bwww\.|\bmailto:)\S+", re.IGNORECASE)
 _MATRIX_TO: Final = re.compile(r"https?://matrix\.to/#/((?:@|%40)[^/?#]+)", re.IGNORECASE)
 _MATRIX_URI: Final = re.compile(r"matrix:u/([^/?#]+)", re.IGNORECASE)
 _BEFORE: Final = r"(?<![\w@/:.+=-])"
 _AFTER: Final = r"(?![\w@/=+-]|[.:]\w)"
 _FALLBACK_LINE: Final = ">"
+_FALLBACK_AUTHOR: Final = re.compile(r"> (?:\* )?<(@[^\s<>]{1,255})>")
+_NOT_SPOKEN: Final = re.compile(r"^ {0,3}>.*+|```(?s:.*?)(?:```|\Z)|`[^`\n]*+`", re.MULTILINE)
+_OWN_QUOTATION: Final = re.compile(r"(?:>.*+\n)++\n++")
+# Element X writes a pill into the plain body as a Markdown link.
+_MARKDOWN_LINK: Final = re.compile(r"\[([^\[\]\n]{1,255}+)\]\(<?([^\s()<>]{1,600}+)>?\)")
 FORMATTED_MAX: Final = 65_536  # characters; a whole event has no more bytes
 LABEL_MAX: Final = 255  # characters of a link's label
 LABELS_MAX: Final = 16  # different labels that are taken for an address in front
@@ -35,6 +41,7 @@ class Ghosts:
 
     server_name: str
     by_user: Mapping[str, str]
+    names: Mapping[str, str] = field(default_factory=dict)  # agent's key to display name
 
     @classmethod
     def of(cls, server_name: str, localparts: Mapping[str, str]) -> "Ghosts":
@@ -55,24 +62,51 @@ class Mentioned(NamedTuple):
 
 
 def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
-    """`body` is the message's text without quoted fallback."""
+    """`body` is the message's text without its reply fallback."""
     pills = _pills(content)
-    if "m.mentions" in content:
-        named = _authoritative(content["m.mentions"])
-    else:
+    if "m.mentions" not in content:
         named = [user for user, _ in pills] or _in_text(body, ghosts)
+    else:
+        named = _authoritative(content["m.mentions"])
+        # A reply lists the quoted author, whoever it is meant for.
+        if not named or ("m.relates_to" in content and not pills):
+            named = _in_text(body, ghosts, typed_only=True) or named
     users = tuple(dict.fromkeys([user for user in named if user in ghosts.by_user]))
+    if not users:
+        return Mentioned((), body.strip())
     labels = tuple(dict.fromkeys([label.strip() for user, label in pills if user in users]))
-    return Mentioned(users, _unaddressed(body, users, labels[:LABELS_MAX]))
+    names = tuple(ghosts.names.get(ghosts.by_user[user], "") for user in users)
+    return Mentioned(users, _unaddressed(body, users, labels[:LABELS_MAX], names))
+
+
+def linked_users(content: Mapping[str, Any]) -> list[str]:
+    """Return everyone whom a message mentions through `m.mentions` or a pill."""
+    return _authoritative(content.get("m.mentions")) + [user for user, _ in _pills(content)]
+
+
+def inherited(reply: Mapping[str, Any], quoted: Mapping[str, Any], ghosts: Ghosts) -> bool:
+    """Whether a reply mentions ghosts only because its client copied the quoted `m.mentions`."""
+    listed = _authoritative(reply.get("m.mentions"))
+    agents = {user for user in listed if user in ghosts.by_user}
+    copied = agents <= set(linked_users(as_dict(quoted, "content")))
+    if not agents or not copied or quoted.get("sender") not in listed:
+        return False
+    written = [user for user, _ in _pills(reply)] + _in_text(reply["body"], ghosts)
+    return not any(user in ghosts.by_user for user in written)
+
+
+def fallback_author(body: str) -> str | None:
+    """Return the author in the quotation that older clients put in front of a reply."""
+    found = _FALLBACK_AUTHOR.match(body)
+    return found[1] if found else None
 
 
 def without_fallback(body: str) -> str:
-    """The text of a reply without the quotation that older clients put in front of it."""
-    lines = body.split("\n")
-    kept = 0
-    while kept < len(lines) and lines[kept].startswith(_FALLBACK_LINE):
-        kept += 1
-    return "\n".join(lines[kept:]).lstrip("\n") if kept else body
+    """Remove a reply's fallback quotation. A quotation that the person wrote stays."""
+    if fallback_author(body) is None:
+        return body
+    lines = itertools.dropwhile(lambda line: line.startswith(_FALLBACK_LINE), body.split("\n"))
+    return "\n".join(lines).lstrip("\n")
 
 
 def _authoritative(mentions: object) -> list[str]:
@@ -85,7 +119,7 @@ def _authoritative(mentions: object) -> list[str]:
 # ---- pills ----------------------------------------------------------------------------------
 
 
-# Nothing that was read is read again: possessive, and no tag reaches over the next one's beginning.
+# Possessive quantifiers prevent backtracking.
 _TAG: Final = re.compile(r"<(/?)([a-z][a-z0-9-]*+)([^<>]*+)>", re.IGNORECASE)
 _HREF: Final = re.compile(
     r"""(?<![\w-])href\s*+=\s*+(?:"([^"]*+)"|'([^']*+)'|([^\s"']++))""", re.IGNORECASE
@@ -149,53 +183,69 @@ def _user_of(href: str) -> str | None:
 
 
 def _name(localparts: Iterable[str], server_name: str) -> str:
-    any_of = "|".join(re.escape(local) for local in sorted(localparts, key=len, reverse=True))
-    return rf"@(?P<local>{any_of})(?::{re.escape(server_name)})?"
+    return rf"@(?P<local>{_any_of(localparts)})(?::{re.escape(server_name)})?"
 
 
-def _in_text(body: str, ghosts: Ghosts) -> list[str]:
-    """`@scout`, `@scout:server`, or `scout:` and `scout,` in front of everything else."""
-    by_local = ghosts.localparts()
-    if not by_local:
+def _in_text(body: str, ghosts: Ghosts, *, typed_only: bool = False) -> list[str]:
+    """Find `@scout`, `@scout:server`, and a leading `scout:` or `scout,`.
+
+    `typed_only` requires the `@`, and reads a full user id inside a sentence as a reference.
+    """
+    if (typed_only and "@" not in body) or not (by_local := ghosts.localparts()):
         return []
-    shown = _LINK.sub(" ", _unescaped(body))
+    shown = _LINK.sub(" ", _NOT_SPOKEN.sub(" ", _unescaped(body))).lstrip()
     pattern = rf"{_BEFORE}{_name(by_local, ghosts.server_name)}{_AFTER}"
     named = [
-        (found.start(), by_local[found["local"].lower()])
+        found["local"]
         for found in re.finditer(pattern, shown, re.IGNORECASE)
+        if not (typed_only and found.start() and ":" in found[0])
     ]
-    any_of = "|".join(re.escape(local) for local in sorted(by_local, key=len, reverse=True))
-    if front := re.match(rf"\s*(?P<local>{any_of})[:,](?:\s|$)", shown, re.IGNORECASE):
-        named.append((0, by_local[front["local"].lower()]))
-    return [user for _, user in sorted(named)]
+    front = re.match(rf"({_any_of(by_local)})[:,](?:\s|$)", shown, re.IGNORECASE)
+    if front and not typed_only:
+        named.insert(0, front[1])
+    # Case-insensitive matching also accepts letters such as the long s, which name nobody.
+    return [by_local[name.lower()] for name in named if name.lower() in by_local]
 
 
-def _unaddressed(body: str, users: tuple[str, ...], labels: tuple[str, ...]) -> str:
-    """The text without the names in front; the whole text when it is nothing but names."""
-    rest, front = body.strip(), _front(users, labels)
-    if front is None:
-        return rest
-    at = 0
-    while found := front.match(rest, at):
-        at = found.end()
-    return rest[at:] or rest
+def _unaddressed(
+    body: str, users: tuple[str, ...], labels: tuple[str, ...], names: tuple[str, ...]
+) -> str:
+    """Remove mentions at the start and end. One inside a sentence is part of that sentence."""
+
+    def shortened(link: re.Match[str]) -> str:
+        user = _user_of(link[2])
+        return user.partition(":")[0] if user and user in users else link[0]
+
+    text = (_MARKDOWN_LINK.sub(shortened, body) if "](" in body else body).strip()
+    first, further, last = _address_patterns(users, labels, names)
+    quotation = _OWN_QUOTATION.match(text)
+    start = end = quotation.end() if quotation else 0
+    found = first.match(text, end)
+    if found is None and (trailing := last.search(text, max(0, len(text) - 2 * LABEL_MAX))):
+        return text[: trailing.start()].rstrip(", \n") or text
+    while found:
+        end = found.end()
+        found = further.match(text, end)
+    return text[:start] + text[end:] or text
 
 
 @functools.lru_cache(maxsize=64)
-def _front(users: tuple[str, ...], labels: tuple[str, ...]) -> "re.Pattern[str] | None":
-    names = {label for label in labels if label}
-    for user in users:
-        local = user[1:].partition(":")[0]
-        names |= {user, f"@{local}", local}
-    if not names:
-        return None
-    any_of = "|".join(re.escape(name) for name in sorted(names, key=len, reverse=True))
-    # A bare name counts only with its colon: `scout ahead` may be what is asked for. The colon of a
-    # full user id is none of these.
-    return re.compile(rf"(?:@(?:{_bare(names)})\s+|(?:{any_of})(?:\s*[:,]\s*|$))", re.IGNORECASE)
-
-
-def _bare(names: Iterable[str]) -> str:
-    return "|".join(
-        re.escape(name.removeprefix("@")) for name in sorted(names, key=len, reverse=True)
+def _address_patterns(
+    users: tuple[str, ...], labels: tuple[str, ...], names: tuple[str, ...]
+) -> tuple[re.Pattern[str], ...]:
+    """Return patterns for the first mention, for those that follow it, and for a trailing one."""
+    bare = {user[1:].partition(":")[0] for user in users} | set(filter(None, labels + names))
+    typed = _any_of({*users, *(f"@{name}" for name in bare), *(f"@[{name}]" for name in bare)})
+    certain = f"{typed}|{_any_of(labels)}"
+    # A bare name needs its colon: `scout ahead` may be the request itself.
+    punctuated = rf"(?:{typed}|{_any_of(bare)})(?:\s*+[:,]\s*|$)"
+    further = certain if len(users) > 1 else typed
+    patterns = (
+        *(rf"(?:{one})\s++(?![:,]\s)|{punctuated}" for one in (certain, further)),
+        rf"(?<=\s)(?:{certain}):?$",
     )
+    return tuple(re.compile(one, re.IGNORECASE) for one in patterns)
+
+
+def _any_of(names: Iterable[str]) -> str:
+    return "|".join(map(re.escape, sorted(filter(None, names), key=len, reverse=True))) or "(?!)"

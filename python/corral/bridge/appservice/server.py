@@ -1,20 +1,19 @@
-"""The appservice's side of HTTP: what a homeserver calls, and what watches the bridge.
+"""The appservice's HTTP server: transactions, ping, health and metrics.
 
-A transaction is checked in this order, each step with its own answer, so that nothing is read for
-a stranger: token (401, 403), size (413), JSON (400), meaning, ledger. It is answered 200 only when
-it is committed; whatever fails on the way is 5xx, and the homeserver sends it again.
+A transaction is checked in this order: token, size, JSON, classification, ledger. The response is
+200 only after the commit. After a 5xx response the homeserver retries.
 
-| answer | errcode | when |
+| status | errcode | when |
 | --- | --- | --- |
 | 200 | | committed, now or before |
-| 400 | `M_NOT_JSON`, `M_BAD_JSON`, `M_INVALID_PARAM` | the body or the transaction id is none |
+| 400 | `M_NOT_JSON`, `M_BAD_JSON`, `M_INVALID_PARAM` | invalid body or transaction id |
 | 401 | `M_MISSING_TOKEN` | no token |
 | 403 | `M_FORBIDDEN` | a wrong one |
 | 404, 405 | `M_NOT_FOUND`, `M_UNRECOGNIZED` | no such user or alias of ours; no such endpoint |
 | 408 | `M_UNKNOWN` | the upload stalled |
 | 409 | `CORRAL_TRANSACTION_CONFLICT` | the id was used for other events |
 | 413 | `M_TOO_LARGE` | above `body_max_bytes` |
-| 500, 503 | `M_UNKNOWN` | a fault of ours; the ledger cannot be reached |
+| 500, 503 | `M_UNKNOWN` | internal error; the ledger or homeserver is unavailable |
 
 The token comes in the `Authorization` header, or, from old servers, in the query. It is never
 logged, and neither is any content.
@@ -34,6 +33,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from corral.bridge.appservice import events
+from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.events import Invite, Users
 from corral.bridge.incoming import (
     Admission,
@@ -47,6 +47,7 @@ from corral.bridge.incoming import (
     Redaction,
     Refusal,
     Replay,
+    RoomNotice,
 )
 from corral.bridge.limits import Policy
 from corral.core import logs
@@ -86,25 +87,25 @@ class _Refused(Exception):
 
 
 class Counts:
-    """What the intake counts; no label names a room, a user or a transaction."""
+    """Intake metrics. No label names a room, user or transaction."""
 
     def __init__(self, metrics: Metrics) -> None:
-        self.transactions = metrics.counter(
-            "transactions", "Transactions by what became of them", ["result"]
-        )
-        self.events = metrics.counter(
-            "events", "Events by what they meant to the bridge", ["meaning"]
-        )
-        self.seconds = metrics.histogram("intake_seconds", "From the headers to the answer")
+        self.transactions = metrics.counter("transactions", "Transactions by result", ["result"])
+        self.events = metrics.counter("events", "Events by classification", ["meaning"])
+        self.seconds = metrics.histogram("intake_seconds", "Time to respond to a transaction")
         self.age = metrics.gauge(
             "last_transaction_age_seconds", "Since the last transaction that was answered 200"
         )
 
 
 class Intake:
-    """Serves one appservice. `ready` answers why the bridge is not ready, or None. `accepting`
-    says whether this process is the one that takes transactions. `powerful` answers whether a user
-    may cancel what others asked for in a room; None: nobody may."""
+    """Serves one appservice.
+
+    `ready` returns why the bridge is not ready, or None. `accepting` tells whether this process
+    accepts transactions. `powerful` tells whether a user may cancel other people's requests.
+    Without `addressing`, only explicit mentions start jobs. `noticed` is called after a room
+    notice is committed.
+    """
 
     def __init__(
         self,
@@ -118,7 +119,11 @@ class Intake:
         invited: Callable[[Sequence[Invite]], None] = lambda _: None,
         accepting: Callable[[], bool] = lambda: True,
         powerful: Callable[[str, str], Awaitable[bool]] | None = None,
+        addressing: Addressing | None = None,
+        noticed: Callable[[], None] = lambda: None,
     ) -> None:
+        self._addressing = addressing
+        self._noticed = noticed
         self._options = options
         self._admission = admission
         self._users = users
@@ -172,7 +177,7 @@ class Intake:
     async def _admit(self, request: web.Request) -> tuple[web.Response, str]:
         self._authorize(request)
         if not self._accepting():
-            raise _Refused(503, "M_UNKNOWN", "not the one that takes transactions now")
+            raise _Refused(503, "M_UNKNOWN", "this process is not accepting transactions")
         txn_id = _transaction_id(request.match_info["txn_id"])
         async with self._body(request) as body, self._at_once:
             received = _events_of(body)
@@ -180,10 +185,12 @@ class Intake:
             del body
             admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Conflict):
-            refused = _Refused(409, CONFLICT, "this transaction id had other events")
+            refused = _Refused(
+                409, CONFLICT, "this transaction id was already used for other events"
+            )
             return refused.response(), "conflict"
         if isinstance(admitted, Committed):
-            self._count(incoming)
+            self._committed(incoming, admitted)
         self.heard(received)
         # A replay, too: the process that committed it may have died before it joined.
         if found := events.invites(received, self._users):
@@ -194,15 +201,20 @@ class Intake:
         classified = events.classify(received, self._users, self._policy.unwelcome)
         if self._powerful is not None:
             classified = tuple([await self._with_power(one) for one in classified])
+        now_s = self._options.clock()
+        if self._addressing is None:
+            classified = self._policy.judge(classified, now_s)
+        else:
+            classified = await self._addressing.resolve(classified, received, now_s)
         return Incoming(
             txn_id=txn_id,
             body_digest=hashlib.sha256(body).digest(),
             events=events.digests(received),
-            classified=self._policy.judge(classified, self._options.clock()),
+            classified=classified,
         )
 
     async def _with_power(self, one: Classified) -> Classified:
-        """Whoever may cancel for others is looked up now; no answer in time means no."""
+        """Look up whether the sender may cancel for others. A timeout means no."""
         if not isinstance(one, Cancel) or self._powerful is None:
             return one
         with contextlib.suppress(TimeoutError):
@@ -210,7 +222,11 @@ class Intake:
                 return replace(one, by_power=await self._powerful(one.room_id, one.sender))
         return one
 
-    def _count(self, incoming: Incoming) -> None:
+    def _committed(self, incoming: Incoming, committed: Committed) -> None:
+        for answer in committed.answers:
+            self._policy.refund(answer, self._options.clock())
+        if any(isinstance(one, RoomNotice) for one in incoming.classified):
+            self._noticed()
         meanings = Counter(
             one.reason if isinstance(one, Ignored | Refusal) else type(one).__name__.lower()
             for one in incoming.classified
@@ -240,27 +256,30 @@ class Intake:
         if not hmac.compare_digest(_fingerprint(token), self._token):
             raise _Refused(403, "M_FORBIDDEN", "the homeserver's token is wrong")
 
-    async def catch_up(self, missed: Sequence[Any]) -> int:
-        """Admits what of these events no transaction brought, and counts it.
+    async def admit_events(self, txn_id: str, received: list[Any]) -> None:
+        """Admit events that did not come in a transaction. On `CorralError`, retry."""
+        incoming = await self._understood(txn_id, json.dumps(received).encode(), received)
+        admitted = await self._admission.admit(incoming)
+        if isinstance(admitted, Committed):
+            self._committed(incoming, admitted)
 
-        Mentions, and wishes to cancel or remove one, which may come again without harm. Not what
-        was said in a thread without a mention: it might be taken for the answer to a later
-        question. CorralError when nobody knows whether they are in the ledger.
-        """
+    async def catch_up(self, missed: Sequence[Any]) -> int:
+        """Admit those of the events that no transaction delivered, and return their number."""
+        select = self._addressing.undelivered if self._addressing else self._safe_to_repeat
+        fresh = await select(missed)
+        if fresh:
+            name = hashlib.sha256(json.dumps(fresh).encode()).hexdigest()[:32]
+            await self.admit_events(f"catch-up-{name}", fresh)
+            self._counts.transactions.labels("caught_up").inc()
+        return len(fresh)
+
+    async def _safe_to_repeat(self, missed: Sequence[Any]) -> list[Any]:
+        """Keep new mentions, cancellations and redactions."""
         meant = events.classify(missed, self._users, self._policy.unwelcome)
         asking = [one for one in meant if isinstance(one, Mention)]
         wanted = {one.event_id for one in await self._admission.fresh(asking)}
         wanted |= {one.event_id for one in meant if isinstance(one, Cancel | Redaction)}
-        fresh = [one for one in missed if one["event_id"] in wanted]
-        if not fresh:
-            return 0
-        body = json.dumps(fresh).encode()
-        txn_id = f"catch-up-{hashlib.sha256(body).hexdigest()[:32]}"
-        incoming = await self._understood(txn_id, body, fresh)
-        if isinstance(await self._admission.admit(incoming), Committed):
-            self._count(incoming)
-        self._counts.transactions.labels("caught_up").inc()
-        return len(fresh)
+        return [one for one in missed if one["event_id"] in wanted]
 
     # ------------------------------------------------------------ other questions
 
@@ -272,12 +291,12 @@ class Intake:
     async def _user(self, request: web.Request) -> web.Response:
         self._authorize(request)
         if request.match_info["user_id"] not in self._users.own:
-            raise _Refused(404, "M_NOT_FOUND", "no user of ours")
+            raise _Refused(404, "M_NOT_FOUND", "not a user of this bridge")
         return web.json_response({})
 
     async def _alias(self, request: web.Request) -> web.Response:
         self._authorize(request)
-        raise _Refused(404, "M_NOT_FOUND", "we have no room aliases")
+        raise _Refused(404, "M_NOT_FOUND", "this bridge has no room aliases")
 
     async def _readiness(self, _request: web.Request) -> web.Response:
         try:
@@ -308,7 +327,7 @@ async def _healthy(_request: web.Request) -> web.Response:
 async def _answer_errors(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Every way to fail has its status: never 200, and never a text that shows content."""
+    """Turn every failure into an error response that shows no message content."""
     try:
         return await handler(request)
     except _Refused as refused:

@@ -1,8 +1,4 @@
-"""`a2a-bridge doctor`: what is wrong, in words, with what to do about it.
-
-The judgements are pure functions of facts (`of_…`); the facts are gathered by `doctor_facts`.
-Nothing is changed anywhere, but that a ghost without an account gets one, as at every start.
-"""
+"""The checks of `a2a-bridge doctor`: pure functions from collected facts to findings."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -10,6 +6,7 @@ from typing import Final
 
 from corral.bridge.a2a import card_checks
 from corral.bridge.a2a.card_checks import Examination
+from corral.bridge.matrix.client import UNSUPPORTED
 from corral.core.errors import CorralError
 from corral.core.findings import Finding, Level, fault, ok, warning
 
@@ -38,6 +35,7 @@ class LedgerFacts:
     dead: int = 0
     wedged_txn: str | None = None
     rooms: Sequence[tuple[str, str]] = ()  # room and agent
+    open_by_default: bool = False  # the ledger predates the own-server default
 
 
 def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
@@ -61,6 +59,18 @@ def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Itera
         text = f"{facts.ambiguous} jobs ended ambiguous and {facts.dead} dead, and are not resolved"
         hint = "compare the agents' logs with their message ids, then: a2a-bridge resolve JOB"
         yield warning("outcomes", "jobs_unresolved", text, hint)
+
+
+def of_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> Iterator[Finding]:
+    """`unset` names the access settings that the operator has not chosen."""
+    if unset and facts.open_by_default:
+        text = "access is open to users of any server, as it was before the upgrade"
+        hint = f'set {" and ".join(unset)} to ["@*:{server_name}"], or to ["*"] to keep it open'
+        yield warning("access", "access_open", text, hint)
+    elif "allowed_senders" in unset:
+        yield ok("access", f"limited to users of {server_name}, unless an agent lists others")
+    else:
+        yield ok("access", "set by allowed_senders")
 
 
 def _clock(check: str, off_s: float, whose: str) -> Iterator[Finding]:
@@ -193,6 +203,9 @@ _PINGS: Final = {
 def _ping(code: str) -> Iterator[Finding]:
     if not code:
         yield ok("delivery", "the homeserver reaches us, and we accept its token")
+        return
+    if code in UNSUPPORTED:
+        yield ok("delivery", "not checked: the homeserver has no appservice ping")
         return
     known = (f"ping_{code}", f"the homeserver did not ping us ({code})", "see its log")
     name, text, hint = _PINGS.get(code, known)

@@ -1,4 +1,4 @@
-"""Gathers what `doctor` judges: from the ledger, the homeserver and the agents."""
+"""Collect the facts that `doctor` checks from the ledger, the homeserver and the agents."""
 
 import asyncio
 from collections.abc import Sequence
@@ -11,10 +11,12 @@ from corral.bridge.doctor.checks import (
     WAITING_S,
     HomeserverFacts,
     LedgerFacts,
+    of_access,
     of_agent,
     of_homeserver,
     of_ledger,
 )
+from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import Target, check, check_sessions, connection, faults_named
 from corral.bridge.matrix.client import MatrixRooms, Pinged, Problem
 from corral.bridge.ports import Forbidden, Limited
@@ -41,6 +43,8 @@ async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[F
             capacity=settings.global_queue_capacity,
         )
     )
+    if ledger.error is None:
+        found += of_access(ledger, settings.unset_access, settings.server_name)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
     found += of_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
     return found + agents
@@ -79,6 +83,7 @@ async def _ledger(made: Any, *, pooled: bool) -> LedgerFacts:
         uncertain = await made.fetchrow(SQL["uncertain"])
         wedge = await made.fetchrow(SQL["wedge"])
         rooms = await made.fetch(SQL["rooms"], ROOMS_MAX)
+        open_by_default = await made.fetchval(conversations.SQL["open_by_default"])
     return LedgerFacts(
         writable=now["writable"],
         clock_off_s=(middle - now["now"]).total_seconds(),
@@ -92,6 +97,7 @@ async def _ledger(made: Any, *, pooled: bool) -> LedgerFacts:
         dead=uncertain["dead"],
         wedged_txn=wedge["txn_id"] if wedge else None,
         rooms=tuple((row["room_id"], row["ghost"]) for row in rooms),
+        open_by_default=open_by_default,
     )
 
 

@@ -1,10 +1,8 @@
-"""The intake's one database transaction: a Matrix transaction becomes jobs and controls.
+"""Store a Matrix transaction as jobs, controls and notices in one database transaction.
 
-Everything is decided by `corral.bridge.ledger.admission_plan`, from what the ledger said in one
-statement, and written only if no other transaction was admitted since: else it is decided anew.
-What was decided is committed before it is answered. A round trip to the database costs more than
-what is asked there: jobs alone are written by one statement, which is a database transaction of its
-own (docs/explanation/decisions/0004-counted-admissions.md).
+One statement reads the ledger, `admission_plan` decides, and the plan is written unless another
+transaction was admitted in between. Plain jobs need a single write statement
+(docs/explanation/decisions/0004-counted-admissions.md).
 """
 
 import asyncio
@@ -13,10 +11,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from corral.bridge import crashpoints, ids
-from corral.bridge.domain import Limits, Reason
+from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import admission_plan, audit
+from corral.bridge.ledger import admission_plan, audit, conversations
 from corral.bridge.ledger.admission_plan import Known, Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
 from corral.core.crashpoints import crashpoint
@@ -26,7 +24,7 @@ if TYPE_CHECKING:
     import asyncpg
 
 SQL: Final = load_sql("corral.bridge", "sql/intake.sql")
-TURNS_MAX: Final = 50  # each that is lost is another's that was won
+TURNS_MAX: Final = 50  # write conflicts before giving up
 T = TypeVar("T")
 
 
@@ -64,7 +62,7 @@ class LedgerAdmission:
                 with faults_named():
                     return await work()
             except BaseException:
-                # Nobody knows what of it arrived: the next one begins with a new connection.
+                # The connection's state is unknown, so the next admission opens a new one.
                 if self._connection is not None:
                     self._connection.terminate()
                     self._connection = None
@@ -100,12 +98,12 @@ class LedgerAdmission:
             if admitted is not None:
                 return admitted
         raise LedgerError(
-            f"others were admitted {TURNS_MAX} times in a row",
-            hint="let one bridge take transactions: a2a-bridge doctor",
+            f"could not store the transaction: {TURNS_MAX} write conflicts with another process",
+            hint="only one bridge process should accept transactions; run a2a-bridge doctor",
         )
 
     async def _try(self, connection: Any, incoming: Incoming) -> Admitted | None:
-        """None, and nothing is changed: another transaction was admitted meanwhile."""
+        """Return None, with nothing written, after a write conflict."""
         known = Known.of(await connection.fetchrow(SQL["look"], *admission_plan.question(incoming)))
         seen = admission_plan.compare(incoming, known)
         if isinstance(seen, Replay):
@@ -123,6 +121,7 @@ class LedgerAdmission:
         if several:
             await connection.execute(SQL["begin"])
         written = await self._write_jobs(connection, incoming, plan, known.admissions, epoch)
+        written = written and await self._still_asking(connection, plan)
         if written and epoch:
             await self._write_conflict(connection, incoming, "epoch")
         if written and several:
@@ -135,7 +134,7 @@ class LedgerAdmission:
     async def _write_jobs(
         connection: Any, incoming: Incoming, plan: Plan, admissions: int, epoch: int
     ) -> bool:
-        """The transaction and its new jobs; whether they were written: nobody came in between."""
+        """Write the transaction and its new jobs. False after a write conflict."""
         columns = plan.job_columns() if plan.jobs else ()
         written = await connection.fetchrow(
             SQL["admit" if plan.jobs else "record"],
@@ -149,8 +148,14 @@ class LedgerAdmission:
         )
         return written is not None
 
+    @staticmethod
+    async def _still_asking(connection: Any, plan: Plan) -> bool:
+        """Lock the jobs that get an answer. If one has moved on, the plan must be made again."""
+        jobs = {one.job_id for one in plan.controls if one.kind is ControlKind.CONTINUATION}
+        return not jobs or len(await connection.fetch(SQL["still_asking"], list(jobs))) == len(jobs)
+
     async def _write_rest(self, connection: Any, plan: Plan) -> list[str]:
-        """What it is to older jobs, too; those that ended as their mention was redacted."""
+        """Write the rest of the plan, and return the jobs that a redaction ended."""
         if plan.answered:
             await connection.execute(SQL["answered"], plan.answered)
         if plan.canceled:
@@ -162,6 +167,7 @@ class LedgerAdmission:
             redacted = await self._write_redactions(connection, plan.redacted)
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
+        await conversations.write(connection, plan)
         return redacted
 
     def _committed(
@@ -177,12 +183,15 @@ class LedgerAdmission:
                 self._denied(one.reason)
         if plan.controls or plan.canceled:
             crashpoint(crashpoints.CONTROLLED)
+        if plan.notices:
+            crashpoint(crashpoints.ROOM_NOTICE)
         return Committed(
             accepted=len(plan.jobs) - plan.denied,
             denied=plan.denied,
             controls=len(plan.controls) + len(plan.canceled),
             ignored=plan.ignored,
             epoch=epoch,
+            answers=tuple(plan.answers),
         )
 
     @staticmethod

@@ -1,13 +1,13 @@
-"""What becomes of a transaction, given what the ledger knows. Pure: no I/O.
+"""Plan the jobs, controls and notices of a transaction from the ledger's state. No I/O.
 
-Replays are recognised by the exact bytes, and by the events: a homeserver serialises a retry anew,
-and the same events may come with another age, redacted meanwhile, or be left out.
+A replay is recognised by its bytes or by its events. A homeserver serialises each retry again,
+so the same events may have a different age, be redacted or be missing.
 """
 
 import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from corral.bridge import ids
 from corral.bridge.domain import (
@@ -28,7 +28,12 @@ from corral.bridge.incoming import (
     Redaction,
     Refusal,
     Replay,
+    RoomNotice,
+    pack_attachments,
 )
+
+# Rate limits apply to new jobs, not to answers.
+_MAY_ANSWER: Final = frozenset({None, Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED})
 
 
 @dataclass(slots=True)
@@ -46,6 +51,9 @@ class OpenJob:
     input_generation: int
     ours: tuple[str, ...]  # events of ours that belong to it
     controls: int
+    answered: bool = False  # an answer to its current question is on its way
+    earlier: tuple[str, ...] = ()  # events of its earlier questions and their answers
+    asked_s: float | None = None  # age of its current question
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
@@ -61,17 +69,38 @@ class OpenJob:
             input_generation=fields["input_generation"],
             ours=tuple(event for event in fields["ours"] or () if event),
             controls=fields["controls"],
+            answered=fields.get("answered", False),
+            earlier=tuple(filter(None, fields.get("earlier", ()))),
+            asked_s=fields.get("asked_s"),
         )
 
     def answers_in(self, root: str | None) -> bool:
         """Whether its thread has this root: its own mention's, or one below an event of ours."""
         return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
 
+    def addressed_by(self, event: Mention | Continuation) -> bool:
+        """Whether a message is in this job's thread, replies to it, or is in its direct chat."""
+        if (self.room_id, self.sender) != (event.room_id, event.sender):
+            return False
+        if isinstance(event, Continuation):
+            return self.answers_in(event.thread_root)
+        return event.ghost == self.ghost and (
+            event.direct
+            or event.reply_to in self.ours
+            or self.answers_in(event.thread_root)
+            or self.answers_in(event.quoted_thread)
+        )
+
+    def asked_after(self, message: Mention) -> bool:
+        """Whether the sender wrote this message without having seen the current question."""
+        if message.follows in self.earlier:
+            return True
+        return message.age_s is not None and (self.asked_s is None or message.age_s > self.asked_s)
+
 
 @dataclass(slots=True)
 class Known:
-    """What the ledger has that bears on a transaction. `epoch` is None for a new id; `admissions`
-    counts all that were admitted so far."""
+    """The ledger state that bears on a transaction. `epoch` is None for a new id."""
 
     admissions: int
     epoch: int | None
@@ -119,11 +148,12 @@ class NewControl:
     fingerprint: bytes
     payload: str | None
     message_id: str | None
+    attachments: str | None = None
 
 
 @dataclass(slots=True)
 class Plan:
-    """What is to be written, in order."""
+    """The rows to write, in order."""
 
     jobs: list[NewJob] = field(default_factory=list)
     controls: list[NewControl] = field(default_factory=list)
@@ -133,11 +163,15 @@ class Plan:
     redacted: list[str] = field(default_factory=list)  # events
     denied: int = 0
     ignored: int = 0
+    notices: list[RoomNotice] = field(default_factory=list)
+    detailed: list[NewJob] = field(default_factory=list)  # jobs with files or a context key
+    answers: list[Mention] = field(default_factory=list)
 
     @property
     def jobs_alone(self) -> bool:
         """Whether nothing is written but the transaction and its new jobs."""
-        return not (self.controls or self.answered or self.canceled or self.redacted)
+        older = self.controls or self.answered or self.canceled or self.redacted
+        return not (older or self.notices or self.detailed)
 
     def job_columns(self) -> list[list[Any]]:
         """The arrays of the statement `admit`, from the seventh parameter on."""
@@ -145,7 +179,7 @@ class Plan:
             (
                 one.job_id, one.mention.event_id, one.mention.room_id, one.mention.ghost,
                 one.mention.sender, one.mention.thread_root, one.mention.traceparent,
-                storable(one.mention.text), ids.message(one.job_id),
+                storable(one.mention.prompt), ids.message(one.job_id),
                 None if one.reason is None else one.reason.value,
                 ids.seen(one.mention.event_id, one.mention.ghost),
             )
@@ -173,10 +207,8 @@ class Plan:
 def question(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str], bool]:
     """The parameters of the statement `look`."""
     mentions = list(_mentions(incoming))
-    refers = any(
-        isinstance(one, Cancel | Continuation)
-        or (isinstance(one, Mention) and one.thread_root is not None)
-        for one in incoming.classified
+    refers = any(one.thread_root or one.reply_to or one.direct for one in mentions) or any(
+        isinstance(one, Cancel | Continuation) for one in incoming.classified
     )
     rooms = {one.room_id for one in mentions}
     if refers:
@@ -244,8 +276,9 @@ class _Planner:
                 case Refusal():
                     self._mention(one.mention, Reason(one.reason))
                 case Continuation():
-                    taken = self._continue(one, one.thread_root, one.text, None)
-                    self._plan.ignored += not taken
+                    self._plan.ignored += not self._answer(one)
+                case RoomNotice():
+                    self._plan.notices.append(one)
                 case Cancel():
                     self._cancel(one)
                 case Redaction():
@@ -261,33 +294,45 @@ class _Planner:
             return
         self._taken.add(mark)
         # Only what is new may be an answer: the prompt itself may come again, in its own thread.
-        if refused is None and self._continue(
-            mention, mention.thread_root, mention.text, mention.ghost
-        ):
-            self._plan.answered.append(mark)
+        if refused in _MAY_ANSWER and mention.may_answer and self._answer(mention):
+            self._plan.answers.append(mention)
             return
         reason = refused or self._queue.admit(mention.room_id)
         self._plan.denied += reason is not None
         job_id = ids.job(mention.event_id, mention.ghost)
         self._plan.jobs.append(NewJob(job_id, mention, reason))
+        if mention.attachments or mention.context_key:
+            self._plan.detailed.append(self._plan.jobs[-1])
 
-    def _continue(
-        self, event: Mention | Continuation, root: str | None, text: str, ghost: str | None
-    ) -> bool:
-        """Whether it answers an open question of its sender, who alone may answer it."""
+    def _answer(self, event: Mention | Continuation) -> bool:
+        """Plan the message as the answer to an open question, if it is one."""
         for job in self._known.jobs:
-            if (
-                job.state is State.AWAITING_INPUT
-                and job.room_id == event.room_id
-                and job.sender == event.sender
-                and job.answers_in(root)
-                and ghost in {None, job.ghost}
-            ):
-                return self._control(job, ControlKind.CONTINUATION, event, storable(text))
+            if job.state is State.AWAITING_INPUT and job.addressed_by(event):
+                return self._answer_job(job, event)
         return False
 
+    def _answer_job(self, job: OpenJob, event: Mention | Continuation) -> bool:
+        kind, stale = ControlKind.CONTINUATION, False
+        if isinstance(event, Mention):
+            stale = job.asked_after(event)
+            if job.answered or (stale and job.input_generation == 1):
+                return False
+        if not control_fits(kind, job.controls, self._limits):
+            return False
+        # A late "yes" must not approve the next question: the worker refuses an old generation.
+        control = _control(
+            job.job_id, job.input_generation - stale, kind, event, storable(event.text)
+        )
+        if isinstance(event, Mention):
+            control.attachments = pack_attachments(event.attachments)
+        job.controls += 1
+        job.answered |= not stale
+        self._plan.controls.append(control)
+        self._plan.answered.append(ids.seen(event.event_id, job.ghost))
+        return True
+
     def _cancel(self, cancel: Cancel) -> None:
-        """Whatever it names: a mention of several agents is several jobs."""
+        """Cancel every job of the target: one message can address several agents."""
         done = False
         for new in self._plan.jobs:  # admitted by this very transaction
             mention = new.mention
@@ -296,7 +341,7 @@ class _Planner:
                 self._plan.canceled.append(_control(new.job_id, 0, ControlKind.CANCEL, cancel, ""))
                 done = True
         for job in self._known.jobs:
-            named = cancel.target == job.event_id or cancel.target in job.ours
+            named = cancel.target in {job.event_id, job.thread_root} or cancel.target in job.ours
             allowed = job.sender == cancel.sender or (cancel.by_power and self._by_power)
             if named and allowed and job.room_id == cancel.room_id:
                 done |= self._cancel_job(job, cancel)
@@ -308,17 +353,11 @@ class _Planner:
             new = _control(job.job_id, generation, ControlKind.CANCEL, cancel, "")
             self._plan.canceled.append(new)
             return True
-        if job.state is State.REPLY_PENDING:
-            return False
-        return self._control(job, ControlKind.CANCEL, cancel, "")
-
-    def _control(
-        self, job: OpenJob, kind: ControlKind, event: Mention | Continuation | Cancel, text: str
-    ) -> bool:
-        if not control_fits(kind, job.controls, self._limits):
+        kind = ControlKind.CANCEL
+        if job.state is State.REPLY_PENDING or not control_fits(kind, job.controls, self._limits):
             return False
         job.controls += 1
-        self._plan.controls.append(_control(job.job_id, job.input_generation, kind, event, text))
+        self._plan.controls.append(_control(job.job_id, job.input_generation, kind, cancel, ""))
         return True
 
     def _redact(self, redaction: Redaction) -> None:

@@ -65,10 +65,14 @@ class Job:
     question_time: str | None = None
     resumed_generation: int = 0
     poll_failures: int = 0
+    attachments: str | None = None
+    expires: bool = False
+    took_s: float = 0.0  # from admission to the result
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
         intended, reason = row["intended"], row["reason"]
+        ended = row.get("reply_pending_at")
         return cls(
             job_id=row["job_id"],
             event_id=row["event_id"],
@@ -101,6 +105,9 @@ class Job:
             question_time=row.get("question_time"),
             resumed_generation=row.get("resumed_generation", 0),
             poll_failures=row.get("poll_failures", 0),
+            attachments=row.get("attachments"),
+            expires=row.get("expires", False),
+            took_s=(ended - row["created_at"]).total_seconds() if ended else 0.0,
         )
 
     @property
@@ -132,6 +139,7 @@ class Control:
     payload: str | None
     message_id: str | None
     event_id: str | None
+    attachments: str | None = None
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Control":
@@ -146,6 +154,7 @@ class Control:
             payload=row["payload"],
             message_id=row["message_id"],
             event_id=row["event_id"],
+            attachments=row.get("attachments"),
         )
 
     @property
@@ -298,7 +307,5 @@ class Held:
 
     async def conversation(self) -> str | None:
         """The context id of this room's conversation with the agent."""
-        found: str | None = await self._rows.fetchval(
-            SQL["conversation"], self.job.room_id, self.job.ghost
-        )
+        found: str | None = await self._rows.fetchval(SQL["conversation"], self.job.job_id)
         return found

@@ -1,10 +1,10 @@
 """Read fields of untrusted Matrix JSON, where any field may be missing or have the wrong type."""
 
-import re
 from typing import Any, Final
 
+from corral.core.text import is_storable
+
 ID_MAX_BYTES: Final = 255  # the specification's limit for event, room and user ids
-_UNSTORABLE: Final = re.compile("[\x00\ud800-\udfff]")
 
 
 def as_dict(value: object, *path: str) -> dict[str, Any]:
@@ -20,7 +20,7 @@ def as_list(value: object) -> list[Any]:
 
 def as_text(value: object) -> str | None:
     """Return `value` if it is a string that PostgreSQL can store."""
-    return value if isinstance(value, str) and not _UNSTORABLE.search(value) else None
+    return value if isinstance(value, str) and is_storable(value) else None
 
 
 def as_id(value: object) -> str | None:

@@ -1,31 +1,38 @@
-"""What the bridge says in a room: the contents of its events. Pure, and the same every time.
+"""Build the content of the bridge's Matrix events. No I/O, and deterministic.
 
-All of it is `m.notice`, marked as automated, and mentions nobody, so that no bot answers it. Each
-content carries our own id under `OUR_ID`, by which an earlier send is found again. Text is cut into
-parts that fit an event whatever characters they are made of.
+Messages are marked as automated and are `m.notice`, so that bots ignore them. One that notifies
+the asker is `m.text`, because default push rules mute notices. Long text is split into parts.
 """
 
 import json
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from corral.bridge.domain import Reason, storable
+from corral.bridge.matrix import markdown
 from corral.bridge.ports import Artifact, Content, Place
 
 OUR_ID: Final = "corral.id"
 AUTOMATED: Final = "org.matrix.msc1767.automated"
-# An event may have 65,536 bytes; an edit holds its text twice, and relations and ids need some.
+PARTIAL: Final = "corral.partial"  # marks an event that is not the final reply
+# An event may have 65,536 bytes. Encryption adds a third, and relations and ids need some.
+TEXTS_MAX_BYTES: Final = 42_000  # all plain and HTML bodies of one event
+FALLBACK_CHARS: Final = 150  # of an edit that is too large to hold its text twice
 PART_MAX_BYTES: Final = 24_000
 PARTS_MAX: Final = 20
 NAME_MAX_CHARS: Final = 200
+_PART_MIN_BYTES: Final = 3_000
+_FENCE_RESERVE_BYTES: Final = 2 * markdown.FENCE_LINE_MAX + 2
+_ROOM_PING: Final = re.compile(r"@(?=room\b)", re.IGNORECASE)
 
 PLACEHOLDER: Final = "Working on it …"
 FAILED: Final = "The agent reports that it failed."
 HOW_TO_ANSWER: Final = "(Answer in this thread.)"
+WAITING_SIGN: Final = "\N{HOURGLASS WITH FLOWING SAND}"
 SHORTENED: Final = "[The answer is longer than what is shown.]"
 
-# What each stable reason says. The reasons are the ledger's; docs/reference/bridge-notices.md
-# says what an operator does about each.
+# docs/reference/bridge-notices.md tells the operator what to do about each.
 NOTICES: Final[Mapping[Reason, str]] = {
     Reason.ANSWERED: "Done; the agent sent no text.",
     Reason.TASK_FAILED: FAILED,
@@ -62,6 +69,24 @@ NOTICES: Final[Mapping[Reason, str]] = {
     Reason.SENDER_RATE_LIMITED: "You ask faster than is allowed. Try again in a minute.",
     Reason.ROOM_RATE_LIMITED: "This room asks faster than is allowed. Try again in a minute.",
     Reason.SENDER_NOT_ALLOWED: "You are not allowed to ask this agent.",
+    Reason.ROOM_NOT_ALLOWED: "This agent is not enabled for this room. Ask the operator.",
+    Reason.NOT_A_MEMBER: "That agent is not a member of this room. Invite it, then ask again.",
+    Reason.MESSAGE_TOO_OLD: (
+        "This message is too old and was not run. Send it again if you still want it."
+    ),
+    Reason.ATTACHMENT_TOO_LARGE: "The file is too large for this bridge. Send a smaller one.",
+    Reason.ATTACHMENT_TYPE_REFUSED: (
+        "This type of file is not accepted here. Send it in another format."
+    ),
+    Reason.ATTACHMENT_UNAVAILABLE: "The file could not be downloaded. Please send it again.",
+    Reason.ROOM_ENCRYPTED: (
+        "I cannot read or answer messages in this encrypted room. Use an unencrypted room, or ask"
+        " the operator to turn on encryption for the bridge."
+    ),
+    Reason.UNDECRYPTABLE: (
+        "I could not decrypt this message because its key did not arrive. Please send it again. "
+        "If that fails too, reset the room's session (/discardsession in Element)."
+    ),
 }
 
 
@@ -76,7 +101,7 @@ class RoomContents:
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
         first, *rest = _shown_parts(text, failed=failed)
         return [
-            _said(first, our_id) | _replying(place),
+            _notifying(_said(first, our_id) | _html(first) | _replying(place), place),
             *self._further(place, rest, our_id),
         ]
 
@@ -84,13 +109,16 @@ class RoomContents:
         self, place: Place, primary: str, text: str, *, failed: bool, our_id: str
     ) -> Sequence[Content]:
         first, *rest = _shown_parts(text, failed=failed)
-        return [_edited(first, primary, our_id), *self._further(place, rest, our_id)]
+        return [
+            _notifying(_edited(first, primary, our_id), place),
+            *self._further(place, rest, our_id),
+        ]
 
     def notice(self, place: Place, reason: str, *, our_id: str) -> Content:
-        return _said(_text_of(reason), our_id) | _replying(place)
+        return _notifying(_said(_text_of(reason), our_id) | _replying(place), place)
 
     def edit_notice(self, place: Place, primary: str, reason: str, *, our_id: str) -> Content:
-        return _edited(_text_of(reason), primary, our_id)
+        return _notifying(_edited(_text_of(reason), primary, our_id), place)
 
     def placeholder(self, place: Place, *, our_id: str) -> Content:
         return _said(PLACEHOLDER, our_id) | _replying(place)
@@ -106,7 +134,7 @@ class RoomContents:
             "is_falling_back": True,
             "m.in_reply_to": {"event_id": place.reply_to},
         }
-        return _said(shown, our_id) | {"m.relates_to": relation}
+        return _notifying(_said(shown, our_id) | _html(shown) | {"m.relates_to": relation}, place)
 
     def fits(self, artifact: Artifact) -> bool:
         room = 4 * NAME_MAX_CHARS + len(SHORTENED) + 16
@@ -141,9 +169,30 @@ class RoomContents:
     @staticmethod
     def _further(place: Place, parts: Sequence[str], our_id: str) -> list[Content]:
         return [
-            _said(part, part_id(our_id, number)) | _replying(place)
+            _said(part, part_id(our_id, number)) | _html(part) | _replying(place)
             for number, part in enumerate(parts, start=1)
         ]
+
+
+def room_notice(text: str, place: Place | None, *, our_id: str) -> Content:
+    """A welcome or the reply to a command."""
+    shown = _only_part(text)
+    return _said(shown, our_id) | _html(shown) | (_replying(place) if place else {})
+
+
+def waiting_sign(event_id: str) -> Content:
+    relation = {"rel_type": "m.annotation", "event_id": event_id, "key": WAITING_SIGN}
+    return {"m.relates_to": relation, PARTIAL: True}
+
+
+def standalone(content: Content) -> Content:
+    """Turn a reply or edit into a plain message, for a room that lacks the event it refers to."""
+    dropped = {"m.relates_to", "m.new_content"}
+    kept = {key: value for key, value in content.items() if key not in dropped}
+    new = content.get("m.new_content", {})
+    return _without_room_ping(
+        kept | {key: new[key] for key in ("body", "format", "formatted_body") if key in new}
+    )
 
 
 # ---- pieces of a content --------------------------------------------------------------------
@@ -171,11 +220,39 @@ def _replying(place: Place) -> dict[str, Any]:
 
 
 def _edited(body: str, primary: str, our_id: str) -> dict[str, Any]:
-    new = {"msgtype": "m.notice", "body": body, "m.mentions": {}, AUTOMATED: True}
-    return _said(f"* {body}", our_id) | {
-        "m.new_content": new,
-        "m.relates_to": {"rel_type": "m.replace", "event_id": primary},
-    }
+    html = _html(body)
+    new = {"msgtype": "m.notice", "body": body, "m.mentions": {}, AUTOMATED: True} | html
+    # Clients that do not apply edits show the outer body.
+    fallback = _said(f"* {body}", our_id) | html
+    if 2 * (_size(body) + _size(html.get("formatted_body", ""))) > TEXTS_MAX_BYTES:
+        fallback = _said(f"* {body[:FALLBACK_CHARS]} …", our_id)
+    relation = {"rel_type": "m.replace", "event_id": primary}
+    return fallback | {"m.new_content": new, "m.relates_to": relation}
+
+
+def _html(text: str) -> dict[str, str]:
+    html = markdown.to_html(text)
+    if html is None or _size(text) + _size(html) > TEXTS_MAX_BYTES:
+        return {}
+    return {"format": "org.matrix.custom.html", "formatted_body": html}
+
+
+def _notifying(content: dict[str, Any], place: Place) -> dict[str, Any]:
+    if place.notify is None:
+        return content
+    mention = {"m.mentions": {"user_ids": [place.notify]}}
+    if "m.new_content" in content:
+        content["m.new_content"] |= mention
+    return _without_room_ping(content | mention | {"msgtype": "m.text"})
+
+
+def _without_room_ping(content: dict[str, Any]) -> dict[str, Any]:
+    """Servers that predate `m.mentions` notify everyone about `@room` in an `m.text` body."""
+    if content["msgtype"] != "m.text" or not _ROOM_PING.search(content["body"]):
+        return content
+    defused = content | {"body": _ROOM_PING.sub("@\N{WORD JOINER}", content["body"])}
+    grown = _size(defused["body"]) - _size(content["body"])
+    return defused if grown < FALLBACK_CHARS else content | {"msgtype": "m.notice"}
 
 
 def _text_of(reason: str) -> str:
@@ -192,17 +269,54 @@ def _shown_parts(text: str, *, failed: bool) -> list[str]:
     clean = storable(text).strip()
     if failed:
         clean = f"{FAILED}\n\n{clean}" if clean else FAILED
-    parts = split(clean or NOTICES[Reason.ANSWERED])
-    if len(parts) > PARTS_MAX:
-        parts[PARTS_MAX - 1 :] = [SHORTENED]
-    return parts
+    parts: list[str] = []
+    rest = clean or NOTICES[Reason.ANSWERED]
+    while rest and len(parts) < PARTS_MAX:
+        part, rest = _next_part(rest, PART_MAX_BYTES)
+        parts += [part] if part else []
+    return [*parts[:-1], SHORTENED] if rest else parts
 
 
 def _only_part(text: str, room_for: str = "") -> str:
-    clean = storable(text).strip()
     room = len(room_for) + len(SHORTENED) + 8
-    first, *rest = split(clean, PART_MAX_BYTES - room) or [""]
+    first, rest = _next_part(storable(text).strip(), PART_MAX_BYTES - room)
     return f"{first}\n\n{SHORTENED}" if rest else first
+
+
+def _next_part(text: str, limit: int) -> tuple[str, str]:
+    """Return a part that fits an event together with its HTML, and the remaining text."""
+    while True:
+        part, rest = _cut_markdown(text, limit)
+        if limit <= _PART_MIN_BYTES or _size(part) <= _PART_MIN_BYTES:
+            return part, rest
+        if _size(part) + _size(markdown.to_html(part) or "") <= TEXTS_MAX_BYTES:
+            return part, rest
+        limit = limit * 2 // 3
+
+
+def _cut_markdown(text: str, limit: int) -> tuple[str, str]:
+    """Cut before a code block if possible. Otherwise close its fence and reopen it in the rest."""
+    if len(text) <= limit and _size(text) <= limit:
+        return text, ""
+    text = text.replace("\r\n", "\n").replace("\r", "\n")
+    fenced = "```" in text[:limit] or "~~~" in text[:limit]
+    end = _cut_at(text, limit - _FENCE_RESERVE_BYTES * fenced)
+    head = text[:end].removesuffix("\n")
+    fence = markdown.open_fence(head)
+    if fence and fence.offset <= end // 2:
+        return f"{head}\n{fence.closing}", f"{fence.reopening}\n{text[end:]}"
+    end = fence.offset if fence else end
+    return text[:end].rstrip(), text[end:].lstrip("\n")
+
+
+def _cut_at(text: str, limit: int) -> int:
+    """Return where to cut: after a paragraph, line or word if there is one in the second half."""
+    end = _fitting(text, limit)
+    for mark in ("\n\n", "\n", " "):
+        at = text.rfind(mark, end // 2, end)
+        if at > 0:
+            return at + len(mark)
+    return end
 
 
 def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
@@ -210,12 +324,7 @@ def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
     parts = []
     rest = text
     while _size(rest) > part_max_bytes:
-        end = _fitting(rest, part_max_bytes)
-        for mark in ("\n\n", "\n", " "):
-            at = rest.rfind(mark, end // 2, end)
-            if at > 0:
-                end = at + len(mark)
-                break
+        end = _cut_at(rest, part_max_bytes)
         parts.append(rest[:end].rstrip())
         rest = rest[end:].lstrip("\n")
     if rest or not parts:

@@ -1,6 +1,5 @@
--- What the intake asks of the ledger. What was seen by `look` still holds when it is acted on: each
--- admission counts one further, from the count that it saw. Who comes second waits for the first,
--- changes nothing, and looks again.
+-- Admission of a transaction. Each admission increments a counter from the value that `look` saw.
+-- If another admission came in between, nothing is written and the caller looks again.
 
 -- name: begin
 BEGIN;
@@ -26,7 +25,8 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
        ) AS rooms) AS rooms,
        CASE WHEN $5::boolean THEN (
            SELECT json_agg(json_build_object(
-               'job_id', job_id, 'event_id', event_id, 'room_id', room_id, 'sender', sender,
+               'job_id', job_id, 'event_id', event_id, 'sender', sender,
+               'room_id', coalesce(moved_to, room_id),
                'ghost', ghost, 'state', state, 'thread_root', thread_root,
                'leased', lease_owner IS NOT NULL, 'attempts', attempts,
                'input_generation', input_generation,
@@ -34,10 +34,25 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                          WHERE c.job_id = d.job_id AND c.event_id IS NOT NULL)
                        || primary_event_id,
                'controls', (SELECT count(*) FROM bridge_delegation_controls AS c
-                             WHERE c.job_id = d.job_id)
+                             WHERE c.job_id = d.job_id),
+               'answered', EXISTS (SELECT FROM bridge_delegation_controls AS c
+                                    WHERE c.job_id = d.job_id AND c.kind = 'continuation'
+                                      AND c.input_generation = d.input_generation
+                                      AND c.terminal_at IS NULL),
+               'earlier', ARRAY(SELECT c.event_id FROM bridge_delegation_controls AS c
+                                 WHERE c.job_id = d.job_id AND c.kind = 'question'
+                                   AND c.input_generation < d.input_generation
+                                UNION ALL
+                                SELECT c.source_event FROM bridge_delegation_controls AS c
+                                 WHERE c.job_id = d.job_id AND c.kind = 'continuation'
+                                   AND c.state = 'applied'),
+               'asked_s', (SELECT extract(epoch FROM statement_timestamp() - min(c.prepared_at))
+                             FROM bridge_delegation_controls AS c
+                            WHERE c.job_id = d.job_id AND c.kind = 'question'
+                              AND c.input_generation = d.input_generation)
            ) ORDER BY seq)
              FROM bridge_delegations AS d
-            WHERE terminal_at IS NULL AND room_id = ANY ($4::text[])
+            WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($4::text[])
        ) END AS jobs
   FROM (SELECT 1) AS one
   LEFT JOIN LATERAL (
@@ -89,7 +104,12 @@ SELECT id, pg_notify('bridge_work', '') FROM txn;
 
 -- name: answered
 -- Mentions that became controls: in another transaction they are no new jobs.
-INSERT INTO bridge_seen SELECT unnest($1::bytea[]);
+INSERT INTO bridge_seen SELECT unnest($1::bytea[]) ON CONFLICT DO NOTHING;
+
+-- name: still_asking
+-- Lock the jobs that get an answer. One that stopped waiting since `look` is not returned.
+SELECT job_id FROM bridge_delegations
+ WHERE job_id = ANY ($1::text[]) AND state = 'awaiting_input' FOR UPDATE;
 
 -- name: control
 -- Arrays, in order. The parents are locked: none of them ends in between.

@@ -65,7 +65,7 @@ WITH job AS (
     RETURNING *
 ), conversation AS (
     INSERT INTO bridge_contexts AS c (room_id, ghost, context_id)
-    SELECT room_id, ghost, context_id FROM job WHERE context_id IS NOT NULL
+    SELECT coalesce(context_key, room_id), ghost, context_id FROM job WHERE context_id IS NOT NULL
     ON CONFLICT (room_id, ghost) DO UPDATE
        SET context_id = excluded.context_id, changed_at = statement_timestamp()
      WHERE c.context_id <> excluded.context_id
@@ -116,7 +116,7 @@ WITH job AS (
     RETURNING *
 ), conversation AS (
     INSERT INTO bridge_contexts AS c (room_id, ghost, context_id)
-    SELECT room_id, ghost, context_id FROM job WHERE context_id IS NOT NULL
+    SELECT coalesce(context_key, room_id), ghost, context_id FROM job WHERE context_id IS NOT NULL
     ON CONFLICT (room_id, ghost) DO UPDATE
        SET context_id = excluded.context_id, changed_at = statement_timestamp()
      WHERE c.context_id <> excluded.context_id
@@ -172,7 +172,7 @@ WITH job AS (
     RETURNING *
 ), conversation AS (
     INSERT INTO bridge_contexts AS c (room_id, ghost, context_id)
-    SELECT room_id, ghost, $8 FROM job WHERE $8::text IS NOT NULL
+    SELECT coalesce(context_key, room_id), ghost, $8 FROM job WHERE $8::text IS NOT NULL
     ON CONFLICT (room_id, ghost) DO UPDATE
        SET context_id = excluded.context_id, changed_at = statement_timestamp()
      WHERE c.context_id <> excluded.context_id
@@ -302,7 +302,9 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: conversation
-SELECT context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2;
+SELECT c.context_id FROM bridge_delegations AS d
+  JOIN bridge_contexts AS c ON c.room_id = coalesce(d.context_key, d.room_id) AND c.ghost = d.ghost
+ WHERE d.job_id = $1;
 
 -- name: clocks
 -- How long each clock of a job has to run (seconds; below 0: it is over), by the database's time.

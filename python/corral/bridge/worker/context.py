@@ -5,7 +5,7 @@ import contextlib
 import json
 import random
 from base64 import b64decode, b64encode
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final
@@ -14,6 +14,10 @@ from corral.bridge import crashpoints, domain, ids
 from corral.bridge.a2a import content
 from corral.bridge.domain import ENDS, Limits, Reason, State, storable
 from corral.bridge.ledger.jobs import Change, Held, Job
+from corral.bridge.limits import RoomRules
+from corral.bridge.matrix.activity import Activity
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.ports import (
     Agents,
     Artifact,
@@ -102,6 +106,17 @@ class Pauses:
         return [side for side, until in self._until.items() if until > now]
 
 
+@dataclass(frozen=True, slots=True)
+class Homeserver:
+    """Room state, downloads and typing. A worker without it only sends events."""
+
+    client: MatrixRooms
+    directory: RoomDirectory
+    activity: Activity
+    rules: RoomRules
+    follows_rooms: Callable[[], bool]  # transactions keep this process's directory current
+
+
 @dataclass(slots=True)
 class Machine:
     """One job in work, with everything that its steps need."""
@@ -113,7 +128,8 @@ class Machine:
     policy: Policy
     pauses: Pauses
     rng: random.Random
-    files: tuple[Artifact, ...] = ()  # attachments of the first message
+    files: tuple[Artifact, ...] = ()  # attachments of the message being sent
+    homeserver: Homeserver | None = None
 
     @property
     def job(self) -> Job:
@@ -122,6 +138,12 @@ class Machine:
     @property
     def agent_policy(self) -> AgentPolicy | None:
         return self.policy.agents.get(self.job.ghost)
+
+    def typing(self) -> contextlib.AbstractContextManager[None]:
+        """Show the ghost as typing for the duration of the block."""
+        if self.homeserver is None:
+            return contextlib.nullcontext()
+        return self.homeserver.activity.typing(self.job.ghost, self.job.room_id)
 
     async def end(
         self,
@@ -159,7 +181,7 @@ class Machine:
             text=text or "",
             user=job.sender,
             traceparent=job.traceparent,
-            files=self.files if task_id is None else (),
+            files=self.files,
             question_id=None if task_id is None else job.question_id,
         )
 

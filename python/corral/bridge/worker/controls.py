@@ -25,7 +25,7 @@ from corral.bridge.ports import (
     Task,
     TaskGone,
 )
-from corral.bridge.worker import send_event, submit
+from corral.bridge.worker import preflight, send_event, submit
 from corral.bridge.worker.context import Machine, Released
 from corral.bridge.worker.send_event import Undeliverable
 from corral.core.crashpoints import crashpoint
@@ -142,6 +142,9 @@ async def _continue(machine: Machine, control: Control) -> None:
     if not _is_current(machine, control):
         await end(machine, control, ControlState.DENIED, "stale")
         return
+    if refusal := await preflight.load_files(machine, control.attachments):
+        await end(machine, control, ControlState.DENIED, refusal.value)
+        return
     await prepare(machine, control)
     ident = control.message_id or ids.control_message(control.control_id)
     submission = machine.submission(ident, control.payload, job.task_id)
@@ -197,12 +200,13 @@ async def _answered(
 async def _say(machine: Machine, control: Control) -> None:
     await prepare(machine, control)
     job = machine.job
-    where = Place(job.room_id, job.primary_event_id or job.event_id, job.thread)
+    question = control.kind is ControlKind.QUESTION
+    notify = job.sender if question else None
+    where = Place(job.room_id, job.primary_event_id or job.event_id, job.thread, notify)
     txn_id = control.message_id or ""
     content = machine.contents.threaded(
         where, control.payload or "", kind=control.kind.value, our_id=txn_id
     )
-    question = control.kind is ControlKind.QUESTION
     try:
         event_id = await send_event.post(machine, txn_id, content, give_back=question)
     except Undeliverable as error:

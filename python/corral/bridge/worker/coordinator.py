@@ -35,7 +35,7 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.bridge.worker import dispatch
-from corral.bridge.worker.context import Machine, Pauses, Policy
+from corral.bridge.worker.context import Homeserver, Machine, Pauses, Policy
 from corral.bridge.worker.send_event import MESSAGE
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -68,6 +68,7 @@ class Sides:
     agents: Agents
     rooms: Rooms
     contents: Contents
+    homeserver: Homeserver | None = None
 
 
 class Coordinator:
@@ -202,6 +203,7 @@ class Coordinator:
         machine = Machine(
             held, sides.agents, sides.rooms, sides.contents, self._policy, self.pauses, self._rng
         )
+        machine.homeserver = sides.homeserver
         task = asyncio.get_running_loop().create_task(dispatch.run(machine), name=held.job.job_id)
         self._running[held.job.job_id] = Running(held, task, expires)
         task.add_done_callback(lambda _: self._done(held.job.job_id))

@@ -36,15 +36,22 @@ async def run(machine: Machine) -> bool:
 async def _steps(machine: Machine) -> None:
     while not machine.job.terminal:
         match machine.job.state:
-            case State.PENDING | State.A2A_PREPARED:
-                await submit.step(machine)
-            case State.AWAITING_TASK:
-                await poll.poll(machine)
+            case State.PENDING | State.A2A_PREPARED | State.AWAITING_TASK:
+                await _work(machine)
             case State.AWAITING_INPUT:
                 await poll.for_input(machine)
             case _:
                 await reply.project(machine)
     audit.ended(machine.job)
+
+
+async def _work(machine: Machine) -> None:
+    with machine.typing():
+        if machine.job.state is not State.AWAITING_TASK:
+            await submit.step(machine)
+        machine.files = ()  # sent: a long task need not hold them in memory
+        if machine.job.state is State.AWAITING_TASK:
+            await poll.poll(machine)
 
 
 async def _after_fault(machine: Machine, kind: str) -> None:

@@ -1,22 +1,24 @@
-"""What the room is told in the end: the reply or edit, further parts, artifacts; then the end."""
+"""Post a job's result (the reply or edit, further parts and files), then finish the job."""
 
 import contextlib
+import dataclasses
 from collections.abc import Sequence
 
 from corral.bridge import crashpoints, domain
 from corral.bridge.domain import ENDS, Reason
 from corral.bridge.ids import Stage
-from corral.bridge.ports import Artifact, Content, Uploaded
+from corral.bridge.ports import Artifact, Content, Place, Uploaded
 from corral.bridge.worker import controls
 from corral.bridge.worker.context import Machine, intended, unpack
 from corral.bridge.worker.send_event import Problem, Undeliverable, insist, our_id, place, post
 from corral.core.crashpoints import crashpoint
 
+NOTIFY_AFTER_S = 10.0
 TOLD_BY_TEXT = frozenset({Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED})
 
 
 async def project(machine: Machine) -> None:
-    """For `reply_pending`: everything that is missing in the room, in order; then the end."""
+    """Handle `reply_pending`: post what the room does not have yet, in order."""
     try:
         await _tell(machine)
     except Undeliverable as error:
@@ -28,7 +30,7 @@ async def project(machine: Machine) -> None:
 
 
 async def _replaced(machine: Machine, error: Undeliverable) -> None:
-    """The result cannot be shown: a notice in its place, if the room takes that."""
+    """Post a notice in place of a result that cannot be delivered."""
     if machine.job.reason is error.reason:  # neither does it take the notice
         return
     job = machine.job
@@ -95,9 +97,16 @@ async def _edit(machine: Machine) -> Sequence[Content]:
     return rest
 
 
+def _final_place(machine: Machine) -> Place:
+    """Notify the asker if the reply took long enough for them to have looked away."""
+    job = machine.job
+    slow = job.placeholder or job.took_s >= NOTIFY_AFTER_S
+    return dataclasses.replace(place(machine), notify=job.sender if slow else None)
+
+
 def _contents(machine: Machine, txn_id: str) -> Sequence[Content]:
     _, reason = intended(machine.job)
-    text, where = machine.job.result, place(machine)
+    text, where = machine.job.result, _final_place(machine)
     if reason in TOLD_BY_TEXT and (text or reason is Reason.ANSWERED):
         failed = reason is Reason.TASK_FAILED
         return machine.contents.answer(where, text or "", failed=failed, our_id=txn_id)
@@ -106,7 +115,11 @@ def _contents(machine: Machine, txn_id: str) -> Sequence[Content]:
 
 def _edits(machine: Machine, txn_id: str) -> Sequence[Content]:
     _, reason = intended(machine.job)
-    text, where, primary = machine.job.result, place(machine), machine.job.primary_event_id or ""
+    text, where, primary = (
+        machine.job.result,
+        _final_place(machine),
+        machine.job.primary_event_id or "",
+    )
     if reason in TOLD_BY_TEXT and (text or reason is Reason.ANSWERED):
         failed = reason is Reason.TASK_FAILED
         return machine.contents.edit(where, primary, text or "", failed=failed, our_id=txn_id)
@@ -115,14 +128,20 @@ def _edits(machine: Machine, txn_id: str) -> Sequence[Content]:
 
 async def _artifact(machine: Machine, artifact: Artifact, txn_id: str) -> Content:
     """The upload may happen twice: only the event that names it is sent once."""
-    uri, data = None, artifact.data
+    job, data = machine.job, artifact.data
     if data is None and artifact.text is not None and not machine.contents.fits(artifact):
         data = artifact.text.encode("utf-8", "replace")
-    if data is not None:
+    if data is None:
+        return machine.contents.artifact(place(machine), artifact, None, our_id=txn_id)
 
-        async def upload() -> Uploaded | Problem:
-            ghost = machine.job.ghost
-            return await machine.rooms.upload(ghost, data, artifact.media_type, artifact.name)
+    async def upload() -> Uploaded | Problem:
+        file = job.ghost, data, artifact.media_type, artifact.name
+        if machine.homeserver is None:
+            return await machine.rooms.upload(*file)
+        return await machine.homeserver.client.upload(*file, job.room_id)
 
-        uri = (await insist(machine, upload)).uri
-    return machine.contents.artifact(place(machine), artifact, uri, our_id=txn_id)
+    uploaded = await insist(machine, upload)
+    content = machine.contents.artifact(place(machine), artifact, uploaded.uri, our_id=txn_id)
+    if uploaded.file is None:
+        return content
+    return {key: value for key, value in content.items() if key != "url"} | {"file": uploaded.file}

@@ -1,14 +1,17 @@
-"""One Matrix event of ours: sent under its id, with what each answer of the homeserver asks for."""
+"""Send one Matrix event of a job under its transaction id, and handle each kind of failure."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from corral.bridge import domain, ids
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
+from corral.bridge.matrix import messages
+from corral.bridge.matrix.directory import MAX_AGE_S, Room
+from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import (
     AuthFailed,
     Content,
@@ -21,11 +24,13 @@ from corral.bridge.ports import (
     TooLarge,
     Unreachable,
 )
-from corral.bridge.worker.context import IN_PROCESS_PAUSE_MAX_S, Machine, Pauses
+from corral.bridge.worker.context import IN_PROCESS_PAUSE_MAX_S, Homeserver, Machine, Pauses
 from corral.core import logs
 
 MESSAGE: Final = "m.room.message"
 FAULT: Final = "fault_"
+ROOM_UPGRADED: Final = "room_upgraded"
+UPGRADES_MAX: Final = 5  # successive room upgrades that a reply follows
 
 _log = logs.get("bridge.posting")
 
@@ -34,12 +39,18 @@ Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
 
 
 class Undeliverable(Exception):
-    """The room will not have it, ever. `reason` is the job's, `code` the evidence."""
+    """The room will never accept the event. `reason` ends the job; `code` is the evidence."""
 
     def __init__(self, reason: Reason, code: str) -> None:
         super().__init__(code)
         self.reason = reason
         self.code = code
+
+
+class _Target(NamedTuple):
+    ghost: str
+    room_id: str
+    content: Content
 
 
 def place(machine: Machine) -> Place:
@@ -53,28 +64,78 @@ def our_id(machine: Machine, stage: Stage, slot: int = 0) -> str:
 
 
 async def post(machine: Machine, txn_id: str, content: Content, *, give_back: bool = True) -> str:
-    """The event's id. `Undeliverable` when it will never be there.
+    """Send a message and return its event id. Raises `Undeliverable` if it can never be sent.
 
-    When it is to be tried later the job is given back (`Released`); without `give_back` that is
-    `Undeliverable`, too.
+    A temporary failure releases the job (`Released`), or is `Undeliverable` without `give_back`.
     """
-    found = await _sent_long_ago(machine, txn_id)
-    if found is not None:
-        return found
-    job = machine.job
+    job, homeserver = machine.job, machine.homeserver
+    old = (await machine.held.clocks()).since_created_s >= domain.SEARCH_AFTER_S
 
     async def send() -> Sent | Problem:
-        return await machine.rooms.send(job.ghost, job.room_id, txn_id, MESSAGE, content)
+        target: _Target | Problem = _Target(job.ghost, job.room_id, content)
+        if homeserver is not None:
+            target = await _locate(machine, homeserver, content, optional=not give_back)
+        if not isinstance(target, _Target):
+            return target
+        if old:  # the homeserver may have expired the transaction id
+            found = await machine.rooms.find(target.ghost, target.room_id, txn_id)
+            if not isinstance(found, Found):
+                return found
+            if found.event_id is not None:
+                return Sent(found.event_id)
+        return await machine.rooms.send(
+            target.ghost, target.room_id, txn_id, MESSAGE, target.content
+        )
 
-    sent = await insist(machine, send, give_back=give_back)
+    try:
+        sent = await insist(machine, send, give_back=give_back)
+    except Undeliverable as error:
+        if homeserver is None or error.reason is not Reason.ROOM_REFUSED or not give_back:
+            raise
+        homeserver.directory.invalidate(job.room_id)  # it may have been upgraded a moment ago
+        sent = await insist(machine, send)
     audit.posted(job.job_id, job.room_id, sent.event_id, txn_id)
     return sent.event_id
+
+
+async def _locate(
+    machine: Machine, homeserver: Homeserver, content: Content, *, optional: bool
+) -> _Target | Problem:
+    """Find the room that has replaced the job's room, if any, and a ghost that can speak there."""
+    job, directory = machine.job, homeserver.directory
+    max_age_s = MAX_AGE_S if homeserver.follows_rooms() else 0.0
+    room_id, room = job.room_id, await directory.get(job.room_id, max_age_s)
+    for _ in range(UPGRADES_MAX):
+        if not isinstance(room, Room) or room.successor is None or job.ghost not in room.ghosts:
+            break
+        previous = None if optional else await directory.predecessor(job.ghost, room.successor)
+        if optional or not isinstance(previous, str | None):
+            return Unreachable(ROOM_UPGRADED)  # the ghost has not joined the new room yet
+        if previous != room_id:
+            break
+        room_id, room = room.successor, await directory.get(room.successor, max_age_s)
+    if not isinstance(room, Room):
+        return room
+    if (
+        room.encrypted
+        and not homeserver.rules.encryption
+        and job.reason is not Reason.ROOM_ENCRYPTED
+    ):
+        raise Undeliverable(Reason.ROOM_ENCRYPTED, "encryption_off")
+    ghost = (*room.ghosts, job.ghost)[0] if job.reason is Reason.NOT_A_MEMBER else job.ghost
+    if room_id != job.room_id:
+        related = as_dict(content, "m.relates_to").get("event_id")
+        if not related or not isinstance(
+            await homeserver.client.event(ghost, room_id, related), dict
+        ):
+            content = messages.standalone(content)
+    return _Target(ghost, room_id, content)
 
 
 async def insist(
     machine: Machine, ask: Callable[[], Awaitable[T | Problem]], *, give_back: bool = True
 ) -> T:
-    """Asks until it is done: obeys limits, joins the room once, gives the job back on trouble."""
+    """Repeat a request until it succeeds: obey rate limits, and release the job in an outage."""
     joined = False
     while True:
         answer = await answered(machine, ask)
@@ -104,20 +165,24 @@ async def insist(
 async def answered(
     machine: Machine, ask: Callable[[], Awaitable[T | Problem]]
 ) -> T | Problem | Unreachable:
-    """A fault of the program on the way to the homeserver is no refusal: as if it were away."""
+    """Treat an internal error during a request like an unavailable homeserver."""
     try:
         return await ask()
+    except Undeliverable:
+        raise
     except Exception as error:
         _log.error("fault", job_id=machine.job.job_id, **logs.fault(error))
         return Unreachable(f"{FAULT}{type(error).__name__}")
 
 
 async def _away(machine: Machine, code: str) -> None:
-    """Waits for the homeserver, however long. What it does not take for a day while it serves
-    others is given up."""
+    """Wait out an outage. Give up only on an event that fails for a day while others succeed."""
     clocks = await machine.held.clocks()
-    late = (clocks.since_reply_s or 0.0) > domain.PROJECTION_BUDGET_S
-    alone = late and (code.startswith(FAULT) or machine.pauses.serves(Pauses.MATRIX))
+    waited_s = clocks.since_reply_s or (clocks.since_task_s if code == ROOM_UPGRADED else None)
+    late = (waited_s or 0.0) > domain.PROJECTION_BUDGET_S
+    alone = late and (
+        code.startswith((FAULT, ROOM_UPGRADED)) or machine.pauses.serves(Pauses.MATRIX)
+    )
     if alone and machine.job.faults + 1 >= machine.policy.attempts_max:
         raise Undeliverable(Reason.REPLY_UNDELIVERABLE, code)
     await machine.again(code, fault=alone)
@@ -145,19 +210,3 @@ async def _join(machine: Machine, refused: Forbidden) -> None:
             await machine.refused_us(Pauses.MATRIX, answer.code)
         case _:
             raise Undeliverable(Reason.ROOM_REFUSED, refused.code)
-
-
-async def _sent_long_ago(machine: Machine, txn_id: str) -> str | None:
-    """Homeservers forget transaction ids: after hours the room itself is asked first.
-
-    Whatever of the job it is, it was not sent before the job was there.
-    """
-    clocks = await machine.held.clocks()
-    if clocks.since_created_s < domain.SEARCH_AFTER_S:
-        return None
-    job = machine.job
-
-    async def search() -> Found | Problem:
-        return await machine.rooms.find(job.ghost, job.room_id, txn_id)
-
-    return (await insist(machine, search)).event_id

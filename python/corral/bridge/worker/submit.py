@@ -27,6 +27,7 @@ from corral.bridge.ports import (
     Unreachable,
     Unsupported,
 )
+from corral.bridge.worker import preflight
 from corral.bridge.worker.context import Machine, Released
 from corral.core.crashpoints import crashpoint
 
@@ -60,6 +61,9 @@ async def _attempt(machine: Machine) -> None:
     clocks = await machine.held.clocks()
     if clocks.task_s is not None and clocks.task_s <= 0:
         await machine.end(Reason.AGENT_UNREACHABLE, code="deadline")
+        return
+    if refusal := await preflight.refusal(machine, clocks.since_created_s):
+        await machine.end(refusal)
         return
     card = await _check_card(machine, clocks.since_created_s)
     if card is None:
@@ -233,6 +237,8 @@ async def _uncertain(machine: Machine, code: str) -> None:
 
 async def _repeat(machine: Machine) -> bool:
     """Resend to an idempotent agent, waiting out an outage. Return whether that settled it."""
+    if not machine.files and await preflight.load_files(machine, machine.job.attachments):
+        return False
     loop, pause_s = asyncio.get_running_loop(), domain.POLL_FIRST_S
     until = loop.time() + machine.policy.reconcile_timeout_s
     while loop.time() < until:

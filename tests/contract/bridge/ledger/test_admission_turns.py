@@ -69,7 +69,7 @@ async def test_whoever_is_always_outrun_says_so_and_writes_nothing(
         await another_admits(sql, "$b")
         ours = asyncio.create_task(admission.admit(incoming("1", mention("a"))))
         await until_async(lambda: waits_for_a_row(sql), PATIENCE_S, "the intake to wait")
-    with pytest.raises(LedgerError, match="1 times in a row"):
+    with pytest.raises(LedgerError, match="1 write conflicts"):
         await ours
     assert await sql.fetchval("SELECT count(*) FROM bridge_appservice_transactions") == 0
     assert await admission.admit(incoming("1", mention("a"))) == Committed(accepted=1)

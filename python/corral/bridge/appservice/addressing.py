@@ -1,0 +1,329 @@
+"""Decide which agent a message addresses, using the ledger and the room's state.
+
+`events.classify` sees one event at a time and finds explicit mentions. This module adds the rest.
+The first row that applies wins:
+
+| message | goes to |
+| --- | --- |
+| mentions agents, or is edited to | those agents |
+| replies to a ghost's message | that agent |
+| is in a thread where its sender asked an agent, and is not meant for another person | that agent |
+| is in a room of one person and one ghost | that agent |
+| is a command | the room's agents |
+
+docs/how-to/talk-to-an-agent.md describes the same rules for users.
+"""
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge import ids
+from corral.bridge.appservice import events, mentions, quotes
+from corral.bridge.appservice.events import CANCEL_WORD, Message, Users
+from corral.bridge.appservice.lookups import Lookups
+from corral.bridge.appservice.room_changes import RoomChanges
+from corral.bridge.domain import Reason
+from corral.bridge.incoming import (
+    Cancel,
+    Classified,
+    Continuation,
+    Ignored,
+    Mention,
+    NoticeKind,
+    Refusal,
+    RoomNotice,
+)
+from corral.bridge.ledger.conversations import Conversations, Link
+from corral.bridge.limits import Policy, RoomRules
+from corral.bridge.matrix.directory import Room
+from corral.bridge.matrix.fields import as_dict, as_id, as_int
+from corral.core.text import storable
+
+UNDECRYPTABLE: Final = "corral.undecryptable"  # set on an event whose key never arrived
+COMMANDS: Final = {
+    "!help": NoticeKind.HELP,
+    "!agents": NoticeKind.AGENTS,
+    "!status": NoticeKind.STATUS,
+    "!new": NoticeKind.NEW,
+    CANCEL_WORD: NoticeKind.NOTHING_TO_CANCEL,
+}
+DELIVERY_WINDOW_MAX_S: Final = 86_400.0
+CLOCK_MARGIN_S: Final = 3_600.0
+
+
+@dataclass(frozen=True)
+class Addressing:
+    """The long-lived dependencies of addressing."""
+
+    users: Users
+    policy: Policy
+    rules: RoomRules
+    store: Conversations
+    lookups: Lookups
+
+    async def resolve(
+        self, classified: Sequence[Classified], received: Sequence[Any], now_s: float
+    ) -> tuple[Classified, ...]:
+        """Complete `classified` and apply the policy. Positions are indexes into `received`."""
+        for event in received:
+            if isinstance(event, dict) and "state_key" in event:
+                self.lookups.directory.observe(event)
+        return await _Batch(self, received, now_s).resolve(classified)
+
+    async def undelivered(self, found: Sequence[Any]) -> list[Any]:
+        """Keep the events that no transaction contained: the others were decided in their time."""
+        # `age` stopped counting when the event was fetched, so the timestamp is used instead.
+        usable = [
+            {**event, "age": None, "unsigned": as_dict(event, "unsigned") | {"age": None}}
+            for event in found
+            if as_id(event.get("event_id"))
+        ]
+        oldest_s = max((_age_s(event, local=False) for event in usable), default=0.0)
+        within = timedelta(seconds=min(oldest_s, DELIVERY_WINDOW_MAX_S) + CLOCK_MARGIN_S)
+        missing = await self.store.undelivered([event["event_id"] for event in usable], within)
+        return [event for event in usable if event["event_id"] in missing]
+
+
+class _Batch:
+    """One transaction. It queries the ledger's links at most once, and only if it needs them."""
+
+    def __init__(self, addressing: Addressing, received: Sequence[Any], now_s: float) -> None:
+        self._ghosts, self._policy = addressing.users.ghosts, addressing.policy
+        self._rules, self._store = addressing.rules, addressing.store
+        self._lookups = addressing.lookups
+        self._received, self._now_s = received, now_s
+        self._results: list[Classified] = []
+        self._stored: list[Link] | None = None
+        self._rooms: dict[str, Room] = {}
+
+    async def resolve(self, classified: Sequence[Classified]) -> tuple[Classified, ...]:
+        for one in classified:
+            if isinstance(one, Mention):
+                self._results.append(await self._request(one, self._received[one.position]))
+            elif isinstance(one, Continuation | Ignored):
+                reason = one.reason if isinstance(one, Ignored) else "no_mention"
+                found = await self._reconsider(self._received[one.position], one.position, reason)
+                self._results += found or [Ignored(one.event_id, reason, one.position)]
+            else:
+                self._results.append(one)
+        return tuple(self._results)
+
+    async def _reconsider(self, event: Any, position: int, reason: str) -> Sequence[Classified]:
+        if reason in {"no_mention", "not_text"}:
+            return await self._unmentioned(event, events.message_of(event, position))
+        if reason == "edit":
+            return await self._edited(event, position)
+        if reason == "encrypted" and event.get(UNDECRYPTABLE) and self._rules.encryption:
+            source = event["event_id"], event["room_id"], event["sender"]
+            return [
+                Refusal(Mention(*source, ghost, "", position), Reason.UNDECRYPTABLE)
+                for ghost in (await self._room(event["room_id"])).ghosts[:1]
+            ]
+        if reason == "encrypted" or (reason != "malformed" and "state_key" in event):
+            changes = RoomChanges(self._ghosts, self._policy, self._rules, self._lookups)
+            return await changes.notices(event)
+        return []
+
+    # ------------------------------------------------------------ finding the agent
+
+    async def _unmentioned(self, event: dict[str, Any], message: Message) -> list[Classified]:
+        text, direct = message.body.strip(), False
+        ghosts = await self._replied_to(message) or await self._thread_agent(message)
+        if not ghosts:
+            room = await self._room(message.room_id)
+            since_ms = room.direct_since_ms
+            direct = since_ms is not None and since_ms <= (
+                as_int(event.get("origin_server_ts")) or 0
+            )
+            if direct:
+                ghosts = room.ghosts
+            elif text.lower() in COMMANDS:
+                refusal = self._policy.access_refusal
+                usable = [
+                    one for one in room.ghosts if not refusal(message.sender, message.room_id, one)
+                ]
+                ghosts = usable[: None if text.lower() == "!new" else 1] or room.ghosts[:1]
+        requests = [message.to(ghost, text) for ghost in ghosts]
+        for request in requests:
+            request.direct = direct and message.thread_root is None
+        return [await self._request(request, event) for request in requests]
+
+    async def _replied_to(self, message: Message) -> Sequence[str]:
+        if message.reply_to is None or self._names_a_person(message):
+            return []
+        links = await self._links(message.room_id)
+        for link in links:
+            if link.own and link.event_id == message.reply_to:
+                return [link.ghost]
+        author = mentions.fallback_author(message.content["body"])
+        author = author or await self._unrecorded_author(links, message.reply_to)
+        return [self._ghosts.by_user[author]] if author in self._ghosts.by_user else []
+
+    async def _thread_agent(self, message: Message) -> Sequence[str]:
+        root = message.thread_root
+        if root is None or self._names_a_person(message):
+            return []
+        links = [one for one in await self._links(message.room_id) if one.asker == message.sender]
+        ghost = next((link.ghost for link in reversed(links) if link.event_id == root), None)
+        ghost = ghost or self._ghosts.by_user.get(await self._unrecorded_author(links, root))
+        if ghost is None:
+            return []
+        if message.reply_to is not None:
+            target = await self._lookups.event(ghost, message.room_id, message.reply_to)
+            if target and target.get("sender") not in (message.sender, *self._ghosts.by_user):
+                return []
+        return [ghost]
+
+    async def _unrecorded_author(self, links: Sequence[Link], event_id: str) -> str:
+        """A person can reply between a ghost's send and its commit. Only then is a lookup made."""
+        for link in links:
+            if link.unrecorded:
+                event = await self._lookups.event(link.ghost, link.room_id, event_id)
+                return as_id(event.get("sender")) or ""
+        return ""
+
+    def _names_a_person(self, message: Message) -> bool:
+        return any(user != message.sender for user in mentions.linked_users(message.content))
+
+    async def _edited(self, event: dict[str, Any], position: int) -> list[Classified]:
+        """The job takes the original's event id, so a message runs once however it is edited."""
+        new = as_dict(event, "content", "m.new_content")
+        original_id = as_id(as_dict(event, "content", "m.relates_to").get("event_id"))
+        if original_id is None or events.why_ignored(event, new):
+            return []
+        found = mentions.find(new, storable(new["body"]), self._ghosts)
+        if not found.users:
+            return []
+        ghosts = [self._ghosts.by_user[user] for user in found.users]
+        reader = (*(await self._room(event["room_id"])).ghosts, *ghosts)[0]
+        original = await self._lookups.event(reader, event["room_id"], original_id)
+        content = as_dict(original, "content")
+        if original.get("sender") != event["sender"] or events.why_ignored(original, content):
+            return []
+        content = new | {"m.relates_to": as_dict(content, "m.relates_to")}
+        merged = event | {"event_id": original_id, "content": content}
+        message = events.message_of(merged, position)
+        return [await self._request(message.to(ghost, found.text), merged) for ghost in ghosts]
+
+    # ------------------------------------------------------------ completing the request
+
+    async def _request(self, request: Mention, event: dict[str, Any]) -> Classified:
+        content, command = event["content"], COMMANDS.get(request.text.lower())
+        local = request.sender.partition(":")[2] == self._ghosts.server_name
+        request.age_s = _age_s(event, local=local)
+        request.attachments = quotes.attachments(content)
+        if request.thread_root or request.reply_to:
+            request.follows = as_id(
+                as_dict(content, "m.relates_to", "m.in_reply_to").get("event_id")
+            )
+        allowed = not self._policy.access_refusal(request.sender, request.room_id, request.ghost)
+        if allowed and 0 < self._rules.message_age_max_s < request.age_s:
+            return Refusal(request, Reason.MESSAGE_TOO_OLD)
+        if command is NoticeKind.NOTHING_TO_CANCEL and (cancel := await self._cancel(request)):
+            return cancel
+        if (
+            allowed
+            and request.reply_to
+            and not await self._add_quote(request, request.reply_to, content)
+        ):
+            return Ignored(request.event_id, "no_mention", request.position)
+        [verdict] = self._policy.judge([request], self._now_s)
+        if allowed and request.attachments and (reason := self._rules.refusal(request.attachments)):
+            return Refusal(request, reason)
+        if verdict is not request:
+            # The ledger lets a rate-limited message answer a question, which a command must not.
+            request.may_answer = command is None
+            return verdict
+        if request.ghost in self._rules.per_thread:
+            request.context_key = await self._thread_context(request)
+        return request if command is None else await self._command(request, command)
+
+    async def _add_quote(self, request: Mention, target: str, content: dict[str, Any]) -> bool:
+        """Return False if the mention was only copied from the quoted message by the client."""
+        quoted = await self._lookups.event(request.ghost, request.room_id, target)
+        latest = await self._lookups.latest_content(request.ghost, request.room_id, quoted)
+        files = quotes.attachments(latest)
+        if as_id(quoted.get("sender")) in self._ghosts.by_user:
+            relation = as_dict(quoted, "content", "m.relates_to")
+            request.quoted_thread = as_id(relation.get("event_id"))
+            files = () if self._rules.refusal(files) else files
+        elif quoted.get("sender") != request.sender and mentions.inherited(
+            content, quoted, self._ghosts
+        ):
+            return False
+        request.quote = quotes.quote(quoted.get("sender"), latest)
+        request.attachments += files
+        return True
+
+    async def _thread_context(self, request: Mention) -> str:
+        """A thread or reply on an agent's answer continues the context of that answer."""
+        anchor = request.thread_root or request.reply_to
+        for link in await self._links(request.room_id) if anchor else ():
+            if (link.event_id, link.ghost) == (anchor, request.ghost) and link.context_key:
+                return link.context_key
+        return f"{request.room_id} {request.thread_root or request.event_id}"
+
+    async def _cancel(self, request: Mention) -> Cancel | None:
+        """`!cancel` without a target means the sender's oldest open request, this agent's first."""
+        links = await self._links(request.room_id)
+        mine = [one for one in links if one.request and one.asker == request.sender]
+        if not mine:
+            return None
+        link = min(mine, key=lambda one: (one.ghost != request.ghost, not one.asking))
+        return Cancel(
+            request.event_id, request.room_id, request.sender, link.request or "", request.position
+        )
+
+    async def _command(self, request: Mention, kind: NoticeKind) -> Classified:
+        room = await self._room(request.room_id)
+        if room.known and request.ghost not in room.ghosts:
+            return request  # the worker reports that the agent is not a member
+        return RoomNotice(
+            ids.room_notice("command", request.event_id, request.ghost), kind, request.room_id,
+            request.ghost, request.sender, request.event_id, request.thread_root,
+            request.context_key or request.room_id, request.position,
+        )  # fmt: skip
+
+    # ------------------------------------------------------------ lookups
+
+    async def _room(self, room_id: str) -> Room:
+        if room_id not in self._rooms:
+            self._rooms[room_id] = await self._lookups.room(room_id)
+        return self._rooms[room_id]
+
+    async def _links(self, room_id: str) -> list[Link]:
+        """Return the room's links, including requests earlier in this transaction."""
+        if self._stored is None:
+            relations = [as_dict(event, "content", "m.relates_to") for event in self._received]
+            relations += [as_dict(relation, "m.in_reply_to") for relation in relations]
+            self._stored = await self._store.links(
+                _ids(relations, "event_id"), _ids(self._received, "room_id")
+            )
+        return [link for link in self._stored if link.room_id == room_id] + [
+            Link(
+                one.thread_root or one.event_id,
+                room_id,
+                one.ghost,
+                one.sender,
+                context_key=one.context_key,
+                request=one.event_id,
+            )
+            for one in self._results
+            if isinstance(one, Mention) and one.room_id == room_id
+        ]
+
+
+def _ids(objects: Sequence[Any], key: str) -> set[str]:
+    return {found for one in objects if (found := as_id(as_dict(one).get(key)))}
+
+
+def _age_s(event: dict[str, Any], *, local: bool) -> float:
+    """Prefer the homeserver's `age`, which needs no clock here but may omit federation delay."""
+    age_ms = as_int(as_dict(event.get("unsigned")).get("age"))
+    if age_ms is not None and local:
+        return age_ms / 1000
+    sent_ms = as_int(event.get("origin_server_ts"))
+    return max((age_ms or 0) / 1000, time.time() - sent_ms / 1000 if sent_ms else 0.0)

@@ -1,0 +1,86 @@
+"""Homeserver lookups during intake, and what happens when they fail.
+
+While the homeserver is unavailable the transaction fails, so that it is delivered again. A single
+room that keeps failing must not block all others: after a few attempts, intake goes on without it.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable
+from typing import Any, Final, TypeVar
+
+from corral.bridge.ledger.conversations import Conversations
+from corral.bridge.matrix.client import MatrixRooms, Problem
+from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.fields import as_dict, as_id
+from corral.bridge.ports import AuthFailed, Forbidden, Limited, TooLarge, Unreachable
+from corral.core import logs
+from corral.core.errors import UnavailableError
+
+TIMEOUT_S: Final = 10.0
+ATTEMPTS_MAX: Final = 3
+
+_log = logs.get(__name__)
+T = TypeVar("T")
+
+
+class Lookups:
+    """Methods raise `UnavailableError` when the transaction should be retried."""
+
+    def __init__(self, client: MatrixRooms, directory: RoomDirectory, store: Conversations) -> None:
+        self.directory = directory
+        self._client = client
+        self._store = store
+        self._failures: Counter[tuple[str, str]] = Counter()
+
+    async def room(self, room_id: str) -> Room:
+        return await self._result(room_id, "state", self.directory.get(room_id)) or Room(
+            known=False
+        )
+
+    async def predecessor(self, ghost: str, room_id: str) -> str | None:
+        return await self._result(
+            room_id, "predecessor", self.directory.predecessor(ghost, room_id)
+        )
+
+    async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any]:
+        """Return an event; empty if the ghost cannot read it."""
+        return (
+            await self._result(room_id, event_id, self._client.event(ghost, room_id, event_id))
+            or {}
+        )
+
+    async def latest_content(
+        self, ghost: str, room_id: str, event: dict[str, Any]
+    ) -> dict[str, Any]:
+        """Return an event's content after its last edit."""
+        if edit_id := as_id(as_dict(event, "unsigned", "m.relations", "m.replace").get("event_id")):
+            edit = await self.event(ghost, room_id, edit_id)
+            if edit.get("sender") == event.get("sender"):
+                return as_dict(edit, "content", "m.new_content")
+        return as_dict(event, "content")
+
+    async def _result(self, room_id: str, what: str, request: Awaitable[T | Problem]) -> T | None:
+        result = await _in_time(request)
+        if not isinstance(result, Unreachable | Limited | AuthFailed):
+            self._failures.pop((room_id, what), None)
+            return None if isinstance(result, Forbidden | TooLarge) else result
+        if await self._store.knows_room(room_id):
+            others_work = isinstance(await _in_time(self._client.whoami()), str)
+            self._failures[room_id, what] += others_work
+            if self._failures[room_id, what] <= ATTEMPTS_MAX:
+                raise UnavailableError(
+                    "could not read the room from the homeserver",
+                    hint="run a2a-bridge doctor",
+                    ids={"room_id": room_id},
+                )
+        _log.warning("could not read the room; only mentions reach agents", room_id=room_id)
+        return None
+
+
+async def _in_time(request: Awaitable[T]) -> T | Unreachable:
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return await request
+    except TimeoutError:
+        return Unreachable("timeout")

@@ -1,0 +1,43 @@
+"""Extract what a message carries besides its text: a file, or the message it replies to."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from corral.bridge.appservice import mentions
+from corral.bridge.incoming import Attachment
+from corral.bridge.matrix.fields import as_dict, as_int, as_text
+from corral.core.text import storable
+
+FILE_TYPES: Final = ("m.file", "m.image", "m.audio", "m.video")
+NAME_MAX_CHARS: Final = 200
+QUOTE_MAX_CHARS: Final = 24_000
+UNREADABLE: Final = "[This is a reply to a message that could not be read.]"
+_MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
+
+
+def attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
+    if content.get("msgtype") not in FILE_TYPES:
+        return ()
+    info, encrypted = as_dict(content, "info"), as_dict(content, "file")
+    name = as_text(content.get("filename")) or as_text(content.get("body")) or "file"
+    declared = _MEDIA_TYPE.match(as_text(info.get("mimetype")) or "")
+    file = Attachment(
+        uri=as_text((encrypted or content).get("url")) or "",
+        name=name[:NAME_MAX_CHARS],
+        media_type=declared[0].lower() if declared else "application/octet-stream",
+        size=max(0, as_int(info.get("size")) or 0),
+        encrypted=encrypted or None,
+    )
+    return (file,)
+
+
+def quote(author: object, content: Mapping[str, Any]) -> str:
+    """Format a message as a Markdown quotation with its author."""
+    body = content.get("body")
+    if not isinstance(body, str) or not as_text(author):
+        return UNREADABLE
+    text = storable(mentions.without_fallback(body) if "m.relates_to" in content else body)
+    if len(text) > QUOTE_MAX_CHARS:
+        text = f"{text[:QUOTE_MAX_CHARS]} [shortened]"
+    return "\n> ".join([f"Quoted message from {author}:", *text.splitlines()])

@@ -1,0 +1,136 @@
+"""Deliver the ledger's room notices: welcomes, command replies and waiting signs.
+
+The process that accepts transactions sends them. A notice's id is its Matrix transaction id, so
+sending it again after a kill posts nothing new.
+"""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge import crashpoints
+from corral.bridge.domain import PROJECTION_BUDGET_S, SEARCH_AFTER_S
+from corral.bridge.errors import LedgerError
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.ledger.conversations import SQL
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.limits import Policy
+from corral.bridge.matrix import command_replies, messages
+from corral.bridge.matrix.client import MatrixRooms, Problem
+from corral.bridge.matrix.command_replies import AgentProfile
+from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.ports import AuthFailed, Found, Joined, Limited, Place, Sent, Unreachable
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+
+INTERVAL_S: Final = 1.0
+RETRY_S: Final = 5.0
+BATCH: Final = 16
+WAITING_AFTER: Final = timedelta(seconds=1)
+PURGE_EVERY_S: Final = 3_600.0
+LINK_RETENTION: Final = timedelta(days=90)
+
+_log = logs.get(__name__)
+
+
+@dataclass
+class RoomNotices:
+    """Set `wake` after committing a notice to have it sent at once."""
+
+    ledger: Ledger
+    client: MatrixRooms
+    directory: RoomDirectory
+    policy: Policy
+    agents: Mapping[str, AgentProfile]
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    _retry_at_s: dict[str, float] = field(default_factory=dict)
+    _purge_at_s: float = 0.0
+
+    async def run(self, active: asyncio.Event) -> None:
+        """Deliver notices while `active` is set, until cancelled."""
+        while await active.wait():
+            self.wake.clear()
+            try:
+                await self._deliver_due()
+            except LedgerError as error:
+                _log.debug("database unavailable; retrying", code=error.code)
+            except Exception as error:
+                _log.error("fault", **logs.fault(error))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(INTERVAL_S):
+                    await self.wake.wait()
+
+    async def _deliver_due(self) -> None:
+        now_s = time.monotonic()
+        self._retry_at_s = {key: at_s for key, at_s in self._retry_at_s.items() if at_s > now_s}
+        await self.ledger.execute(SQL["mark_waiting"], WAITING_AFTER)
+        for row in await self.ledger.fetch(SQL["due_notices"], list(self._retry_at_s), BATCH):
+            await self._deliver(row)
+        if now_s >= self._purge_at_s:
+            self._purge_at_s = now_s + PURGE_EVERY_S
+            await self.ledger.execute(SQL["purge"], LINK_RETENTION)
+
+    async def _deliver(self, row: Any) -> None:
+        notice_id = row["notice_id"]
+        self._retry_at_s[notice_id] = time.monotonic() + RETRY_S  # also covers an exception
+        result = await self._perform(row)
+        if (
+            isinstance(result, Limited | Unreachable | AuthFailed)
+            and row["age_s"] < PROJECTION_BUDGET_S
+        ):
+            asked_s = result.retry_after_ms / 1000 if isinstance(result, Limited) else 0.0
+            self._retry_at_s[notice_id] = time.monotonic() + max(RETRY_S, asked_s)
+            return
+        crashpoint(crashpoints.ROOM_NOTICE_SENT)
+        event_id = result.event_id if isinstance(result, Sent) else None
+        shown = row["kind"] == NoticeKind.WAITING and event_id and not row["event_id"]
+        await self.ledger.execute(
+            SQL["sign_shown" if shown else "notice_done"], notice_id, event_id
+        )
+        del self._retry_at_s[notice_id]
+        if code := getattr(result, "code", None):
+            _log.info("room notice refused", kind=row["kind"], room_id=row["room_id"], code=code)
+
+    async def _perform(self, row: Any) -> Sent | Joined | Problem | None:
+        ghost, room_id, txn_id = row["ghost"], row["room_id"], row["notice_id"]
+        match row["kind"]:
+            case NoticeKind.FOLLOW:
+                return await self.client.accept(ghost, room_id, row["sender"].partition(":")[2])
+            case NoticeKind.WAITING if row["event_id"]:
+                return await self.client.redact(ghost, room_id, f"{txn_id}-end", row["event_id"])
+            case NoticeKind.WAITING:
+                sign = messages.waiting_sign(row["reply_to"])
+                return await self.client.send(ghost, room_id, txn_id, "m.reaction", sign)
+        text = await self._text(row) if ghost in self.agents else None
+        return await self._post(row, text) if isinstance(text, str) else text
+
+    async def _post(self, row: Any, text: str) -> Sent | Problem:
+        ghost, room_id, txn_id = row["ghost"], row["room_id"], row["notice_id"]
+        if row["age_s"] > SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
+            found = await self.client.find(ghost, room_id, txn_id)
+            if not isinstance(found, Found):
+                return found
+            if found.event_id:
+                return Sent(found.event_id)
+        place = Place(room_id, row["reply_to"], row["thread_root"]) if row["reply_to"] else None
+        content = messages.room_notice(text, place, our_id=txn_id)
+        return await self.client.send(ghost, room_id, txn_id, "m.room.message", content)
+
+    async def _text(self, row: Any) -> str | Problem | None:
+        room_id = row["room_id"]
+        if row["kind"] == NoticeKind.STATUS:
+            return command_replies.status(await self.ledger.fetch(SQL["room_status"], room_id))
+        if row["kind"] != NoticeKind.AGENTS:
+            return command_replies.fixed(row["kind"], self.agents[row["ghost"]])
+        room = await self.directory.get(room_id)
+        if not isinstance(room, Room):
+            return room
+        return command_replies.agents(
+            (agent, key in room.ghosts)
+            for key, agent in self.agents.items()
+            if not self.policy.access_refusal(row["sender"], room_id, key)
+        )

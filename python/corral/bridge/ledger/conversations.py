@@ -1,0 +1,79 @@
+"""Ledger access for conversations: links from events to agents, context resets and room notices."""
+
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge.incoming import NoticeKind, RoomNotice, pack_attachments
+from corral.bridge.ledger.admission_plan import Plan
+from corral.bridge.ledger.database import Ledger
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/conversations.sql")
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """An event that leads to an agent: a message of its ghost (`own`), or a thread's root."""
+
+    event_id: str
+    room_id: str
+    ghost: str
+    asker: str
+    own: bool = False
+    context_key: str | None = None
+    request: str | None = None  # the event of a job that is still open
+    unrecorded: bool = False  # the ghost may have sent an event that has no link yet
+    asking: bool = False  # the job waits for an answer
+
+
+class Conversations:
+    """The queries that intake needs to decide whom a message addresses."""
+
+    def __init__(self, ledger: Ledger) -> None:
+        self._ledger = ledger
+
+    async def links(self, event_ids: Collection[str], room_ids: Collection[str]) -> list[Link]:
+        """Return the links of these events and of the rooms' open jobs, most relevant last."""
+        rows = await self._ledger.fetch(SQL["links"], list(event_ids), list(room_ids))
+        return [Link(*row) for row in rows]
+
+    async def knows_room(self, room_id: str) -> bool:
+        return bool(await self._ledger.fetchval(SQL["knows_room"], room_id))
+
+    async def undelivered(self, event_ids: list[str], within: timedelta) -> set[str]:
+        rows = await self._ledger.fetch(SQL["undelivered"], event_ids, within)
+        return {row["event_id"] for row in rows}
+
+
+async def write(connection: Any, plan: Plan) -> None:
+    """Store a plan's attachments, context keys and notices, inside the admission's transaction."""
+    for job in plan.detailed:
+        details = pack_attachments(job.mention.attachments), job.mention.context_key
+        await connection.execute(SQL["job_details"], job.job_id, *details)
+    for control in plan.controls:
+        if control.attachments:
+            await connection.execute(
+                SQL["control_attachments"], control.control_id, control.attachments
+            )
+    for notice in plan.notices:
+        added = await connection.fetchval(
+            SQL["add_notice"], notice.notice_id, notice.kind.value, notice.room_id, notice.ghost,
+            notice.sender, notice.reply_to, notice.thread_root,
+        )  # fmt: skip
+        if added:
+            await _apply(connection, notice, plan)
+
+
+async def _apply(connection: Any, notice: RoomNotice, plan: Plan) -> None:
+    """Jobs are locked before contexts, in the same order as a worker locks them."""
+    if notice.kind is NoticeKind.NEW:
+        rename = notice.context_key, notice.ghost, f"{notice.context_key}\n{notice.notice_id}"
+        later = [job.job_id for job in plan.jobs if job.mention.position > notice.position]
+        await connection.execute(SQL["retire_jobs"], *rename, later)
+        await connection.execute(SQL["retire_context"], *rename)
+    elif notice.kind is NoticeKind.MOVED:
+        move = notice.context_key, notice.ghost, notice.room_id
+        await connection.execute(SQL["move_jobs"], *move)
+        await connection.execute(SQL["move_context"], *move)

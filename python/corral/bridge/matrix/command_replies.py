@@ -1,0 +1,67 @@
+"""Markdown texts of the welcome and of the replies to `!help`, `!agents`, `!status` and `!new`."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from corral.bridge.domain import Reason, State
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.matrix.messages import NOTICES
+
+_TEXTS: Final[Mapping[str, str]] = {
+    NoticeKind.WELCOME: (
+        "Hi, I am {name}, an agent. In a direct chat, just write to me. In a group, mention "
+        "`{handle}` or reply to me. `!help` lists the commands."
+    ),
+    NoticeKind.HELP: (
+        "Mention `{handle}`, reply to me, or continue in our thread. A direct chat needs no "
+        "mention. To show me a message or file, reply to it and mention me.\n\n"
+        "- `!agents`: list the agents you can use\n"
+        "- `!status`: show this room's open requests\n"
+        "- `!new`: start a new conversation\n"
+        "- `!cancel`: cancel your request (or react to it with \N{CROSS MARK})\n"
+        "- `!help`: show this text"
+    ),
+    NoticeKind.NEW: "Started a new conversation with {name}.",
+    NoticeKind.NOTHING_TO_CANCEL: "You have no open request in this room.",
+    NoticeKind.ENCRYPTED: NOTICES[Reason.ROOM_ENCRYPTED],
+}
+_STATES: Final = {
+    State.PENDING: "queued",
+    State.AWAITING_INPUT: "waiting for an answer",
+    State.REPLY_PENDING: "posting the reply",
+}
+
+
+@dataclass(frozen=True)
+class AgentProfile:
+    """How an agent is introduced in rooms."""
+
+    user_id: str
+    name: str
+    description: str | None = None
+
+
+def fixed(kind: str, agent: AgentProfile) -> str | None:
+    """Return the text of a notice that depends only on the agent; None if the kind has no text."""
+    text = _TEXTS.get(kind)
+    return text and text.format(name=agent.name, handle=agent.user_id.partition(":")[0])
+
+
+def agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
+    """List agents, each given with whether it is in the room."""
+    lines = [
+        f"- **{agent.name}** (`{agent.user_id}`{'' if present else ', not in this room'})"
+        + (f": {agent.description}" if agent.description else "")
+        for agent, present in listed
+    ]
+    return "\n".join(["Agents you can use:", *lines])
+
+
+def status(jobs: Sequence[Mapping[str, Any]]) -> str:
+    lines = [
+        f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: "
+        f"{_STATES.get(job['state'], 'working')} ({job['age_s']:.0f} s old)"
+        for number, job in enumerate(jobs, 1)
+    ]
+    return "\n".join(["Open requests:", *lines]) if jobs else "No open requests in this room."

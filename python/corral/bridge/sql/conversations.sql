@@ -1,0 +1,121 @@
+-- Conversations: whom a message addresses, context resets, room upgrades and room notices.
+
+-- name: open_by_default
+SELECT EXISTS (SELECT FROM bridge_access WHERE open_by_default);
+
+-- name: links
+-- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
+-- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
+SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 FROM (
+    SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
+           false AS unrecorded, 0 AS rank, used_at
+      FROM bridge_links WHERE event_id = ANY ($1::text[])
+    UNION ALL
+    SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
+           split_part(context_key, E'\n', 1), event_id,
+           state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
+               OR EXISTS (SELECT FROM bridge_delegation_controls AS c
+                           WHERE c.job_id = d.job_id AND c.state = 'prepared'),
+           1 + (state = 'awaiting_input')::integer, created_at
+      FROM bridge_delegations AS d
+     WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
+    UNION ALL
+    SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at
+      FROM bridge_room_notices
+     WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
+) AS links ORDER BY rank, used_at;
+
+-- name: knows_room
+SELECT EXISTS (SELECT FROM bridge_contexts WHERE room_id = $1)
+    OR EXISTS (SELECT FROM bridge_room_notices WHERE room_id = $1);
+
+-- name: undelivered
+-- The events of $1 that no transaction of the last $2 contained.
+SELECT unnest($1::text[]) AS event_id
+EXCEPT
+SELECT unnest(event_ids) FROM bridge_appservice_transactions
+ WHERE committed_at > statement_timestamp() - $2::interval;
+
+-- name: job_details
+UPDATE bridge_delegations SET attachments = $2, context_key = $3
+ WHERE job_id = $1 AND terminal_at IS NULL;
+
+-- name: control_attachments
+UPDATE bridge_delegation_controls SET attachments = $2
+ WHERE control_id = $1 AND terminal_at IS NULL;
+
+-- name: add_notice
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root)
+VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT DO NOTHING RETURNING true;
+
+-- name: retire_jobs
+-- `!new` renames the context key $1 of ghost $2 to $3. Earlier jobs finish under the new name, so
+-- they cannot bring the old context back. $4: jobs that came after the command.
+UPDATE bridge_delegations SET context_key = $3
+ WHERE terminal_at IS NULL AND coalesce(context_key, room_id) = $1 AND ghost = $2
+   AND NOT job_id = ANY ($4::text[]);
+
+-- name: retire_context
+UPDATE bridge_contexts SET room_id = $3 WHERE room_id = $1 AND ghost = $2;
+
+-- name: move_jobs
+-- Ghost $2 has followed the upgrade of room $1 to room $3.
+UPDATE bridge_delegations
+   SET moved_to = $3, due_at = statement_timestamp()
+ WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = $1 AND ghost = $2;
+
+-- name: move_context
+INSERT INTO bridge_contexts (room_id, ghost, context_id)
+SELECT $3, ghost, context_id FROM bridge_contexts WHERE room_id = $1 AND ghost = $2
+ON CONFLICT DO NOTHING;
+
+-- name: mark_waiting
+-- Requests that have been queued for longer than $1.
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
+SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
+ WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL
+   AND created_at < statement_timestamp() - $1::interval
+   AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
+ON CONFLICT DO NOTHING;
+
+-- name: due_notices
+-- $1 notices in backoff, $2 limit. A waiting sign is due again, for removal, when its job starts.
+SELECT *, extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
+  FROM bridge_room_notices AS n
+ WHERE done_at IS NULL AND NOT notice_id = ANY ($1::text[])
+   AND (event_id IS NULL OR NOT EXISTS (
+           SELECT FROM bridge_delegations AS d
+            WHERE d.event_id = n.reply_to AND d.ghost = n.ghost AND d.state = 'pending'))
+ ORDER BY kind = 'waiting', seq LIMIT $2;
+
+-- name: sign_shown
+UPDATE bridge_room_notices SET event_id = $2 WHERE notice_id = $1 AND event_id IS NULL;
+
+-- name: notice_done
+WITH done AS (
+    UPDATE bridge_room_notices SET event_id = coalesce(event_id, $2), done_at = statement_timestamp()
+     WHERE notice_id = $1 AND done_at IS NULL RETURNING *
+)
+INSERT INTO bridge_links (event_id, ghost, asker, room_id, own)
+SELECT event_id, ghost, sender, room_id, true FROM done
+ WHERE event_id IS NOT NULL AND kind <> 'waiting'
+ON CONFLICT DO NOTHING;
+
+-- name: room_status
+SELECT ghost, sender, state,
+       extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
+  FROM bridge_delegations
+ WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = $1 ORDER BY seq;
+
+-- name: purge
+-- Notices that are posted once per room are kept, so that they stay once.
+WITH links AS (
+    DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
+), notices AS (
+    DELETE FROM bridge_room_notices
+     WHERE reply_to IS NOT NULL AND done_at < statement_timestamp() - $1::interval
+)
+DELETE FROM bridge_contexts AS c
+ WHERE strpos(room_id, E'\n') > 0
+   AND NOT EXISTS (SELECT FROM bridge_delegations
+                    WHERE terminal_at IS NULL AND context_key = c.room_id);

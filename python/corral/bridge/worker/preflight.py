@@ -1,0 +1,93 @@
+"""Checks before an agent is called (age, membership, encryption), and attachment downloads."""
+
+import asyncio
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Final
+
+from corral.bridge import crashpoints
+from corral.bridge.domain import Reason
+from corral.bridge.incoming import Attachment, unpack_attachments
+from corral.bridge.matrix.directory import MAX_AGE_S, Room
+from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
+from corral.bridge.worker.context import Homeserver, Machine, Pauses
+from corral.core.crashpoints import crashpoint
+
+FRESH_JOB_S: Final = 5.0  # an older job may have outlasted an outage, so its room is read again
+JOIN_WAIT_S: Final = 60.0  # for a ghost that is invited but has not joined yet
+RETRY: Final = timedelta(seconds=1)
+
+
+async def refusal(machine: Machine, age_s: float) -> Reason | None:
+    """Return why the job must not run. Otherwise load its files into `machine.files`."""
+    job, homeserver = machine.job, machine.homeserver
+    if homeserver is None:
+        return None
+    if job.expires and 0 < homeserver.rules.message_age_max_s < age_s:
+        return Reason.MESSAGE_TOO_OLD
+    cached = homeserver.follows_rooms() and age_s < FRESH_JOB_S
+    room = await _room(machine, homeserver, MAX_AGE_S if cached else 0.0)
+    if room.known and job.ghost not in room.ghosts:
+        invited = await homeserver.client.invitations(job.ghost)
+        if age_s < JOIN_WAIT_S and isinstance(invited, Sequence) and job.room_id in dict(invited):
+            await machine.put_off(RETRY, "joining")
+        room = await _room(machine, homeserver, 0.0)
+        if job.ghost not in room.ghosts:
+            return Reason.NOT_A_MEMBER
+    if room.encrypted and not homeserver.rules.encryption:
+        return Reason.ROOM_ENCRYPTED
+    homeserver.activity.read(job.ghost, job.room_id, job.event_id)
+    return await load_files(machine, job.attachments)
+
+
+async def load_files(machine: Machine, stored: str | None) -> Reason | None:
+    """Download attachments into `machine.files`, or return why that is not possible."""
+    machine.files, homeserver = (), machine.homeserver
+    if homeserver is None or stored is None:
+        return None
+    left_bytes = homeserver.rules.attachment_max_bytes
+    for file in unpack_attachments(stored):
+        data = await _download(machine, homeserver, file, left_bytes)
+        if isinstance(data, Reason):
+            return data
+        left_bytes -= len(data)
+        machine.files += (Artifact(file.uri, file.name, data=data, media_type=file.media_type),)
+    crashpoint(crashpoints.DOWNLOADED)
+    return None
+
+
+async def _download(
+    machine: Machine, homeserver: Homeserver, file: Attachment, max_bytes: int
+) -> bytes | Reason:
+    job = machine.job
+    data = await homeserver.client.download(job.ghost, file.uri, max_bytes)
+    if isinstance(data, bytes):
+        return await asyncio.to_thread(_decrypted, data, file)
+    if isinstance(data, TooLarge):
+        return Reason.ATTACHMENT_TOO_LARGE
+    if not isinstance(data, Forbidden):
+        await _room(machine, homeserver, 0.0)  # a homeserver outage uses up no attempts
+        if job.faults + 1 < machine.policy.attempts_max:
+            await machine.put_off(RETRY * (job.faults + 1), "download_failed", faults=1)
+    return Reason.ATTACHMENT_UNAVAILABLE
+
+
+def _decrypted(data: bytes, file: Attachment) -> bytes | Reason:
+    if file.encrypted is None:
+        return data
+    from corral.bridge.encryption import attachments
+
+    try:
+        return attachments.decrypt(data, file.encrypted)
+    except ValueError:
+        return Reason.ATTACHMENT_UNAVAILABLE
+
+
+async def _room(machine: Machine, homeserver: Homeserver, max_age_s: float) -> Room:
+    """Read the job's room. While that fails the job waits, without using the agent's attempts."""
+    room = await homeserver.directory.get(machine.job.room_id, max_age_s)
+    if isinstance(room, AuthFailed):
+        await machine.refused_us(Pauses.MATRIX, room.code)
+    elif not isinstance(room, Room | Forbidden):
+        await machine.put_off(RETRY, "homeserver_unavailable")
+    return room if isinstance(room, Room) else Room()

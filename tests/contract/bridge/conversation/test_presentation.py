@@ -1,0 +1,134 @@
+"""What a person sees: formatting, signs of activity, notifications, commands and upgrades."""
+
+import nio
+import pytest
+
+from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER, WAITING_SIGN
+from tests.contract.bridge.conversation.deployment import (
+    ECHO,
+    VAULT,
+    avatar,
+)
+from tests.harness.nio_person import ok, shown
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+async def call(bridge, person, method, path, body=None):
+    headers = {"Authorization": f"Bearer {person.client.access_token}"}
+    async with bridge.http.request(
+        method, f"{bridge.url}/_matrix/client/v3{path}", json=body, headers=headers
+    ) as response:
+        assert response.status == 200
+        return await response.json()
+
+
+async def test_markdown_is_rendered_and_html_stays_text(alice, direct):
+    await alice.say(direct, "**bold** <b>raw</b>")
+    content = shown(await alice.sees(direct, ECHO, "bold"))
+    assert content["formatted_body"] == "<p><strong>bold</strong> &lt;b&gt;raw&lt;/b&gt;</p>"
+
+
+async def test_typing_receipt_waiting_sign_and_status(bridge, alice, direct):
+    room = alice.client.rooms[direct]
+
+    def events(kind):
+        return [one for one in alice.timeline[direct] if one["type"] == kind]
+
+    asked = await alice.say(direct, "slow 999 first")
+    queued = await alice.say(direct, "second")
+    await alice.until(lambda: ECHO in room.typing_users, "typing")
+    assert (await alice.until(lambda: room.read_receipts.get(ECHO), "a receipt")).event_id == asked
+    relation = {"rel_type": "m.annotation", "event_id": queued, "key": WAITING_SIGN}
+    [sign] = await alice.until(
+        lambda: [
+            one for one in events("m.reaction") if one["content"].get("m.relates_to") == relation
+        ],
+        "the sign",
+    )
+    await alice.say(direct, "!status")
+    _, running, waiting = shown(await alice.sees(direct, ECHO, "Open requests"))[
+        "body"
+    ].splitlines()
+    assert "working" in running
+    assert "queued" in waiting
+    bridge.finish()
+    await alice.until(lambda: sign["event_id"] in str(events("m.room.redaction")), "its removal")
+    await alice.until(lambda: not room.typing_users, "the end of typing")
+
+
+async def test_only_the_asker_is_highlighted_for_a_question_and_a_result(bridge, alice, bob, group):
+    levels = ok(await alice.client.room_get_state_event(group, "m.room.power_levels")).content
+    ok(
+        await alice.client.room_put_state(
+            group, "m.room.power_levels", levels | {"users": {ECHO: 50}}
+        )
+    )
+
+    async def highlights(person):
+        found = await call(bridge, person, "GET", "/notifications?only=highlight")
+        return [one["event"]["event_id"] for one in found["notifications"]]
+
+    await alice.say(group, "@echo ask Tell @room?")
+    question = await alice.sees(group, ECHO, "Tell")
+    assert await highlights(alice) == [question["event_id"]]
+    await alice.say(group, "yes @room", reply_to=question["event_id"])
+    assert (await alice.sees(group, ECHO, "You said"))["event_id"] in await highlights(alice)
+    assert await highlights(bob) == []
+
+
+async def test_commands_are_answered_by_the_bridge(bridge, bob, group):
+    for command, reply in (
+        ("!help", "`!new`"),
+        ("@echo !status", "No open requests"),
+        ("!cancel", "You have no open"),
+        ("!agents", "not in this room): Takes notes."),
+    ):
+        await bob.say(group, command)
+        answer = await bob.sees(group, ECHO, reply)
+    assert VAULT not in shown(answer)["body"]
+    assert bridge.prompts() == []
+
+
+async def test_cancel_needs_no_target(alice, direct):
+    await alice.say(direct, "slow 999 never")
+    await alice.sees(direct, ECHO, PLACEHOLDER)
+    await alice.say(direct, "!cancel")
+    await alice.sees(direct, ECHO, NOTICES["task_canceled"])
+
+
+async def test_the_creator_of_a_version_12_room_may_cancel(alice, bob, group):
+    assert (
+        ok(await alice.client.room_get_state_event(group, "m.room.create")).content["room_version"]
+        == "12"
+    )
+    asked = await bob.say(group, "@echo slow 999 never")
+    await bob.sees(group, ECHO, PLACEHOLDER)
+    await alice.say(group, "!cancel", reply_to=asked)
+    await bob.sees(group, ECHO, NOTICES["task_canceled"])
+
+
+async def test_the_ghost_has_its_avatar(alice, direct):
+    uri = await alice.until(lambda: alice.client.rooms[direct].avatar_url(ECHO), "the avatar")
+    assert ok(await alice.client.download(uri)).body == avatar()
+
+
+@pytest.mark.parametrize(
+    "preset", [nio.RoomPreset.public_chat, nio.RoomPreset.trusted_private_chat]
+)
+async def test_a_pending_answer_follows_a_room_upgrade(bridge, alice, preset):
+    old = await alice.room(ECHO, preset=preset, room_version="10")
+    await alice.say(old, "slow 999 the result")
+    await alice.sees(old, ECHO, PLACEHOLDER)
+    new = (await call(bridge, alice, "POST", f"/rooms/{old}/upgrade", {"new_version": "12"}))[
+        "replacement_room"
+    ]
+    await bridge.until("SELECT done_at FROM bridge_room_notices WHERE room_id = $1", new)
+    bridge.finish()
+    if preset is not nio.RoomPreset.public_chat:
+        await bridge.until("SELECT error_code FROM bridge_delegations WHERE room_id = $1", old)
+        ok(await alice.client.room_invite(new, ECHO))
+    content = (await alice.sees(new, ECHO, "the result"))["content"]
+    assert (content["body"], content.get("m.relates_to")) == ("the result", None)
+    await bridge.settled(await alice.say(new, "go on"))
+    assert bridge.received[0].context == bridge.received[1].context
