@@ -13,6 +13,7 @@ WITH_TEXT_MAX_BYTES = 11 * 1024 * 1024
 COUNT_MAX = 32
 LABEL_MAX_CHARS = 255
 URL_MAX_CHARS = 8192
+DATA_MAX_DEPTH = 64  # far below the recursion limit, so that every reader accepts the same input
 
 
 class AttachmentError(ValueError):
@@ -66,12 +67,26 @@ def _attachment(item: object) -> Attachment:
         raise AttachmentError("attachments: each item needs exactly one of base64, data and url")
     labels = [_text(item.get(key) or "", key, LABEL_MAX_CHARS) for key in ("name", "media_type")]
     if "data" in item:
+        _check_depth(item["data"])
         text = json.dumps(item["data"], ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         return Attachment("data", text.encode(), *labels)
     if "url" in item:
         return Attachment("url", _text(item["url"], "url", URL_MAX_CHARS).encode(), *labels)
     encoded = _text(item["base64"], "base64", FIELD_MAX_BYTES)
     return Attachment("base64", base64.b64decode(encoded, validate=True), *labels)
+
+
+def _check_depth(data: object) -> None:
+    level = [data]
+    for _ in range(DATA_MAX_DEPTH):
+        level = [
+            child
+            for one in level
+            if isinstance(one, list | dict)
+            for child in (one.values() if isinstance(one, dict) else one)
+        ]
+    if level:
+        raise AttachmentError(f"attachments: data is nested more than {DATA_MAX_DEPTH} levels deep")
 
 
 def _text(value: object, key: str, max_chars: int) -> str:

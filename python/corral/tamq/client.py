@@ -18,10 +18,14 @@ from typing import Any, Final
 
 from corral.core import sandbox
 from corral.tamq import host_config
-from corral.tamq.errors import UnavailableTamqError
+from corral.tamq.errors import InvalidRequestError, UnavailableTamqError
 from corral.tamq.protocol import frames
 
 TIMEOUT_S: Final = 10.0
+
+
+class NoResponseError(UnavailableTamqError):
+    """The request was sent and may have been carried out, but no valid response came."""
 
 
 def default_socket() -> Path:
@@ -106,7 +110,14 @@ def _read(connection: socket.socket, deadline: float) -> bytes:
 def _checked(line: bytes, path: Path, timeout_s: float) -> dict[str, Any]:
     if not line.endswith(b"\n"):
         raise _no_answer(path, timeout_s)
-    return frames.answer(line)
+    try:
+        return frames.answer(line)
+    except InvalidRequestError:
+        try:
+            frames.decode(line)
+        except InvalidRequestError as garbled:  # not a refusal: the request may have succeeded
+            raise _no_answer(path, timeout_s) from garbled
+        raise
 
 
 def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
@@ -127,7 +138,7 @@ def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
 
 
 def _no_answer(path: Path, timeout_s: float) -> UnavailableTamqError:
-    return UnavailableTamqError(
+    return NoResponseError(
         f"TAMQ at {path} gave no answer within {timeout_s:g} s",
         hint="what was asked may have been done: repeat it with the same idempotency_key",
     )

@@ -1,16 +1,15 @@
-"""What the runner asks a TAMQ: its public protocol, one connection for each question.
+"""Requests to TAMQ, with failures classified for retrying a wake."""
 
-Nothing of TAMQ is imported: the protocol is the contract. `AskError` says whether the same
-question may have another answer later; no answer at all is such a case, too.
-"""
-
-import asyncio
-import json
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final
 
-PROTOCOL: Final = "0.1"
-FRAME_MAX_BYTES: Final = 131_072
+from corral.tamq.client import AsyncClient, NoResponseError
+from corral.tamq.errors import TamqError
+from corral.tamq.protocol import frames
+
+PROTOCOL: Final = frames.PROTOCOL
+FRAME_MAX_BYTES: Final = frames.FRAME_MAX_BYTES
 ASK_TIMEOUT_S: Final = 5.0
 PAGES_MAX: Final = 64
 
@@ -30,37 +29,12 @@ class AskError(Exception):
 
 async def ask(socket: str, fields: Mapping[str, object]) -> dict[str, Any]:
     """The answer's fields. Raises `AskError`."""
-    frame = json.dumps({"protocol": PROTOCOL, **fields}).encode() + b"\n"
-    doubtful = False
     try:
-        async with asyncio.timeout(ASK_TIMEOUT_S):
-            reader, writer = await asyncio.open_unix_connection(socket, limit=FRAME_MAX_BYTES)
-            doubtful = True
-            try:
-                writer.write(frame)
-                line = await reader.readline()
-            finally:
-                writer.close()
-    except (OSError, ValueError) as error:  # TimeoutError is an OSError
-        raise AskError("unavailable", retryable=True, doubtful=doubtful) from error
-    return _answer(line)
-
-
-def _answer(line: bytes) -> dict[str, Any]:
-    try:
-        fields = json.loads(line)
-    except (ValueError, RecursionError):
-        fields = None
-    if not line.endswith(b"\n") or not isinstance(fields, dict):
-        raise AskError("unavailable", retryable=True, doubtful=True)
-    if fields.get("ok") is True:
-        return fields
-    told = fields.get("error")
-    refusal = told if isinstance(told, dict) else {}
-    raise AskError(
-        str(refusal.get("code", "unavailable"))[:64],
-        retryable=refusal.get("retryable", True) is True,
-    )
+        return await AsyncClient(Path(socket), ASK_TIMEOUT_S).request(fields)
+    except TamqError as error:
+        doubtful = isinstance(error, NoResponseError)
+        failure = AskError(error.code, retryable=error.retryable, doubtful=doubtful)
+        raise failure from error.__cause__  # `doctor` looks for a PermissionError
 
 
 async def is_live(socket: str, endpoint_id: str) -> bool:

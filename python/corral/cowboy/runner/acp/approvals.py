@@ -12,19 +12,17 @@ ANSWER_MAX_BYTES = 512
 
 _YES = frozenset({"yes", "y", "approve", "approved", "allow", "ok", "okay", "👍", "✅"})
 _NO = frozenset({"no", "n", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
-_MENTION = re.compile(r"\A(@\S+|[\w.-]+:)\s+")
 _EMOJI_MODIFIERS = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
 
 
-def decision(answer: bytes) -> bool | None:
+def decision(answer: bytes, agent: str) -> bool | None:
     """Return True to approve, False to deny, None if unclear.
 
     Only a bare yes approves. "Yes, but not in /etc" sets a condition that nobody would enforce.
     """
     text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
-    text = text.casefold().strip()
-    if text.partition(":")[0] not in _NO:
-        text = _MENTION.sub("", text)
+    mention = rf"\A(@\S+|{re.escape(agent)}[:,]?)\s+"
+    text = re.sub(mention, "", text.casefold().strip())
     words = [word for word in re.split(r"[\s.,:!*]+", text) if word not in {"", "please"}]
     if words and words[0] in _NO:
         return False

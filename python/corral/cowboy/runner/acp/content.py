@@ -5,6 +5,7 @@ matched by shape, and unknown shapes are ignored.
 """
 
 import base64
+import codecs
 import contextlib
 import mimetypes
 from collections.abc import Mapping
@@ -66,6 +67,8 @@ class Transcript:
         self._tool_calls: dict[str, dict[str, Any]] = {}
         self._new_paragraph = False
         self._message_id: object = None
+        # A JavaScript agent may split a surrogate pair between two chunks.
+        self._utf16 = codecs.getincrementaldecoder("utf-16-le")("replace")
 
     @property
     def too_large(self) -> bool:
@@ -131,7 +134,7 @@ class Transcript:
         if self._new_paragraph and self.text:
             self.text = self.text.rstrip() + b"\n\n"
         self._new_paragraph = False
-        self.text += text.encode(errors="replace")
+        self.text += self._utf16.decode(text.encode("utf-16-le", "surrogatepass")).encode()
 
     def _add_file(self, name: str, media_type: object, **body: object) -> None:
         name = name.rpartition("/")[2][-attachments.LABEL_MAX_CHARS :]

@@ -31,6 +31,11 @@ AUTH_REQUIRED = -32000
 CANCEL_GRACE_S = 3.0
 REPLAY_QUIET_S = 0.3
 PERMISSIONS_PENDING_MAX = 64
+# Codex and Gemini CLI use a key from their environment only after `authenticate` selects it.
+API_KEY_METHODS = {
+    "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
+    "gemini-api-key": ("GEMINI_API_KEY",),
+}
 
 _log = logs.get("cowboy.runner")
 # The SDK's tracebacks quote the agent's messages.
@@ -43,6 +48,10 @@ class AgentError(Exception):
     def __init__(self, outcome: RunOutcome, detail: str = "", diagnosis: str = "") -> None:
         super().__init__(detail)
         self.outcome, self.detail, self.diagnosis = outcome, detail, diagnosis
+
+
+class LoginRequiredError(AgentError):
+    """The agent has no usable credentials."""
 
 
 @dataclass(slots=True, eq=False)
@@ -173,16 +182,35 @@ class Conversation:
             raise AgentError(RunOutcome.START_FAILED, f"it does not speak ACP {ACP_VERSION}")
         capabilities = _object(hello.get("agentCapabilities"))
         self._prompt_capabilities = _object(capabilities.get("promptCapabilities"))
+        can_load = bool(capabilities.get("loadSession"))
+        try:
+            await self._load_or_create(can_load)
+        except LoginRequiredError:
+            method = self._api_key_method(hello.get("authMethods"))
+            if method is None:
+                raise
+            await self._call("authenticate", methodId=method)
+            await self._load_or_create(can_load)
+        if self._plan.mode is not None:
+            await self._call("session/set_mode", sessionId=self._session_id, modeId=self._plan.mode)
+
+    def _api_key_method(self, offered: object) -> str | None:
+        """Return an offered login method whose key is in the agent's environment."""
+        for method in offered if isinstance(offered, list) else ():
+            name = str(_object(method).get("id"))
+            if any(map(self._plan.environment.get, API_KEY_METHODS.get(name, ()))):
+                return name
+        return None
+
+    async def _load_or_create(self, can_load: bool) -> None:
         stored = self._channel.session_id()
-        if stored and capabilities.get("loadSession") and await self._load_session(stored):
+        if stored and can_load and await self._load_session(stored):
             self._session_id = stored
         else:
             self._session_id = await self._new_session()
             if stored:
                 _log.warning("session_not_restored", session=self._channel.directory.name)
                 self.transcript.note("The agent could not restore the earlier conversation.")
-        if self._plan.mode is not None:
-            await self._call("session/set_mode", sessionId=self._session_id, modeId=self._plan.mode)
 
     async def _new_session(self) -> str:
         created = await self._call("session/new", cwd=str(self._cwd), mcpServers=[])
@@ -197,9 +225,9 @@ class Conversation:
     async def _load_session(self, stored: str) -> bool:
         try:
             await self._call("session/load", sessionId=stored, cwd=str(self._cwd), mcpServers=[])
-        except AgentError as error:
-            if getattr(error.__cause__, "code", None) == AUTH_REQUIRED:
-                raise  # the session may be intact, so keep its id
+        except LoginRequiredError:
+            raise  # the session may be intact, so keep its id
+        except AgentError:
             return False
         # ACP puts the replay before the response. Tolerate an agent that is still replaying.
         seen = -1
@@ -217,9 +245,12 @@ class Conversation:
             return _object(await self._connection.send_request(method, params))
         except RequestError as error:
             outcome = RunOutcome.AGENT_ERROR if self._prompting else RunOutcome.START_FAILED
-            no_login = error.code == AUTH_REQUIRED
-            detail = "it needs a login or an API key" if no_login else f"{method} failed"
-            raise AgentError(outcome, detail, f"{method}: {error} {error.data or ''}") from error
+            diagnosis = f"{method}: {error} {error.data or ''}"
+            if error.code == AUTH_REQUIRED:
+                raise LoginRequiredError(
+                    outcome, "it needs a login or an API key", diagnosis
+                ) from error
+            raise AgentError(outcome, f"{method} failed", diagnosis) from error
 
     # ------------------------------------------------------------ messages from the agent
 

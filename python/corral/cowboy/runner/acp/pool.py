@@ -23,7 +23,7 @@ class Pool:
         importlib.import_module("acp")  # now, so that it does not block the first turn
         self.plan = plan
         self.limits = launcher.limits
-        self._agent, self._channels, self._launcher = agent, channels, launcher
+        self.agent, self._channels, self._launcher = agent, channels, launcher
         self._open: dict[str, Conversation] = {}  # by session
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
@@ -45,7 +45,8 @@ class Pool:
         if found.question is None or request.approval is not None:
             return False
         # A yes without the id decides nothing, but its sender should hear that now.
-        return request.sender != found.asker or approvals.decision(request.prompt) is None
+        unclear = approvals.decision(request.prompt, self.agent) is None
+        return unclear or request.sender != found.asker
 
     def claim(self, request: PrepareRequest) -> Conversation | None:
         """Reserve the conversation of a turn that need not wait. None for a stale answer."""
@@ -57,7 +58,7 @@ class Pool:
         if len(self._open) >= self.plan.processes_max and (oldest := self._oldest_idle()):
             self.retire(oldest)
         channel = Channel(self._channels, request.session)
-        created = Conversation(self._agent, self.plan, channel, self._launcher, self._exited)
+        created = Conversation(self.agent, self.plan, channel, self._launcher, self._exited)
         self._open[request.session] = created
         return created
 

@@ -124,7 +124,7 @@ class AcpRun:
             return None
         if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
             return _notice(RunOutcome.APPROVAL_EXPIRED)
-        allowed = approvals.decision(request.prompt)
+        allowed = approvals.decision(request.prompt, self._pool.agent)
         if request.sender != conversation.asker:
             return self._show(question, "Only the person who made the request can answer.\n\n")
         if request.approval is None:
@@ -194,7 +194,10 @@ class AcpRun:
         text, attached = approvals.question(question.permission.tool_call, left_s)
         result = RunResult(RunOutcome.INPUT_REQUIRED, (preface + text).encode(), "", went=True)
         result = replace(result, approval=question.id, expires_at_ms=question.expires_at_ms)
-        return with_attachments(self._plan.output, result, attached)
+        result = with_attachments(self._plan.output, result, attached)
+        if result.approval:
+            return result
+        return replace(result, detail="a permission request exceeded attachments_max_bytes")
 
     def _reply(self, conversation: Conversation) -> RunResult:
         transcript, rules = conversation.transcript, self._plan.output

@@ -1,0 +1,89 @@
+"""Compare a warm ACP turn, from inbox to outbox, with the same turn by a direct SDK client."""
+
+import argparse
+import asyncio
+import contextlib
+import statistics
+import tempfile
+import time
+
+import acp
+from acp.schema import TextContentBlock
+
+from tests.contract.agents import house_with, scripted
+from tests.harness.agent_lab import AGENTS, AgentLab
+
+MODEL_MS = 200
+TARGET_RATIO = 1.2
+WARM_UP_TURNS = 2
+
+
+class SilentClient:
+    async def session_update(self, **_):
+        pass
+
+
+async def direct_turns(stack, command, directory, text):
+    spawned = acp.spawn_agent_process(SilentClient(), *command, cwd=directory)
+    agent, _ = await stack.enter_async_context(spawned)
+    await agent.initialize(protocol_version=1)
+    session = await agent.new_session(cwd=directory, mcp_servers=[])
+
+    async def turn():
+        prompt = [TextContentBlock(type="text", text=text)]
+        response = await agent.prompt(session_id=session.session_id, prompt=prompt)
+        assert response.stop_reason == "end_turn"
+
+    return turn
+
+
+async def cowboy_turns(stack, command, directory, text):
+    runner = {"kind": "acp", "command": command, "working_directory": directory}
+    house = await stack.enter_async_context(house_with(runner, progress=True))
+    await house.start()
+    redis, last_id = await house.deployment.admin(), "0"
+
+    async def turn():
+        nonlocal last_id
+        await house.send("a2a", text)
+        outcome = b"progress"
+        while outcome == b"progress":
+            if await redis.xread({"scout:a2a:outbox": last_id}, block=1000):
+                ((last_id, fields),) = await redis.xrevrange("scout:a2a:outbox", count=1)
+                outcome = fields[b"outcome"]
+        assert outcome == b"completed"
+
+    return turn
+
+
+async def measure(turns, *agent):
+    """Return the median milliseconds of both sides. They alternate, so both see the same load."""
+    async with contextlib.AsyncExitStack() as stack:
+        sides = {await side(stack, *agent): [] for side in (direct_turns, cowboy_turns)}
+        for _ in range(WARM_UP_TURNS + turns):
+            for turn, times in sides.items():
+                start = time.perf_counter()
+                await turn()
+                times.append((time.perf_counter() - start) * 1000)
+    return [statistics.median(times[WARM_UP_TURNS:]) for times in sides.values()]
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="./corral bench acp", description=__doc__)
+    parser.add_argument("--agent", choices=AGENTS, help="default: the scripted SDK agent")
+    parser.add_argument("--quick", action="store_true", help="10 turns instead of 50")
+    given = parser.parse_args()
+    with contextlib.ExitStack() as stack:
+        if given.agent:
+            lab = stack.enter_context(AgentLab())
+            agent = lab.acp(given.agent), str(lab.work), f"DELAY{MODEL_MS}"
+        else:
+            directory = stack.enter_context(tempfile.TemporaryDirectory())
+            agent = scripted(directory)["command"], directory, f"think {MODEL_MS}"
+        direct_ms, cowboy_ms = asyncio.run(measure(10 if given.quick else 50, *agent))
+    print(f"direct client   {direct_ms:.1f} ms\nthrough cowboy  {cowboy_ms:.1f} ms")
+    print(f"ratio           {cowboy_ms / direct_ms:.2f} (target: at most {TARGET_RATIO})")
+
+
+if __name__ == "__main__":
+    main()

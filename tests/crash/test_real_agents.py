@@ -1,0 +1,171 @@
+"""The real Claude Code, Codex, Gemini CLI and opencode behind Corral, with a scripted model.
+
+Each agent starts from its preset and an empty home. It gets only a key and the model's address.
+"""
+
+import asyncio
+import base64
+import json
+import re
+
+import pytest
+import pytest_asyncio
+
+from corral.bridge.matrix.messages import PLACEHOLDER
+from corral.cowboy import presets
+from corral.local.say import related
+from corral.local.servers.matrix_client import shown
+from corral.local.stack.bridge import ghost_of
+from corral.local.stack.cowboy import REDIS, RUNNER
+from tests.contract.agents import Chat, house_with, lines
+from tests.harness.agent_lab import AGENTS, DUMMY_KEY, MODEL_URL, PACKAGES, AgentLab, home_files
+from tests.harness.chain_stack import AGENT, PATIENCE_S, VERBS, ChainStack
+from tests.lint.repository import ROOT
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+GUIDE = (ROOT / "docs/how-to/connect-agent.md").read_text()
+PRESETS = presets.load()
+CODEX_PROVIDER = {"name": "proxy", "base_url": f"{MODEL_URL}/v1", "env_key": "OPENAI_API_KEY"}
+CODEX = {
+    "model": "scripted",
+    "model_provider": "proxy",
+    "model_providers": {"proxy": CODEX_PROVIDER},
+}
+OPENCODE = home_files("")[".config/opencode/opencode.json"] | {"permission": {}}
+MODEL_SETTINGS = {
+    "claude": {},
+    "codex": {"OPENAI_API_KEY": DUMMY_KEY, "CODEX_CONFIG": json.dumps(CODEX)},
+    "gemini": {"GEMINI_API_KEY": DUMMY_KEY, "GEMINI_MODEL": "gemini-2.5-flash"},
+    "opencode": {"OPENCODE_CONFIG_CONTENT": json.dumps(OPENCODE)},
+}
+
+
+@pytest.fixture(scope="module")
+def lab():
+    with AgentLab() as started:
+        yield started
+
+
+def runner_for(lab, agent, **variables):
+    """The agent's preset, run inside the lab."""
+    home = lab.root / f"home-{agent}"
+    home.mkdir(exist_ok=True)
+    preset = PRESETS[agent].runner
+    variables |= {**preset.environment, **MODEL_SETTINGS[agent], "HOME": str(home)}
+    command = lab.command("env", *map("=".join, variables.items()), *preset.command)
+    return preset.model_dump() | {"command": command, "environment": variables}
+
+
+def share_channels(deployment, lab):
+    service = deployment.supervisor.services[RUNNER]
+    service.environment = {**service.environment, "COWBOY_CHANNELS_DIR": str(lab.root / "channels")}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def chain(lab):
+    stack = ChainStack(runner_for(lab, AGENTS[0]))
+    share_channels(stack.deployment, lab)
+    async with stack:
+        yield stack
+
+
+async def switch_runner(chain, runner):
+    file = chain.deployment.topology.config_dir / AGENT / "sources.json"
+    config = json.loads(file.read_text())
+    config["sources"]["a2a"]["runner"] = runner
+    file.write_text(json.dumps(config))
+    await chain.stop(RUNNER)
+    await chain.start(RUNNER)
+
+
+async def ask(person, room, text, answer=None):
+    """Mention the agent and answer its questions. Return the questions and the final reply."""
+    ghost = ghost_of(AGENT)
+    seen = {await person.say(room, f"@{AGENT} {text}", mention=[ghost])}
+    questions = []
+
+    def is_new(event):
+        from_agent = (event["sender"], event["type"]) == (ghost, "m.room.message")
+        return from_agent and event["event_id"] not in seen and related(event) & seen
+
+    while True:
+        event = await person.until(room, is_new, f"a reply to {text}", PATIENCE_S)
+        seen.add(event["event_id"])
+        body, relation = shown(event), event["content"]["m.relates_to"]
+        if "asks for permission" in body:
+            questions.append(body)
+            await person.say(room, answer, thread=relation["event_id"])
+        elif relation.get("rel_type") == "m.thread" or event["content"].get("corral.partial"):
+            continue
+        elif body != PLACEHOLDER:
+            return questions, body
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+async def test_a_room_conversation_survives_sigkill_and_obeys_approvals(lab, chain, agent):
+    await switch_runner(chain, runner_for(lab, agent))
+    person = chain.person
+    room = await person.create_room(agent, [ghost_of(AGENT)])
+    await chain.bridge.joined(person, room, ghost_of(AGENT))
+    assert (await ask(person, room, "WORD-one"))[1].endswith("remembered: one")
+
+    await asyncio.gather(*map(chain.kill, (*VERBS, REDIS)))
+    await chain.start(REDIS)
+    await asyncio.gather(*map(chain.start, VERBS))
+    _, second = await ask(person, room, "WORD-two")
+    assert re.findall("remembered: .*", second) == ["remembered: one,two"]
+
+    calls = lab.root / f"{agent}-calls"
+    for answer in ("yes", "no"):
+        command = f"echo {answer} | tee -a {calls}"
+        questions, _ = await ask(person, room, "RUN{{" + command + "}} ESCALATE", answer)
+        assert command in questions[-1]
+        assert lines(calls) == ["yes"]
+
+
+@pytest.mark.parametrize("agent", AGENTS)
+async def test_attachments_progress_and_cancel(lab, agent):
+    async with house_with(runner_for(lab, agent), progress=True) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        notes = {"name": "notes.txt", "base64": base64.b64encode(b"WORD-attached").decode()}
+        reply = await chat.say("read this", corral_attachments=json.dumps([notes]))
+        assert reply.content.endswith(b"remembered: attached"), await chat.output(reply)
+        entry = await chat.send("LINES20 HOLD{{never}}")
+        assert (await chat.entries(entry, "progress"))[-1].content
+        await chat.say(None, kind="cancel", cancels=entry)
+        assert (await chat.reply(entry)).outcome == "cancelled"
+
+
+async def test_gemini_needs_only_its_key_after_a_restart(lab):
+    """Without a base URL, Gemini CLI refuses session/load until `authenticate` selects the key."""
+    async with house_with(runner_for(lab, "gemini", GOOGLE_GEMINI_BASE_URL="")) as house:
+        share_channels(house.deployment, lab)
+        chat = Chat(house)
+        for _ in range(2):
+            await house.start()
+            reply = await chat.say("/help")  # needs no model
+            assert reply.outcome == "completed", await chat.output(reply)
+            await house.stop()
+
+
+@pytest.mark.parametrize("program", ["claude -p", "codex exec"])
+async def test_the_documented_exec_recipes_keep_channels_apart(lab, program):
+    (recipe,) = [one for one in re.findall(r"(?s)```sh\n(#!.*?)```", GUIDE) if program in one]
+    async with house_with({"kind": "exec", "command": lab.command("sh", "-c", recipe)}) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        first, second = Chat(house), Chat(house)
+        for chat, word, known in ((first, "a", "a"), (second, "b", "b"), (first, "c", "a,c")):
+            reply = await chat.say(f"WORD-{word}")
+            assert reply.content.decode().strip() == f"remembered: {known}", await chat.output(
+                reply
+            )
+
+
+@pytest.mark.quick
+async def test_the_guide_and_the_presets_name_the_tested_versions():
+    assert {f"{one.npm}@{one.version}" for one in PRESETS.values()} <= set(PACKAGES.values())
+    assert [package for package in PACKAGES.values() if package not in GUIDE] == []
