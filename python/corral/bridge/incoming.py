@@ -202,3 +202,13 @@ class Admission(Protocol):
 
     async def fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
         """Return the mentions that have never been admitted."""
+
+
+class EncryptedEvents(Protocol):
+    """Stores the events of encrypted rooms until they can be decrypted and admitted."""
+
+    async def split(self, events: Sequence[Any]) -> tuple[list[Any], list[Any]]:
+        """Return the events to classify now, and those to `store`."""
+
+    async def store(self, events: Sequence[Any]) -> None:
+        """Commit the events that are new. On `CorralError`, retry."""

@@ -11,7 +11,7 @@ from typing import ClassVar
 import click
 
 from corral import __version__
-from corral.bridge.cli import card, jobs
+from corral.bridge.cli import card, encryption, jobs
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 
 
@@ -122,7 +122,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     return findings.show(output, asyncio.run(examine(load(BridgeSettings), rooms)))
 
 
-for _command in (*jobs.COMMANDS, card.card):
+for _command in (*jobs.COMMANDS, card.card, encryption.reset_encryption):
     cli.add_command(_command)
 
 

@@ -6,7 +6,7 @@ import dataclasses
 import gc
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
@@ -51,6 +51,9 @@ from corral.core.ids import new_uuid
 from corral.core.metrics import Metrics
 from corral.core.notify import Notifier
 from corral.core.sqlfiles import load_sql
+
+if TYPE_CHECKING:
+    from corral.bridge.encryption.service import Encryption
 
 SQL: Final = load_sql("corral.bridge", "sql/health.sql")
 MIGRATE_PAUSE_MAX_S: Final = 5.0
@@ -163,6 +166,7 @@ class Bridge:
         self.counts = Counts(self.metrics)
         self.replica = Replica(self.target, self._told)
         self._ledger: Ledger | None = None
+        self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
         self._open_by_default = False
         self._ghost_failing = False
@@ -202,8 +206,8 @@ class Bridge:
         size = min(POOL_MAX, settings.concurrency + POOL_SPARE)
         try:
             async with (
-                MatrixRooms(rooms_options(settings)) as rooms,
                 Ledger(self.target, size) as ledger,
+                self._matrix_client(ledger) as rooms,
             ):
                 self._ledger = ledger
                 directory, activity = RoomDirectory(rooms), Activity(rooms)
@@ -226,6 +230,27 @@ class Bridge:
         finally:
             await agents.close()
             await admission.close()
+
+    @contextlib.asynccontextmanager
+    async def _matrix_client(self, ledger: Ledger) -> AsyncIterator[MatrixRooms]:
+        settings = self.settings
+        if not settings.encryption:
+            async with MatrixRooms(rooms_options(settings)) as rooms:
+                yield rooms
+            return
+        from corral.bridge.encryption.rooms import EncryptingRooms
+        from corral.bridge.encryption.service import Encryption, key_clients
+
+        policy = settings.intake_policy(open_by_default=self._open_by_default)
+        async with key_clients(settings) as clients:
+            self._encryption = Encryption(settings, ledger, clients, self.metrics, policy.unwelcome)
+            await self._encryption.check_key()
+            async with EncryptingRooms(rooms_options(settings), self._encryption) as rooms:
+                yield rooms
+
+    async def _decrypt(self, rooms: MatrixRooms, intake: server.Intake) -> None:
+        if self._encryption is not None:
+            await self._encryption.run(self.replica.active, rooms.prepare, intake.admit_events)
 
     def _appservice(
         self,
@@ -262,6 +287,7 @@ class Bridge:
             powerful=_powerful(rooms, settings.cancel_power_level),
             addressing=Addressing(users(settings), policy, settings.room_rules(), store, lookups),
             noticed=notices.wake.set,
+            encrypted=self._encryption.queue if self._encryption else None,
         )
         catching = CatchUp(
             rooms,
@@ -279,6 +305,7 @@ class Bridge:
         return intake, [
             joining.run,
             catching.run,
+            lambda: self._decrypt(rooms, intake),
             lambda: notices.run(self.replica.active),
             lambda: self._ping(rooms),
             lambda: self._prepare_ghosts(rooms),

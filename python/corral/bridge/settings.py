@@ -187,6 +187,27 @@ class BridgeSettings(ServiceSettings):
         "`allowed_senders` lists. Set to an empty list: everybody.",
     )
 
+    encryption: bool = Field(default=False, description="Read and reply in encrypted rooms.")
+    encryption_key: SecretStr | None = Field(
+        default=None,
+        description="Random text, at least 32 characters, that encrypts the stored Matrix keys.",
+    )
+    encryption_key_wait_s: float = Field(
+        default=30.0, gt=0, le=3_600, description="How long an encrypted event waits for its key."
+    )
+    encryption_queue_capacity: int = Field(
+        default=10_000, ge=1, le=1_000_000, description="Events that may wait for decryption."
+    )
+
+    @model_validator(mode="after")
+    def _has_encryption_key(self) -> Self:
+        if self.encryption and len(self.encryption_key or "") < 32:
+            raise ValueError(
+                "encryption needs an encryption_key of at least 32 characters: save the output of "
+                "`openssl rand -hex 32` in a file, and set BRIDGE_ENCRYPTION_KEY_FILE"
+            )
+        return self
+
     @field_validator("homeserver_url", "url")
     @classmethod
     def _http(cls, value: str | None) -> str | None:
@@ -271,4 +292,5 @@ class BridgeSettings(ServiceSettings):
             AllowList(tuple(one.lower() for one in self.attachment_types)),
             frozenset(key for key, one in self.agents.items() if one.context == "thread"),
             self.welcome,
+            encryption=self.encryption,
         )

@@ -41,6 +41,7 @@ from corral.bridge.incoming import (
     Classified,
     Committed,
     Conflict,
+    EncryptedEvents,
     Ignored,
     Incoming,
     Mention,
@@ -121,7 +122,9 @@ class Intake:
         powerful: Callable[[str, str], Awaitable[bool]] | None = None,
         addressing: Addressing | None = None,
         noticed: Callable[[], None] = lambda: None,
+        encrypted: EncryptedEvents | None = None,
     ) -> None:
+        self._encrypted = encrypted
         self._addressing = addressing
         self._noticed = noticed
         self._options = options
@@ -181,7 +184,10 @@ class Intake:
         txn_id = _transaction_id(request.match_info["txn_id"])
         async with self._body(request) as body, self._at_once:
             received = _events_of(body)
-            incoming = await self._understood(txn_id, body, received)
+            readable, queued = await self._split(received)
+            incoming = await self._understood(txn_id, body, readable)
+            if queued:
+                incoming = replace(incoming, events=events.digests(received))
             del body
             admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Conflict):
@@ -191,11 +197,19 @@ class Intake:
             return refused.response(), "conflict"
         if isinstance(admitted, Committed):
             self._committed(incoming, admitted)
+        await self._enqueue(queued)  # on a replay too: the first attempt may have died here
         self.heard(received)
         # A replay, too: the process that committed it may have died before it joined.
         if found := events.invites(received, self._users):
             self._invited(found)
         return web.json_response({}), _result(admitted)
+
+    async def _split(self, received: list[Any]) -> tuple[list[Any], list[Any]]:
+        return (received, []) if self._encrypted is None else await self._encrypted.split(received)
+
+    async def _enqueue(self, queued: list[Any]) -> None:
+        if self._encrypted is not None:
+            await self._encrypted.store(queued)
 
     async def _understood(self, txn_id: str, body: bytes, received: list[Any]) -> Incoming:
         classified = events.classify(received, self._users, self._policy.unwelcome)
@@ -269,7 +283,9 @@ class Intake:
         fresh = await select(missed)
         if fresh:
             name = hashlib.sha256(json.dumps(fresh).encode()).hexdigest()[:32]
-            await self.admit_events(f"catch-up-{name}", fresh)
+            readable, queued = await self._split(fresh)
+            await self.admit_events(f"catch-up-{name}", readable)
+            await self._enqueue(queued)
             self._counts.transactions.labels("caught_up").inc()
         return len(fresh)
 

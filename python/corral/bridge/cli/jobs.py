@@ -6,6 +6,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from corral.bridge.domain import State
+from corral.bridge.errors import NoSuchJobError
 from corral.core.cli import Output, json_option
 
 LIST_MAX: Final = 1_000
@@ -14,7 +15,7 @@ SHORT: Final = ("job_id", "state", "reason", "ghost", "room_id")
 T = TypeVar("T")
 
 
-def _ask(work: Callable[[Any], Awaitable[T]]) -> T:
+def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
     """Does `work` with the ledger of the settings."""
     import asyncio
 
@@ -37,12 +38,12 @@ def _ask(work: Callable[[Any], Awaitable[T]]) -> T:
 
 
 def _change(work: Callable[[Any, str], Awaitable[T]]) -> T:
-    """As `_ask`, with who asks; its audit record goes to the system's log, too."""
+    """As `with_ledger`, with who asks; its audit record goes to the system's log, too."""
     from corral.bridge.ledger import admin
     from corral.core import logs
 
     logs.configure("bridge", system_log="a2a-bridge")
-    return _ask(lambda ledger: work(ledger, admin.whoami()))
+    return with_ledger(lambda ledger: work(ledger, admin.whoami()))
 
 
 @click.group()
@@ -70,7 +71,7 @@ def list_jobs(output: Output, states: tuple[str, ...], limit: int) -> None:
     """
     from corral.bridge.ledger import admin
 
-    rows = _ask(lambda ledger: admin.listed(ledger, list(states) or None, limit))
+    rows = with_ledger(lambda ledger: admin.listed(ledger, list(states) or None, limit))
     lines = [
         " ".join(str(row[name] or "-") for name in SHORT) + f" {row['age_s']:.0f} s" for row in rows
     ]
@@ -117,12 +118,16 @@ def explain(output: Output, any_id: str) -> None:
 
 
 def _found(any_id: str) -> dict[str, Any]:
+    from corral.bridge.encryption.outcomes import explain_event
     from corral.bridge.ledger import admin
 
     async def look(ledger: Any) -> dict[str, Any]:
-        return await admin.shown(ledger, await admin.find(ledger, any_id))
+        try:
+            return await admin.shown(ledger, await admin.find(ledger, any_id))
+        except NoSuchJobError as error:
+            raise await explain_event(ledger, any_id) or error from None
 
-    return _ask(look)
+    return with_ledger(look)
 
 
 @click.command()

@@ -47,6 +47,10 @@ async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[F
         found += of_access(ledger, settings.unset_access, settings.server_name)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
     found += of_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
+    if settings.encryption and ledger.error is None:
+        from corral.bridge.encryption import doctor
+
+        found += await doctor.examine(settings, target)
     return found + agents
 
 

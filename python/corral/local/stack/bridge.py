@@ -87,6 +87,7 @@ class BridgeStack:
         self.facts = self._remembered()
         self.postgres = PostgresServer(self.base / "pg", choose_postgres())
         self.config_file = self.base / "bridge.json"
+        self.key_file = self.base / "encryption_key"
         self.effects = self.base / "agent-starts.log"
         self.side = GatewaySide(self.base / "agents", options.own) if options.gateway else None
         self._write_config()
@@ -133,6 +134,8 @@ class BridgeStack:
         config_files.write(self.config_file, config)
         for name in ("as_token", "hs_token"):
             write_private(self.base / name, self.facts[name])
+        if self.options.settings.get("encryption") and not self.key_file.exists():
+            write_private(self.key_file, secrets.token_hex(32))
         write_private(self.base / "database", self.postgres.dsn("bridge"))
         exported = self.environment() | (self.side.variables() if self.side is not None else {})
         lines = [f"export {key}={shlex.quote(one)}\n" for key, one in exported.items()]
@@ -140,7 +143,8 @@ class BridgeStack:
 
     def environment(self) -> dict[str, str]:
         """For `a2a-bridge` with this stack's settings."""
-        return {
+        key = {"BRIDGE_ENCRYPTION_KEY_FILE": str(self.key_file)} if self.key_file.exists() else {}
+        return key | {
             "BRIDGE_CONFIG": str(self.config_file),
             "BRIDGE_AS_TOKEN_FILE": str(self.base / "as_token"),
             "BRIDGE_HS_TOKEN_FILE": str(self.base / "hs_token"),
@@ -150,6 +154,8 @@ class BridgeStack:
     def _settings(self) -> BridgeSettings:
         given = files.read_config(self.config_file)
         secret = {name: self.facts[name] for name in ("as_token", "hs_token")}
+        if self.key_file.exists():
+            secret["encryption_key"] = files.read_secret(self.key_file)
         return load(BridgeSettings, **given, **secret, database=self.postgres.dsn("bridge"))
 
     def _synapse_options(self) -> synapse.Options:

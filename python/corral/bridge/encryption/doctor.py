@@ -1,0 +1,63 @@
+"""The encryption checks of `a2a-bridge doctor`. They change nothing."""
+
+from typing import Final
+
+from corral.bridge.encryption import protocol
+from corral.bridge.encryption.homeserver import REQUEST_ERRORS, KeyClient, error_code
+from corral.bridge.encryption.service import key_clients, key_store
+from corral.bridge.encryption.store import SQL, KeyStore
+from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.settings import BridgeSettings
+from corral.core.errors import CorralError
+from corral.core.findings import Finding, fault, ok, warning
+
+CHECK: Final = "encryption"
+STALLED_AFTER_S: Final = 30.0  # beyond encryption_key_wait_s
+_READ_LOG: Final = "check that the bridge is running, and search its log for 'key sync failed'"
+
+
+async def examine(settings: BridgeSettings, target: Target) -> list[Finding]:
+    """Check the key, each ghost's device and the event queue."""
+    try:
+        async with Ledger(target, 1) as ledger, key_clients(settings) as clients:
+            store = key_store(settings, ledger)
+            devices = [await _device(store, client) for client in clients.values()]
+            return [*devices, await _queue(ledger, settings)]
+    except CorralError as error:
+        return [fault(CHECK, error.code, error.message, error.hint or "")]
+    except REQUEST_ERRORS as error:
+        text = f"could not query the homeserver ({error_code(error)})"
+        return [warning(CHECK, "encryption_unchecked", text, "fix the homeserver's findings first")]
+
+
+async def _device(store: KeyStore, client: KeyClient) -> Finding:
+    ghost = client.user_id
+    announced, state = await client.revision(), await store.device(ghost)
+    published = await client.query_keys([ghost])
+    if state is None or state.identity.device not in protocol.devices_in(published, [ghost]):
+        return fault(CHECK, "device_unpublished", f"{ghost} has no published device", _READ_LOG)
+    name = f"device {state.identity.device_id} of {ghost}"
+    if state.revision < announced:
+        text = f"{name} was restored from a backup"
+        return fault(CHECK, "device_outdated", text, "restart the bridge to replace the device")
+    if not state.identity.is_cross_signed(published):
+        text = f"{name} is not cross-signed, so strict clients withhold their keys"
+        hint = "let the homeserver accept the ghost's cross-signing keys, then restart the bridge"
+        return warning(CHECK, "device_unsigned", text, hint)
+    return ok(CHECK, f"{name} is cross-signed; fingerprint {state.identity.device.ed25519}")
+
+
+async def _queue(ledger: Ledger, settings: BridgeSettings) -> Finding:
+    row = await ledger.fetchrow(SQL["queue_health"])
+    text = f"{row['waiting']} of at most {settings.encryption_queue_capacity} events are queued"
+    if row["waiting"] >= settings.encryption_queue_capacity:
+        hint = f"{_READ_LOG}; or raise encryption_queue_capacity"
+        return fault(CHECK, "encryption_queue_full", text, hint)
+    if row["oldest_s"] > settings.encryption_key_wait_s + STALLED_AFTER_S:
+        text += f", the oldest for {row['oldest_s']:.0f} s"
+        return fault(CHECK, "encryption_queue_stalled", text, _READ_LOG)
+    if row["failed"]:
+        text = f"{row['failed']} events could not be decrypted in the last hour"
+        hint = "search the log for 'could not decrypt'; check that the sender's client shares keys"
+        return warning(CHECK, "events_undecryptable", text, hint)
+    return ok(CHECK, text)

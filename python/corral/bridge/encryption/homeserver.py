@@ -1,0 +1,132 @@
+"""The homeserver's key, device and to-device endpoints, called as one ghost.
+
+Responses stay plain JSON: signatures cover fields that typed models would drop.
+"""
+
+import json
+import random
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
+from urllib.parse import quote
+
+from mautrix.api import Method
+from mautrix.errors import MatrixConnectionError
+
+from corral.bridge.encryption import protocol
+from corral.bridge.encryption.protocol import Device, Json, section
+from corral.bridge.matrix.api import Api, HomeserverError
+from corral.core.ids import new_uuid
+
+REQUEST_ERRORS: Final = (HomeserverError, MatrixConnectionError, TimeoutError)
+SYNC_WAIT_S: Final = 30
+FEDERATION_TIMEOUT_MS: Final = 5_000
+DEVICE_NAME: Final = "Corral bridge"
+REVISION_TYPE: Final = "corral.encryption.revision"
+_ONLY_TO_DEVICE: Final = json.dumps(
+    {"room": {"rooms": []}, "presence": {"types": []}, "account_data": {"types": []}}
+)
+
+
+def error_code(error: Exception) -> str:
+    """Name a failure for a log line, without quoting anything."""
+    return str(getattr(error, "errcode", "") or getattr(error, "code", type(error).__name__))
+
+
+def is_refusal(error: HomeserverError) -> bool:
+    """Whether a retry would get the same response."""
+    return error.http_status in {400, 401, 403, 404, 405}
+
+
+class KeyClient:
+    """`connect` returns an `Api` for an access token. Methods raise `REQUEST_ERRORS`."""
+
+    def __init__(self, connect: Callable[[str], Api], token: str, user_id: str) -> None:
+        self.user_id = user_id
+        self._connect = connect
+        self._token = token
+        self._api = connect(token)
+        self._identity = {"user_id": user_id}
+        self._revision_path = f"user/{quote(user_id, safe='')}/account_data/{REVISION_TYPE}"
+
+    async def request(
+        self, method: Method, path: str, body: Json | None = None, **query: str
+    ) -> Json:
+        response: Json = await self._api.request(
+            method, f"_matrix/client/v3/{path}", content=body, query_params=self._identity | query
+        )
+        return response
+
+    async def _get_optional(self, path: str) -> Json | None:
+        try:
+            return await self.request(Method.GET, path)
+        except HomeserverError as error:
+            if error.errcode == "M_NOT_FOUND":  # a proxy's bare 404 proves nothing
+                return None
+            raise
+
+    async def as_device(self, device_id: str) -> "KeyClient":
+        """Create the device if necessary, and return a client that acts as it."""
+        client = KeyClient(self._connect, self._token, self.user_id)
+        client._identity["device_id"] = device_id
+        try:
+            await self.request(Method.PUT, f"devices/{device_id}", {"display_name": DEVICE_NAME})
+            if (await client.request(Method.GET, "account/whoami")).get("device_id") == device_id:
+                return client
+        except HomeserverError as error:
+            if not is_refusal(error):
+                raise
+        # Older homeservers let an appservice use a device only by logging in.
+        login = {
+            "type": "m.login.application_service",
+            "identifier": {"type": "m.id.user", "user": self.user_id},
+            "device_id": device_id,
+            "initial_device_display_name": DEVICE_NAME,
+        }
+        token = (await self.request(Method.POST, "login", login))["access_token"]
+        client._api, client._identity = self._connect(token), {}
+        return client
+
+    async def sync(self, since: str | None, *, wait: bool = True) -> Json:
+        """Fetch to-device messages. The homeserver deletes those up to `since`."""
+        # Synapse caches the response to an identical request, with outdated key counts.
+        timeout_ms = SYNC_WAIT_S * 1000 * wait + random.randrange(500)
+        query = {"timeout": str(timeout_ms), "filter": _ONLY_TO_DEVICE, "set_presence": "offline"}
+        if since is not None:
+            query["since"] = since
+        return await self.request(Method.GET, "sync", None, **query)
+
+    async def query_keys(self, users: Collection[str]) -> Json:
+        if not users:
+            return {}
+        body = {"device_keys": {user: [] for user in users}, "timeout": FEDERATION_TIMEOUT_MS}
+        return await self.request(Method.POST, "keys/query", body)
+
+    async def devices_of(self, user_id: str) -> set[Device]:
+        return protocol.devices_in(await self.query_keys([user_id]), [user_id])
+
+    async def claim_keys(self, devices: Collection[Device]) -> Json:
+        if not devices:
+            return {}
+        body = protocol.claim_request(devices) | {"timeout": FEDERATION_TIMEOUT_MS}
+        return await self.request(Method.POST, "keys/claim", body)
+
+    async def send_to_devices(self, messages: Mapping[Device, Json]) -> None:
+        path = f"sendToDevice/{protocol.ENCRYPTED}/{new_uuid()}"
+        await self.request(Method.PUT, path, {"messages": protocol.by_device(messages)})
+
+    async def encryption_settings(self, room_id: str) -> Json | None:
+        """The content of the room's `m.room.encryption` event; None if it is not encrypted."""
+        return await self._get_optional(f"rooms/{quote(room_id, safe='')}/state/m.room.encryption/")
+
+    async def members(self, room_id: str) -> frozenset[str]:
+        response = await self.request(Method.GET, f"rooms/{quote(room_id, safe='')}/joined_members")
+        return frozenset(section(response, "joined"))
+
+    async def revision(self) -> int:
+        """The newest revision of the key state that was announced to the homeserver."""
+        revision = section(await self._get_optional(self._revision_path)).get("revision")
+        return revision if isinstance(revision, int) else 0
+
+    async def announce_revision(self, revision: int) -> None:
+        """Call this only after the revision is committed."""
+        await self.request(Method.PUT, self._revision_path, {"revision": revision})

@@ -1,0 +1,144 @@
+"""Encrypt a ghost's room events: choose the recipients, rotate the session, share its key.
+
+Outbound Megolm sessions exist only in memory, so no crash or restore can rewind one. Members and
+devices are fetched for every event: a cache could include someone who has just left.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, Final
+
+from vodozemac import GroupSession, InboundGroupSession
+
+from corral.bridge.encryption import protocol
+from corral.bridge.encryption.homeserver import KeyClient
+from corral.bridge.encryption.protocol import Device, Json, RoomKey
+from corral.bridge.encryption.store import DeviceState, KeyStore
+from corral.bridge.encryption.to_device import OlmSender
+from corral.bridge.errors import BridgeError
+from corral.core import logs
+
+# The specification's defaults. A room may ask for less.
+SESSION_MAX_AGE_MS: Final = 7 * 24 * 3_600 * 1_000
+SESSION_MAX_MESSAGES: Final = 100
+SHARE_RETRY_S: Final = 60.0
+ROOMS_MAX: Final = 1_000  # sessions in memory, per ghost
+
+_log = logs.get(__name__)
+
+
+class NoRecipientError(BridgeError):
+    """No member's device could be given the room key."""
+
+    code: ClassVar[str] = "no_recipient_keys"
+
+
+@dataclass
+class OutboundSession:
+    """`offers` has, for each recipient, the key from the first message that it may read."""
+
+    state: DeviceState
+    settings: Json
+    megolm: GroupSession = field(default_factory=GroupSession)
+    created_s: float = field(default_factory=time.monotonic)
+    offers: dict[Device, Json] = field(default_factory=dict)
+    reached: set[Device] = field(default_factory=set)
+    retry_at_s: float = 0.0
+
+    def rotation_reason(self, state: DeviceState | None, devices: set[Device]) -> str | None:
+        """Why the session must not encrypt another message for `devices`, if so."""
+        if state is None or state.identity.device_id != self.state.identity.device_id:
+            return "device_replaced"
+        if state.resets != self.state.resets or state.revision < self.state.revision:
+            return "olm_reset"
+        if not self.offers.keys() <= devices:
+            return "recipient_left"
+        if self.megolm.message_index >= self._limit("rotation_period_msgs", SESSION_MAX_MESSAGES):
+            return "count"
+        age_ms = (time.monotonic() - self.created_s) * 1_000
+        return "age" if age_ms >= self._limit("rotation_period_ms", SESSION_MAX_AGE_MS) else None
+
+    def _limit(self, name: str, maximum: int) -> int:
+        value = self.settings.get(name)
+        return min(value, maximum) if isinstance(value, int) and value > 0 else maximum
+
+
+@dataclass
+class _Room:
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    members: frozenset[str] = frozenset()
+    session: OutboundSession | None = None
+
+
+class RoomEncryptor:
+    """Encrypts as one ghost. `own` are the bridge's users, who read keys from the store."""
+
+    def __init__(
+        self,
+        client: KeyClient,
+        store: KeyStore,
+        olm: OlmSender,
+        own: frozenset[str],
+        rotated: Callable[[str], None],
+    ) -> None:
+        self._client = client
+        self._store = store
+        self._olm = olm
+        self._own = own
+        self._rotated = rotated
+        self._rooms: dict[str, _Room] = {}
+
+    async def is_encrypted(self, room_id: str) -> bool:
+        """Only a yes is remembered: a room can turn encryption on at any time, but never off."""
+        return room_id in self._rooms or await self._client.encryption_settings(room_id) is not None
+
+    async def encrypt(self, room_id: str, kind: str, content: Mapping[str, Any]) -> Json:
+        """Return the encrypted content, after the homeserver has accepted its key for delivery."""
+        room = self._rooms[room_id] = self._rooms.pop(room_id, _Room())
+        if len(self._rooms) > ROOMS_MAX:
+            del self._rooms[next(iter(self._rooms))]
+        async with room.lock:
+            members, keys, state = await asyncio.gather(
+                self._client.members(room_id),
+                self._client.query_keys(room.members),  # usually the same as last time
+                self._store.device(self._client.user_id),
+            )
+            if members - self._own != room.members:
+                room.members = members - self._own
+                keys = await self._client.query_keys(room.members)
+            devices = protocol.devices_in(keys, room.members)
+            session = room.session
+            reason = session.rotation_reason(state, devices) if session else "first"
+            if session is None or reason:
+                session = room.session = await self._new_session(room_id)
+                self._rotated(str(reason))
+            await self._share(room_id, session, devices)
+            if not session.reached and (devices or keys.get("failures")):
+                raise NoRecipientError(f"no device in {room_id} can be sent the room key")
+            sender = session.state.identity.device
+            return protocol.encrypt_event(sender, session.megolm, room_id, kind, content)
+
+    async def _new_session(self, room_id: str) -> OutboundSession:
+        state = await self._olm.ready()
+        session = OutboundSession(state, await self._client.encryption_settings(room_id) or {})
+        # Keep the inbound half: people quote the agent's replies.
+        ours, inbound = state.identity.device, InboundGroupSession(session.megolm.session_key)
+        await self._store.save_room_key(
+            RoomKey(room_id, ours.user_id, ours.curve25519, ours.ed25519, inbound, verified=True)
+        )
+        return session
+
+    async def _share(self, room_id: str, session: OutboundSession, devices: set[Device]) -> None:
+        if new := devices - session.offers.keys():
+            # Recorded before sending: even a failed request may have delivered the key.
+            session.offers |= dict.fromkeys(new, protocol.room_key_event(room_id, session.megolm))
+            session.retry_at_s = 0.0
+        due = {device: session.offers[device] for device in devices - session.reached}
+        if not due or (session.reached and time.monotonic() < session.retry_at_s):
+            return
+        session.reached |= await self._olm.send(session.state, due)
+        session.retry_at_s = time.monotonic() + SHARE_RETRY_S
+        if missed := len(devices - session.reached):
+            _log.warning("devices have no one-time keys", room_id=room_id, devices=missed)

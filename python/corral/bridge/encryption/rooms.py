@@ -1,0 +1,83 @@
+"""The Matrix client with encryption: the one place where outgoing content becomes ciphertext."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any, TypeVar
+
+from corral.bridge.encryption import attachments
+from corral.bridge.encryption.inbound import Failure
+from corral.bridge.encryption.protocol import ENCRYPTED
+from corral.bridge.encryption.service import Encryption, Ghost
+from corral.bridge.matrix.client import MatrixRooms, Options, Problem
+from corral.bridge.ports import Content, JoinAnswer, PostAnswer, Unreachable, UploadAnswer, Uploaded
+from corral.core.errors import CorralError
+
+T = TypeVar("T")
+
+
+class EncryptingRooms(MatrixRooms):
+    """Sends plaintext only if the homeserver has just confirmed that the room is unencrypted."""
+
+    def __init__(self, options: Options, encryption: Encryption) -> None:
+        # Joining in the middle of a send would skip that check.
+        super().__init__(replace(options, join_on_demand=False))
+        self.encryption = encryption
+
+    async def send(
+        self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
+    ) -> PostAnswer:
+        """A retry is encrypted afresh. The transaction id still makes it one event."""
+
+        async def encrypt(keys: Ghost) -> tuple[str, Content]:
+            if not await keys.rooms.is_encrypted(room_id):
+                return event_type, content
+            return ENCRYPTED, await keys.rooms.encrypt(room_id, event_type, content)
+
+        event = await self._with_keys(ghost, encrypt)
+        if not isinstance(event, tuple):
+            return event
+        return await super().send(ghost, room_id, txn_id, *event)
+
+    async def upload(
+        self, ghost: str, data: bytes, media_type: str, name: str, room_id: str | None = None
+    ) -> UploadAnswer:
+        encrypted = room_id is not None and await self._encrypts_files(ghost, room_id)
+        if not isinstance(encrypted, bool):
+            return encrypted
+        if not encrypted:
+            return await super().upload(ghost, data, media_type, name)
+        # The base class would replace an empty upload, and break its hash.
+        ciphertext, file = await asyncio.to_thread(attachments.encrypt, data or b"\n")
+        uploaded = await super().upload(ghost, ciphertext, "application/octet-stream", "encrypted")
+        if not isinstance(uploaded, Uploaded):
+            return uploaded
+        return Uploaded(uploaded.uri, file | {"url": uploaded.uri})
+
+    async def _encrypts_files(self, ghost: str, room_id: str) -> bool | Problem:
+        encrypted = await self._with_keys(ghost, lambda keys: keys.rooms.is_encrypted(room_id))
+        if encrypted is not False:
+            return encrypted
+        # After an upgrade the file goes to the new room, which may be encrypted.
+        tombstone = await self.state(ghost, room_id, "m.room.tombstone")
+        return bool(tombstone) if isinstance(tombstone, dict) else tombstone
+
+    async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinAnswer:
+        """Join only once the device is published, so that clients encrypt for it."""
+        ready = await self._with_keys(ghost, lambda keys: keys.olm.ready())
+        return ready if isinstance(ready, Problem) else await super().accept(ghost, room_id, via)
+
+    async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any] | Problem:
+        """Fetch an event, decrypted if its key is known."""
+        event = await super().event(ghost, room_id, event_id)
+        if not isinstance(event, dict) or event.get("type") != ENCRYPTED:
+            return event
+        placed = event | {"room_id": room_id}
+        decrypted = await self._with_keys(ghost, lambda _: self.encryption.decrypt(placed))
+        return event if isinstance(decrypted, Failure) else decrypted
+
+    async def _with_keys(self, ghost: str, work: Callable[[Ghost], Awaitable[T]]) -> T | Problem:
+        try:
+            return await self._call(ghost, lambda _: work(self.encryption.ghosts[ghost]))
+        except CorralError as error:
+            return Unreachable(error.code)

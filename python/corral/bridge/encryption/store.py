@@ -1,0 +1,196 @@
+"""Key state in PostgreSQL. Private keys are stored as vodozemac's encrypted pickles.
+
+Every change to a device or its Olm sessions happens in a transaction that locks the device's row.
+"""
+
+import contextlib
+import secrets
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final
+
+from vodozemac import Account, InboundGroupSession, PickleException, Session
+
+from corral.bridge.encryption.protocol import Identity, RoomKey
+from corral.bridge.errors import BridgeError
+from corral.bridge.ledger.database import Ledger
+from corral.core.errors import ConfigError
+from corral.core.ids import digest
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/encryption.sql")
+DEVICE_PREFIX: Final = "CORRAL_E2EE_"
+
+
+class WrongKeyError(ConfigError, BridgeError):
+    """The stored keys were encrypted with another `encryption_key`."""
+
+    code: ClassVar[str] = "encryption_key_wrong"
+
+
+class FencedError(BridgeError):
+    """The device has a newer owner, or its state was rolled back. Nothing was changed."""
+
+    code: ClassVar[str] = "device_fenced"
+
+
+@dataclass
+class DeviceState:
+    """A row of `bridge_devices`; the migration describes the columns."""
+
+    identity: Identity
+    generation: int
+    revision: int
+    resets: int
+    published: bool
+    sync_position: str | None
+
+    def replace_device(self, revision: int) -> None:
+        """Switch to a new, unpublished device under the same cross-signing keys."""
+        self.identity.device_id, self.identity.account = _new_device_id(), Account()
+        self.revision = max(self.revision, revision) + 1
+        self.published, self.sync_position = False, None
+
+
+class KeyStore:
+    """Runs each statement on its own, or all of them in one transaction inside `locked`."""
+
+    def __init__(self, ledger: Ledger, secret: str, connection: Any = None) -> None:
+        self._ledger = ledger
+        self._secret = secret
+        self._key = digest("corral.bridge.pickle-key/1", secret)
+        self._db = ledger if connection is None else connection
+
+    async def check_key(self) -> None:
+        """Raise `WrongKeyError` unless the secret decrypts the stored state."""
+        if row := await self._db.fetchrow(SQL["any_device"]):
+            self._state(row)
+
+    # ------------------------------------------------------------ devices
+
+    async def device(self, user_id: str) -> DeviceState | None:
+        row = await self._db.fetchrow(SQL["device"], user_id)
+        return self._state(row) if row else None
+
+    async def take_ownership(self, user_id: str) -> DeviceState:
+        """Fence the previous owner of the ghost's device. Creates the device if there is none."""
+        keys = [Account().pickle(self._key) for _ in range(3)]
+        row = await self._db.fetchrow(SQL["take_ownership"], user_id, _new_device_id(), *keys)
+        return self._state(row)
+
+    @contextlib.asynccontextmanager
+    async def locked(
+        self, known: DeviceState, *, owner: bool
+    ) -> AsyncIterator[tuple["KeyStore", DeviceState]]:
+        """Lock the device and yield its current state, which is saved when the block ends.
+
+        Raises `FencedError` if the stored device is another one than `known`, is older, or (with
+        `owner`) has a new owner.
+        """
+        user_id = known.identity.user_id
+        async with self._ledger.connection() as connection, connection.transaction():
+            row = await connection.fetchrow(SQL["lock_device"], user_id)
+            if (
+                row is None
+                or row["device_id"] != known.identity.device_id
+                or row["revision"] < known.revision
+                or (owner and row["generation"] != known.generation)
+            ):
+                raise FencedError(f"the device of {user_id} was changed by another process")
+            state = self._state(row)
+            yield KeyStore(self._ledger, self._secret, connection), state
+            await connection.execute(
+                SQL["save_device"],
+                user_id,
+                state.identity.device_id,
+                state.identity.account.pickle(self._key),
+                state.revision,
+                state.resets,
+                state.published,
+                state.sync_position,
+            )
+
+    def _state(self, row: Any) -> DeviceState:
+        try:
+            keys = [
+                Account.from_pickle(row[name], self._key)
+                for name in ("account", "master_key", "self_signing_key")
+            ]
+        except PickleException:
+            raise WrongKeyError(
+                "encryption_key does not decrypt the keys in the ledger",
+                hint="restore the original key; if it is lost, run: a2a-bridge reset-encryption",
+            ) from None
+        return DeviceState(
+            Identity(row["user_id"], row["device_id"], *keys),
+            row["generation"],
+            row["revision"],
+            row["resets"],
+            row["published"],
+            row["sync_position"],
+        )
+
+    # ------------------------------------------------------------ Olm sessions
+
+    async def sessions_with(self, device_id: str, peer: str, peer_key: str) -> list[Session]:
+        """All sessions with another device, most recently used first."""
+        rows = await self._db.fetch(SQL["sessions_with"], device_id, peer, peer_key)
+        return [Session.from_pickle(row["session"], self._key) for row in rows]
+
+    async def sessions_by_token(self, device_id: str, tokens: Sequence[str]) -> dict[str, Session]:
+        """The sessions whose latest send token is one of `tokens`."""
+        rows = await self._db.fetch(SQL["sessions_by_token"], device_id, tokens)
+        return {row["send_token"]: Session.from_pickle(row["session"], self._key) for row in rows}
+
+    async def save_session(
+        self, device_id: str, peer: str, peer_key: str, session: Session, token: str | None = None
+    ) -> None:
+        """Store a ratchet. Without `token`, the session keeps its send token."""
+        pickle = session.pickle(self._key)
+        await self._db.execute(
+            SQL["save_session"], device_id, peer, peer_key, session.session_id, pickle, token
+        )
+
+    async def retire_sessions(self, device_id: str, peer: str, peer_key: str) -> bool:
+        """Stop sending on the sessions with another device. Returns whether there were any."""
+        return bool(await self._db.fetch(SQL["retire_sessions"], device_id, peer, peer_key))
+
+    # ------------------------------------------------------------ room keys
+
+    async def save_room_key(self, key: RoomKey) -> None:
+        await self._db.execute(
+            SQL["save_room_key"],
+            *_primary_key(key),
+            key.curve25519,
+            key.ed25519,
+            key.session.pickle(self._key),
+            key.session.first_known_index,
+            key.verified,
+        )
+
+    async def room_key(self, room_id: str, session_id: str, sender: str) -> RoomKey | None:
+        """The key that `sender` shared for a session or, failing that, another user's."""
+        row = await self._db.fetchrow(SQL["room_key"], room_id, session_id, sender)
+        if row is None:
+            return None
+        session = InboundGroupSession.from_pickle(row["session"], self._key)
+        origin = (row["sender"], row["curve25519"], row["ed25519"])
+        return RoomKey(room_id, *origin, session, row["verified"])
+
+    async def event_at(self, key: RoomKey, index: int) -> str | None:
+        """The event that used a message index, if any did."""
+        event_id: str | None = await self._db.fetchval(SQL["event_at"], *_primary_key(key), index)
+        return event_id
+
+    async def use_index(self, key: RoomKey, index: int, event_id: str) -> bool:
+        """Record that an event used a message index of a verified key. False for a replay."""
+        first = await self._db.fetchval(SQL["use_index"], *_primary_key(key), index, event_id)
+        return bool(first == event_id)
+
+
+def _primary_key(key: RoomKey) -> tuple[str, str, str]:
+    return key.room_id, key.session.session_id, key.sender
+
+
+def _new_device_id() -> str:
+    return DEVICE_PREFIX + secrets.token_hex(6).upper()
