@@ -48,11 +48,7 @@ def read_stat(pid: int) -> Stat | None:
     An `OSError` (no free descriptor, for example) means that the process may well be alive.
     """
     try:
-        fd = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
-        try:
-            text = os.read(fd, _STAT_MAX_BYTES)
-        finally:
-            os.close(fd)
+        text = _read(f"/proc/{pid}/stat")
     except (FileNotFoundError, ProcessLookupError):
         return None
     return parse_stat(text) if text else None
@@ -62,11 +58,20 @@ def read_stat(pid: int) -> Stat | None:
 def boot_id() -> str:
     """Return the id of this boot. Raises `UnavailableError` if /proc hides it."""
     try:
-        return _BOOT_ID.read_text("ascii").strip()
+        return _read(_BOOT_ID).decode("ascii").strip()
     except (FileNotFoundError, PermissionError) as error:
         raise UnavailableError(
             f"{_BOOT_ID}: {error.strerror}", hint="mount all of /proc (systemd: ProcSubset=all)"
         ) from error
+
+
+def _read(path: str | Path) -> bytes:
+    """Read a small file in /proc without blocking, so that the event loop may call this."""
+    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    try:
+        return os.read(fd, _STAT_MAX_BYTES)
+    finally:
+        os.close(fd)
 
 
 def pidfd_open(pid: int) -> int:

@@ -30,7 +30,7 @@ _PACKAGES: Final = {
 def in_command(argv: Sequence[str]) -> tuple[int, str]:
     """Return the position of the program in `argv`, and the name of its profile."""
     for position, word in enumerate(argv):
-        if _LAUNCHER.fullmatch(word) or argv[position - 1] == "-u":  # env -u NAME
+        if _LAUNCHER.fullmatch(word) or (position and argv[position - 1] == "-u"):  # env -u NAME
             continue
         for package, program in _PACKAGES.items():
             if re.search(rf"(?:^|/){package}(?:[@/]|$)", word):

@@ -1,0 +1,134 @@
+"""Readiness on screens recorded from the agent versions in `tests.harness.agent_lab`.
+
+A file in screens/ is named after its profile. Each screen starts with `=== NAME ROW COLUMN TITLE`.
+Its rows are from `tmux capture-pane -e`, after a `|`, without colours and with ␛ for Escape.
+"""
+
+import contextlib
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from corral.tamq.pty_host.emulator import Emulator
+from corral.tamq.terminal.base import Wake
+from corral.tamq.terminal.injector import Injector, Port, Sight
+from corral.tamq.terminal.profiles import BUILT_IN
+from corral.tamq.terminal.screen import from_rows
+from corral.tamq.terminal.text import render
+from corral.tamq.terminal.view import look, shows_collapsed
+
+REASONS = {
+    "idle": {"ready"},
+    "quoting": {"ready"},  # a message and an answer both say "esc to interrupt"
+    "draft": {"draft"},
+    "paste": {"draft"},
+    "thinking": {"working"},
+    "streaming": {"working"},
+    "permission": {"dialog"},
+    "question": {"dialog"},
+    "menu": {"dialog"},
+    "shell": {"draft", "dialog", "no_composer"},  # the composer would run the text as a command
+}
+BODIES = {
+    "short": "hello",
+    "501": ("word " * 101)[:501],
+    "lines": "\n".join(f"row {number}" for number in range(30)),
+}
+RECORDINGS = {
+    f"{file.stem}:{block.split()[0]}": block
+    for file in sorted(Path(__file__).with_name("screens").iterdir())
+    for block in file.read_text(encoding="utf-8").split("=== ")[1:]
+}
+
+
+def recorded(name, old="", new=""):
+    """Return the screen, with `old` replaced by `new`, and its profile."""
+    assert old in RECORDINGS[name]
+    head, *rows = RECORDINGS[name].replace(old, new).replace("␛", "\x1b").splitlines()
+    _, row, column, title = head.split(" ", 3)
+    screen = from_rows((one[1:] for one in rows), int(row), int(column), title=title)
+    return screen, BUILT_IN[name.split(":")[0].split(".")[0]]
+
+
+def wake_of(name):
+    return Wake("1-" + "0123456789abcdef" * 2, 1, "local", BODIES[name.rpartition("-")[2]])
+
+
+@pytest.mark.parametrize("name", RECORDINGS)
+def test_the_reason_with_and_without_the_title(name):
+    screen, profile = recorded(name)
+    expected = REASONS[name.split(":")[1].split("-")[0]]
+    assert look(screen, profile).reason in expected
+    assert look(replace(screen, title=""), profile).reason in expected
+
+
+@pytest.mark.parametrize("name", [name for name in RECORDINGS if ":paste" in name])
+def test_our_paste_is_recognised_unless_text_follows_it(name):
+    def is_ours(screen, profile):
+        view, paste = look(screen, profile), render(wake_of(name))
+        return view.shows(paste) or shows_collapsed(view, paste, profile)
+
+    assert is_ours(*recorded(name))
+    assert not is_ours(*recorded(name, "]", "]x"))
+
+
+@pytest.mark.parametrize("name", [name for name in RECORDINGS if ":quoting" in name])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "esc interrupt", "· esc to interrupt", "✻ Pondering…", "⠸ Thinking... (esc to cancel, 1s)",
+        "› 1. Yes", "❯ 1. Yes", "Do you want to proceed?", "Press enter to confirm", "─" * 40,
+        "△ Permission required", "> quoted",
+    ],
+)  # fmt: skip
+def test_the_transcript_never_decides(name, text):
+    assert look(*recorded(name, "Working (3s • esc to interrupt)", text)).reason == "ready"
+
+
+def test_a_codex_answer_that_copies_the_status_line_is_transcript():
+    copied = "␛[2m• ␛[mWorking (3s • esc to interrupt)"
+    screen, profile = recorded("codex:idle", "|\n|──", f"|{copied}\n|──")
+    assert look(screen, profile).reason == "ready"
+
+
+@pytest.mark.parametrize(
+    ("agent", "title"), [("codex", "⠋ a | b"), ("claude-code", "◐ Task"), ("gemini", "✦  Working…")]
+)
+def test_the_title_alone_makes_a_wake_wait(agent, title):
+    emulator = Emulator(80, 24)
+    for byte in f"\x1b]0;old\x07\x1b]2;{title}\x1b\\".encode():
+        emulator.feed(bytes([byte]))
+    screen, profile = recorded(f"{agent}:idle")
+    view = look(replace(screen, title=emulator.screen().title), profile)
+    assert view.reason == "working"
+    assert "title_busy" in view.evidence
+
+
+def test_a_draft_that_reads_like_the_placeholder_is_a_draft():
+    screen, profile = recorded("opencode:idle")
+    assert look(replace(screen, column=48), profile).reason == "draft"
+
+
+class TurnStartsAfterPaste(Port):
+    def __init__(self):
+        self.screen, self.profile = recorded("codex:idle")
+
+    async def sight(self):
+        return Sight(screen=self.screen)
+
+    async def paste(self, paste, *, bracketed):
+        self.screen = replace(recorded("codex:paste-501")[0], title="⠋ shop")
+
+    async def enter(self):
+        pytest.fail("Enter would cut the answer off")
+
+    def exclusive(self):
+        return contextlib.nullcontext()
+
+
+async def test_enter_is_withheld_if_a_turn_starts_after_the_paste(monkeypatch):
+    monkeypatch.setattr("corral.tamq.terminal.injector.IDLE_MAX_MS", 0)
+    port = TurnStartsAfterPaste()
+    injection = await Injector(port, port.profile).inject(wake_of("paste-501"))
+    assert (injection.outcome, injection.reason) == ("not_submitted", "working")
