@@ -195,21 +195,27 @@ def schema() -> None:
 
 @cli.command()
 @click.argument("file", type=click.File("rb"))
+@click.option("--endpoint", metavar="ID", help="Send every message to this session.")
 @json_option
 @click.pass_obj
 @click.pass_context
-def replay(context: click.Context, output: Output, file: Any) -> int:
-    """Send what FILE holds again: a capture, or one message a line.
+def replay(context: click.Context, output: Output, file: Any, endpoint: str | None = None) -> int:
+    """Resend the messages in a JSONL file.
 
-    Exit status 1 if one is refused. What was sent by an earlier replay is found, not sent twice.
+    FILE is a capture, or has one object per line with sender_repo, target_repo, body and
+    optionally endpoint_id and message_id. A line may have 256 KiB. Identical lines without an id
+    are separate messages. A captured message whose session has ended goes to the current one.
+
+    Repeating a replay sends nothing twice. Exits with status 1 if a line is refused.
 
     \b
     Example:
       tamq replay /var/log/tamq/capture.jsonl
     """
-    from corral.tamq.cli import replay as player
+    from corral.core.text import printable
+    from corral.tamq.cli.replay import lines_of, replay
 
-    report = player.replay(player.lines_of(file), Place.of(context).ask)
+    report = replay(lines_of(file), Place.of(context).ask, endpoint)
     lines = [
         f"line {line}: {error['code']}: {error['message']}"
         for line, error in report.refused.items()
@@ -218,7 +224,7 @@ def replay(context: click.Context, output: Output, file: Any) -> int:
         f"{len(report.sent)} sent, {len(report.deduplicated)} deduplicated, "
         f"{len(report.refused)} refused, {len(report.skipped)} skipped"
     )
-    output.show(report.as_dict(), "\n".join(lines))
+    output.show(report.as_dict(), "\n".join(map(printable, lines)))
     return 1 if report.refused else 0
 
 

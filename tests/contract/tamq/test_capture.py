@@ -1,16 +1,24 @@
 """The capture's files: what is in them, how they rotate; and which lines a replay takes."""
 
+import io
 import json
+import tracemalloc
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from corral.core.ids import hex_id
 from corral.local.servers.wait import until_true
-from corral.tamq.cli.replay import replay, request_of
+from corral.tamq.cli.replay import LINE_MAX_BYTES, lines_of, replay, request_of
 from corral.tamq.daemon.capture import Capture
-from corral.tamq.errors import InvalidRequestError, InvalidStateError, UnavailableTamqError
+from corral.tamq.errors import (
+    AmbiguousEndpointError,
+    InvalidRequestError,
+    InvalidStateError,
+    UnavailableTamqError,
+)
 from corral.tamq.storage.messages import Peer
 
 PEER = Peer(1000, 42)
@@ -81,6 +89,18 @@ async def test_without_a_folder_nothing_is_written(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.parametrize("bodies", [False, True])
+@pytest.mark.parametrize(
+    "odd", [{"body": "\ud800"}, {"\udfff": 1}, {"x": float("inf")}, {"messages": [1, None]}]
+)
+async def test_capture_never_changes_a_response(tmp_path, bodies, odd):
+    async with Capture(tmp_path, bodies=bodies, file_max_bytes=100_000, files=1) as capture:
+        assert await capture.around(answer, SEND | odd, PEER) == await answer(SEND | odd, PEER)
+        with pytest.raises(InvalidStateError):
+            await capture.around(refuse, SEND | odd, PEER)
+    assert (len(lines(tmp_path)), capture.dropped) == ((0, 2) if "x" in odd else (2, 0))
+
+
 # ---- replay ----
 
 
@@ -143,3 +163,60 @@ def test_a_service_that_is_gone_ends_the_replay_and_a_session_that_is_not() -> N
 
     report = replay([exchange(), exchange()], nobody)
     assert list(report.refused) == [1, 2]
+
+
+class Queue(dict):
+    """Requests by idempotency key."""
+
+    def ask(self, request):
+        return {"deduplicated": self.setdefault(request["idempotency_key"], request) is not request}
+
+
+def test_the_digest_of_a_plain_line_is_stable():
+    line = '{"body":"k","sender_repo":"local","target_repo":"shop"}'
+    assert request_of(line.encode())["idempotency_key"] == hex_id("corral.tamq.replay", line)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("encoding", "end"),
+    [("utf-8", "\n"), ("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")],
+)
+def test_written_lines_are_neither_merged_nor_skipped(encoding, end):
+    extras = [
+        {}, {}, {"kind": "wake"}, {"kind": "attempt"}, {"message_id": 1}, {"message_id": 2},
+        {"idempotency_key": "a"}, {"idempotency_key": "b"}, {"id": 1}, {"endpoint_id": "e"},
+    ]  # fmt: skip
+    text = end.join([*(json.dumps(SEND | one) for one in extras), '{"kind": "wake"}'])
+    queue = Queue()
+    first, again = (replay(lines_of(io.BytesIO(text.encode(encoding))), queue.ask) for _ in "12")
+    assert first.sent == again.deduplicated == list(range(1, 11))
+    assert list(first.refused) == [11]
+    assert [one.get("endpoint_id") for one in queue.values()] == [None] * 9 + ["e"]
+
+
+def test_a_captured_endpoint_chooses_among_several_sessions():
+    queue = Queue()
+
+    def several(request):
+        if "endpoint_id" not in request:
+            raise AmbiguousEndpointError("several")
+        return queue.ask(request)
+
+    report = replay([exchange(), exchange(request=SEND | {"endpoint_id": "e"})], several)
+    assert (list(report.refused), queue["7-abc"]["endpoint_id"]) == ([1], "e")
+
+
+def test_a_huge_line_is_refused_without_being_held_in_memory(tmp_path):
+    line = json.dumps(SEND).encode()
+    with (tmp_path / "file").open("w+b") as file:
+        file.seek(50_000_000)
+        file.write(b"\n" + line.ljust(LINE_MAX_BYTES) + b"\n" + line.ljust(LINE_MAX_BYTES))
+        file.seek(0)
+        tracemalloc.start()
+        report = replay(lines_of(file), Queue().ask)
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+    assert (list(report.refused), report.sent) == ([1, 2], [3])
+    assert str(LINE_MAX_BYTES) in report.refused[1]["message"]
+    assert peak < 5_000_000

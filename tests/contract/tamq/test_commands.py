@@ -383,3 +383,33 @@ def test_doctor_names_what_waits_for_an_ended_session_and_rebind_moves_it(
         assert b"the program was started again" in done.stdout
     finally:
         desk.tmux.close()
+
+
+def test_replaying_the_live_capture_does_not_feed_on_itself(desk, tmp_path):
+    file = tmp_path / "capture" / "capture.jsonl"
+    desk.process.stop()
+    desk.process.start(TAMQ_CAPTURE_DIR=str(file.parent), TAMQ_CAPTURE_BODIES="true")
+    endpoint = desk.attach("--ack-mode", "injected")["endpoint_id"]
+    for text in ("one", "two", "the last"):
+        desk.json("send", "--repo", "shop", text)
+    until(lambda: "the last" in file.read_text(), 60, "the capture to be written")
+    assert len(desk.json("replay", str(file), "--endpoint", "none", status=1)["refused"]) == 3
+    assert desk.json("replay", str(file), "--endpoint", endpoint)["sent"] == 3
+    for _ in range(2):
+        again = desk.json("replay", str(file))
+        assert (again["sent"], again["deduplicated"]) == (0, 3)
+    assert len(desk.json("history")["messages"]) == 6
+
+
+def test_retry_needs_only_an_id_and_its_record_is_printed_safely(desk):
+    desk.process.stop()
+    desk.process.start(TAMQ_ACK_DEADLINE_MS="400")
+    desk.attach("--max-attempts", "1")
+    ident = desk.json("send", "--repo", "shop", "hello")["message_id"]
+    for record in ({}, {"actor": "\x1b[2Jeve", "why": "one\ntwo"}):
+        until(lambda: _state(desk, ident) == "failed", 60, "the message to fail")
+        retried = desk.process.client.request({"op": "retry", "message_id": ident, **record})
+        assert retried["state"] == "pending"
+    shown = desk.process.run("message", ident).stdout.decode()
+    for text in ("by unknown", r"by \x1b[2Jeve", r"one\ntwo"):
+        assert text in shown

@@ -238,6 +238,6 @@ def test_a_page_is_1_to_100_long() -> None:
 def test_a_retry_says_who_and_why() -> None:
     fields = {"message_id": "42-" + "0f" * 16, "actor": "op", "why": "x" * 512}
     assert Retry.parse(fields).actor == "op"
-    for change in ({"why": ""}, {"why": "x" * 513}, {"actor": None}):
+    for change in ({"why": ""}, {"why": "x" * 513}, {"actor": 7}):
         with pytest.raises(InvalidRequestError):
             Retry.parse({**fields, **change})

@@ -11,6 +11,7 @@ import click
 
 from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
+from corral.core.text import printable
 from corral.tamq.cli import completion
 from corral.tamq.cli.completion import message_argument
 from corral.tamq.cli.connect import Place
@@ -36,7 +37,9 @@ def line(receipt: dict[str, Any]) -> str:
     text += f" to {receipt['target_repo']}"
     text += f", attempt {receipt['attempt_count']} of {receipt['delivery_max_attempts']}"
     reason = receipt["waiting_reason"] or receipt["last_failure_reason"]
-    return f"{text} ({reason})" if reason and receipt["state"] != "acknowledged" else text
+    return printable(
+        f"{text} ({reason})" if reason and receipt["state"] != "acknowledged" else text
+    )
 
 
 @click.command()
@@ -146,7 +149,7 @@ def message(context: click.Context, output: Output, message_id: str) -> int:
     ]
     times = ("next_attempt_at", "lease_until", "ack_deadline_at", "waiting_since")
     lines += [f"  {name} {receipt[name]}" for name in times if receipt[name] is not None]
-    output.show(receipt, "\n".join(lines))
+    output.show(receipt, "\n".join(map(printable, lines)))
     return exit_status(receipt)
 
 
@@ -224,13 +227,13 @@ def ack(context: click.Context, output: Output, message_id: str) -> None:
 
 @click.command()
 @message_argument("failed")
-@click.option("--why", required=True, help="For the record.")
+@click.option("--why", help="For the record.")
 @click.option("--actor", help="Who decides; default: the user's name.")
 @json_option
 @click.pass_obj
 @click.pass_context
 def retry(
-    context: click.Context, output: Output, message_id: str, why: str, actor: str | None
+    context: click.Context, output: Output, message_id: str, why: str | None, actor: str | None
 ) -> None:
     """Let a failed message be attempted again, with all its attempts. An operator's decision.
 

@@ -1,31 +1,45 @@
-"""Sends what a capture holds again: `tamq replay FILE.jsonl`.
+"""Resend the messages in a JSONL file: `tamq replay FILE`.
 
-Each line with a body is one message: a captured exchange of `send`, or an object with the fields
-of one (`sender_repo`, `target_repo`, `body`, perhaps `message_id`, `correlation_id`, `metadata`).
-The key is the original message's id, or a digest of what the line says; so a second replay finds
-every message there. Nothing else of the line is carried out.
+A line is a capture record, or an object with the fields of a `send`. Its idempotency key is the
+original message id, or else a digest of the line, so repeating a replay sends nothing new. Only
+blank lines and capture records without a message are skipped. Any other line is sent or refused.
 """
 
+import codecs
+import contextlib
+import io
+import itertools
 import json
+import os
+import stat
+import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from corral.core.ids import hex_id
-from corral.tamq.errors import InvalidRequestError, TamqError, UnavailableTamqError
+from corral.tamq.errors import (
+    AmbiguousEndpointError,
+    InvalidRequestError,
+    TamqError,
+    UnavailableTamqError,
+)
 from corral.tamq.protocol import frames
 
 CLIENT_ID: Final = "tamq-replay"
 PROVENANCE: Final = "replay"
 _DIGEST_TAG: Final = "corral.tamq.replay"
 _CARRIED: Final = ("sender_repo", "target_repo", "correlation_id", "metadata", "body")
+_NOT_IN_DIGEST: Final = ("op", "protocol", "provenance")
+LINE_MAX_BYTES: Final = 2 * frames.FRAME_MAX_BYTES  # a request and its response
 
 Ask = Callable[[Mapping[str, object]], Mapping[str, Any]]
 
 
 @dataclass
 class Report:
-    """Line numbers start at 1. `refused` has what each refused line was told."""
+    """Line numbers start at 1. `refused` holds each refused line's error."""
 
     sent: list[int] = field(default_factory=list)
     deduplicated: list[int] = field(default_factory=list)
@@ -42,75 +56,164 @@ class Report:
         }
 
 
-def replay(lines: Iterable[bytes], ask: Ask) -> Report:
-    """Send them in order. `UnavailableTamqError` of the connection itself ends the replay."""
+@dataclass(frozen=True, slots=True)
+class _Message:
+    fields: dict[str, Any]
+    key: str
+    identified: bool  # the line has an id, so an equal line is the same message
+    replayed: bool = False  # captured from an earlier replay
+    captured_endpoint: object = None
+
+    def request(self) -> dict[str, object]:
+        own = {"client_id": CLIENT_ID, "idempotency_key": self.key, "provenance": PROVENANCE}
+        return {"op": "send", **own, **self.fields}
+
+
+def replay(lines: Iterable[bytes], ask: Ask, endpoint: str | None = None) -> Report:
+    """Send the lines in order. `endpoint` overrides each line's own.
+
+    Raises `UnavailableTamqError` if TAMQ itself is unavailable.
+    """
     report = Report()
+    seen: Counter[str] = Counter()
     for number, line in enumerate(lines, 1):
         try:
-            request = request_of(line)
-            if request is None:
+            message = _parse(line)
+            if message is None or (message.replayed and seen[message.key]):
                 report.skipped.append(number)
                 continue
-            answer = ask(request)
-        except UnavailableTamqError as error:
-            if not error.ids:  # TAMQ itself, not the target's session
+            seen[message.key] += 1
+            answer = _send(message, ask, endpoint, seen[message.key])
+        except TamqError as error:
+            # An unavailable session has ids; an unavailable service has none.
+            if isinstance(error, UnavailableTamqError) and not error.ids:
                 error.message = f"line {number}: {error.message}"
                 raise
-            report.refused[number] = error.wire()
-        except TamqError as error:
             report.refused[number] = error.wire()
         else:
             (report.deduplicated if answer["deduplicated"] else report.sent).append(number)
     return report
 
 
+def _send(message: _Message, ask: Ask, endpoint: str | None, occurrence: int) -> Mapping[str, Any]:
+    request = message.request()
+    if occurrence > 1 and not message.identified:
+        request["idempotency_key"] = f"{message.key}-{occurrence}"
+    if endpoint is not None:
+        request["endpoint_id"] = endpoint
+    try:
+        return ask(request)
+    except AmbiguousEndpointError:
+        # A capture usually outlives its sessions, so its endpoint only chooses among several.
+        if message.captured_endpoint is not None:
+            with contextlib.suppress(UnavailableTamqError):
+                return ask(request | {"endpoint_id": message.captured_endpoint})
+        raise
+
+
 def request_of(line: bytes) -> dict[str, object] | None:
-    """The send that a line stands for; `None` for none, `InvalidRequestError` for garbage."""
-    if not line.strip():
-        return None
+    """Return a line's `send` request, or None if it has no message. `InvalidRequestError`."""
+    message = _parse(line)
+    return None if message is None else message.request()
+
+
+def _parse(line: bytes) -> _Message | None:
+    if len(line) > LINE_MAX_BYTES:
+        raise InvalidRequestError(f"the line is longer than {LINE_MAX_BYTES} bytes")
     try:
-        entry = json.loads(line)
+        text = line.decode("utf-8-sig").strip()
+        if not text:
+            return None
+        entry = json.loads(text)
+    except UnicodeDecodeError:
+        raise InvalidRequestError("the line is not UTF-8; save the file as UTF-8") from None
     except (ValueError, RecursionError):
-        raise InvalidRequestError("the line is no JSON") from None
+        raise InvalidRequestError("the line is not valid JSON; write one object per line") from None
     if not isinstance(entry, dict):
-        raise InvalidRequestError("the line is no JSON object")
-    found = _send_of(entry)
-    if found is None:
+        raise InvalidRequestError("the line is not a JSON object; write one object per line")
+    if "body" not in entry:
+        if entry.get("kind") == "attempt":
+            return None
+        if entry.get("kind") == "exchange" and isinstance(entry.get("request"), dict):
+            return _captured(entry["request"], entry.get("answer"))
+    return _written(entry)
+
+
+def _captured(request: dict[str, Any], answer: object) -> _Message | None:
+    answer = answer if isinstance(answer, dict) else {}
+    if request.get("op", "send") != "send" or answer.get("ok") is False:
         return None
-    fields, message_id = found
-    if not isinstance(fields.get("body"), str):
+    if "body" not in request:
         raise InvalidRequestError("body: is not in the capture", hint="set TAMQ_CAPTURE_BODIES")
-    carried = {name: fields[name] for name in _CARRIED if fields.get(name) is not None}
-    return {
-        "op": "send",
-        "client_id": CLIENT_ID,
-        "idempotency_key": message_id if isinstance(message_id, str) else _digest(carried),
-        "provenance": PROVENANCE,
-        **carried,
-    }
+    # A replay's own send keeps its key. Its new message id would make it a new message each time.
+    replayed = request.get("client_id") == CLIENT_ID
+    key = request.get("idempotency_key") if replayed else answer.get("message_id")
+    if not isinstance(key, str):
+        return _written(request)
+    endpoint = request.get("endpoint_id") or answer.get("endpoint_id")
+    return _Message(_pick(request, _CARRIED), key, True, replayed, endpoint)
 
 
-def _send_of(entry: dict[str, Any]) -> tuple[dict[str, Any], object] | None:
-    """The fields and the original id; `None` for an entry that is no admitted send."""
-    if "kind" not in entry:
-        return entry, entry.get("message_id")
-    request, answer = entry.get("request"), entry.get("answer")
-    if entry["kind"] != "exchange" or not isinstance(request, dict):
-        return None
-    admitted = isinstance(answer, dict) and answer.get("ok") is True
-    if request.get("op") != "send" or not admitted:
-        return None
-    return request, answer.get("message_id") if isinstance(answer, dict) else None
-
-
-def _digest(fields: Mapping[str, object]) -> str:
+def _written(entry: dict[str, Any]) -> _Message:
+    if not isinstance(entry.get("body"), str):
+        raise InvalidRequestError("body: is missing or is not a string")
+    fields = _pick(entry, (*_CARRIED, "endpoint_id"))
+    message_id = entry.get("message_id")
+    if isinstance(message_id, str) and message_id:
+        return _Message(fields, message_id, identified=True)
+    # Unknown fields count: another tool's id or timestamp may be all that tells two lines apart.
+    content = _pick(entry, sorted(entry.keys() - set(_NOT_IN_DIGEST)))
     try:
-        return hex_id(_DIGEST_TAG, frames.compact(dict(sorted(fields.items()))))
+        key = hex_id(_DIGEST_TAG, frames.compact(content))
     except (ValueError, RecursionError):
-        raise InvalidRequestError("the line holds what is no text") from None
+        raise InvalidRequestError("the line contains a lone surrogate, NaN or Infinity") from None
+    return _Message(fields, key, identified=bool(message_id or entry.get("idempotency_key")))
+
+
+def _pick(entry: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
+    return {name: entry[name] for name in names if entry.get(name) is not None}
 
 
 def lines_of(data: Iterable[bytes]) -> Iterator[bytes]:
-    """The lines of a file; one that is longer than any capture's is refused, not read."""
-    for line in data:
-        yield line if len(line) <= 2 * frames.FRAME_MAX_BYTES else b"too long"
+    """Yield the lines of a binary file, each cut off just past `LINE_MAX_BYTES`.
+
+    Lines appended to the file meanwhile are not read, so a replay of a live capture ends.
+    """
+    if not isinstance(data, io.BufferedIOBase):
+        yield from data
+        return
+    line, after_cr = b"", False
+    for chunk in _as_utf8(_chunks(data)):
+        for piece in (chunk.removeprefix(b"\n") if after_cr else chunk).splitlines(keepends=True):
+            line += piece[: LINE_MAX_BYTES + 1 - len(line)]
+            if piece.endswith((b"\n", b"\r")):
+                yield line
+                line = b""
+        after_cr = chunk.endswith(b"\r")
+    if line:
+        yield line
+
+
+def _chunks(file: io.BufferedIOBase) -> Iterator[bytes]:
+    left = sys.maxsize
+    with contextlib.suppress(io.UnsupportedOperation):
+        status = os.fstat(file.fileno())
+        if stat.S_ISREG(status.st_mode):
+            left = status.st_size - file.tell()
+    while chunk := file.read1(min(left, LINE_MAX_BYTES)):
+        left -= len(chunk)
+        yield chunk
+
+
+def _as_utf8(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Transcode UTF-16, which Windows PowerShell writes."""
+    first = next(chunks, b"")
+    whole = itertools.chain([first], chunks)
+    if not first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        yield from whole
+        return
+    try:
+        for text in codecs.iterdecode(whole, "utf-16", "surrogatepass"):
+            yield text.encode(errors="surrogatepass")
+    except UnicodeDecodeError:
+        raise InvalidRequestError("the UTF-16 file ends in the middle of a character") from None

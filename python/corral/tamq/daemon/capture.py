@@ -1,13 +1,14 @@
-"""The capture: requests with their answers, and attempts, as lines of JSON in files that rotate.
+"""Record requests, responses and delivery attempts in rotating JSONL files.
 
     {"at": "…", "kind": "exchange", "uid": 1000, "pid": 42, "request": {…}, "answer": {…}}
     {"at": "…", "kind": "attempt", "message_id": "…", "attempt": 1, "outcome": "injected", …}
 
-Bodies and metadata are left out unless that was asked for. `tamq replay` reads the files. What the
-disk does not take is dropped and counted: nobody waits for the capture.
+Bodies and metadata are recorded only with `capture_bodies`. A record that cannot be written is
+dropped and counted: the capture never delays or changes a response.
 """
 
 import asyncio
+import json
 import os
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
@@ -17,7 +18,6 @@ from corral.core import logs
 from corral.core.clock import wall_ms
 from corral.core.errors import CorralError
 from corral.tamq.errors import TamqError
-from corral.tamq.protocol import frames
 from corral.tamq.settings import TamqSettings
 from corral.tamq.storage import rows
 from corral.tamq.storage.messages import Peer
@@ -68,13 +68,15 @@ class Capture:
             self._task = None
 
     def note(self, fields: Mapping[str, object]) -> None:
-        """One line more, with the time."""
+        """Queue one record, with a timestamp."""
         if not self.enabled:
             return
-        line = frames.compact({"at": rows.moment(wall_ms()), **fields}).encode() + b"\n"
+        record = {"at": rows.moment(wall_ms()), **fields}
         try:
-            self._lines.put_nowait(line)
-        except asyncio.QueueFull:
+            text = json.dumps(record, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+            # For a lone surrogate, Python's escape is also the JSON escape.
+            self._lines.put_nowait(text.encode(errors="backslashreplace") + b"\n")
+        except (asyncio.QueueFull, ValueError, RecursionError):
             self.dropped += 1
 
     async def around(
@@ -102,10 +104,10 @@ class Capture:
     def _shown(self, fields: Mapping[str, object]) -> dict[str, object]:
         if self._bodies:
             return dict(fields)
-        shown = {key: value for key, value in fields.items() if key not in _CONTENT}
+        shown = _without_content(fields)
         listed = shown.get("messages")
         if isinstance(listed, list):
-            shown["messages"] = [self._shown(one) for one in listed]
+            shown["messages"] = [_without_content(one) for one in listed if isinstance(one, dict)]
         return shown
 
     async def _write(self) -> None:
@@ -144,3 +146,7 @@ class Capture:
                 newer.replace(older)
         if self._files == 1:
             path.unlink()
+
+
+def _without_content(fields: Mapping[str, object]) -> dict[str, object]:
+    return {key: value for key, value in fields.items() if key not in _CONTENT}

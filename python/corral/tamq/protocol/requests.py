@@ -132,8 +132,8 @@ class Retry:
     def parse(cls, fields: Fields) -> "Retry":
         return cls(
             MessageId.parse(fields.get("message_id")),
-            text(fields, "actor", frames.ID_MAX_BYTES),
-            text(fields, "why", WHY_MAX_BYTES),
+            optional_text(fields, "actor", frames.ID_MAX_BYTES) or "unknown",
+            optional_text(fields, "why", WHY_MAX_BYTES) or "no reason given",
         )
 
 

@@ -112,12 +112,10 @@ REQUESTS: Final[dict[str, dict[str, Any]]] = {
         "retry",
         {
             "message_id": _MESSAGE_ID,
-            "actor": _text(frames.ID_MAX_BYTES),
-            "why": _text(requests.WHY_MAX_BYTES),
+            "actor": _text(frames.ID_MAX_BYTES, optional=True),
+            "why": _text(requests.WHY_MAX_BYTES, optional=True),
         },
         "message_id",
-        "actor",
-        "why",
     ),
     "rebind": _request(
         "rebind",
