@@ -6,6 +6,7 @@ The SDK's environments (1.x and 0.3) are made by the entry script on demand, bes
 import contextlib
 import functools
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -19,6 +20,7 @@ from corral.local.agents import a2a_tasks
 from corral.local.servers.tether import tethered
 from corral.local.servers.wait import until
 from corral.local.stack.topology import base_environment
+from tests.harness import npm
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 RELEASES = ("1", "0.3")
@@ -68,6 +70,27 @@ def sdk_agent(release: str, *, compat: bool = False) -> Iterator[Peer]:
         place = folder / "agent"
         words = sdk_words(release, place, *(["--compat"] if compat else []))
         with _running(words, place, folder) as process:
+            yield Peer(process, place, folder / "none")
+
+
+def js_agent(version):
+    """An agent of the JavaScript SDK."""
+    prefix = npm.prefix("a2a-js", f"@a2a-js/sdk@{version}", "express@5.1.0")
+    return _agent(shutil.which("node"), Path(__file__).with_name("a2a_sdk.mjs"), prefix)
+
+
+def fasta2a_agent():
+    subprocess.run([ROOT / "corral", "setup", "--env", "a2a-fasta2a"], check=True)
+    venv = os.environ.get("CORRAL_VENV") or ROOT / ".venv"
+    program = Path(__file__).with_name("a2a_fasta2a.py")
+    return _agent(f"{venv}-a2a-fasta2a/bin/python", "-P", program)
+
+
+@contextlib.contextmanager
+def _agent(*words):
+    with _folder() as folder:
+        place = folder / "agent"
+        with _running([*map(str, words), str(place)], place, folder) as process:
             yield Peer(process, place, folder / "none")
 
 

@@ -113,6 +113,7 @@ KILLS: Final = (
     Kill(crashpoints.ANSWER_CALLED, SLOW),
     Kill(crashpoints.ANSWER_CALLED, QUIZ),
     Kill(crashpoints.RESULT, DIRECT),
+    Kill(crashpoints.PARTIAL_SENT, STREAM),
     Kill(crashpoints.CONTROLLED, CANCEL),
     Kill(crashpoints.CONTROL_PREPARED, CANCEL, (ANSWERED,)),
     Kill(crashpoints.CANCEL_CALLED, CANCEL),

@@ -37,3 +37,4 @@ ROOM_NOTICE_SENT = register("rooms.notice.sent", "a room notice is sent, but not
 DOWNLOADED = register(
     "rooms.attachment.downloaded", "files are downloaded; the agent is not called"
 )
+PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial output")

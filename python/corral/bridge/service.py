@@ -97,6 +97,7 @@ def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
             token_file=one.token_file,
             request_timeout_s=one.request_timeout_s or settings.request_timeout_s,
             idempotent=one.idempotent,
+            subscribe=one.subscribe,
             answer_max_bytes=one.answer_max_bytes,
             task_timeout_s=one.task_timeout_s or settings.task_timeout_s,
         )

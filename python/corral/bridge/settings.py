@@ -46,6 +46,10 @@ class AgentSettings(BaseModel):
     )
     request_timeout_s: float | None = Field(default=None, gt=0, le=3_600)
     task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
+    subscribe: bool | None = Field(
+        default=None,
+        description="Subscribe to tasks if the card offers streaming. Unset: only with A2A 1.0.",
+    )
     answer_max_bytes: int = Field(
         default=8 * 1024 * 1024,
         ge=1_024,

@@ -64,12 +64,16 @@ class HttpAgents:
         found = await self._caller.endpoint(agent)
         if isinstance(found, Endpoint):
             enabled = self._caller.target(agent).idempotent
+            subscribe = self._caller.target(agent).subscribe
+            if subscribe is None:
+                # The Python SDK 0.3 stores each appended chunk again for every subscriber.
+                subscribe = found.version is Version.V1_0
             return Card(
                 name=found.card.name,
                 protocol=found.version.value,
                 idempotent_for_s=found.card.idempotent_for_s if enabled else None,
                 lists_tasks=found.version is Version.V1_0,
-                streams=found.card.streaming,
+                streams=found.card.streaming and subscribe,
             )
         match found.kind:
             case Kind.AUTH:
@@ -89,7 +93,10 @@ class HttpAgents:
 
         def read(result: dict[str, Any]) -> Task | Reply:
             answer = responses.sent(result, context_id=submission.context_id or "")
-            if isinstance(answer, Task) and submission.task_id is not None:
+            if not isinstance(answer, Task) or submission.task_id is None:
+                return answer
+            # Some servers start a new task for an answer. Its history proves that it is ours.
+            if not responses.has_message(result.get("task") or result, submission.message_id):
                 _of_task(answer.view, submission.task_id)
             return answer
 

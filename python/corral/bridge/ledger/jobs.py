@@ -95,7 +95,7 @@ class Job:
             attempts=row["attempts"],
             never_left=row["never_left"],
             context_id=row["context_id"],
-            task_id=row["task_id"],
+            task_id=row.get("next_task_id") or row["task_id"],
             input_generation=row["input_generation"],
             placeholder=row["placeholder"],
             primary_event_id=row["primary_event_id"],

@@ -105,7 +105,8 @@ RETURNING *;
 -- in the result until it has a control of its own.
 WITH job AS (
     UPDATE bridge_delegations
-       SET generation = generation + 1, state = 'awaiting_input', task_id = $4, context_id = $5,
+       SET generation = generation + 1, state = 'awaiting_input',
+           task_id = coalesce(task_id, $4), context_id = $5,
            task_known_at = coalesce(task_known_at, statement_timestamp()),
            result = $6, input_generation = input_generation + 1,
            input_deadline_at = statement_timestamp() + $7::interval,
@@ -156,6 +157,13 @@ WITH job AS (
      WHERE control_id = $4 AND job_id IN (SELECT job_id FROM job)
 )
 SELECT * FROM job;
+
+-- name: next_task
+-- The agent continues in a new task ($4).
+UPDATE bridge_delegations
+   SET generation = generation + 1, next_task_id = $4, resumed_generation = input_generation
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
+RETURNING *;
 
 -- name: result
 -- What the room will be told: $4 the end, $5 the reason, $6 text, $7 artifacts, $8 the context,

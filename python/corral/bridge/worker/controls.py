@@ -157,6 +157,8 @@ async def _continue(machine: Machine, control: Control) -> None:
     match answer:
         case Task(view) if submit.is_result(view):
             await submit.over(machine, view, applied)
+        case Task(view) if view.task_id != job.task_id:
+            await machine.held.commit(*applied, ("next_task", view.task_id))
         case Task():
             await _answered(machine, control, ControlState.APPLIED)
         case Reply():

@@ -163,7 +163,7 @@ class Coordinator:
                 await self._claim()
             except LedgerError as error:
                 self._unsure = True
-                _log.warning("claims wait for the database", code=error.code)
+                _log.warning("cannot claim jobs: database unavailable", code=error.code)
 
     async def _claim(self) -> None:
         paused = self.pauses.paused()
@@ -227,7 +227,7 @@ class Coordinator:
                 try:
                     await self._renew(due)
                 except LedgerError as error:
-                    _log.warning("leases wait for the database", code=error.code)
+                    _log.warning("cannot renew leases: database unavailable", code=error.code)
             for one in list(self._running.values()):
                 # What is written is fenced: it may go on, and tell.
                 if one.expires <= loop.time() and not one.held.busy:
@@ -253,7 +253,7 @@ class Coordinator:
         if not rows:
             return
         if await self._ledger.fetch(SQL["cut_off"], timedelta(seconds=IDLE_IN_TRANSACTION_S)):
-            _log.warning("cut off a connection that stood still")
+            _log.warning("terminated a stalled database connection")
         ended, gone = await asyncio.to_thread(dead_workers, rows)
         if not ended:
             return

@@ -24,6 +24,7 @@ from corral.bridge.worker.subscription import Subscription
 from corral.core.crashpoints import crashpoint
 
 POLL_MIN_S: Final = 0.005
+UNSUBSCRIBED_POLL_MAX_S: Final = 1.0
 INPUT_POLL_MIN_S: Final = 0.5
 
 
@@ -50,18 +51,20 @@ async def poll(machine: Machine) -> None:
             elif _working(machine):
                 if isinstance(answer, Task):
                     subscription.start()
-                pause_s = _pause_s(machine, min(age_s, subscription.since_stop_s))
-                await machine.pause(min(pause_s, left_s))
+                await machine.pause(min(_pause_s(machine, age_s, subscription), left_s))
 
 
 def _working(machine: Machine) -> bool:
     return machine.job.state is State.AWAITING_TASK
 
 
-def _pause_s(machine: Machine, age_s: float) -> float:
+def _pause_s(machine: Machine, age_s: float, subscription: Subscription) -> float:
     policy, rng = machine.policy, machine.rng
     if failures := machine.job.poll_failures:
         return domain.retry_pause_s(failures, policy.retry_initial_s, policy.retry_max_s, rng)
+    age_s = min(age_s, subscription.since_stop_s)
+    if not subscription.connected:
+        age_s = min(age_s, UNSUBSCRIBED_POLL_MAX_S / domain.POLL_SHARE)
     if age_s < domain.POLL_FIRST_S:
         return max(POLL_MIN_S, age_s)
     return domain.poll_pause_s(age_s, rng)

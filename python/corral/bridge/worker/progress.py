@@ -7,11 +7,13 @@ import asyncio
 import math
 from typing import Final
 
+from corral.bridge import crashpoints
 from corral.bridge.a2a import content
 from corral.bridge.ids import Stage
 from corral.bridge.ports import TaskView
 from corral.bridge.worker import controls, send_event
 from corral.bridge.worker.context import Machine
+from corral.core.crashpoints import crashpoint
 
 PARTIAL_KEY: Final = "corral.partial"  # marks an edit that is not the final reply
 PARTIAL_MAX_CHARS: Final = 4_000
@@ -58,4 +60,5 @@ class Progress:
         except send_event.Undeliverable:
             self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
             return
+        crashpoint(crashpoints.PARTIAL_SENT)
         self._shown, self._next_edit = text, now + max(interval_s, age_s * INTERVAL_SHARE)

@@ -10,6 +10,7 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 
 PROGRESS_POLL_S: Final = 1.0  # progress events cause at most one poll in this time
+STOPS_MAX: Final = 4  # per connection; further ones are rate-limited like progress
 RECONNECT_S: Final = (0.5, 30.0)
 
 _log = logs.get("bridge.worker")
@@ -24,7 +25,8 @@ class Subscription:
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._stopped_at = -math.inf
-        self._stopped = False
+        self._stops = 0
+        self.connected = False
 
     @property
     def since_stop_s(self) -> float:
@@ -46,6 +48,7 @@ class Subscription:
             while isinstance(card := await agents.card(job.ghost), Card) and card.streams:
                 began = self._loop.time()
                 await cast(Subscriptions, agents).watch(job.ghost, job.task_id or "", self._changed)
+                self.connected, self._stops = False, 0
                 self._wake()  # a task that has already ended refuses the subscription
                 if self._loop.time() - began > RECONNECT_S[1]:
                     backoff = Backoff(*RECONNECT_S)
@@ -54,12 +57,13 @@ class Subscription:
             _log.error("fault", job_id=job.job_id, **logs.fault(error))
 
     def _changed(self, stopped: bool) -> None:
-        if stopped and not self._stopped:
+        self._stops += stopped
+        if stopped and self._stops <= STOPS_MAX:
             self._stopped_at = self._loop.time()
             self._wake()
         elif self._timer is None or self._timer.when() <= self._loop.time():
             self._timer = self._loop.call_later(PROGRESS_POLL_S, self._wake)
-        self._stopped = stopped
+        self.connected = True
 
     def _wake(self) -> None:
         # Cutting a backoff short would spend the failure budget early.
