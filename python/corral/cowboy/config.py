@@ -1,8 +1,7 @@
-"""`sources.json`: the sources of one agent, their limits and runners, and every name derived.
+"""The model of `sources.json`: an agent's sources, with their runners, limits and Redis keys.
 
-The file is generated, and read-only for cowboy. It is read strictly: an unknown or repeated key, a
-value of another type or out of range is refused, and the error begins with the key's path
-(`sources.a2a.read_count: …`). Models are immutable. Names of Redis keys come from here only.
+Parsing is strict. An unknown or repeated key, a wrong type or a value out of range is an error that
+starts with the key's path (`sources.a2a.read_count: …`). Models are immutable.
 """
 
 import json
@@ -105,14 +104,14 @@ _Command = Annotated[
 
 
 class AckPolicy(StrEnum):
-    """When an inbox entry is acknowledged: at the hand-over, or with its answer."""
+    """When an inbox entry is acknowledged: at dispatch, or together with its reply."""
 
     DISPATCH = "dispatch"
     REPLY = "reply"
 
 
 class OnInterrupt(StrEnum):
-    """What becomes of a turn whose run is over with an unknown outcome."""
+    """The policy for a turn whose run ended with an unknown outcome."""
 
     NOTIFY = "notify"
     RESUME = "resume"
@@ -181,7 +180,7 @@ class AcpRunner(_Model):
 
 
 class EchoRunner(_Model):
-    """Answers with the prompt; for trying things out."""
+    """Replies with the message itself; for testing."""
 
     kind: Literal["echo"]
     reply_max_bytes: int = Field(
@@ -190,7 +189,7 @@ class EchoRunner(_Model):
 
 
 class TamqRunner(_Model):
-    """Wakes a live session through TAMQ; what that says with `cowboy reply` is the answer."""
+    """Wakes a live session through TAMQ. The session replies with `cowboy reply`."""
 
     kind: Literal["tamq"]
     repo: Text = Field(
@@ -239,28 +238,28 @@ class SourceConfig(_Model):
         ge=100, le=86_400_000, description="An entry pending for longer is claimed again."
     )
     read_count: int = Field(ge=1, le=1000, description="Most entries taken by one read.")
-    ack: AckPolicy = Field(description="Acknowledge at the hand-over, or with the answer.")
+    ack: AckPolicy = Field(description="Acknowledge at dispatch, or with the reply.")
     on_interrupt: OnInterrupt = Field(
         description="For a turn whose run is over with unknown outcome: tell the sender, "
         "run it again as a resumed turn, or hold it for the operator."
     )
     runner: Annotated[Runner, Field(discriminator="kind")] = Field(
-        description="What answers the entries."
+        description="The runner that handles the messages."
     )
     block_ms: int = Field(
         default=2000, ge=10, le=30_000, description="How long an idle read waits for an entry."
     )
     backlog_max: int = Field(
-        default=1000, ge=1, le=100_000, description="Open turns; at this many nothing is read."
+        default=1000, ge=1, le=100_000, description="Reading pauses at this many open turns."
     )
     channel_backlog_max: int = Field(
-        default=100, ge=1, le=100_000, description="Open turns of one channel among them."
+        default=100, ge=1, le=100_000, description="Open turns per channel; more are parked."
     )
     turns_concurrent_max: int = Field(
         default=4, ge=1, le=256, description="Runs at one time; one per channel."
     )
     dispatch_attempts_max: int = Field(
-        default=3, ge=1, le=100, description="Starts of one turn before it is given up."
+        default=3, ge=1, le=100, description="Starts of one turn before it is dead-lettered."
     )
     ack_attempts_max: int = Field(
         default=5, ge=1, le=1000, description="Failed acknowledgements before one is forgotten."
@@ -278,7 +277,7 @@ class SourceConfig(_Model):
         default=1024, ge=64, le=65_536, description="Longest value of any other field."
     )
     trim_interval_ms: int = Field(
-        default=1000, ge=10, le=3_600_000, description="Between trims of the inbox."
+        default=1000, ge=10, le=3_600_000, description="Interval between inbox trims."
     )
     retention_h: int = Field(
         default=24, ge=24, le=8760, description="How long the row of a finished turn is kept."
@@ -303,7 +302,7 @@ class SourceConfig(_Model):
 
     @property
     def content_limit_bytes(self) -> int:
-        """Longest content that is taken."""
+        """The effective content limit, which is lower for `tamq` sources."""
         wakes = isinstance(self.runner, TamqRunner)
         return min(self.content_max_bytes, WAKE_CONTENT_MAX_BYTES if wakes else sys.maxsize)
 
@@ -436,14 +435,14 @@ def schema_text() -> str:
 
 
 def _close_keys(table: dict[str, Any], pattern: str) -> None:
-    """Says of a table's keys that they match `pattern`; versions of pydantic differ in how."""
+    """Restrict an object's keys to `pattern`, the same way for every pydantic version."""
     for values in table.pop("patternProperties", {}).values():
         table["additionalProperties"] = values
     table["propertyNames"] = {"pattern": pattern}
 
 
 def _without_titles(part: Any) -> Any:
-    """Drops the titles that pydantic makes of the keys' names: they say nothing."""
+    """Drop the titles that pydantic generates from field names."""
     if isinstance(part, dict):
         return {
             key: _without_titles(value)

@@ -1,4 +1,4 @@
-"""The rules of a turn: states, transitions, outcomes, and what an inbox entry is.
+"""Turn states, transitions and outcomes, and the parsing of inbox entries.
 
 Pure: no I/O, no clock. `machine` moves turns by these rules, `store` writes what moved.
 
@@ -73,14 +73,14 @@ class Ack(StrEnum):
 
 
 class Kind(StrEnum):
-    """What an inbox entry asks for."""
+    """The type of an inbox entry."""
 
     MESSAGE = "message"
     CANCEL = "cancel"
 
 
 class Slot(StrEnum):
-    """Whether an outbox entry carries the agent's answer or cowboy's own word."""
+    """Whether an outbox entry is the agent's reply or a notice from cowboy."""
 
     REPLY = "reply"
     NOTICE = "notice"
@@ -135,7 +135,7 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.CANCELLED: "Cancelled.",
     Outcome.POISONED: "The agent was interrupted on every attempt; an operator was told.",
     Outcome.OUTBOX_REFUSED: "The answer could not be delivered; an operator was told.",
-    Outcome.HELD: "The agent was interrupted; an operator will decide how this goes on.",
+    Outcome.HELD: "The agent was interrupted; an operator will decide whether to retry.",
     Outcome.ABANDONED: "An operator ended this request.",
     Outcome.PAYLOAD_LOST: "The message was removed before it was read.",
     Outcome.REPLY_LOST: "The agent replied, but a storage failure lost the reply. If you did not "
@@ -194,7 +194,7 @@ class Entry(NamedTuple):  # one per message: a frozen dataclass takes five times
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """What an entry may carry: bytes of content, bytes of one metadata field."""
+    """Size limits of an inbox entry."""
 
     content_max_bytes: int
     metadata_max_bytes: int
@@ -202,7 +202,7 @@ class Limits:
 
 
 class Parsed(NamedTuple):
-    """An entry after `parse`: what it asks for, or why it is refused (`refusal`)."""
+    """A parsed inbox entry. `refusal` is set if it is invalid."""
 
     kind: Kind
     content: bytes | None
@@ -235,7 +235,7 @@ def message_key(message_id: bytes) -> bytes:
 
 
 def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
-    """What an entry says. Never raises: what cannot be used becomes `empty` or a refusal."""
+    """Parse an entry. Never raises: an unusable entry has no content, or has a refusal."""
     get = fields.get
     content = get(b"content", b"")
     acceptable = True

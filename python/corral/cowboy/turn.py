@@ -1,4 +1,4 @@
-"""One turn, as it is kept in memory and in the ledger. Pure: only `move` changes its state."""
+"""A turn as held in memory and in the ledger. Only `Turn.move` changes its state."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ ANSWER_LANE_SUFFIX = b"\0"  # no channel contains NUL
 
 
 class TransitionError(CorralError):
-    """A move that the state table does not have: a fault in this program, never in its input."""
+    """A transition that the state table forbids. This is always an internal error."""
 
     code = "transition_invalid"
     exit_code = 70
@@ -102,7 +102,7 @@ class Turn:
 
 
 class Guard(NamedTuple):
-    """What a row must still be for an update of it to be allowed."""
+    """The state and generation that a row must still have for an update to apply."""
 
     state: State
     generation: int

@@ -150,7 +150,7 @@ async def test_acknowledged_and_unanswered(one_backend: Backend) -> None:
         assert "Redis will not offer it again" in found["certain"]
         assert "whether its run has begun, and what it has done" in found["uncertain"]
         refused = await resubmitted(house, entry)
-        assert "may still be going on" in refused.json()["error"]["message"]
+        assert "may still be in progress" in refused.json()["error"]["message"]
         await house.slay(DAEMON)  # now Redis is all there is to ask, and that is said
         found = await explained(house, entry)
         assert found["verdict"] == "acknowledged_unanswered"

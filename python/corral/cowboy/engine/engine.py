@@ -1,9 +1,8 @@
-"""One source at work: ticks.
+"""The event loop of one source.
 
-A tick takes the events that have come in (entries read, runs finished, Redis' answers, an
-operator's command), applies them to the turns, and commits what changed, all in one transaction.
-Only after the commit does anything leave the process. Whatever fails inside a tick throws the
-book away and reads the ledger again, as a restart would: recovery has one path.
+A tick applies the queued events (entries, run results, Redis responses, operator commands) in one
+transaction. Nothing leaves the process before the commit. If a tick fails, the engine discards its
+in-memory state and reloads the ledger, so errors and restarts share one recovery path.
 """
 
 import asyncio
@@ -48,7 +47,7 @@ _log = logs.get("cowboy.engine")
 
 
 class Engine:
-    """The turns of one source. `run` is its life; everything else only posts events."""
+    """Owns the turns of one source. `run` applies events; other methods only post them."""
 
     def __init__(self, shared: Shared, name: str, config: SourceConfig) -> None:
         self.shared = shared
@@ -103,7 +102,7 @@ class Engine:
 
     @property
     def storage_error(self) -> CorralError | None:
-        """Why a tick failed, until its work was done again: a full disk can still be read."""
+        """The last tick failure, until its work was redone. A full disk can still be read."""
         return self._failure if self.shared.clock.mono_s() < self._failure_until_s else None
 
     # ------------------------------------------------------------ posting
@@ -113,11 +112,11 @@ class Engine:
         self._posted.set()
 
     def poke(self) -> None:
-        """Have a tick soon even though nothing came in (a slot elsewhere, a retry that is due)."""
+        """Schedule a tick without an event, for a freed slot or a due retry."""
         self._posted.set()
 
     def runner_connected(self) -> None:
-        """A runner answers: ask it for every dispatched turn, and hand waiting ones over."""
+        """Query every dispatched turn, and resume dispatching."""
         self._runner_there = True
         self.post(self._query_runner)
 
@@ -160,7 +159,7 @@ class Engine:
         """
         if not (urgent or self.verified):
             raise UnavailableError(
-                f"source {self.name} is not at work yet", hint="cowboy status says why"
+                f"source {self.name} is not ready yet", hint="see 'cowboy status'"
             )
         command = Command(action, asyncio.get_running_loop().create_future())
         (self._urgent if urgent else self._events).append(command)
@@ -219,7 +218,7 @@ class Engine:
         self._events.clear()
         self._urgent.clear()
         self._marks.clear()
-        self._answer(UnavailableError("the ledger was read again", hint="ask again"))
+        self._answer(UnavailableError("the ledger was read again", hint="retry the command"))
         self.offered = 0
         self.out.restart.clear()
         position, waiting, tallies = await self.shared.writer.submit(self._read)
@@ -308,7 +307,7 @@ class Engine:
             self.machine.batch.count("purged", gone)
 
     def _follow_up(self, tick: Tick) -> None:
-        """After the commit, in the event loop: everything that leaves the process."""
+        """Perform the tick's side effects. Runs in the event loop, after the commit."""
         shared, batch = self.shared, self.machine.batch
         crashpoint(crashpoints.TICK)
         for point in crashpoints.COMMITTED:
@@ -371,7 +370,7 @@ class Engine:
         return self.config.backlog_max - len(self.machine.book.open) - self.offered
 
     def offer_done(self) -> None:
-        """The own pending list has been read to its end."""
+        """Record that this consumer's pending list has been read to its end."""
 
         def drained() -> None:
             self.drained = True

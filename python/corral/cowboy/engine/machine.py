@@ -1,8 +1,7 @@
-"""The turn machine of one source: what each event does to its turns.
+"""The state machine for the turns of one source.
 
-Pure. Every method belongs to one tick: it changes turns, records the change in the book's batch,
-and leaves the work that follows (orders to the runner, acknowledgements, outbox entries) in the
-book. The caller commits the batch before any of that work is done.
+No I/O. Each method changes turns, records the changes in the tick's batch, and queues side effects:
+runner orders, acknowledgements and outbox entries. The caller commits the batch first.
 """
 
 from collections.abc import Callable
@@ -108,7 +107,7 @@ class Machine:
         self.want_ack(turn)
 
     def dispatch_waiting(self) -> None:
-        """Hand waiting turns over while there are slots, one channel after the other."""
+        """Dispatch waiting turns, round-robin by channel, while slots are free."""
         book = self.book
         # Answers need no slot: they start no process, and every slot may be waiting for one.
         while self.runner_up and self.asks_permission and (answer := book.next_answer()):
@@ -122,7 +121,7 @@ class Machine:
             self.dispatch(turn)
 
     def answer_now(self, turn: Turn) -> None:
-        """The `echo` runner: no process, no effect, so the answer is part of the intake."""
+        """Reply for the `echo` runner, in the tick that ingests the message."""
         content = turn.content or b""
         if len(content) > self.config.runner.reply_max_bytes:
             self.reply(turn, State.DONE, Outcome.REPLY_TOO_LARGE)
@@ -171,7 +170,7 @@ class Machine:
         self.book.orders.go.append((turn_id, attempt))
 
     def refused(self, turn_id: str, attempt: int, reason: str) -> None:
-        """The runner did not start this turn: certainly not run. Wait when it had no room."""
+        """The runner refused to prepare the turn. Retry if the reason is temporary."""
         turn = self.expects(turn_id, attempt)
         if turn is None:
             return
@@ -262,7 +261,7 @@ class Machine:
             self.interrupt(turn)
 
     def never_went(self, turn: Turn) -> None:
-        """Its run certainly did nothing: hand it over again, or let its cancellation win."""
+        """The run executed nothing: dispatch it again, unless it was cancelled."""
         if self._perhaps_woken(turn):
             self.book.orders.prepare.append(turn)  # this run did nothing; one before it may have
             return
@@ -309,7 +308,7 @@ class Machine:
         self.end_runs()
 
     def end_runs(self) -> None:
-        """Runs of turns that are answered: a live session's goes on until it is told."""
+        """Release the runs of answered turns. A live session's run must be killed first."""
         book = self.book
         if not self.wakes:
             book.orders.forget += book.ended_runs
@@ -376,7 +375,7 @@ class Machine:
             self.batch.note("ack_short", None, f"{count} of {fresh}")
 
     def ack_refused(self, turns: list[Turn]) -> None:
-        """Redis refused an XACK: retry that, not the request; at last forget it."""
+        """Redis refused an XACK: retry it up to `ack_attempts_max` times."""
         for turn in turns:
             if turn.ack is not Ack.UNACKED or turn.row not in self.book.open:
                 continue
@@ -420,7 +419,7 @@ class Machine:
         self.close(turn)
 
     def effect_refused(self, turn: Turn, field: str, dead_id: bytes | None, code: str) -> None:
-        """The outbox refused an entry: retry, then a dead letter, at last without a notice."""
+        """The outbox refused an entry: retry, then dead-letter it, then drop the notice."""
         if turn.state is not State.REPLYING or turn.effect_field != field:
             return
         self.book.touch(turn)
@@ -445,7 +444,7 @@ class Machine:
     # ------------------------------------------------------------ the operator
 
     def release(self, turn: Turn) -> None:
-        """A held turn may go on: it waits, durably marked, for its channel."""
+        """Queue a held turn at the front of its channel, and record the release."""
         if turn.release:
             return  # a second time while it waits: it must not run twice
         self.book.touch(turn)

@@ -1,7 +1,6 @@
-"""What one source has open: its turns in memory, the order of its channels, and what must happen.
+"""The in-memory state of one source: open turns, channel queues and pending side effects.
 
-Pure. The ledger is the truth; this is its open part plus the work that follows from it. When a
-commit fails the book is thrown away and read again, as after a crash, so nothing here is undone.
+No I/O. After a failed commit this state is rebuilt from the ledger, so it needs no undo.
 """
 
 from collections import deque
@@ -21,7 +20,7 @@ def retry_delay_ms(attempts: int) -> int:
 
 @dataclass(slots=True)
 class Batch:
-    """What one tick changes in the ledger; `guards` holds each changed row's former state."""
+    """The ledger changes of one tick. `guards` holds each changed row's previous state."""
 
     now_ms: int
     created: list[Turn] = field(default_factory=list)
@@ -39,7 +38,7 @@ class Batch:
         self.tallies[name] = self.tallies.get(name, 0) + by
 
     def note(self, kind: str, entry: bytes | None, detail: str = "") -> None:
-        """Record something that is not a turn's business: kept, counted and listed."""
+        """Record and count an anomaly, for `cowboy status`."""
         self.notes.append((kind, entry, detail))
         self.count(kind)
 
@@ -56,10 +55,9 @@ class Orders:
 
 
 class Book:
-    """Open turns by row, entry and id; channels with their queues; what is due to Redis.
+    """Open turns by row, entry and id, their queues, and the pending Redis writes.
 
-    A *lane* is a channel: at most one of its turns is with the runner (`busy`), the rest wait in
-    the lane's queue in the order of their entries.
+    A lane is a channel's queue. At most one of its turns is with the runner (`busy`).
     """
 
     def __init__(self, *, repeats: bool = False) -> None:
@@ -91,7 +89,7 @@ class Book:
     # ------------------------------------------------------------ batches
 
     def begin(self, now_ms: int) -> Batch:
-        """Start a tick; what the last one ordered has been handed on."""
+        """Start a tick with an empty batch and no orders."""
         self.batch = Batch(now_ms)
         self.orders = Orders()
         return self.batch
@@ -195,7 +193,7 @@ class Book:
     # ------------------------------------------------------------ after a (re)connection
 
     def resend_all(self) -> None:
-        """Nothing is on the wire any more: all that is unconfirmed is due again (idempotent).
+        """After a reconnection, make every unconfirmed write due again. All are idempotent.
 
         Forgotten acknowledgements too: their entries may not be pending any more, and then nobody
         would offer them again.

@@ -1,4 +1,4 @@
-"""What a committed tick has to tell Redis, made into settlements; and their answers into events."""
+"""Batch a committed tick's Redis writes, and turn Redis' responses into events."""
 
 import asyncio
 from collections import deque
@@ -33,7 +33,7 @@ class Source(Protocol):
 
 @dataclass(slots=True)
 class Packet:
-    """A settlement with the turns that it speaks of. Belongs to one loading of the ledger."""
+    """One batch of writes and its turns. It is void once the ledger is reloaded."""
 
     machine: Machine
     work: Settlement
@@ -48,7 +48,7 @@ class Packet:
 
 
 def binding(turn: Turn) -> list[bytes | str]:
-    """The producer's own fields, given back as they came."""
+    """Return the producer's routing fields, unchanged."""
     strings: list[bytes | str] = []
     if turn.sender is not None:
         strings += ("sender", turn.sender)
@@ -117,10 +117,9 @@ def dead_strings(turn: Turn) -> list[bytes | str]:
 
 
 class Outgoing:
-    """Between the ticks of an engine and its Redis session. All of it in the event loop.
+    """The queue between an engine and its Redis session. Runs in the event loop.
 
-    While no session is attached, what is due stays in the book; a new session starts by sending
-    everything unconfirmed again, which the scripts make harmless.
+    A new session first resends every unconfirmed write. The Lua scripts deduplicate them.
     """
 
     def __init__(self, engine: Source) -> None:
@@ -166,7 +165,7 @@ class Outgoing:
     # ------------------------------------------------------------ from ticks
 
     def take(self, fetch: Mapping[bytes, list[bytes]]) -> None:
-        """Make packets of what the tick that was just committed left due."""
+        """Build packets for the writes that the committed tick made due."""
         if not self.attached:
             return
         self.fetches.extend(fetch.items())
@@ -264,7 +263,7 @@ class Outgoing:
 
 
 def _record(packet: Packet, answer: Settled) -> None:
-    """A tick's event: what Redis answered to a packet."""
+    """Apply Redis' response to a packet, inside a tick."""
     machine = packet.machine
     book = machine.book
     book.flying.difference_update(turn.row for turn in packet.acks)
@@ -296,6 +295,6 @@ def _record(packet: Packet, answer: Settled) -> None:
 
 
 def _later(machine: Machine, turns: list[Turn]) -> None:
-    """Redis cannot serve now: the same again soon, and no attempt is spent."""
+    """Redis is temporarily unavailable: retry soon, without counting an attempt."""
     at_ms = machine.batch.now_ms + NOT_NOW_RETRY_MS
     machine.book.retries.extend((at_ms, turn) for turn in turns)

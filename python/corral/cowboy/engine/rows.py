@@ -1,4 +1,4 @@
-"""A turn as the values of its row, for each statement of the ledger that writes or reads one."""
+"""Convert between turns and the parameters and rows of the ledger's SQL statements."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -137,7 +137,7 @@ def update(turn: Turn, guard: Guard) -> tuple[object, ...]:
 
 
 def is_answered(turn: Turn) -> bool:
-    """Whether `insert_answered` says all of a new turn: what it does not bind is as it has it."""
+    """Whether a new turn matches the constants in `insert_answered`."""
     return (
         turn.state is State.REPLYING
         and turn.outcome is Outcome.COMPLETED

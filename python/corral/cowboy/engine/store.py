@@ -13,8 +13,9 @@ from corral.core.errors import GuardError
 from corral.core.ids import new_uuid
 from corral.core.sqlite import load_sql
 from corral.cowboy.domain import Outcome, State, message_key, unpack_id
-from corral.cowboy.engine import rows as columns
+from corral.cowboy.engine import rows
 from corral.cowboy.engine.open_turns import Batch
+from corral.cowboy.engine.rows import turn_of
 from corral.cowboy.turn import Turn
 
 APPLICATION_ID = 0x434F5742  # "COWB"
@@ -24,7 +25,7 @@ EXTRAS_SQL = load_sql("corral.cowboy", "sql/extras.sql")
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Which ledger this is, and whose."""
+    """The ledger's UUID and its agent."""
 
     uuid: str
     agent: str
@@ -32,7 +33,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """Where a source stands in its stream."""
+    """A source's position in its inbox stream."""
 
     source_id: int
     incarnation: int
@@ -125,24 +126,24 @@ class SourceLedger:
         return dict(self.conn.execute(SQL["parked_counts"], (self.source_id,)).fetchall())
 
     def parked(self, lane: bytes, limit: int) -> list[Turn]:
-        rows = self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit))
-        return [columns.turn_of(row) for row in rows]
+        found = self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit))
+        return turns_of(found)
 
     def parked_elsewhere(self, incarnation: int) -> list[Turn]:
         """Parked turns of earlier incarnations: their content went with their stream."""
         found = self.conn.execute(
             SQL["parked_of_other_incarnations"], (self.source_id, incarnation)
         )
-        return [columns.turn_of(row) for row in found]
+        return [turn_of(row) for row in found]
 
     def tallies(self) -> dict[str, int]:
         return dict(self.conn.execute(SQL["read_tallies"], (self.source_id,)).fetchall())
 
     def notes(self, limit: int) -> list[Note]:
-        rows = self.conn.execute(SQL["read_notes"], (self.source_id, limit))
+        found = self.conn.execute(SQL["read_notes"], (self.source_id, limit))
         return [
             Note(at_ms, kind, unpack_id(entry).decode() if entry else None, detail)
-            for at_ms, kind, entry, detail in rows
+            for at_ms, kind, entry, detail in found
         ]
 
     def last_row(self) -> int:
@@ -160,7 +161,7 @@ class SourceLedger:
                 SQL["by_entry"], (self.source_id, incarnation, entry)
             ).fetchone()
             if row is not None:
-                found[entry] = columns.turn_of(row)
+                found[entry] = turn_of(row)
         return found
 
     def by_message(self, message_id: bytes, before_row: int) -> Turn | None:
@@ -168,7 +169,7 @@ class SourceLedger:
         key = message_key(message_id)
         bounds = (self.source_id, key + b"\0" * 16, key + b"\xff" * 16, before_row)
         row = self.conn.execute(SQL["by_message"], bounds).fetchone()
-        return columns.turn_of(row) if row is not None else None
+        return turn_of(row) if row is not None else None
 
     def same_message(self, identity: bytes) -> tuple[bool, bool]:
         key = identity[:16]
@@ -182,28 +183,26 @@ class SourceLedger:
     # ------------------------------------------------------------ writing
 
     def write(self, batch: Batch) -> None:
-        """Everything a tick changed. Raises GuardError when a row was not what the tick thought."""
+        """Write a tick's changes. Raises `GuardError` if a row changed unexpectedly."""
         conn = self.conn
         source = self.source_id
-        answered = [
-            columns.answered(source, turn) for turn in batch.created if columns.is_answered(turn)
-        ]
+        answered = [rows.answered(source, turn) for turn in batch.created if rows.is_answered(turn)]
         if answered:
             conn.executemany(SQL["insert_answered"], answered)
         if len(answered) < len(batch.created):
-            others = (turn for turn in batch.created if not columns.is_answered(turn))
-            conn.executemany(SQL["insert_turn"], [columns.values(source, turn) for turn in others])
+            others = (turn for turn in batch.created if not rows.is_answered(turn))
+            conn.executemany(SQL["insert_turn"], [rows.values(source, turn) for turn in others])
         done: list[tuple[object, ...]] = []
         finished: list[tuple[object, ...]] = []
         updates: list[tuple[object, ...]] = []
         for row, turn in batch.changed.items():
             guard = batch.guards[row]
             if guard.state is not State.REPLYING or not turn.terminal:
-                updates.append(columns.update(turn, guard))
-            elif columns.is_done(turn, guard):
+                updates.append(rows.update(turn, guard))
+            elif rows.is_done(turn, guard):
                 done.append((turn.outbox_id, turn.terminal_at_ms, turn.row, guard.generation))
             else:
-                finished.append(columns.finish(turn, guard))
+                finished.append(rows.finish(turn, guard))
         self._guarded("finish_done", done)
         self._guarded("finish_turn", finished)
         self._guarded("update_turn", updates)
@@ -269,4 +268,4 @@ class SourceLedger:
 
 def turns_of(rows: Iterable[Sequence[object]]) -> list[Turn]:
     """Turns from whole rows that another connection read (status, tests)."""
-    return [columns.turn_of(row) for row in rows]
+    return [turn_of(row) for row in rows]

@@ -1,4 +1,4 @@
-"""What goes into a tick and what comes out of it, and what the sources of an agent share."""
+"""The inputs and outputs of a tick, and the state shared by an agent's sources."""
 
 import asyncio
 from collections.abc import Callable
@@ -16,7 +16,7 @@ Event = Callable[[], None]  # runs inside a tick's transaction, in the writer's 
 
 @dataclass(slots=True)
 class Shared:
-    """What the sources of one agent have in common."""
+    """State shared by all sources of one agent."""
 
     agent: str
     uuid: str
@@ -34,7 +34,7 @@ class Shared:
 
 @dataclass(slots=True)
 class Tick:
-    """What a committed tick leaves to be done."""
+    """The side effects that are due after a tick's commit."""
 
     sequence: int
     orders: Orders

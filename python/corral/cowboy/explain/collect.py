@@ -1,4 +1,4 @@
-"""Gathers the facts about one id: the daemon's word and what Redis shows. Writes nothing."""
+"""Look up an id in the daemon's ledger and in Redis. Read-only."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -9,7 +9,7 @@ from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.control_socket import RemoteError, ask
 from corral.cowboy.domain import kind_of, parse_turn_id, unpack_id
-from corral.cowboy.explain import collect_redis as evidence
+from corral.cowboy.explain import collect_redis
 from corral.cowboy.explain.facts import Evidence, Known, Seen
 from corral.cowboy.explain.rules import Explanation, explain
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
@@ -49,7 +49,7 @@ def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None
     if source is not None and source not in sources:
         raise UsageError(
             f"agent {agent} has no source {source!r}",
-            hint="of a source that was taken away, streams and turns stay: put it back to see them",
+            hint="a removed source keeps its streams and turns; add it again to inspect them",
         )
     if kind_of(name) == "message":
         turns = _turns_of_message(settings, agent, name, source)
@@ -169,7 +169,7 @@ def _evidence(
 
     async def look() -> Evidence:
         async with connected(endpoint) as wire:
-            return await evidence.gather(wire, source, entry, outbox_id)
+            return await collect_redis.gather(wire, source, entry, outbox_id)
 
     try:
         return asyncio.run(look())

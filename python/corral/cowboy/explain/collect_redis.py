@@ -1,4 +1,4 @@
-"""What Redis shows of one entry, read as the operator: the facts for `explain` and `resubmit`."""
+"""Read an entry's state from Redis, for `cowboy explain` and `cowboy resubmit`."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -17,7 +17,7 @@ DEAD_MAX: Final = 1_000  # dead letters, newest first
 async def gather(
     wire: Wire, source: SourceConfig, entry: str, outbox_id: str | None = None
 ) -> Evidence:
-    """All that the streams of one source show of an entry. Raises Unreachable.
+    """Read everything that a source's streams hold about an entry. Raises `Unreachable`.
 
     `outbox_id`: where the ledger says that the answer is, however long the outbox.
     """

@@ -1,4 +1,4 @@
-"""Facts about one entry: what Redis shows of it, and what the daemon's ledger knows. Pure."""
+"""The state of one inbox entry in Redis and in the ledger."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ Fields = Mapping[bytes, bytes]
 
 
 class Delivery(StrEnum):
-    """How far the reader of an outbox has come with one entry."""
+    """The progress of the outbox's reader with one entry."""
 
     NO_READER = "no_reader"
     UNREAD = "unread"
@@ -39,7 +39,7 @@ class Pending:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What Redis shows of an entry. None is "could not be read"; `refused` says why."""
+    """An entry's state in Redis. None means unreadable; `refused` has the errors."""
 
     present: bool | None = None
     last_id: str | None = None  # the newest id that the stream ever gave
@@ -53,7 +53,7 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """What the daemon says. `why_not` is set when it could not be asked."""
+    """An entry's state in the ledger. `why_not` is set if the daemon was unreachable."""
 
     why_not: str = ""
     turn: Mapping[str, Any] | None = None

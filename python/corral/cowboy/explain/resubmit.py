@@ -1,7 +1,6 @@
-"""Whether a message may be sent again, and as what. Pure: `cowboy resubmit` carries it out.
+"""Decide whether `cowboy resubmit` may send a message again, and build the new entry. No I/O.
 
-Sending again is the one act of the operator's procedure that can do harm, so everything that is
-not certain to be over is refused, each with its reason.
+Resubmitting can repeat side effects, so it is refused unless the turn is certainly over.
 """
 
 from collections.abc import Mapping
@@ -16,7 +15,7 @@ from corral.cowboy.explain.facts import Evidence, Known
 RECONCILED_MAX_BYTES: Final = 1_000
 _STILL: Final[Mapping[str, str]] = {
     "received": "it has not run yet and will: it waits in its channel",
-    "dispatched": "its run may still be going on",
+    "dispatched": "its run may still be in progress",
     "interrupted": "the policy of its source has not decided yet",
     "replying": "its answer is on the way to the outbox",
 }
@@ -57,13 +56,13 @@ def decide(entry: str, known: Known, evidence: Evidence, note: str, content: byt
     original = _content(evidence)
     if not reason and original is None and content is None:
         reason = "its content is gone from Redis and from the ledger"
-        hint = "give what its sender wrote with --content -"
+        hint = "pass the original text with --content -"
     elif not reason and None not in (original, content) and original != content:
         reason = "its own content is still there, and differs from yours"
         hint = "leave out --content, or use 'cowboy send' for another message"
     if reason:
         raise ResubmitRefusedError(
-            f"{entry} is not sent again: {reason}", hint=hint, ids={"entry": entry}
+            f"{entry} was not resubmitted: {reason}", hint=hint, ids={"entry": entry}
         )
     turn: Mapping[str, Any] = known.turn or {}
     return Again(
@@ -76,10 +75,10 @@ def decide(entry: str, known: Known, evidence: Evidence, note: str, content: byt
 
 
 def check_note(note: str) -> str:
-    """The operator's word on what became of the first run. Raises UsageError."""
+    """Validate the text of `--reconciled`. Raises `UsageError`."""
     if not note.strip() or not note.isprintable():
         raise UsageError(
-            "--reconciled needs a line of text", hint="say what you found that the first run did"
+            "--reconciled needs a line of text", hint="describe what the first run did"
         )
     if len(note.encode(errors="replace")) > RECONCILED_MAX_BYTES:
         raise UsageError(f"--reconciled has more than {RECONCILED_MAX_BYTES} bytes")
@@ -87,12 +86,12 @@ def check_note(note: str) -> str:
 
 
 def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
-    """Why not, and what to do instead; two empty texts when it may be sent again."""
+    """Return the reason to refuse and a hint, or two empty strings."""
     if known.why_not:
         return f"the daemon cannot be asked whether it runs ({known.why_not})", "start it first"
     if not known.verified:
-        why = known.unhealthy or "its source is not at work yet"
-        return f"this may not be the right ledger ({why})", "'cowboy doctor' tells more"
+        why = known.unhealthy or "its source is not ready yet"
+        return f"this may not be the right ledger ({why})", "'cowboy doctor' has details"
     turn, seen = known.turn, evidence.seen
     if seen.refused or seen.present is None:
         why = "; ".join(seen.refused) or "no answer"
@@ -100,7 +99,7 @@ def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
     if turn is None:
         return _without_turn(known, evidence)
     state, outcome = str(turn["state"]), str(turn["outcome"])
-    show = f"'cowboy explain' {turn['turn_id']} tells more"
+    show = f"'cowboy explain' {turn['turn_id']} has details"
     if turn["kind"] == "cancel":
         return "it is a request to cancel", "use 'cowboy turns cancel'"
     if state == "held":
@@ -111,10 +110,10 @@ def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
         return _STILL[state], show
     if evidence.resubmitted_as:
         again = evidence.resubmitted_as
-        return f"it was sent again already, as {again}", f"explain {again} instead"
+        return f"that was done already, as {again}", f"explain {again} instead"
     sent = next((n for n in known.notes if n["kind"] == "resubmitted"), None)
     if sent is not None:
-        return f"it was sent again already, {str(sent['detail']).partition(':')[0]}", show
+        return f"that was done already, {str(sent['detail']).partition(':')[0]}", show
     if turn.get("slot") == "reply" or any(queued.slot == "reply" for queued in seen.answers):
         return f"it has a reply ({outcome})", show
     if outcome == "outbox_refused" and (evidence.dead or {}).get(b"reply") is not None:
@@ -136,11 +135,11 @@ def _without_turn(known: Known, evidence: Evidence) -> tuple[str, str]:
     if seen.present:
         return (
             "it is in the inbox and this ledger has no turn of it: it could still run",
-            "'cowboy explain' says which; 'cowboy send' adds a message without its past",
+            "'cowboy explain' says which; 'cowboy send' adds an unrelated message",
         )
     return (
         "neither the ledger nor Redis knows of it",
-        "use 'cowboy send' with --sender and --channel, when its sender has said what it was",
+        "use 'cowboy send' with --sender and --channel, once the sender has repeated the message",
     )
 
 

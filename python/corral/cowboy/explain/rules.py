@@ -1,8 +1,8 @@
-"""What `cowboy explain` concludes about one entry. Pure: facts in, one sentence out.
+"""The verdicts of `cowboy explain`. No I/O.
 
-The facts are what Redis shows (`Seen`) and what the daemon's ledger knows (`Known`). The sentence
-says what is certain, what is not, and what to do. A queued answer is not a delivered one, and
-nobody but the world outside knows what an interrupted run did: both are said each time.
+From the state of Redis (`Seen`) and the ledger (`Known`), each rule derives what is certain, what
+is not, and the next step. A queued reply never counts as delivered, and the effects of an
+interrupted run always count as unknown.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -13,7 +13,7 @@ from corral.cowboy.domain import pack_id
 from corral.cowboy.explain.facts import Delivery, Known, Pending, Queued, Seen
 
 SIDE_EFFECTS: Final = (
-    "the agent's own session, which may go on with it",
+    "the agent's own session, which may still be working on it",
     "files that it may have written",
     "results of rebuilds and deployments",
     "messages, tickets and other actions that it was asked for",
@@ -25,7 +25,7 @@ _DELIVERY: Final[Mapping[Delivery, str]] = {
     Delivery.UNREAD: "which its reader has not read yet",
     Delivery.READ: "which its reader has read and not acknowledged",
     Delivery.ACKNOWLEDGED: "which its reader has acknowledged",
-    Delivery.TRIMMED: "which is trimmed since, as readers do after they acknowledged",
+    Delivery.TRIMMED: "which has been trimmed since (readers trim what they acknowledge)",
 }
 
 
@@ -55,7 +55,7 @@ def explain(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Expla
     return replace(told, uncertain=doubt, todo=_WHOSE)
 
 
-_WHOSE: Final = "settle whose ledger serves the stream first: 'cowboy doctor'"
+_WHOSE: Final = "first check which ledger owns the stream: 'cowboy doctor'"
 
 
 def _told_by_ledger(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
@@ -85,7 +85,7 @@ def _received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
         "waiting",
         f"it is in the ledger and {where}; nothing has run",
         "when its turn comes",
-        f"look at what its source waits for: {known.unhealthy}" if known.unhealthy
+        f"fix the source: {known.unhealthy}" if known.unhealthy
         else "wait, or look at the turns before it with 'cowboy turns list'",
     )  # fmt: skip
 
@@ -95,7 +95,7 @@ def _dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanatio
     if turn["started_at_ms"] is None:
         return Explanation(
             "starting",
-            "it is committed as handed over and has certainly not started",
+            "it is dispatched and has certainly not started",
             "when the runner takes it",
             f"repair the runner: {known.unhealthy}" if known.unhealthy else "wait a moment",
         )
@@ -150,7 +150,7 @@ def _held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
         )
     return Explanation(
         "held",
-        "its run was interrupted, its sender was told that an operator decides, and nothing runs",
+        "its run was interrupted; the sender was notified; nothing runs until an operator decides",
         "what the interrupted run did",
         f"find out, then 'cowboy turns release' or 'cowboy turns abandon' {turn['turn_id']}",
         SIDE_EFFECTS,
@@ -173,25 +173,25 @@ _MAY_HAVE_ACTED: Final = ("interrupted", "timeout", "exit_nonzero", "output_inva
                           "reply_lost")  # fmt: skip
 _WORDS: Final[Mapping[str, str]] = {
     "reply_lost": "the agent replied, a Redis rollback lost the reply, and a notice was sent",
-    "interrupted": "its run was interrupted, and its sender was told that the outcome is uncertain",
-    "timeout": "its run was stopped when its time was over, and its sender was told",
-    "exit_nonzero": "its program ended with an error, and its sender was told",
+    "interrupted": "its run was interrupted; the sender was notified that the outcome is uncertain",
+    "timeout": "its run timed out; the sender was notified",
+    "exit_nonzero": "its program ended with an error; the sender was notified",
     "output_invalid": "its program ended with output that could not be used",
-    "reply_too_large": "its answer was larger than allowed, and its sender was told",
-    "reply_blank": "the agent finished without a reply, and its sender was told",
-    "limit_exceeded": "the agent exceeded its memory or task limit, and its sender was told",
-    "agent_error": "the agent reported an error, and its sender was told",
+    "reply_too_large": "its answer was larger than allowed; the sender was notified",
+    "reply_blank": "the agent finished without a reply; the sender was notified",
+    "limit_exceeded": "the agent exceeded its memory or task limit; the sender was notified",
+    "agent_error": "the agent reported an error; the sender was notified",
     "approval_expired": "it answered a permission request that was closed, so nothing ran",
-    "start_failed": "its program could not be started, so nothing ran, and its sender was told",
-    "poisoned": "every one of its runs was interrupted, it was given up, and its sender was told",
-    "abandoned": "an operator ended it, and its sender was told",
-    "cancelled": "it was cancelled, and its sender was told",
+    "start_failed": "its program could not be started, so nothing ran; the sender was notified",
+    "poisoned": "every run was interrupted, so it was dead-lettered; the sender was notified",
+    "abandoned": "an operator ended it; the sender was notified",
+    "cancelled": "it was cancelled; the sender was notified",
     "payload_lost": "its content was removed before it was read, so nothing ran",
     "outbox_refused": "the outbox refused its answer, which is in its dead letter",
-    "empty": "it had no usable content, so nothing ran and nobody was told",
-    "cancel_applied": "it asked to cancel a turn, which is cancelled, and its sender was told",
-    "cancel_too_late": "it asked to cancel a turn that had ended before, and its sender was told",
-    "cancel_unknown": "it asked to cancel what the ledger does not have, and its sender was told",
+    "empty": "it had no usable content, so nothing ran and no notice was sent",
+    "cancel_applied": "it asked to cancel a turn, which is cancelled; the sender was notified",
+    "cancel_too_late": "it asked to cancel a turn that had ended before; the sender was notified",
+    "cancel_unknown": "it names a turn that the ledger does not have; the sender was notified",
 }
 
 
@@ -207,7 +207,7 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
             or queued.delivery is not Delivery.UNREAD else "when its reader takes it",
             _follow(queued),
         )  # fmt: skip
-    words = _WORDS.get(outcome, f"it ended without a run ({outcome}), and its sender was told")
+    words = _WORDS.get(outcome, f"it ended without a run ({outcome}); the sender was notified")
     dead = f"; a dead letter is kept as {turn['dead_id']}" if turn.get("dead_id") else ""
     if outcome not in _MAY_HAVE_ACTED:
         return Explanation(
@@ -274,7 +274,7 @@ def _of_note(known: Known, seen: Seen) -> Explanation | None:
     if "duplicate" in kinds:
         return Explanation(
             "duplicate",
-            "it said the same under the same message_id as an earlier entry, so it was "
+            "it has the same content and message_id as an earlier entry, so it was "
             "acknowledged and never started",
             NOTHING,
             "explain the earlier one: 'cowboy explain' takes its message_id",
@@ -282,7 +282,7 @@ def _of_note(known: Known, seen: Seen) -> Explanation | None:
     if "passed_over" in kinds and not (seen.present or seen.pending or seen.answers):
         return Explanation(
             "passed_over",
-            "the group was set past it, or another consumer took it, and it is trimmed since",
+            "the group was set past it, or another consumer took it, and it has been trimmed since",
             "whether another consumer started it",
             "look for its effects; if there are none, ask its sender to send it again",
             SIDE_EFFECTS,
@@ -290,7 +290,7 @@ def _of_note(known: Known, seen: Seen) -> Explanation | None:
     if ("trimmed" in kinds or "deleted" in kinds) and not seen.present:
         return Explanation(
             "trimmed",
-            "it was removed from the stream before it was read, nothing ran and nobody was told",
+            "it was removed from the stream before it was read, nothing ran and no notice was sent",
             "who removed it, and what it said",
             "ask its sender to send it again; look for who trims or deletes in that stream",
         )
@@ -303,16 +303,16 @@ def _without_turn(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) ->
             "unknown",
             "the ledger has no turn of it",
             f"everything else: Redis could not be read ({'; '.join(seen.refused) or 'no answer'})",
-            "repair the way to Redis ('cowboy doctor') and ask again",
+            "fix the Redis connection ('cowboy doctor') and retry",
         )
     if seen.pending is not None:
         return _read_not_recorded(seen.pending, known, reclaim_idle_ms)
     if seen.present and _above(entry, seen.last_delivered):
         return Explanation(
             "never_read",
-            "it is in the inbox and nobody has read it, so nothing ran",
+            "it is in the inbox and it has not been read, so nothing ran",
             "when it will be read",
-            f"its source does not read: {known.unhealthy}" if known.unhealthy
+            f"fix the source: {known.unhealthy}" if known.unhealthy
             else "wait; if it stays, 'cowboy status' shows what fills the backlog",
         )  # fmt: skip
     if seen.present:
@@ -336,7 +336,7 @@ def _read_not_recorded(pending: Pending, known: Known, reclaim_idle_ms: int) -> 
         f"it was read {waited} (delivered {times(pending.deliveries)}), is not acknowledged, and "
         "the ledger has no turn of it, so this ledger started nothing",
         "whether another consumer or a former ledger started it",
-        f"its source does not work: {known.unhealthy}" if known.unhealthy
+        f"fix the source: {known.unhealthy}" if known.unhealthy
         else f"wait: {again}; never send it again while it is pending",
     )  # fmt: skip
 
@@ -347,7 +347,7 @@ def _gone(entry: str, seen: Seen) -> Explanation:
         return Explanation(
             "answered",
             f"the outbox has {last.outbox_id} ({last.outcome}) for it, {_DELIVERY[last.delivery]}, "
-            "and the ledger has forgotten the turn",
+            "and the turn was purged from the ledger",
             "whether the platform behind the reader showed it",
             _follow(last),
         )
@@ -381,11 +381,11 @@ def _above(entry: str, other: str | None) -> bool:
 
 
 def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
-    start = f"start the daemon ({known.why_not}) and ask again before anything else"
+    start = f"start the daemon ({known.why_not}) and retry before anything else"
     ledger = "what the ledger knows: whether it started, and what it will answer"
     if seen.present is None:
-        why = "; ".join(seen.refused).rstrip(".") or "no way to Redis is set up"
-        todo = "repair both ('cowboy doctor' helps), and ask again before anything else"
+        why = "; ".join(seen.refused).rstrip(".") or "no Redis connection is configured"
+        todo = "repair both ('cowboy doctor' helps), and retry before anything else"
         return Explanation("unknown", NOTHING, f"everything: {known.why_not}, and {why}", todo)
     if seen.answers:
         last = seen.answers[-1]
@@ -414,7 +414,7 @@ def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> 
     if _above(entry, seen.last_delivered):
         return Explanation(
             "never_read",
-            "it is in the inbox and nobody has read it, so nothing ran",
+            "it is in the inbox and it has not been read, so nothing ran",
             NOTHING,
             start,
         )

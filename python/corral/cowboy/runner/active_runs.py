@@ -1,7 +1,7 @@
-"""The runs of this runner process, and what each request of the daemon does to them.
+"""The table of this runner's runs, and the handlers of the daemon's requests.
 
-One entry per turn: two attempts of a turn never live at one time. An entry stays, its result with
-it, until the daemon says ``forget`` (or prepares a later attempt, which says as much).
+There is one entry per turn. It keeps its result until the daemon sends ``forget`` or prepares a
+later attempt.
 """
 
 from collections.abc import Callable, Mapping
@@ -58,7 +58,7 @@ class _Entry:
 
     @property
     def told(self) -> RunResult | None:
-        """The result that the daemon may know: not that of a run which our own stop ended."""
+        """The result to report. A run ended by the runner's shutdown has none."""
         return None if self.run.stopped else self.run.result
 
     @property
@@ -123,7 +123,7 @@ class RunBook:
                 self._forget(turn, attempt)
 
     def stop(self) -> None:
-        """Answers no prepare and kills what runs. What became of it is left unknown."""
+        """Ignore further prepares and kill all runs. Their outcomes stay unknown."""
         self._stopping = True
         for entry in list(self._entries.values()):
             if not entry.over:
@@ -210,8 +210,7 @@ class RunBook:
             entry.run.end(Cause.KILL, reason)
 
     def _awake(self, turn: str, attempt: int) -> _Entry | None:
-        """A run in place of one that a dead runner may have woken a session with: its answer came
-        while no runner was there, and somebody must withdraw the wake."""
+        """Create a run only to withdraw a wake that a dead runner may have sent."""
         if turn in self._entries:
             return None
         try:

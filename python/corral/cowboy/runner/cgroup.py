@@ -1,4 +1,4 @@
-"""A cgroup of its own for each run, where the machine lets us (cgroup v2, delegated).
+"""Per-run cgroups (delegated cgroup v2), and the counters of the unit's resource limits.
 
 A run's cgroup is a child of the runner's own. No controller is enabled in it, so the rule that
 inner cgroups hold no processes does not apply and the runner stays where it is.

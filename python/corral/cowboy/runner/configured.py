@@ -1,4 +1,4 @@
-"""From `sources.json` to what the runner runs. Nothing else of the runner knows that file."""
+"""Convert `sources.json` into the runner's plans."""
 
 from collections.abc import Mapping
 

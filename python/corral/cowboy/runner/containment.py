@@ -1,7 +1,7 @@
-"""What holds a run together: a cgroup of its own, or session, group, token and ancestry.
+"""Kill all processes of a run: by cgroup, or by session, process group, token and ancestry.
 
-A kill may come at any time and any number of times. `Containment.prove_gone` is asked after the
-leader has ended; the leader is reaped only after it returned.
+`kill` may be called at any time. `prove_gone` is called after the leader has exited, and the leader
+is reaped only after it returns.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ _log = logs.get("cowboy.runner")
 
 
 class Containment(Protocol):
-    """Of one run, from the fork of its leader until that is reaped."""
+    """Tracks one run's processes from the fork until its leader is reaped."""
 
     @property
     def group(self) -> str:

@@ -1,7 +1,7 @@
-"""What runs may inherit of the runner's environment, where that is the agent's own. Pure.
+"""Filter the runner's environment for its runs (the setting `runs_inherit`).
 
-A unit of systemd is such a place: its PATH, environment files and credentials are for the runs.
-What configures the runner itself, and what systemd says to the service, is nobody else's.
+A unit's PATH, environment files and credentials are meant for the runs. The runner's own settings
+and systemd's service variables are not.
 """
 
 from collections.abc import Mapping

@@ -1,8 +1,8 @@
 """`cowboy runner AGENT`: the process that starts an agent's runs and outlives the daemon.
 
-One thread only, and no executor: it forks (see `spawn`). It listens after every run of an earlier
-runner process is proven gone. On SIGTERM it takes no more runs, kills those there are, gives the
-daemon a moment to commit results it has, and ends; the killed runs are interrupted.
+It forks, so it must have one thread and no executor. It listens only after the previous runner's
+processes are gone. On SIGTERM it kills its runs, waits briefly for the daemon to commit held
+results, and exits.
 """
 
 import asyncio
@@ -19,13 +19,12 @@ from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.cowboy.runner import cgroup as cgroups
 from corral.cowboy.runner import processes, protocol
-from corral.cowboy.runner import server as transport
 from corral.cowboy.runner.active_runs import RunBook
 from corral.cowboy.runner.cgroup import CgroupRoot
 from corral.cowboy.runner.plan import Plan
 from corral.cowboy.runner.protocol import Welcome
 from corral.cowboy.runner.recovery import recover
-from corral.cowboy.runner.server import RunnerServer
+from corral.cowboy.runner.server import RunnerServer, lock
 from corral.cowboy.runner.starter import Starter
 from corral.cowboy.runner.store import RecordStore
 
@@ -62,7 +61,7 @@ def main(options: RunnerOptions) -> int:
     sockets.check_path(options.socket, "runtime_dir")
     store = RecordStore(options.runs)
     store.open()
-    lock_fd = transport.lock(options.socket.with_name("runner.lock"))
+    lock_fd = lock(options.socket.with_name("runner.lock"))
     try:
         processes.adopt_orphans()
         return asyncio.run(_Runner(options, store).serve())

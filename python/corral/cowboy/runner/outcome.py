@@ -1,4 +1,4 @@
-"""How a run's end and its output become a result. Pure."""
+"""Derive a run's result from its exit status and output. No I/O."""
 
 import json
 from collections.abc import Callable, Sequence

@@ -1,6 +1,4 @@
-"""What a source runs: a program, its environment, its limits (`configured` makes it). Pure.
-A run gets of the runner's own environment only what its plan holds (see `inherited`).
-"""
+"""Per-source plans (command, environment, limits) and the environment of a run. No I/O."""
 
 import os
 import uuid

@@ -1,4 +1,4 @@
-"""Processes as /proc shows them. A process is named by pid and start time, never by pid alone."""
+"""Read and kill processes through /proc, identified by pid and start time."""
 
 import contextlib
 import ctypes

@@ -1,4 +1,4 @@
-"""The runner's protocol and the meaning of a run's end. Pure: no I/O.
+"""The messages between daemon and runner, and their encoding. No I/O.
 
 Daemon and runner speak JSON lines over a Unix socket; bytes travel as base64. A frame, its newline
 included, has at most ``FRAME_MAX_BYTES`` bytes.
@@ -44,7 +44,7 @@ class RunPhase(StrEnum):
 
 
 class RunOutcome(StrEnum):
-    """What a finished run came to. The first three carry a reply."""
+    """The outcome of a finished run. The first three carry a reply."""
 
     COMPLETED = "completed"
     INPUT_REQUIRED = "input_required"

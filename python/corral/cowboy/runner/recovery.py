@@ -1,7 +1,7 @@
-"""Ends what an earlier runner process left behind, before this one listens.
+"""Kill the processes that a previous runner left behind.
 
-Here a leader may be long reaped and its number given to a stranger, so numbers count only while
-something proves that they are still the run's: the leader itself, or a member with the token.
+A recorded pid may have been reused. A session or process group is therefore killed only if it still
+contains the original leader or a process with the run's token.
 """
 
 import asyncio

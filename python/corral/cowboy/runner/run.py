@@ -1,4 +1,4 @@
-"""One run from its barrier to its proven end. Its reply is held in memory only."""
+"""Exec and echo runs, from the start barrier to the result."""
 
 import array
 import asyncio

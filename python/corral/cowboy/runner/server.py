@@ -1,7 +1,7 @@
-"""The runner's socket: who may connect, and which connection is the live one.
+"""The runner's Unix socket: peer checks and connection fencing.
 
-One daemon is served at a time. A valid ``hello`` makes its connection the live one and closes all
-earlier ones; what they had sent and was not read yet is dropped.
+One daemon is served at a time. A valid ``hello`` closes all earlier connections and discards their
+unread input.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from typing import cast
 
 from corral.core import logs, sockets
 from corral.core.errors import UnavailableError
-from corral.cowboy.runner import protocol as domain
+from corral.cowboy.runner import protocol
 from corral.cowboy.runner.active_runs import BookRequest
 from corral.cowboy.runner.frames import FrameError, FrameSplitter
 from corral.cowboy.runner.protocol import Event, Hello, Rejected, Welcome
@@ -108,7 +108,7 @@ class RunnerServer:
 class _Connection(asyncio.Protocol):
     def __init__(self, server: RunnerServer) -> None:
         self._server = server
-        self._frames = FrameSplitter(domain.FRAME_MAX_BYTES)
+        self._frames = FrameSplitter(protocol.FRAME_MAX_BYTES)
         self._transport: asyncio.Transport | None = None
         self._open = False
         self._greeted = False
@@ -129,7 +129,7 @@ class _Connection(asyncio.Protocol):
             for line in self._frames.feed(data):
                 if not self._open:  # fenced, or rejected
                     return
-                self._received(domain.decode_request(line))
+                self._received(protocol.decode_request(line))
         except FrameError as error:
             if self._open:
                 _log.error("frame_invalid", error=str(error))
@@ -142,7 +142,7 @@ class _Connection(asyncio.Protocol):
     def send(self, event: Event) -> None:
         if not self._open or self._transport is None:
             return
-        self._transport.write(domain.encode_event(event))
+        self._transport.write(protocol.encode_event(event))
         if self._transport.get_write_buffer_size() > SEND_BUFFER_MAX_BYTES:
             _log.error("daemon_not_reading", buffered_bytes=SEND_BUFFER_MAX_BYTES)
             self.abort()
@@ -152,18 +152,18 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _received(self, request: domain.Request) -> None:
+    def _received(self, request: protocol.Request) -> None:
         match request:
-            case Hello(protocol, agent, ledger):
-                self._hello(protocol, agent, ledger)
+            case Hello(version, agent, ledger):
+                self._hello(version, agent, ledger)
             case _ if self._greeted and self._server.handle is not None:
                 self._server.handle(request)
             case _:
                 raise FrameError("op: a connection begins with a hello")
 
-    def _hello(self, protocol: int, agent: str, ledger: str) -> None:
-        if protocol != domain.PROTOCOL_VERSION:
-            self._reject(f"protocol {protocol} is not spoken, {domain.PROTOCOL_VERSION} is")
+    def _hello(self, version: int, agent: str, ledger: str) -> None:
+        if version != protocol.PROTOCOL_VERSION:
+            self._reject(f"protocol {version} is not spoken, {protocol.PROTOCOL_VERSION} is")
         elif agent != self._server.agent:
             self._reject(f"this runner serves {self._server.agent!r}, not {agent!r}")
         else:

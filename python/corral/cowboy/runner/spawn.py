@@ -1,4 +1,4 @@
-"""Starts a run up to its barrier: fork, wait for one byte, then execute the program.
+"""Fork a child that waits for one byte, the start barrier, before it executes the program.
 
 The child closes every descriptor but its own before it waits, so nobody but the runner holds the
 write end of a barrier: a dead runner is end of file, and the child exits having executed nothing.

@@ -1,4 +1,4 @@
-"""Makes a prepared run of a request: its program waits at the barrier and its record is written."""
+"""Prepare the right kind of run for a request, and write its record."""
 
 import asyncio
 import secrets
@@ -38,7 +38,7 @@ _log = logs.get("cowboy.runner")
 
 
 def source_of(turn: str) -> str:
-    """A turn's id is `<agent>.<source>.…`; empty for what is none."""
+    """Return the source in a turn id (`<agent>.<source>.…`), or an empty string."""
     _, _, rest = turn.partition(".")
     return rest.partition(".")[0]
 
@@ -127,7 +127,7 @@ class Starter:
             raise RefusedError(f"metadata_invalid: {error}") from error
 
     def awake(self, turn: str, attempt: int, on_over: Callable[[], None]) -> Started | None:
-        """A run that is for ending only: that withdraws the wake of this attempt, if there is one.
+        """Create a run whose only purpose is to withdraw this attempt's wake.
 
         None when the turn's source wakes no session. Raises `OSError` as `start` does.
         """

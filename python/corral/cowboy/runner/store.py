@@ -1,4 +1,4 @@
-"""Records of runs on disk, so that the next runner process can end what this one started.
+"""On-disk records of runs, from which the next runner finds processes to kill.
 
 One JSON file per run in ``runs/``, replaced atomically. Nothing is flushed to the disk: a record
 must outlive this process, not the machine. After another boot no run is left, and the boot id in
@@ -52,7 +52,7 @@ class RecordStore:
         self._directory = directory
 
     def open(self) -> None:
-        """Creates the directory, and drops records that were never answered for."""
+        """Create the directory and delete half-written records."""
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
             for left in self._directory.glob(f"*{_TEMPORARY}"):

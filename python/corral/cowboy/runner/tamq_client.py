@@ -15,10 +15,7 @@ PAGES_MAX: Final = 64
 
 
 class AskError(Exception):
-    """TAMQ refused, or did not answer. Its text is a code of the protocol, never content.
-
-    ``doubtful``: what was asked may have been done.
-    """
+    """TAMQ refused or did not respond. If ``doubtful``, the request may have taken effect."""
 
     def __init__(self, code: str, *, retryable: bool, doubtful: bool = False) -> None:
         super().__init__(code)
@@ -28,7 +25,7 @@ class AskError(Exception):
 
 
 async def ask(socket: str, fields: Mapping[str, object]) -> dict[str, Any]:
-    """The answer's fields. Raises `AskError`."""
+    """Send a request and return the response. Raises `AskError`."""
     try:
         return await AsyncClient(Path(socket), ASK_TIMEOUT_S).request(fields)
     except TamqError as error:

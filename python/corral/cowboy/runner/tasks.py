@@ -1,4 +1,4 @@
-"""Background tasks whose failure is seen."""
+"""Report exceptions of background tasks immediately."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""Proves that nothing of a run is left, where it has no cgroup of its own.
+"""Verify that all processes of a run are gone, on hosts without delegated cgroups.
 
 A process belongs to a run when one of these names the run, or does so for one of its ancestors:
 its session, its process group, the token in the environment it was started with. The runner adopts

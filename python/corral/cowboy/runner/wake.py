@@ -135,7 +135,7 @@ class TamqRun:
             await self._pause(pause_s)
 
     async def _step(self) -> tuple[RunResult | None, float]:
-        """The wake is sent, or looked at: its end, if that is it, and the pause until the next."""
+        """Send or poll the wake. Returns the result, if any, and the delay until the next step."""
         try:
             if self._message is None:
                 await self._send()
@@ -172,7 +172,7 @@ class TamqRun:
         )
 
     async def _look(self, message: str) -> RunResult | None:
-        """What became of the wake; a result when nobody can answer any more."""
+        """Poll the wake. Returns a result once no session can reply."""
         receipt = await ask(self._plan.socket, {"op": "message", "message_id": message})
         if not perhaps_shown(receipt):
             if receipt["state"] == "failed":
@@ -188,7 +188,7 @@ class TamqRun:
         return _without_reply(RunOutcome.SESSION_ENDED, "the session ended")
 
     def _refused(self, error: AskError) -> RunResult | None:
-        """The end, when it is certain that there is no wake and that there will be none."""
+        """Return a result only if the wake certainly was not and will not be admitted."""
         # After a conflict there is a wake of this key, with words of before a change.
         self._doubtful = self._doubtful or error.doubtful or error.code == "idempotency_conflict"
         if error.retryable or error.code in _PASSING or self._message or self._doubtful:
@@ -197,10 +197,7 @@ class TamqRun:
         return _without_reply(RunOutcome.START_FAILED, f"tamq refused: {error.code}")
 
     async def _withdraw(self) -> bool:
-        """Now what was not shown yet never is. Whether it certainly was shown to no session.
-
-        In vain when TAMQ is not there for too long.
-        """
+        """Withdraw the wake, retrying briefly. True if it was certainly never shown."""
         until_s = mono_s() + WITHDRAW_MAX_S
         pauses = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
         while self._message is not None or self._doubtful:
@@ -230,7 +227,7 @@ class TamqRun:
 
 
 def perhaps_shown(receipt: Mapping[str, Any]) -> bool:
-    """False when no session was certainly shown the message."""
+    """False only if it is certain that no session was shown the message."""
     attempts = receipt.get("attempts") or []
     return receipt["state"] in _SHOWN or any(
         one.get("reason") not in _NOT_WRITTEN for one in attempts
@@ -238,15 +235,12 @@ def perhaps_shown(receipt: Mapping[str, Any]) -> bool:
 
 
 def key_of(request: PrepareRequest) -> str:
-    """What makes a wake the same wake, whoever sends it again."""
+    """Return the wake's idempotency key."""
     return f"{request.turn}#{request.attempt}"
 
 
 def wake_of(plan: TamqPlan, request: PrepareRequest) -> dict[str, object]:
-    """The send of a turn's wake: the same for the same turn and attempt, whenever it is made.
-
-    Content that is no text becomes one with marks in the place of what is none.
-    """
+    """Build the deterministic `send` request. Invalid UTF-8 and NUL become U+FFFD."""
     return {
         "op": "send",
         "client_id": CLIENT_ID,

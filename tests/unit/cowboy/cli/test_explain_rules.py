@@ -57,7 +57,7 @@ SITUATIONS = {
     ),
     "never read": (
         (UNREAD, Known()),
-        ("never_read", "nobody has read it, so nothing ran", "when it will be read", "wait"),
+        ("never_read", "it has not been read, so nothing ran", "when it will be read", "wait"),
     ),
     "never read, and its source does not work": (
         (UNREAD, Known(unhealthy="Redis did not answer in time")),
@@ -65,7 +65,7 @@ SITUATIONS = {
     ),
     "no group at all": (
         (replace(PRESENT, last_delivered=None), Known()),
-        ("never_read", "nobody has read it", "when", "wait"),
+        ("never_read", "it has not been read", "when", "wait"),
     ),
     "trimmed before it was read": (
         (ABSENT, Known(notes=(note("trimmed"),))),
@@ -121,7 +121,7 @@ SITUATIONS = {
     ),
     "timeout": (
         (answered("timeout", "notice"), known("done", "timeout")),
-        ("noticed", "its time was over", "what its run did", "resubmit"),
+        ("noticed", "timed out", "what its run did", "resubmit"),
     ),
     "cancelled before it ran": (
         (answered("cancelled", "notice"), known("cancelled", "cancelled", starts=0)),
@@ -177,7 +177,12 @@ SITUATIONS = {
     ),
     "another ledger's turn": (
         (ABSENT, replace(known("done", "interrupted"), verified=False, unhealthy="of ledger b")),
-        ("interrupted", "its sender was told", "the right ledger (of ledger b)", "cowboy doctor"),
+        (
+            "interrupted",
+            "the sender was notified",
+            "the right ledger (of ledger b)",
+            "cowboy doctor",
+        ),
     ),
     "the daemon is down, an answer is there": (
         (answered(), DOWN),

@@ -36,7 +36,7 @@ REFUSED = {
         "may not be the right ledger (served by ledger b)",
     ),
     "waiting": (known("received"), evidence(), "has not run yet"),
-    "running": (known("dispatched"), evidence(), "may still be going on"),
+    "running": (known("dispatched"), evidence(), "may still be in progress"),
     "interrupted, undecided": (known("interrupted"), evidence(), "not decided yet"),
     "replying": (known("replying", "completed"), evidence(), "on the way to the outbox"),
     "held": (known("held", "held"), evidence(), "held and could still run"),
@@ -70,7 +70,7 @@ REFUSED = {
 @pytest.mark.parametrize("name", REFUSED)
 def test_refused(name: str) -> None:
     facts, found, words = REFUSED[name]
-    with pytest.raises(ResubmitRefusedError, match="is not sent again") as caught:
+    with pytest.raises(ResubmitRefusedError, match="was not resubmitted") as caught:
         decide(ENTRY, facts, found, NOTE, None)
     assert words in caught.value.message.replace("\n", " ")
     assert caught.value.hint

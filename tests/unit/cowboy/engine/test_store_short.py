@@ -106,7 +106,8 @@ def values(of: Turn) -> dict[str, Any]:
 
 
 def test_the_table_of_other_values_has_every_field() -> None:
-    assert set(OTHERWISE) | FIXED == set(FIELDS)
+    in_turn_extras = {"approval", "attachments", "reply_fields"}
+    assert set(OTHERWISE) | FIXED | in_turn_extras == set(FIELDS)
 
 
 def test_the_common_turn_is_written_by_the_short_statement(
