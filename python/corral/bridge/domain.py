@@ -1,4 +1,4 @@
-"""What the bridge decides about jobs and controls. Pure: no I/O.
+"""States, reasons and limits of jobs and controls. No I/O.
 
 | state | goes to |
 | --- | --- |
@@ -12,11 +12,10 @@
 | `ambiguous` | |
 | `dead` | |
 
-A job is `pending` from admission on. `a2a_prepared` is committed before the agent is called; from
-then on a call may be on its way, until `never_left(n)` says of attempt n that it never was. However
-a job ends, the room is told: it passes `reply_pending`, which holds the intended end. The last four
-are terminal: their content is cleared in the same transaction. (`pending` to `denied` at once is
-the denial at admission, told by a notice of its own.)
+`a2a_prepared` is committed before the agent is called. From then on the message is possibly sent,
+until `never_left(n)` records that attempt n was not. `reply_pending` holds the intended terminal
+state until the room has its reply or notice. Reaching a terminal state clears the job's content.
+A job denied at admission goes straight to `denied` and gets its notice separately.
 
 | control | goes to |
 | --- | --- |
@@ -27,7 +26,7 @@ the denial at admission, told by a notice of its own.)
 | `denied` | |
 | `dead` | |
 
-A control is `pending` again only once its call is proven not to have left.
+A control is `pending` again only once its call is known not to have been sent.
 """
 
 import random
@@ -124,7 +123,7 @@ CONTROL_TERMINAL: Final = frozenset(
 
 
 class Reason(StrEnum):
-    """Why a job ended as it did: stable words, each with a generic text for the room."""
+    """Why a job ended. Each value is stable and has a notice for the room."""
 
     ANSWERED = "answered"
     TASK_FAILED = "task_failed"

@@ -1,4 +1,4 @@
-"""What an operator of the bridge may see go wrong."""
+"""Errors of the bridge."""
 
 from typing import ClassVar
 
@@ -12,13 +12,13 @@ class BridgeError(CorralError):
 
 
 class LedgerError(StorageError, BridgeError):
-    """The database refused or did not answer: what was asked may or may not be committed."""
+    """A database request failed. A write may or may not have been committed."""
 
     code: ClassVar[str] = "ledger_unavailable"
 
 
 class PooledError(ConfigError, BridgeError):
-    """The database is behind a pooler of transactions, and the settings say that it is not."""
+    """The database is behind a transaction pooler, but `database_pooled` is not set."""
 
     code: ClassVar[str] = "database_pooled"
 

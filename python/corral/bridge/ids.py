@@ -1,7 +1,7 @@
-"""The deterministic ids of the bridge: what is done again after a kill has the id it had before.
+"""Deterministic ids, so that work repeated after a kill keeps its id.
 
-Every id is a SHA-256 over a versioned tag and length-delimited fields (`corral.core.ids`). A tag
-ends in its version: a change of the fields needs a new tag, since stored ids keep their meaning.
+Each id is a SHA-256 over a versioned tag and length-delimited fields (`corral.core.ids`).
+Changing the fields needs a new tag, because stored ids must keep their meaning.
 """
 
 import functools
@@ -11,7 +11,7 @@ from corral.core.ids import digest, hex_id
 
 
 class Stage(StrEnum):
-    """What a Matrix event of ours is to its job: part of its transaction id."""
+    """The role of a Matrix event in its job; part of the transaction id."""
 
     PRIMARY = "primary"  # the direct reply, or the placeholder
     EDIT = "edit"  # of the placeholder, into the result
@@ -28,7 +28,7 @@ def job(event_id: str, ghost: str) -> str:
 
 @functools.lru_cache(maxsize=1_024)  # one transaction asks for each of its mentions three times
 def seen(event_id: str, ghost: str) -> bytes:
-    """What is remembered of a mention for ever (32 bytes)."""
+    """The deduplication key of a mention, kept permanently (32 bytes)."""
     return digest("corral.bridge.seen/1", event_id, ghost)
 
 
@@ -71,7 +71,7 @@ def control_message(control_id: str) -> str:
 
 
 def fingerprint(kind: str, source_event: str, sender: str, generation: int, text: str) -> bytes:
-    """What an intake control was when it came, kept when its text is scrubbed (32 bytes)."""
+    """A digest of a control as received, kept after its text is cleared (32 bytes)."""
     return digest(
         "corral.bridge.fingerprint/1", kind, source_event, sender, str(generation), _utf8(text)
     )

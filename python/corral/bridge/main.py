@@ -1,9 +1,4 @@
-"""The program `a2a-bridge`: the service, and what an operator asks of it.
-
-Exit codes: 0 done, 1 `doctor` found a fault, 64 usage, 65 not in this state, 66 not found,
-69 unavailable, 70 internal, 74 storage,
-78 configuration, 130 interrupted.
-"""
+"""Command line of `a2a-bridge`. docs/reference/bridge.md lists the exit codes."""
 
 import sys
 from typing import ClassVar
@@ -28,7 +23,7 @@ class BridgeGroup(ProgramGroup):
 )
 @click.version_option(__version__, prog_name="a2a-bridge")
 def cli() -> None:
-    """Mentions in Matrix rooms become tasks of A2A agents, through a durable ledger.
+    """Connect Matrix rooms to A2A agents through a durable ledger.
 
     Settings come from the environment (BRIDGE_...) and from the file that BRIDGE_CONFIG names.
     """
@@ -37,7 +32,7 @@ def cli() -> None:
 @cli.command()
 @log_level_option
 def run(log_level: str) -> None:
-    """Run the bridge, until SIGTERM; then drain.
+    """Run the bridge until SIGTERM.
 
     \b
     Example:
@@ -64,7 +59,9 @@ def run(log_level: str) -> None:
 @json_option
 @click.pass_obj
 def check_config(output: Output) -> None:
-    """Check the settings as 'a2a-bridge run' would read them. Exit status 78 when they are wrong.
+    """Validate the settings.
+
+    Exits with status 78 if they are invalid.
 
     \b
     Example:
@@ -80,12 +77,14 @@ def check_config(output: Output) -> None:
     registration.document(registration.of(settings))
     HttpAgents(service.agent_targets(settings))
     agents = sorted(settings.agents)
-    output.show({"ok": True, "agents": agents}, f"the settings are right; agents: {agents}")
+    output.show({"ok": True, "agents": agents}, f"the settings are valid; agents: {agents}")
 
 
 @cli.command("registration")
 def show_registration() -> None:
-    """Print the registration for the homeserver. It holds both tokens: keep it private.
+    """Print the registration for the homeserver.
+
+    It holds both tokens: keep it private.
 
     \b
     Example:
@@ -99,14 +98,14 @@ def show_registration() -> None:
 
 
 @cli.command()
-@click.option("--room", "rooms", multiple=True, metavar="ROOM", help="Look at this room, too.")
+@click.option("--room", "rooms", multiple=True, metavar="ROOM", help="Also check this room.")
 @json_option
 @click.pass_obj
 def doctor(output: Output, rooms: tuple[str, ...]) -> int:
-    """Check settings, database, worker, queue, homeserver, rooms and agents.
+    """Diagnose problems.
 
-    Exit status 1 when something is wrong; each line says what to do. Nothing is changed, but
-    that an agent's user without an account gets one, as at every start.
+    Checks the database, workers, queue, access, homeserver, rooms and agents. Exits with status
+    1 on a fault. Its only change is to create missing ghost accounts.
 
     \b
     Example:

@@ -1,10 +1,8 @@
-"""The seams of the bridge: what the ledger's side asks of A2A and of Matrix.
+"""Interfaces from the worker to A2A and Matrix. Intake's types are in `incoming`.
 
-The seam of the intake is in `corral.bridge.incoming`.
-
-Implementations answer with one of the listed types and raise nothing but `asyncio.CancelledError`
-(another exception is a fault of the program). `code` is a stable, content-free word for evidence
-and metrics. Times are seconds unless the name says otherwise.
+Implementations return one of the listed types and raise only `asyncio.CancelledError`; any other
+exception is an internal error. `code` is a stable word without message content. Times are in
+seconds unless the name says otherwise.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -309,9 +307,9 @@ class Place:
 
 
 class Contents(Protocol):
-    """Pure: the `m.room.message` contents of what the bridge says. `our_id` travels in each.
+    """Builds `m.room.message` contents, each carrying `our_id`.
 
-    What comes in several parts is the same parts every time: they are sent under ids that count.
+    The same text must always give the same parts, because their transaction ids are numbered.
     """
 
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:

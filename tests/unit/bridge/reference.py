@@ -3,6 +3,7 @@
 `python -m tests.unit.bridge.reference` writes them; `test_reference.py` compares them.
 """
 
+import json
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -38,29 +39,31 @@ def _default(field: FieldInfo) -> str:
     value: Any = field.default
     if value is PydanticUndefined:
         return "required"
+    if value and isinstance(value, tuple):
+        value = json.dumps(value)
     return "" if value in {None, ()} else f"`{value}`"
 
 
 # Whose name and unit say it all.
 PLAIN = {
     "appservice_id": "As in the registration.",
-    "listen_port": "There.",
+    "listen_port": "Port to listen on.",
     "control_capacity_per_job": "Questions, answers, cancellations, posts of one job.",
-    "max_task_progress_posts": "Of one job, in the placeholder's thread.",
-    "claim_interval_s": "Only the fallback: a new job wakes the worker.",
-    "lease_s": "How long a worker has a job without renewing; it renews every third of it.",
-    "retry_initial_s": "The first pause after a failure.",
-    "retry_max_s": "The longest one.",
-    "task_timeout_s": "From the first call on; paused while input is awaited.",
-    "input_wait_timeout_s": "For the answer to an agent's question.",
-    "reconcile_timeout_s": "For finding a lost call, or sending it again.",
-    "shutdown_timeout_s": "For what is in work when the bridge is stopped.",
-    "tombstone_retention_h": "Of delivered and denied jobs, without content.",
-    "transaction_max_bytes": "Of one delivery of the homeserver.",
-    "sender_burst": "At once.",
-    "room_burst": "At once.",
+    "max_task_progress_posts": "Progress messages per job.",
+    "claim_interval_s": "Fallback poll interval; a new job wakes the worker at once.",
+    "lease_s": "Lease on a job, renewed every third of this time.",
+    "retry_initial_s": "First backoff delay.",
+    "retry_max_s": "Longest backoff delay.",
+    "task_timeout_s": "Task timeout, paused while a question is open.",
+    "input_wait_timeout_s": "Time to answer an agent's question.",
+    "reconcile_timeout_s": "Time to find or resend a lost call.",
+    "shutdown_timeout_s": "Time for running jobs to finish at shutdown.",
+    "tombstone_retention_h": "Retention of delivered and denied jobs.",
+    "transaction_max_bytes": "Largest transaction from the homeserver.",
+    "sender_burst": "Requests that one user may send at once.",
+    "room_burst": "Requests that one room may send at once.",
     "agents": "See below.",
-    "request_timeout_s": "Of one HTTP call; unset: the bridge's.",
+    "request_timeout_s": "HTTP timeout. Unset: the bridge's.",
 }
 
 

@@ -16,6 +16,8 @@ PILL = f'<a href="https://matrix.to/#/{SCOUT}">'
 SIZE = 7_500  # characters; eight times that is what an event can hold
 HOSTILE = {
     "dots": "a.",
+    "markdown links": "[a](",
+    "code": "`` `",
     "letters": "a",
     "base64": "QUJ+DE/x-y.",
     "names": "@scout ",
@@ -108,3 +110,40 @@ def test_an_address_in_front_is_no_part_of_the_text(address: str) -> None:
     content = {"m.mentions": {"user_ids": [SCOUT]}}
     found = mentions.find(content, f"{address}look at it", GHOSTS)
     assert found == mentions.Mentioned((SCOUT,), "look at it")
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "The Scout: look",
+        "The Scout look",
+        "@The Scout look",
+        "@[The Scout] look",
+        "look The Scout",
+        "look, @scout",
+        f"[The Scout](https://matrix.to/#/{SCOUT}): look",
+        f"[{SCOUT}](https://matrix.to/#/{SCOUT}) look",
+        "The Scout:\xa0look",
+    ],
+)
+def test_every_plain_form_of_a_pill_is_removed(body):
+    assert (
+        find(body, f"{PILL}The Scout</a>", **{"m.mentions": {"user_ids": [SCOUT]}}).text == "look"
+    )
+
+
+@pytest.mark.parametrize(
+    ("body", "listed", "named"),
+    [
+        ("@scout look", [], True),
+        ("hey @Scout, look", [], True),
+        ("@scout what did Bob say?", ["@bob:x"], True),
+        ("Bob: try @scout", ["@bob:x"], False),
+        ("> @scout look\n\nthat worked", [], False),
+        ("```\n@scout off\n```", [], False),
+        (f"its id is {SCOUT}", [], False),
+        ("@\N{LATIN SMALL LETTER LONG S}cout look", [], False),
+    ],
+)
+def test_a_name_typed_without_a_pill(body, listed, named):
+    assert bool(find(body, **{"m.mentions": {"user_ids": listed}}).users) is named

@@ -107,6 +107,8 @@ class _Batch:
                 reason = one.reason if isinstance(one, Ignored) else "no_mention"
                 found = await self._reconsider(self._received[one.position], one.position, reason)
                 self._results += found or [Ignored(one.event_id, reason, one.position)]
+            elif isinstance(one, Cancel):
+                self._results += await self._pointless_cancel(one) or [one]
             else:
                 self._results.append(one)
         return tuple(self._results)
@@ -268,14 +270,26 @@ class _Batch:
 
     async def _cancel(self, request: Mention) -> Cancel | None:
         """`!cancel` without a target means the sender's oldest open request, this agent's first."""
-        links = await self._links(request.room_id)
-        mine = [one for one in links if one.request and one.asker == request.sender]
+        mine = await self._open_requests(request.room_id, request.sender)
         if not mine:
             return None
         link = min(mine, key=lambda one: (one.ghost != request.ghost, not one.asking))
         return Cancel(
             request.event_id, request.room_id, request.sender, link.request or "", request.position
         )
+
+    async def _pointless_cancel(self, cancel: Cancel) -> list[Classified]:
+        """Reply to `!cancel` from someone who has nothing to cancel. A reaction gets no reply."""
+        event = self._received[cancel.position]
+        if cancel.by_power or event["type"] != "m.room.message":
+            return []
+        if await self._open_requests(cancel.room_id, cancel.sender):
+            return []
+        message = events.message_of(event, cancel.position)._replace(body=CANCEL_WORD)
+        return await self._unmentioned(event, message)
+
+    async def _open_requests(self, room_id: str, sender: str) -> list[Link]:
+        return [one for one in await self._links(room_id) if one.request and one.asker == sender]
 
     async def _command(self, request: Mention, kind: NoticeKind) -> Classified:
         room = await self._room(request.room_id)

@@ -1,6 +1,6 @@
 """Find the ghosts that a message mentions, and remove the mention from its text. No I/O.
 
-`m.mentions` decides if it names anyone. If it is empty, a typed `@name` still counts, because
+`m.mentions` comes first. A typed `@name` also counts if it leads or the list is empty, because
 clients list only pills there. Older clients send no `m.mentions`; then pills and names count.
 Names inside quotations, code and links never do.
 
@@ -71,6 +71,8 @@ def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
         # A reply lists the quoted author, whoever it is meant for.
         if not named or ("m.relates_to" in content and not pills):
             named = _in_text(body, ghosts, typed_only=True) or named
+        elif body.startswith("@") and ghosts.by_user.keys().isdisjoint(named):
+            named = _in_text(body.split(maxsplit=1)[0], ghosts)
     users = tuple(dict.fromkeys([user for user in named if user in ghosts.by_user]))
     if not users:
         return Mentioned((), body.strip())

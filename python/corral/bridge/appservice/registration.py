@@ -1,7 +1,7 @@
-"""The file that tells a homeserver of the bridge: where it listens, its tokens, its users.
+"""Generate the appservice registration: the bridge's URL, tokens and users.
 
-Synapse reads it from `app_service_config_files`, at its start only. It is YAML; what is written
-here is JSON, which every YAML reader takes, so that no value needs quoting rules of its own.
+Synapse reads it from `app_service_config_files` at startup. The output is JSON, which is valid
+YAML and needs no further quoting rules.
 """
 
 import json
@@ -34,7 +34,7 @@ class Registration:
 
 
 def of(settings: "BridgeSettings") -> Registration:
-    """What the homeserver must know of this bridge."""
+    """Build the registration from the settings."""
     return Registration(
         id=settings.appservice_id,
         url=settings.appservice_url,

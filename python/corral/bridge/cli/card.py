@@ -1,4 +1,4 @@
-"""`a2a-bridge card AGENT`: what an agent's card says, and what is wrong with it."""
+"""`a2a-bridge card AGENT`: show and check an agent's card."""
 
 import click
 
@@ -11,9 +11,9 @@ from corral.core.errors import UsageError
 @json_option
 @click.pass_obj
 def card(output: Output, agent: str) -> int:
-    """Fetch the card of AGENT, ask one harmless question, and say what is wrong.
+    """Check an agent's card and endpoint.
 
-    Exit status 1 when messages to the agent would fail. Nothing is changed at the agent.
+    Exits with status 1 if messages to AGENT would fail. Starts no task.
 
     \b
     Example:
@@ -28,7 +28,7 @@ def card(output: Output, agent: str) -> int:
 
     targets = service.agent_targets(load(BridgeSettings))
     if agent not in targets:
-        raise UsageError(f"no agent {agent!r} in the settings", hint=f"there are {list(targets)}")
+        raise UsageError(f"no agent {agent!r} in the settings", hint=f"choose from {list(targets)}")
     found = asyncio.run(examine(targets[agent]))
     retention_s = found.card.idempotent_for_s if found.card else None
     fields = {
@@ -45,9 +45,9 @@ def card(output: Output, agent: str) -> int:
     }
     lines = [f"{agent}: {fields['name']!r}, A2A {found.protocol}, at {found.endpoint}"]
     if found.card is None or not found.endpoint:
-        lines = [f"{agent}: cannot be used as it is"]
+        lines = [f"{agent}: unusable"]
     if retention_s is not None:
-        lines.append(f"     knows a message again for {retention_s:g} s")
+        lines.append(f"     idempotent for {retention_s:g} s")
     for one in found.findings:
         lines += [f"{one.severity}: {one.text} [{one.code}]", f"     {one.hint}"]
     output.show(fields, "\n".join(lines))

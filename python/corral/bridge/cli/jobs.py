@@ -30,7 +30,7 @@ def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
 
     async def run() -> T:
         async with connection(target) as made:
-            await check(made)  # nothing is said, or written, of a ledger of another release
+            await check(made)  # refuse a ledger with an incompatible schema
         async with Ledger(target, 1) as ledger:
             return await work(ledger)
 
@@ -38,7 +38,7 @@ def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
 
 
 def _change(work: Callable[[Any, str], Awaitable[T]]) -> T:
-    """As `with_ledger`, with who asks; its audit record goes to the system's log, too."""
+    """Like `with_ledger`, but pass the operator's name and audit to the system log."""
     from corral.bridge.ledger import admin
     from corral.core import logs
 
@@ -48,7 +48,7 @@ def _change(work: Callable[[Any, str], Awaitable[T]]) -> T:
 
 @click.group()
 def jobs() -> None:
-    """Look at jobs. Nothing of it shows what was said."""
+    """Inspect jobs. Message content is never shown."""
 
 
 @jobs.command("list")
@@ -57,7 +57,7 @@ def jobs() -> None:
     "states",
     type=click.Choice([state.value for state in State]),
     multiple=True,
-    help="Only these; default: what is open, and what ended uncertain or dead.",
+    help="Show only these states. Default: open, ambiguous and dead jobs.",
 )
 @click.option("--limit", type=click.IntRange(1, LIST_MAX), default=50, show_default=True)
 @json_option
@@ -83,8 +83,9 @@ def list_jobs(output: Output, states: tuple[str, ...], limit: int) -> None:
 @json_option
 @click.pass_obj
 def show(output: Output, any_id: str) -> None:
-    """Show all evidence of a job. ID: its own, or of an event, A2A message, task, control, or of
-    the homeserver's transaction.
+    """Show a job's record.
+
+    ID is the id of a job, event, A2A message, task, control or homeserver transaction.
 
     \b
     Example:
@@ -104,7 +105,7 @@ def show(output: Output, any_id: str) -> None:
 @json_option
 @click.pass_obj
 def explain(output: Output, any_id: str) -> None:
-    """Say what is certain about a job, what is not, and what to do.
+    """Explain a job's state and the next step.
 
     \b
     Example:
@@ -132,11 +133,11 @@ def _found(any_id: str) -> dict[str, Any]:
 
 @click.command()
 @click.argument("job_id", metavar="JOB")
-@click.option("--note", required=True, help="What was found out; kept with the job.")
+@click.option("--note", required=True, help="The outcome you found; stored with the job.")
 @json_option
 @click.pass_obj
 def resolve(output: Output, job_id: str, note: str) -> None:
-    """Close a job that ended ambiguous or dead, with what was found out. Nothing is sent.
+    """Close an ambiguous or dead job. Nothing is sent.
 
     \b
     Example:
@@ -153,7 +154,7 @@ def resolve(output: Output, job_id: str, note: str) -> None:
 @json_option
 @click.pass_obj
 def cancel(output: Output, job_id: str) -> None:
-    """Cancel a job: at once while it is queued, else by asking its agent, once.
+    """Cancel a queued or running job.
 
     \b
     Example:

@@ -47,10 +47,10 @@ def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Itera
         yield fault("database", code, facts.error.message, facts.error.hint)
         return
     if facts.writable:
-        yield ok("database", "it answers, takes writes, and has this release's schema")
+        yield ok("database", "reachable, writable, and its schema is current")
     else:
-        hint = "is it a standby, or set to read only? Nothing can be accepted until it takes writes"
-        yield fault("database", "database_read_only", "it takes no writes", hint)
+        hint = "connect to the primary, or turn off default_transaction_read_only"
+        yield fault("database", "database_read_only", "the database is read-only", hint)
     yield from _clock("clock", facts.clock_off_s, "the database's")
     yield from _workers(facts)
     yield from _queue(facts, room_capacity, capacity)
@@ -77,7 +77,7 @@ def _clock(check: str, off_s: float, whose: str) -> Iterator[Finding]:
     if abs(off_s) > CLOCK_OFF_MAX_S:
         side = "ahead of" if off_s > 0 else "behind"
         text = f"this machine's clock is {abs(off_s):.0f} s {side} {whose}"
-        hint = "the ledger goes by the database's clock, so no job is harmed; set the clocks right"
+        hint = "synchronise the clocks; jobs use the database's clock and are not affected"
         yield fault(check, "clock_off", text, hint)
     else:
         yield ok(check, f"within {CLOCK_OFF_MAX_S:.0f} s of {whose}")
@@ -89,19 +89,17 @@ def _workers(facts: LedgerFacts) -> Iterator[Finding]:
         hint = "start it: a2a-bridge run; if it runs, see its log and GET /readyz"
         yield fault("worker", "worker_dead", text, hint)
     elif facts.waiting:
-        text = (
-            f"{facts.waiting} jobs have been due for over {WAITING_S:.0f} s, and nobody took them"
-        )
-        hint = "does an agent or the homeserver refuse the worker, or are all its hands full?"
+        text = f"{facts.waiting} jobs have been due for over {WAITING_S:.0f} s, and are unclaimed"
+        hint = "check the agents' tokens, as_token and the concurrency setting"
         yield fault("worker", "jobs_waiting", text, hint)
     else:
-        yield ok("worker", f"{facts.workers_alive} alive, no job waits for one")
+        yield ok("worker", f"{facts.workers_alive} running; no job is overdue")
 
 
 def _queue(facts: LedgerFacts, room_capacity: int, capacity: int) -> Iterator[Finding]:
     said = f"{facts.open_jobs} of {capacity} open jobs, {facts.fullest_room} of {room_capacity} in "
     said += f"the fullest room, the oldest {facts.oldest_s:.0f} s old"
-    hint = "is an agent slow or down? New mentions are told to come back later"
+    hint = "look for a slow agent with a2a-bridge jobs list; a full queue rejects requests"
     if facts.open_jobs >= capacity:
         yield fault("queue", "queue_full", said, hint)
     elif facts.fullest_room >= room_capacity:
@@ -114,15 +112,15 @@ def _queue(facts: LedgerFacts, room_capacity: int, capacity: int) -> Iterator[Fi
 
 def _wedge(facts: LedgerFacts) -> Iterator[Finding]:
     if facts.wedged_txn is None:
-        yield ok("transactions", "none is refused for its id")
+        yield ok("transactions", "no transaction id conflict")
         return
     text = (
-        "the homeserver uses transaction ids again for other events, and is refused (409): it "
-        "delivers nothing until this one is taken"
+        "the homeserver reused a transaction id for other events and gets HTTP 409; it "
+        "delivers nothing else until that transaction is accepted"
     )
     hint = (
         "a Synapse on SQLite does so after a restart: set BRIDGE_TXN_CONFLICT=epoch and restart "
-        "the bridge; nothing is lost. On PostgreSQL: was the ledger of another homeserver restored?"
+        "the bridge; nothing is lost. On PostgreSQL, check that the ledger is this server's"
     )
     yield fault("transactions", "txn_id_wedge", text, hint)
 
@@ -145,26 +143,26 @@ class HomeserverFacts:
 def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[Finding]:
     """`sender` is whom the settings name."""
     if facts.reachable:
-        hint = "does it run, is homeserver_url right, and may this host reach it?"
-        text = f"no answer from {url} ({facts.reachable})"
+        hint = "check that the homeserver is running and that homeserver_url is correct"
+        text = f"no response from {url} ({facts.reachable})"
         yield fault("homeserver", "homeserver_unreachable", text, hint)
         return
     if facts.token:
-        text = f"it does not accept our as_token ({facts.token})"
-        hint = "give it this bridge's registration (a2a-bridge registration) and restart it"
+        text = f"the homeserver rejects as_token ({facts.token})"
+        hint = "install the output of a2a-bridge registration on the homeserver and restart it"
         yield fault("homeserver", "as_token_wrong", text, hint)
         return
     if facts.sender != sender:
-        text = f"it knows us as {facts.sender}, the settings say {sender}"
-        hint = "server_name or sender_localpart differ from the registration that it has"
+        text = f"as_token belongs to {facts.sender}, but the settings say {sender}"
+        hint = "make server_name and sender_localpart match the homeserver's registration"
         yield fault("homeserver", "registration_differs", text, hint)
     else:
-        yield ok("homeserver", f"{url} knows us as {facts.sender}")
+        yield ok("homeserver", f"{url} accepts the bridge as {facts.sender}")
     yield from _ping(facts.ping)
     for agent, code in facts.ghosts.items():
         if code:
             text = f"the user of {agent} cannot be used ({code})"
-            hint = "is it in the registration that the homeserver has? Another account's name?"
+            hint = "check that the registration lists this user and that no person has the name"
             yield fault("ghosts", "ghost_not_ours", text, hint)
     if facts.ghosts and not any(facts.ghosts.values()):
         yield ok("ghosts", f"{len(facts.ghosts)} have their accounts and devices")
@@ -174,49 +172,49 @@ def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[
 _PINGS: Final = {
     "m_bad_status": (
         "hs_token_wrong",
-        "it reaches us, and we refuse it or fail",
-        "give it this bridge's registration (its hs_token differs), and restart it",
+        "the bridge responded to the homeserver's ping with an error",
+        "hs_token may differ: install the current registration and restart the homeserver",
     ),
     "m_connection_failed": (
         "bridge_unreachable",
-        "it cannot reach us at the address of the registration",
-        "does the bridge run? Is `url` in its settings the address that the homeserver can reach?",
+        "the homeserver cannot connect to the URL in the registration",
+        "check that the bridge is running and that the homeserver can reach its `url`",
     ),
     "m_connection_timeout": (
         "bridge_unreachable",
-        "it gets no answer from the address of the registration",
-        "is there a firewall between them? Does the bridge hang?",
+        "the homeserver's request to the URL in the registration timed out",
+        "check for a firewall, and check the bridge's /healthz",
     ),
     "m_url_not_set": (
         "registration_differs",
-        "the registration that it has names no address",
-        "give it this bridge's registration (a2a-bridge registration) and restart it",
+        "the homeserver's registration has no URL",
+        "install the output of a2a-bridge registration on the homeserver and restart it",
     ),
     "m_forbidden": (
         "registration_differs",
-        "it knows our token under another appservice id",
-        "appservice_id must be the id in the registration that it has",
+        "the homeserver has as_token under another appservice id",
+        "appservice_id must be the id in the homeserver's registration",
     ),
 }
 
 
 def _ping(code: str) -> Iterator[Finding]:
     if not code:
-        yield ok("delivery", "the homeserver reaches us, and we accept its token")
+        yield ok("delivery", "the homeserver reaches the bridge, and hs_token matches")
         return
     if code in UNSUPPORTED:
         yield ok("delivery", "not checked: the homeserver has no appservice ping")
         return
-    known = (f"ping_{code}", f"the homeserver did not ping us ({code})", "see its log")
+    known = (f"ping_{code}", f"the appservice ping failed ({code})", "see the server log")
     name, text, hint = _PINGS.get(code, known)
     yield fault("delivery", name, text, hint)
 
 
 _ROOMS: Final = {
-    "not_in_room": ("is not in the room", "invite it; if it was banned, the room decides"),
+    "not_in_room": ("is not in the room", "invite it, after lifting any ban"),
     "may_not_speak": (
         "may not speak there",
-        "raise its power level, or lower what a message needs",
+        "raise its power level, or lower the room's level for messages",
     ),
 }
 
@@ -224,7 +222,9 @@ _ROOMS: Final = {
 def _rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
     for room_id, agent, code in rooms:
         if code:
-            said, hint = _ROOMS.get(code, (f"cannot be asked about it ({code})", "see its log"))
+            said, hint = _ROOMS.get(
+                code, (f"could not read the room ({code})", "see the server log")
+            )
             name = f"ghost_{code}" if code in _ROOMS else "room_unknown"
             yield fault("rooms", name, f"the user of {agent} {said}: {room_id}", hint)
     if rooms and not any(code for _, _, code in rooms):

@@ -1,1 +1,1 @@
-"""The Matrix side: what the bridge says, and how it reaches a homeserver."""
+"""Outbound Matrix: the ghosts' client, room state and message content."""

@@ -43,31 +43,27 @@ NOTICES: Final[Mapping[Reason, str]] = {
     Reason.AGENT_REFUSED: "The agent could not take this request. It was not started.",
     Reason.AUTH_REQUIRED: "The agent asks for credentials, which are never passed on. It stopped.",
     Reason.INPUT_TIMEOUT: "The agent's question was not answered in time. It stopped waiting.",
-    Reason.TASK_TIMEOUT: (
-        "The agent did not finish in time. Whether it did what was asked is not known."
-    ),
-    Reason.TASK_LOST: (
-        "The agent does not know this request any more. Whether it did what was asked is not known."
-    ),
+    Reason.TASK_TIMEOUT: "The agent did not finish in time. The outcome is not known.",
+    Reason.TASK_LOST: "The agent has no record of this request any more. The outcome is not known.",
     Reason.TASK_UNREACHABLE: "The agent stopped responding. The outcome is unknown.",
     Reason.RESULT_TOO_LARGE: "The agent's result is too large to deliver. Ask for a smaller one.",
     Reason.ANSWER_NOT_DELIVERED: (
         "This message was not applied: the question was not open, or the agent did not accept it."
     ),
     Reason.CALL_UNCERTAIN: (
-        "The connection to the agent broke at a moment when it may have begun. It is not asked "
-        "again; whether it did what was asked is not known."
+        "The connection to the agent broke, and it may have started. The request was not sent "
+        "again. The outcome is not known."
     ),
     Reason.AGENT_UNREACHABLE: "The agent could not be reached. It was not started.",
     Reason.AGENT_UNKNOWN: "There is no such agent any more.",
     Reason.ROOM_REFUSED: "This room does not accept the answer.",
     Reason.REPLY_UNDELIVERABLE: "The answer could not be delivered.",
-    Reason.RETRIES_EXHAUSTED: "It failed too often and was given up.",
-    Reason.CONTROLS_EXHAUSTED: "This request had more questions and answers than are kept for one.",
+    Reason.RETRIES_EXHAUSTED: "The request failed repeatedly and was abandoned.",
+    Reason.CONTROLS_EXHAUSTED: "This request reached its limit of questions and answers.",
     Reason.ROOM_QUEUE_FULL: "This room has too many open requests. Please try again later.",
     Reason.GLOBAL_QUEUE_FULL: "There are too many open requests. Please try again later.",
-    Reason.SENDER_RATE_LIMITED: "You ask faster than is allowed. Try again in a minute.",
-    Reason.ROOM_RATE_LIMITED: "This room asks faster than is allowed. Try again in a minute.",
+    Reason.SENDER_RATE_LIMITED: "You are sending requests too fast. Try again in a minute.",
+    Reason.ROOM_RATE_LIMITED: "This room is sending requests too fast. Try again in a minute.",
     Reason.SENDER_NOT_ALLOWED: "You are not allowed to ask this agent.",
     Reason.ROOM_NOT_ALLOWED: "This agent is not enabled for this room. Ask the operator.",
     Reason.NOT_A_MEMBER: "That agent is not a member of this room. Invite it, then ask again.",

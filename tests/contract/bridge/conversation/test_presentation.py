@@ -97,6 +97,13 @@ async def test_cancel_needs_no_target(alice, direct):
     await alice.sees(direct, ECHO, NOTICES["task_canceled"])
 
 
+async def test_nobody_else_can_cancel_a_request(alice, bob, group):
+    asked = await alice.say(group, "@echo slow 999 mine")
+    await bob.say(group, "!cancel", reply_to=asked)
+    await bob.sees(group, ECHO, "You have no open request")
+    await alice.sees(group, ECHO, PLACEHOLDER)
+
+
 async def test_the_creator_of_a_version_12_room_may_cancel(alice, bob, group):
     assert (
         ok(await alice.client.room_get_state_event(group, "m.room.create")).content["room_version"]
