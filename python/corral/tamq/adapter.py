@@ -1,11 +1,10 @@
-"""`CoordinationEngineAdapter`: one wake becomes one durable message for one live session.
+"""`CoordinationEngineAdapter`: turn a wake into one durable message for one live session.
 
     adapter = CoordinationEngineAdapter(Path("/run/user/1000/tamq/tamq.sock"))
     receipt = adapter.wake(WakeRequest("lease-1", "trigger-1", "shop", "Look at issue 7."))
 
-The lease id is the idempotency key: repeating a wake gives the same message. Nothing is kept here
-between calls, and nothing of the server is imported. A receipt says how far the transport is; that
-a prompt was injected, or acknowledged, is no proof that an agent did the work.
+The lease id is the idempotency key, so repeating a wake returns the same message. The adapter keeps
+no state and imports no server code. A receipt reports delivery, not that the agent did the work.
 """
 
 from collections.abc import Mapping
@@ -39,7 +38,7 @@ class WakeRequest:
 
 @dataclass(frozen=True, slots=True)
 class WakeReceipt:
-    """The durable identity of the wake: endpoint and message; and how far it is."""
+    """The wake's endpoint, message id and delivery state."""
 
     message_id: str
     endpoint_id: str
@@ -60,7 +59,7 @@ def _endpoints(request: WakeRequest) -> dict[str, object]:
 
 
 def _choose(request: WakeRequest, endpoints: list[Any]) -> str:
-    """The one live session, or the named one. Repeats name it, too: TAMQ knows former ones."""
+    """Return the named session or the only live one."""
     if request.endpoint_id is not None:
         return request.endpoint_id
     found = [str(one["endpoint_id"]) for one in endpoints]
@@ -106,19 +105,19 @@ def _receipt(request: WakeRequest, answer: Mapping[str, Any]) -> WakeReceipt:
 
 
 class CoordinationEngineAdapter:
-    """Synchronous. Raises the `TamqError` of what went wrong; `retryable` says what to do."""
+    """The synchronous adapter. Methods raise `TamqError`; check its `retryable`."""
 
     def __init__(self, path: Path | None = None, timeout_s: float = TIMEOUT_S) -> None:
         self._client = Client(path, timeout_s)
 
     def wake(self, request: WakeRequest) -> WakeReceipt:
-        """Check TAMQ, find the session, admit the prompt. Stops before admission if it must."""
+        """Check the protocol version, find the session and queue the prompt."""
         frames.check_peer(self._client.request(_ping()))
         endpoint_id = _choose(request, self._live(request))
         return _receipt(request, self._client.request(_send(request, endpoint_id)))
 
     def receipt(self, message_id: str) -> dict[str, Any]:
-        """How far a wake is: the answer to `message`."""
+        """Return the message's current receipt."""
         return self._client.request({"op": "message", "message_id": message_id})
 
     def _live(self, request: WakeRequest) -> list[Any]:
@@ -129,7 +128,7 @@ class CoordinationEngineAdapter:
 
 
 class AsyncCoordinationEngineAdapter:
-    """The same for an event loop."""
+    """The asynchronous adapter."""
 
     def __init__(self, path: Path | None = None, timeout_s: float = TIMEOUT_S) -> None:
         self._client = AsyncClient(path, timeout_s)

@@ -1,10 +1,10 @@
-"""The client of TAMQ, synchronous and asynchronous: one connection per request, no state.
+"""Synchronous and asynchronous TAMQ clients. Each request uses its own connection.
 
     client = Client(Path("/run/user/1000/tamq/tamq.sock"))
     client.request({"op": "send", …})  ->  the fields of the answer, without `ok`
 
-Imports nothing of the server. `UnavailableTamqError` when TAMQ does not listen (nothing was done)
-or gives no answer in time (what was asked may have been done: a send is repeated with its key).
+`UnavailableTamqError` is raised if TAMQ is not listening or does not respond in time. After a
+timeout the outcome is unknown: repeat a send with the same key.
 """
 
 import asyncio
@@ -29,21 +29,21 @@ class NoResponseError(UnavailableTamqError):
 
 
 def default_socket() -> Path:
-    """Where TAMQ listens for this user unless told otherwise."""
+    """Return this user's socket path."""
     given = os.environ.get("TAMQ_SOCKET")
     found = Path(given).absolute() if given else host_config.socket_of(host_config.own_name())
     return found or host_config.runtime_dir() / "tamq.sock"
 
 
 class Client:
-    """Asks and waits."""
+    """The synchronous client."""
 
     def __init__(self, path: Path | None = None, timeout_s: float = TIMEOUT_S) -> None:
         self.path = path or default_socket()
         self.timeout_s = timeout_s
 
     def request(self, fields: Mapping[str, object]) -> dict[str, Any]:
-        """The answer's fields. Raises the `TamqError` that refuses, or for want of an answer."""
+        """Return the response's fields. Raise `TamqError` on a refusal or timeout."""
         frame = frames.encode({"protocol": frames.PROTOCOL, **fields})
         deadline = time.monotonic() + self.timeout_s
         with ExitStack() as stack:
@@ -64,7 +64,7 @@ class Client:
 
 
 class AsyncClient:
-    """Asks without blocking the event loop."""
+    """The asynchronous client."""
 
     def __init__(self, path: Path | None = None, timeout_s: float = TIMEOUT_S) -> None:
         self.path = path or default_socket()
@@ -128,17 +128,19 @@ def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
     if blocked := sandbox.explain(error, path):
         return UnavailableTamqError(blocked.message, hint=blocked.hint)
     if isinstance(error, PermissionError):
-        return UnavailableTamqError(f"no permission to use {path}", hint="it is another user's")
+        return UnavailableTamqError(
+            f"no permission to use {path}", hint="it belongs to another user"
+        )
     if error.errno is None:  # of Python: the path does not fit the address
         return UnavailableTamqError(f"{path} cannot be a socket: {error}", hint="set TAMQ_SOCKET")
     return UnavailableTamqError(
         f"cannot connect to {path}: {error.strerror or error}",
-        hint="is that the socket of a TAMQ? See 'tamq doctor'",
+        hint="check TAMQ_SOCKET, or run 'tamq doctor'",
     )
 
 
 def _no_answer(path: Path, timeout_s: float) -> UnavailableTamqError:
     return NoResponseError(
-        f"TAMQ at {path} gave no answer within {timeout_s:g} s",
-        hint="what was asked may have been done: repeat it with the same idempotency_key",
+        f"TAMQ at {path} did not respond within {timeout_s:g} s",
+        hint="the outcome is unknown: repeat the request with the same idempotency_key",
     )

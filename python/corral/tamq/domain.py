@@ -1,19 +1,19 @@
-"""What TAMQ decides about a message: its states, its attempts, its deadlines. Pure: no I/O.
+"""A message's state machine, attempts and deadlines. Pure: no I/O.
 
 | state | meaning | goes to |
 | --- | --- | --- |
 | `pending` | accepted; eligible now or after `next_attempt_at`, or held by a lease | `pending`, `awaiting_ack`, `injected`, `acknowledged`, `failed` |
-| `awaiting_ack` | written under the policy `acknowledged`; comprehension is unproven | `awaiting_ack` (rebound), `pending`, `acknowledged`, `failed` |
+| `awaiting_ack` | typed under the policy `acknowledged`, and not yet acknowledged | `awaiting_ack` (rebound), `pending`, `acknowledged`, `failed` |
 | `injected` | written under the policy `injected`: transport is complete | `acknowledged` |
 | `acknowledged` | an explicit acknowledgement was received: the strongest receipt | |
 | `failed` | attempts are exhausted, until a retry or a late acknowledgement | `pending`, `acknowledged` |
 
-Every lease is an attempt. `attempt_count` counts them since admission or the last retry and is
-bounded by the endpoint's policy; `serial` counts them for ever and fences their results: what an
-attempt reports is heard only while its own lease is open. `generation` grows with every change.
+Every lease is an attempt. `attempt_count` restarts with a retry and is limited by the endpoint's
+policy. `serial` never restarts and fences results: a result counts only while its lease is open.
+`generation` increases with every change.
 
-Deadlines are stored in wall time (milliseconds since 1970). What is left of one is never more than
-the interval it was made with (`left_ms`), so a clock that was set back delays nothing for ever.
+Deadlines are Unix times in milliseconds. `left_ms` caps the remaining time at the original
+interval, in case the clock is set back.
 """  # noqa: E501  a table row is one line
 
 from collections.abc import Mapping
@@ -54,14 +54,14 @@ OPEN: Final = frozenset({State.PENDING, State.AWAITING_ACK})
 
 
 class AckMode(StrEnum):
-    """What completes a message: the write itself, or an explicit acknowledgement."""
+    """The event that completes a message: the write, or an explicit acknowledgement."""
 
     INJECTED = "injected"
     ACKNOWLEDGED = "acknowledged"
 
 
 class AttemptOutcome(StrEnum):
-    """How an attempt stands. `superseded`: acknowledged while its lease was open."""
+    """An attempt's result. `superseded`: acknowledged while its lease was open."""
 
     OPEN = "open"
     WRITTEN = "written"
@@ -70,7 +70,7 @@ class AttemptOutcome(StrEnum):
 
 
 class Due(StrEnum):
-    """What a message waits for."""
+    """The kind of a message's next deadline."""
 
     ATTEMPT = "attempt"
     LEASE = "lease"
@@ -78,7 +78,7 @@ class Due(StrEnum):
 
 
 class TransitionError(Exception):
-    """Asked for what the state does not allow. Holds the state."""
+    """The current state does not allow the transition."""
 
     def __init__(self, state: State) -> None:
         super().__init__(state.value)
@@ -86,12 +86,12 @@ class TransitionError(Exception):
 
 
 class StaleError(Exception):
-    """The result of an attempt whose lease is not open any more: it changes nothing."""
+    """The attempt's lease is closed, so its result is ignored."""
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Of an endpoint. `ValueError` for attempts outside of 1 to 9."""
+    """An endpoint's delivery policy. Raises `ValueError` unless it allows 1 to 9 attempts."""
 
     max_attempts: int = ATTEMPTS_DEFAULT
     ack_mode: AckMode = AckMode.ACKNOWLEDGED
@@ -116,13 +116,13 @@ class Times:
             raise ValueError("an interval must be longer than 0 ms")
 
     def retry_delay_ms(self, attempts: int) -> int:
-        """The pause after the `attempts`-th failed attempt (from 1); the last value repeats."""
+        """Return the backoff after `attempts` failures. The last delay repeats."""
         return self.retry_delays_ms[min(attempts, len(self.retry_delays_ms)) - 1]
 
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a message is. At most one of the three deadlines is set; all are wall time in ms."""
+    """A message's delivery state. At most one of the three deadlines is set."""
 
     state: State
     generation: int
@@ -152,9 +152,9 @@ def admitted(policy: Policy, now_ms: int) -> Progress:
 
 
 def lease(was: Progress, times: Times, now_ms: int) -> Progress:
-    """Begin an attempt. `TransitionError` unless it is pending, without lease, attempts left.
+    """Start an attempt. Raise `TransitionError` unless pending, unleased and within the limit.
 
-    Whether its time has come is the caller's to know: it waits on a clock that does not jump.
+    The caller checks on a monotonic clock that the attempt is due.
     """
     if was.state is not State.PENDING or was.leased:
         raise TransitionError(was.state)
@@ -178,14 +178,14 @@ def written(was: Progress, serial: int, times: Times, now_ms: int) -> Progress:
 
 
 def attempt_failed(was: Progress, serial: int, reason: str, times: Times, now_ms: int) -> Progress:
-    """The attempt failed (or its lease expired): again later, or the end. `StaleError` as above."""
+    """Schedule a retry, or fail the message. Raise `StaleError` if the lease is closed."""
     _fence(was, serial)
     delay_ms = times.retry_delay_ms(was.attempt_count)
     return _again(was, reason, now_ms + delay_ms, now_ms)
 
 
 def ack_timed_out(was: Progress, serial: int, now_ms: int) -> Progress:
-    """Nobody acknowledged in time: again at once, or the end. `StaleError` when that is over."""
+    """Redeliver now, or fail the message. Raise `StaleError` if it no longer awaits this ack."""
     if was.state is not State.AWAITING_ACK or was.serial != serial:
         raise StaleError
     return _again(was, ACK_TIMEOUT, now_ms, now_ms)
@@ -199,16 +199,16 @@ def acknowledged(was: Progress, now_ms: int) -> Progress:
 
 
 def retried(was: Progress, now_ms: int) -> Progress:
-    """An operator's decision. `TransitionError` unless it is failed."""
+    """Reset a failed message to pending. Raise `TransitionError` in any other state."""
     if was.state is not State.FAILED:
         raise TransitionError(was.state)
     return _to(was, State.PENDING, attempt_count=0, next_attempt_at_ms=now_ms)
 
 
 def rebound(was: Progress, policy: Policy, times: Times, now_ms: int) -> Progress:
-    """To another endpoint with its policy; attempts are kept. `TransitionError` when terminal.
+    """Apply a new endpoint's policy, keeping the attempts. Raise `TransitionError` if terminal.
 
-    An open lease ends as a failed attempt. What waits for an acknowledgement goes on waiting.
+    An open lease ends as a failed attempt. An acknowledgement deadline stays.
     """
     if not was.is_open:
         raise TransitionError(was.state)
@@ -223,7 +223,7 @@ def rebound(was: Progress, policy: Policy, times: Times, now_ms: int) -> Progres
 
 
 def due(progress: Progress, times: Times) -> tuple[Due, int, int] | None:
-    """What comes next without anybody's doing: kind, wall time, the longest it may be away (ms)."""
+    """Return the next deadline's kind, wall time and original interval in ms."""
     if progress.lease_until_ms is not None:
         return Due.LEASE, progress.lease_until_ms, times.lease_ms
     if progress.ack_deadline_at_ms is not None:
@@ -234,13 +234,13 @@ def due(progress: Progress, times: Times) -> tuple[Due, int, int] | None:
 
 
 def _pause_ms(was: Progress, times: Times) -> int:
-    """How long the pause before the next attempt was when it began; some begin at once."""
+    """Return the backoff that precedes the next attempt."""
     at_once = was.attempt_count == 0 or was.last_failure_reason == ACK_TIMEOUT
     return 0 if at_once else times.retry_delay_ms(was.attempt_count)
 
 
 def left_ms(at_ms: int, longest_ms: int, now_ms: int) -> int:
-    """How long until `at_ms`: never negative, never more than it could have been at first."""
+    """Return the time until `at_ms`, clamped between 0 and `longest_ms`."""
     return max(0, min(at_ms - now_ms, longest_ms))
 
 

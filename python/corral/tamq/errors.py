@@ -1,8 +1,4 @@
-"""Errors of the protocol: what a client is told, with the stable code that it may match on.
-
-Server and clients share these classes. `retryable` says whether the same request may succeed
-later without anybody changing it.
-"""
+"""Protocol errors with stable codes, shared by the server and its clients."""
 
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final
@@ -32,14 +28,14 @@ class TamqError(CorralError):
 
 
 class IncompatibleProtocolError(TamqError):
-    """Another major version of the protocol, or a capability that is needed is missing."""
+    """The major version differs, or a required capability is missing."""
 
     code: ClassVar[str] = "incompatible_protocol"
     exit_code: ClassVar[int] = 78
 
 
 class UnauthorizedError(TamqError):
-    """The kernel says that the peer is another user, or does not say who it is."""
+    """The peer is another user, or cannot be identified."""
 
     code: ClassVar[str] = "unauthorized"
     exit_code: ClassVar[int] = 77
@@ -67,14 +63,14 @@ class MetadataTooLargeError(TamqError):
 
 
 class UnknownRepoError(TamqError):
-    """The repository is not in the gita registry, or more than once."""
+    """The repository is missing from the gita registry, or listed twice."""
 
     code: ClassVar[str] = "unknown_repo"
     exit_code: ClassVar[int] = 64
 
 
 class UnavailableTamqError(TamqError):
-    """No live endpoint serves the repository, TAMQ does not answer, or cannot store anything."""
+    """No live endpoint serves the repository, TAMQ does not respond, or storage failed."""
 
     code: ClassVar[str] = "unavailable"
     retryable: ClassVar[bool] = True
@@ -102,7 +98,7 @@ class NotFoundError(TamqError):
 
 
 class InvalidStateError(TamqError):
-    """The message's state does not allow what was asked."""
+    """The message's state does not allow the operation."""
 
     code: ClassVar[str] = "invalid_state"
     exit_code: ClassVar[int] = 65
@@ -135,7 +131,7 @@ CODES: Final[Mapping[str, type[TamqError]]] = {
 
 
 def from_wire(fields: Any) -> TamqError:
-    """The error of an answer. A code that this release does not know is not retryable."""
+    """Build the exception for a response's `error` object."""
     given: dict[str, Any] = fields if isinstance(fields, dict) else {}
     kind = CODES.get(str(given.get("code", "")), TamqError)
     ids = given.get("ids")

@@ -1,7 +1,6 @@
-"""What this host's own configuration says of a user's TAMQ: `/etc/tamq/USER/settings.json`.
+"""Find a user's system-wide settings, `/etc/tamq/USER/settings.json`.
 
-The NixOS module makes that file for the unit of the user. Commands and clients of the user read it
-where the environment says nothing else, so that they ask the service that the host runs.
+The NixOS module writes the file. Commands and clients use it unless the environment overrides it.
 """
 
 import os
@@ -17,14 +16,14 @@ CONFIG: Final = "TAMQ_CONFIG"
 
 
 def runtime_dir(uid: int | None = None) -> Path:
-    """Where a TAMQ listens that a person started: this process's user, or the one of a number."""
+    """Return the socket directory of a manually started TAMQ, by default this user's."""
     given = os.environ.get("XDG_RUNTIME_DIR") if uid is None else None
     uid = os.getuid() if uid is None else uid
     return Path(given or f"/run/user/{uid}") / "tamq"
 
 
 def own_name() -> str | None:
-    """Of the user that this process is; `None` for a number without a name."""
+    """Return the effective user's name, or `None` if the uid has none."""
     try:
         return pwd.getpwuid(os.geteuid()).pw_name
     except KeyError:
@@ -40,7 +39,7 @@ def settings_file(user: str | None) -> Path | None:
 
 
 def socket_of(user: str | None) -> Path | None:
-    """Where the host's TAMQ of a user listens; `None` when the host runs none."""
+    """Return the socket of the user's system service, if there is one."""
     file = settings_file(user)
     if file is None:
         return None

@@ -1,7 +1,7 @@
-"""Which repositories there are: the registry of `gita`, its file `repos.csv`.
+"""Read gita's repository registry, `repos.csv`.
 
-A line is `path,name,type,flags`, without a heading. The file is read again when it changes. Groups
-are not looked at: a group may keep the name of a repository that was renamed.
+Each line is `path,name,type,flags`, with no header. The file is reloaded when it changes. Groups
+are ignored, because they can keep the old name of a renamed repository.
 """
 
 import csv
@@ -34,12 +34,12 @@ class Registry:
         self._check("target_repo", target)
 
     def knows(self, sender: str, target: str) -> bool:
-        """Whether `check` would find nothing wrong, by what was read last."""
+        """Return whether `check` would pass, without reloading the file."""
         names = (target,) if sender == LOCAL_SENDER else (target, sender)
         return all(len(self._paths.get(name, ())) == 1 for name in names)
 
     def refresh(self) -> None:
-        """Read the file if it is another than last time. `UnavailableTamqError` if that fails."""
+        """Reload the file if it changed. Raise `UnavailableTamqError` on failure."""
         try:
             found = self.path.stat()
             seen = (found.st_mtime_ns, found.st_size, found.st_ino)
@@ -52,11 +52,11 @@ class Registry:
             problem = (error.strerror if isinstance(error, OSError) else None) or error
             raise UnavailableTamqError(
                 f"the gita registry {self.path} cannot be read: {problem}",
-                hint="see that it is a file of yours that gita wrote",
+                hint="check TAMQ_GITA_REPOS; each line is path,name,type,flags",
             ) from None
 
     def names(self) -> list[str]:
-        """The names that stand for one repository each."""
+        """Return the unambiguous names."""
         return sorted(name for name, paths in self._paths.items() if len(paths) == 1)
 
     def _check(self, field: str, name: str) -> None:
@@ -70,7 +70,7 @@ class Registry:
             )
         if len(paths) > 1:
             raise UnknownRepoError(
-                f"{field}: {name} stands for {len(paths)} clones: {', '.join(sorted(paths)[:4])}",
+                f"{field}: {name} names {len(paths)} clones: {', '.join(sorted(paths)[:4])}",
                 hint="give one of them another name: gita rename",
                 ids=ids,
             )
@@ -83,7 +83,7 @@ class Registry:
 
 
 def default_path() -> Path:
-    """Where gita keeps its registry, by gita's own rule."""
+    """Return the path that gita uses."""
     root = os.environ.get("GITA_PROJECT_HOME") or os.environ.get("XDG_CONFIG_HOME")
     return (Path(root) if root else Path.home() / ".config") / "gita" / "repos.csv"
 

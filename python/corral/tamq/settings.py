@@ -27,12 +27,12 @@ class TamqSettings(ServiceSettings):
 
     socket: Path = Field(
         default_factory=lambda: host_config.runtime_dir() / "tamq.sock",
-        description="Where TAMQ listens; its folder must be the user's own, of mode 0700. "
+        description="Socket path. Its directory must belong to the user and have mode 0700. "
         "Unset: `$XDG_RUNTIME_DIR/tamq/tamq.sock`.",
     )
     state_dir: Path = Field(
         default_factory=_state_dir,
-        description="Has the queue, `queue.db`. Unset: `$XDG_STATE_HOME/tamq`, "
+        description="Directory of `queue.db`. Unset: `$XDG_STATE_HOME/tamq`, "
         "or `~/.local/state/tamq`.",
     )
     gita_repos: Path = Field(
@@ -40,53 +40,59 @@ class TamqSettings(ServiceSettings):
         description="The registry of repositories. Unset: gita's own `repos.csv`.",
     )
     profiles: Path | None = Field(
-        default=None, description="A TOML file with profiles of your own; unset: the built-in ones."
+        default=None, description="A TOML file with additional screen profiles."
     )
     retry_delays_ms: tuple[int, ...] = Field(
         default=domain.RETRY_DELAYS_MS,
         min_length=1,
         max_length=9,
-        description="Pauses after failed attempts, in order; the last one repeats.",
+        description="Backoff delays after failed attempts. The last one repeats.",
     )
     ack_deadline_ms: int = Field(
         default=domain.ACK_DEADLINE_MS,
         ge=100,
         le=86_400_000,
-        description="How long an acknowledgement may take before the message is written again.",
+        description="Acknowledgement timeout, after which the message is delivered again.",
     )
     lease_ms: int = Field(
         default=domain.LEASE_MS,
         ge=100,
         le=3_600_000,
-        description="How long one attempt may take; an injection takes at most 20,000.",
+        description="Timeout of one attempt. An injection takes up to 20,000 ms.",
     )
     open_messages_max: int = Field(
-        default=10_000, ge=1, le=1_000_000, description="Messages that are not terminal yet."
+        default=10_000, ge=1, le=1_000_000, description="Limit on messages not in a terminal state."
     )
-    connections_max: int = Field(default=1_024, ge=1, le=65_536, description="At once.")
+    connections_max: int = Field(
+        default=1_024, ge=1, le=65_536, description="Limit on concurrent connections."
+    )
     read_timeout_s: float = Field(
-        default=10.0, gt=0, le=3_600, description="How long a client may take for its line."
+        default=10.0, gt=0, le=3_600, description="Timeout for reading a request."
     )
     idle_look_s: float = Field(
         default=5.0,
         gt=0,
         le=3_600,
-        description="How often a session without messages is looked at.",
+        description="Polling interval for a session with no waiting message.",
     )
     retention_days: float = Field(
         default=30.0, ge=0, le=36_500, description="How long bodies of terminal messages are kept."
     )
     capture_dir: Path | None = Field(
-        default=None, description="Where requests, answers and attempts are logged; unset: nowhere."
+        default=None,
+        description="Directory for the capture of requests, responses and attempts. Unset: none.",
     )
     capture_bodies: bool = Field(
-        default=False, description="Whether the capture has bodies and metadata, too."
+        default=False, description="Include bodies and metadata in the capture."
     )
     capture_file_max_bytes: int = Field(
-        default=16_777_216, ge=65_536, le=1_073_741_824, description="Of one file of the capture."
+        default=16_777_216,
+        ge=65_536,
+        le=1_073_741_824,
+        description="Size limit of one capture file.",
     )
     capture_files: int = Field(
-        default=5, ge=1, le=100, description="Files of the capture that are kept."
+        default=5, ge=1, le=100, description="Number of capture files to keep."
     )
     metrics_dir: Path | None = Field(
         default=None, description="Directory for the metrics file `tamq-USER.prom`. Unset: none."

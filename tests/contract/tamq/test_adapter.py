@@ -155,9 +155,9 @@ async def test_no_service_and_no_answer_are_retryable(tmp_path: Path) -> None:
 
     path = tmp_path / "s"
     async with await asyncio.start_unix_server(silent, path):
-        with pytest.raises(UnavailableTamqError, match="gave no answer"):
+        with pytest.raises(UnavailableTamqError, match="did not respond"):
             await AsyncCoordinationEngineAdapter(path, 30).wake(WAKE)
-        with pytest.raises(UnavailableTamqError, match="gave no answer"):
+        with pytest.raises(UnavailableTamqError, match="did not respond"):
             await asyncio.to_thread(CoordinationEngineAdapter(path, 30).wake, WAKE)
 
 

@@ -50,7 +50,7 @@ def fault(data: bytes, answer: dict[str, object] | None) -> str | None:
     error = answer["error"]
     if not isinstance(error, dict) or error["code"] not in CODES:
         return f"{data!r}: {answer}"
-    return f"{data!r}: {answer}" if "fault of TAMQ" in error["message"] else None
+    return f"{data!r}: {answer}" if "internal error in TAMQ" in error["message"] else None
 
 
 @pytest.mark.parametrize("name", sorted(CORPUS))

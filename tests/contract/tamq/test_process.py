@@ -315,7 +315,7 @@ def test_an_empty_file_of_the_queue_is_a_new_queue_and_said(process: Process) ->
     state.mkdir(mode=0o700)
     (state / "queue.db").touch(mode=0o600)
     process.start()
-    assert "a new queue begins" in process.log.read_text()
+    assert "starting a new queue" in process.log.read_text()
 
 
 def test_a_queue_that_only_reads_is_named_and_leaves_nothing_beside_it(process: Process) -> None:

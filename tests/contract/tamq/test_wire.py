@@ -63,8 +63,8 @@ async def test_another_major_version_is_refused_for_every_operation(
         (b'{"op":["ping"],"protocol":"0.1"}\n', "op"),
         (b"\xff\xfe\n", "UTF-8"),
         (b"[" * 50_000 + b"\n", "nested"),
-        (PING + b"x", "more followed"),
-        (PING + PING, "more followed"),
+        (PING + b"x", "only one line"),
+        (PING + PING, "only one line"),
         (b"\n", "JSON"),
         (b"x" * 200_000, "at most 131072 bytes"),
         (b'{"op":"ping","protocol":"0.1","x":"' + b"y" * 140_000 + b'"}\n', "at most"),
@@ -100,7 +100,7 @@ async def test_a_client_that_stalls_is_told_and_disturbs_nobody(services: Starte
     writer.write(PING[:10])
     assert await service.ask("ping")
     answer = json.loads(await asyncio.wait_for(reader.readline(), 30))
-    assert "no whole line within 0.3 s" in answer["error"]["message"]
+    assert "no complete line within 0.3 s" in answer["error"]["message"]
     writer.close()
 
 

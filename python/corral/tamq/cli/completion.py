@@ -1,7 +1,4 @@
-"""What the shell offers for arguments of `tamq`: names and ids as they are now.
-
-Nothing is offered where nothing can be read, or where TAMQ does not answer at once.
-"""
+"""Shell completion for repositories, profiles, sessions and messages. Errors yield no items."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeVar
@@ -75,7 +72,7 @@ def message_argument(state: str | None = None) -> Callable[[CommandT], CommandT]
 
 
 def _place(context: click.Context) -> Place:
-    """As the program's group makes it, which does not run while a line is completed."""
+    """Build the `Place` here, because click skips the group's callback during completion."""
     given = context.find_root().params
     host_config.adopt(given.get("user"))
     return Place(given.get("socket"), given.get("user"))

@@ -1,4 +1,4 @@
-"""Which TAMQ a command asks, and as whom. As root a command becomes the socket's owner first."""
+"""Connect a command to the right TAMQ. Root first switches to the socket's owner."""
 
 import os
 import pwd
@@ -16,7 +16,7 @@ from corral.tamq.client import TIMEOUT_S, Client, default_socket
 
 @dataclass(frozen=True)
 class Place:
-    """The options of the program that say where TAMQ is."""
+    """The global options that select a TAMQ."""
 
     KEY: ClassVar[str] = "corral.tamq.place"
 
@@ -40,7 +40,7 @@ class Place:
         return found or host_config.runtime_dir(account.pw_uid) / "tamq.sock"
 
     def ask(self, fields: Mapping[str, object], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
-        """The answer's fields. Raises the `TamqError` that refuses."""
+        """Send a request and return the response's fields. Raises `TamqError`."""
         path = self.become_owner()
         return Client(path, timeout_s).request(fields)
 
@@ -54,7 +54,7 @@ class Place:
                 return found
 
     def become_owner(self) -> Path:
-        """TAMQ serves its own user only, not even root. For good: commands are short. Its path."""
+        """As root, permanently switch to the socket's owner. Return the socket's path."""
         path = self.path
         self._become(path)
         return path

@@ -1,4 +1,4 @@
-"""Keeps the session of `tamq run` registered, whatever happens to TAMQ meanwhile."""
+"""Keep a `tamq run` session registered across restarts of TAMQ."""
 
 import asyncio
 import contextlib
@@ -15,10 +15,10 @@ RETRY_MAX_S: Final = 5.0
 
 
 async def keep_registered(client: AsyncClient, fields: Mapping[str, object]) -> None:
-    """Register, then send heartbeats until cancelled; then unregister.
+    """Register, send heartbeats until cancelled, then unregister.
 
-    Registers again when TAMQ lost the session. Ends when somebody detached it. Raises the error
-    with which TAMQ refuses it for good.
+    Registers again if TAMQ lost the session, and returns if it was detached. Raises errors that are
+    not retryable.
     """
     endpoint_id: str | None = None
     pause = Backoff(RETRY_FIRST_S, RETRY_MAX_S)

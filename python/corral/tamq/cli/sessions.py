@@ -14,7 +14,7 @@ from corral.tamq.protocol.requests import LOCAL_SENDER
 
 
 def session_options(command: Any) -> Any:
-    """What a session says of itself when it registers."""
+    """Add the registration options to a command."""
     options = (
         click.option(
             "--repo", "repos", multiple=True, required=True, metavar="NAME",
@@ -23,9 +23,9 @@ def session_options(command: Any) -> Any:
         ),
         click.option(
             "--profile", show_default="detected from the program",
-            help="How ready looks.", shell_complete=completion.profiles,
+            help="Screen profile.", shell_complete=completion.profiles,
         ),
-        click.option("--label", default="", help="For people."),
+        click.option("--label", default="", help="A name for the session."),
         click.option(
             "--max-attempts", type=click.IntRange(ATTEMPTS_MIN, ATTEMPTS_MAX),
             default=ATTEMPTS_DEFAULT, show_default=True, help="Attempts for each message.",
@@ -33,7 +33,7 @@ def session_options(command: Any) -> Any:
         click.option(
             "--ack-mode", type=click.Choice([mode.value for mode in AckMode]),
             default=AckMode.ACKNOWLEDGED.value, show_default=True,
-            help="What completes a message: the write, or 'tamq ack'.",
+            help="Complete a message when it is typed, or on 'tamq ack'.",
         ),
     )  # fmt: skip
     for option in reversed(options):
@@ -51,7 +51,7 @@ def registration(
 
 
 def warn_of_unknown(repos: tuple[str, ...]) -> None:
-    """On standard error: for which of these names no message will come. The session goes on."""
+    """Warn about repositories that are not in the registry."""
     from corral.core.settings import load
     from corral.tamq.registry import Registry
     from corral.tamq.settings import TamqSettings
@@ -73,14 +73,14 @@ def _warn(text: str, hint: str) -> None:
 
 @click.command()
 @click.option(
-    "--repo", metavar="NAME", help="Only those that serve this repository.",
+    "--repo", metavar="NAME", help="Filter by repository.",
     shell_complete=completion.repos,
 )  # fmt: skip
 @json_option
 @click.pass_obj
 @click.pass_context
 def endpoints(context: click.Context, /, output: Output, repo: str | None) -> None:
-    """List the live sessions: what they serve, whether they are ready, and since when.
+    """List live sessions and their readiness.
 
     \b
     Example:
@@ -99,8 +99,8 @@ def endpoints(context: click.Context, /, output: Output, repo: str | None) -> No
 
 @click.command()
 @session_options
-@click.option("--pane", metavar="%N", help="The tmux pane; default: the one we are in.")
-@click.option("--tmux-socket", metavar="PATH", help="Of the tmux server; default: ours.")
+@click.option("--pane", metavar="%N", help="The tmux pane. Default: the current one.")
+@click.option("--tmux-socket", metavar="PATH", help="The tmux socket. Default: from $TMUX.")
 @json_option
 @click.pass_obj
 @click.pass_context
@@ -112,7 +112,7 @@ def attach(
     tmux_socket: str | None,
     **session: Any,
 ) -> None:
-    """Register a tmux pane: its messages are written there from now on.
+    """Register a tmux pane as a session.
 
     \b
     Examples:
@@ -197,7 +197,9 @@ def run(
 @click.pass_obj
 @click.pass_context
 def detach(context: click.Context, output: Output, endpoint_id: str) -> None:
-    """Let a session get no more messages. The session itself goes on; its messages stay.
+    """Unregister a session.
+
+    Its program keeps running and its messages stay queued.
 
     \b
     Example:

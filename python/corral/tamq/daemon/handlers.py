@@ -1,4 +1,4 @@
-"""What each operation of the protocol does: from a checked request to the fields of an answer."""
+"""Handlers for the protocol's operations."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
@@ -32,8 +32,7 @@ TerminalCheck = Callable[[Fields, str], Fields]
 
 
 class Operations:
-    """The table of operations around one store. `check_terminal` refuses what no session has, and
-    gives back what is kept."""
+    """Dispatches requests. `check_terminal` validates an address and returns its stored form."""
 
     def __init__(
         self,
@@ -67,16 +66,16 @@ class Operations:
         }
 
     async def handle(self, fields: Fields, peer: Peer) -> Answer:
-        """Answer one request. Raises the error that refuses it."""
+        """Return the response's fields, or raise the error to report."""
         _check_protocol(fields)
         op = fields.get("op")
         operation = self._table.get(op) if isinstance(op, str) else None
         if operation is None:
-            raise InvalidRequestError(f"op: is one of {', '.join(sorted(self._table))}")
+            raise InvalidRequestError(f"op: must be one of {', '.join(sorted(self._table))}")
         return await operation(fields, peer)
 
     def quick(self, fields: Fields, peer: Peer, answered: Answered) -> bool:
-        """Take a send, which needs no task. Raises as `handle`."""
+        """Handle a send without creating a task. Return False for other operations."""
         if fields.get("op") != "send":
             return False
         _check_protocol(fields)
@@ -208,7 +207,7 @@ class Operations:
 
 def _check_protocol(fields: Fields) -> None:
     if "protocol" not in fields:
-        raise InvalidRequestError("protocol: is missing", hint=f'say "{frames.PROTOCOL}"')
+        raise InvalidRequestError("protocol: is missing", hint=f'set it to "{frames.PROTOCOL}"')
     frames.check_protocol(fields["protocol"])
 
 

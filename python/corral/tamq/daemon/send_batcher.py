@@ -1,9 +1,7 @@
-"""Sends that arrive while the writer is busy are admitted together, by a few statements for all.
+"""Batch concurrent sends into multi-row inserts.
 
-A send that is new, to an endpoint that is live, needs nothing decided but that its key is unknown,
-and the unique index does that. All such sends that wait become rows of one statement. Whatever else
-a send may be (a repetition, a refusal, a rebinding) is left out of it and goes through
-`admission.send` by itself, in a transaction step of its own; so there is one place for the rules.
+A new message for a live endpoint needs only the unique key check, which the index performs.
+Duplicates, refusals and rebindings fall back to `admission.send`, so their rules stay in one place.
 """
 
 import asyncio
@@ -46,7 +44,7 @@ _INSERT: Final = {
 
 @dataclass(slots=True)
 class Asked:
-    """A send on its way. `room`: one more message may be open."""
+    """A send in progress. `room`: the open message limit allows it."""
 
     request: Send
     peer: Peer
@@ -74,7 +72,7 @@ class Group:
 
 
 class Intake:
-    """Takes sends in the event loop and admits them in the writer's thread."""
+    """Collects sends in the event loop and stores them in the writer's thread."""
 
     def __init__(
         self, writer: SqliteWriter, deliverer: Deliverer, registry: Registry, clock: Clock
@@ -89,7 +87,7 @@ class Intake:
         self._alone: set[asyncio.Task[None]] = set()
 
     def send(self, request: Send, peer: Peer, answered: Answered) -> None:
-        """`answered` gets the receipt, once it is on the disk, or what `admission.send` raises."""
+        """Queue a send. `answered` gets the receipt after the commit, or the error."""
         room = self._deliverer.reserve()
         self._waiting.append(Asked(request, peer, self._clock.wall_ms(), room, answered))
         if self._called:
@@ -210,7 +208,7 @@ class Intake:
             self._deliverer.note(admitted.message)
         except Exception as fault:  # the others of its group must be answered
             _log.error(
-                "a message is stored and not known to delivery: restart TAMQ",
+                "a stored message could not be scheduled; restart TAMQ",
                 message_id=str(admitted.message.id), error=type(fault).__name__, exc_info=True,
             )  # fmt: skip
 
@@ -234,7 +232,7 @@ def _copied(error: BaseException) -> BaseException:
 
 
 def insert(conn: sqlite3.Connection, asked: Sequence[Asked]) -> None:
-    """Admit those that are new and have an endpoint; they are the ones that get a `message`."""
+    """Insert the new sends that have an endpoint, and set their `message`."""
     made = _make(conn, asked)
     added = at = 0
     while at < len(made):
@@ -268,7 +266,7 @@ def _make(conn: sqlite3.Connection, asked: Sequence[Asked]) -> list[Message]:
 
 
 def _target(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> Target | None:
-    """As `admission.resolve` where that refuses nothing."""
+    """Like `admission.resolve`, but return `None` instead of raising."""
     params = {"repo": repo, "endpoint_id": endpoint_id}
     found = conn.execute(_SQL["target"], params).fetchall()
     if len(found) != 1:

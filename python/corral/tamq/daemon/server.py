@@ -1,13 +1,11 @@
-"""The socket of TAMQ: one line asks, one line answers, then the connection closes.
+"""The Unix socket server: one request line and one response line per connection.
 
-The kernel says who connects; only the server's own user is served. A connection that talks
-garbage, too much or too slowly is answered with an error and closed, and disturbs no other: at the
-limit of connections the one that has been silent longest makes room. A request that was read is
-carried out, even when its client is gone by then.
+Only the server's own user is served. An invalid, oversized or slow request gets an error. At the
+connection limit, the oldest silent connection is dropped. A complete request is executed even if
+its client has disconnected.
 
-A connection lives for one request, so what it costs to begin and to end one is most of the cost.
-Therefore sockets are accepted, read and answered here, without asyncio's transports: a request that
-has arrived with its connection is read at once, and the loop never watches it.
+Connection set-up dominates the cost of a request, so this uses sockets directly instead of asyncio
+transports. A request that arrives with its connection never touches the selector.
 """
 
 import asyncio
@@ -57,7 +55,7 @@ _log = logs.get("tamq.transport")
 
 @dataclass(frozen=True)
 class Limits:
-    """Of the connections of one server."""
+    """Connection limits of one server."""
 
     connections_max: int = CONNECTIONS_MAX
     read_timeout_s: float = READ_TIMEOUT_S
@@ -65,7 +63,7 @@ class Limits:
 
 
 class Server:
-    """Serves `handle` at a Unix socket that `listen` made; `quick` is asked first."""
+    """Serves a socket from `listen`. Each request is offered to `quick`, then to `handle`."""
 
     def __init__(
         self, handle: Handler, limits: Limits = Limits(), quick: Quick | None = None
@@ -96,7 +94,7 @@ class Server:
         self.loop.add_reader(listener.fileno(), self._accept)
 
     async def stop(self) -> None:
-        """Take no more requests; those that were read are answered."""
+        """Stop accepting, and finish the requests already read."""
         self._close_listener()
         if self._timer is not None:
             self._timer.cancel()
@@ -117,29 +115,31 @@ class Server:
             self._idle.set()
 
     def make_room(self) -> None:
-        """For one more; the longest silent one is sent away for it. `BusyError` if none is."""
+        """At the limit, drop the oldest silent connection. Raise `BusyError` if there is none."""
         if self.count < self.limits.connections_max:
             return
         oldest = next(iter(self.reading), None)
         if oldest is None:
-            raise BusyError(f"{self.limits.connections_max} requests are being answered")
-        oldest.refuse(BusyError("too many connections, and this one said nothing"))
+            raise BusyError(
+                f"connection limit reached ({self.limits.connections_max}, TAMQ_CONNECTIONS_MAX)"
+            )
+        oldest.refuse(BusyError("idle connection dropped at the limit (TAMQ_CONNECTIONS_MAX)"))
 
     def read_later(self, connection: "Connection") -> None:
-        """Its line is not complete: it has until the end of its time."""
+        """Start the read timeout for an incomplete request."""
         self.reading[connection] = None
         if self._timer is None:
             self._timer = self.loop.call_at(connection.until_s, self._send_late_away)
 
     def _send_late_away(self) -> None:
-        """All have the same time, so the first in the order of arrival is the first to be late."""
+        """Refuse timed-out connections. They expire in order of arrival."""
         self._timer = None
         now_s, limit_s = self.loop.time(), self.limits.read_timeout_s
         for connection in list(self.reading):
             if connection.until_s > now_s:
                 self._timer = self.loop.call_at(connection.until_s, self._send_late_away)
                 return
-            connection.refuse(InvalidRequestError(f"no whole line within {limit_s:g} s"))
+            connection.refuse(InvalidRequestError(f"no complete line within {limit_s:g} s"))
 
     def _accept(self) -> None:
         listener = self._listener
@@ -164,7 +164,7 @@ class Server:
         now_s = self.loop.time()
         if now_s >= self._complain_at_s:
             self._complain_at_s = now_s + COMPLAINT_PAUSE_S
-            _log.error("cannot accept, clients wait", why=error.strerror, count=self.count)
+            _log.error("cannot accept connections; retrying", why=error.strerror, count=self.count)
 
     def _accept_again(self) -> None:
         if self._listener is not None:
@@ -209,10 +209,7 @@ class Connection:
         self._readable()
 
     def refuse(self, error: TamqError) -> None:
-        """Answer with an error; close when the client has read it, or after a moment.
-
-        To close at once while it still writes would take the answer away from it.
-        """
+        """Send an error, then linger: closing while the client writes would discard it."""
         server = self._server
         server.reading.pop(self, None)
         most = min(LINGERING_MAX, 8 + server.limits.connections_max // 8)
@@ -230,13 +227,13 @@ class Connection:
         self._timer = server.loop.call_later(LINGER_S, self.abort)
 
     def abort(self) -> None:
-        """Close without a word, while no request is being carried out."""
+        """Close without a response. Only valid while no request is running."""
         self._server.reading.pop(self, None)
         self._server.lingering.discard(self)
         self._close()
 
     def give_up(self) -> "asyncio.Task[None] | None":
-        """The request takes too long to wait for: nobody hears its answer."""
+        """Disconnect and cancel the request. Return its task, if any."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
         if self.task is not None:
@@ -267,7 +264,7 @@ class Connection:
         if end < 0 or end >= limit:
             self.refuse(InvalidRequestError(f"a line is at most {limit} bytes"))
         elif end + 1 < len(buffer):
-            self.refuse(InvalidRequestError("one line is one request: more followed it"))
+            self.refuse(InvalidRequestError("send only one line per connection"))
         else:
             self._request(bytes(buffer))
         return True
@@ -277,7 +274,7 @@ class Connection:
         self._answer(frames.refusal(InvalidRequestError("the connection ended within a line")))
 
     def _drain(self) -> None:
-        """Of a refused client: what it still writes is of no interest."""
+        """Discard input from a refused client."""
         try:
             data = self._socket.recv(READ_BYTES)
         except (BlockingIOError, InterruptedError):
@@ -326,7 +323,7 @@ class Connection:
         self._answer(frame)
 
     def _answer(self, frame: bytes) -> None:
-        """Write it and close; what the client does not take at once, it has a while to take."""
+        """Write the frame and close, within the write timeout."""
         try:
             sent = self._socket.send(frame)
         except (BlockingIOError, InterruptedError):
@@ -369,7 +366,7 @@ class Connection:
 
 
 def _frame_of(error: BaseException | None) -> bytes:
-    """The refusal for whatever a request ended with."""
+    """Encode any exception as an error frame."""
     if isinstance(error, TamqError):
         return frames.refusal(error)
     if isinstance(error, CorralError):
@@ -377,7 +374,9 @@ def _frame_of(error: BaseException | None) -> bytes:
     # The text of an unforeseen exception may quote content, so it is left out.
     name = type(error).__name__
     _log.error("request failed", error=name, exc_info=error)
-    return frames.refusal(UnavailableTamqError(f"a fault of TAMQ: {name}", hint="see its log"))
+    return frames.refusal(
+        UnavailableTamqError(f"internal error in TAMQ: {name}", hint="see its log")
+    )
 
 
 def _foreign(error: CorralError) -> TamqError:
@@ -392,23 +391,23 @@ def _foreign(error: CorralError) -> TamqError:
 
 
 def peer_of(connection: socket.socket, own_uid: int) -> Peer:
-    """Who is at the other end. `UnauthorizedError` unless it is the same, known user."""
+    """Identify the peer. Raise `UnauthorizedError` unless it is our own user."""
     if not _TELLS_PEERS:
         return Peer(own_uid, 0)  # the file's mode is the guard
     try:
         pid, uid, _ = sockets.credentials(connection)
     except OSError:
-        raise UnauthorizedError("the kernel does not say who connects") from None
+        raise UnauthorizedError("cannot read the peer's credentials") from None
     return admitted(uid, pid, own_uid)
 
 
 def admitted(uid: int, pid: int, own_uid: int) -> Peer:
     """`UnauthorizedError` for another user, and for one that has no name in this namespace."""
     if uid == OVERFLOW_UID:
-        raise UnauthorizedError(f"user {uid} stands for any user unknown here")
+        raise UnauthorizedError(f"user {uid} is the overflow uid and cannot be identified")
     if uid != own_uid:
         raise UnauthorizedError(
-            f"user {uid} is not user {own_uid}, whose TAMQ this is", hint="ask as that user"
+            f"user {uid} is not user {own_uid}, who owns this TAMQ", hint="connect as that user"
         )
     return Peer(uid, pid)
 

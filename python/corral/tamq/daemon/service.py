@@ -1,4 +1,4 @@
-"""`tamq serve`: the queue of one user, from its lock to its last answer."""
+"""`tamq serve`: start, run and stop one user's queue."""
 
 import asyncio
 import gc
@@ -37,9 +37,9 @@ _log = logs.get("tamq.daemon")
 
 
 def lock(path: Path, what: str) -> int:
-    """Take a lock file; the descriptor keeps it. Blocks.
+    """Lock a file and return the descriptor that holds the lock. Blocking.
 
-    `UnavailableError` when another has it, `StorageError` when there can be none.
+    Raises `UnavailableError` if it is already locked, and `StorageError` on other failures.
     """
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -60,7 +60,8 @@ def lock(path: Path, what: str) -> int:
         with suppress(OSError, ValueError):
             what = f"{what}: process {int(path.read_text(encoding='ascii'))}"
         raise UnavailableError(
-            f"another TAMQ serves {what}", hint="stop it first; 'tamq ping' asks it"
+            f"another TAMQ serves {what}",
+            hint="stop it first; 'tamq ping' shows whether it responds",
         )
     with suppress(OSError):  # a full disk: then it has no number
         os.ftruncate(handle, 0)
@@ -78,17 +79,16 @@ def check_state(folder: Path, database: Path) -> None:
             hint=hint,
         )
     if found.st_mode & 0o055:
-        _log.warning("others can look into the state folder", path=str(folder), hint=hint)
+        _log.warning("other users can read the state folder", path=str(folder), hint=hint)
     with suppress(FileNotFoundError):
         if database.stat().st_size == 0:
-            _log.warning("the file of the queue was empty: a new queue begins", path=str(database))
+            _log.warning("the database file was empty; starting a new queue", path=str(database))
 
 
 def allow_connections(wanted: int) -> int:
-    """Let us open as many files as connections and sessions need; how many connections that allows.
+    """Raise the open file limit and return how many connections fit.
 
-    With a hard limit below that, connections get half of what is left: who comes then is `busy`,
-    and sessions can still be looked at.
+    If the hard limit is too low, half of the descriptors are reserved for reading sessions.
     """
     others = DESCRIPTORS_OWN + DESCRIPTORS_OF_SESSION * endpoints.ENDPOINTS_MAX
     aim = wanted + LINGERING_MAX + others
@@ -101,7 +101,7 @@ def allow_connections(wanted: int) -> int:
     if soft == resource.RLIM_INFINITY or soft >= aim:
         return wanted
     allowed = max(1, min(wanted, (soft - DESCRIPTORS_OWN) // 2))
-    _log.warning("the limit of open files is low", limit=soft, wanted=aim, connections=allowed)
+    _log.warning("the open file limit is low", limit=soft, wanted=aim, connections=allowed)
     return allowed
 
 
@@ -113,7 +113,7 @@ def _inode_of(path: Path) -> int | None:
 
 
 class Daemon:
-    """One TAMQ. `open_terminal` finds a session by what `register` said of it."""
+    """One TAMQ. `open_terminal` opens a session from its registered address."""
 
     def __init__(
         self,
@@ -141,7 +141,7 @@ class Daemon:
         self._inode = 0  # of the socket's file
 
     async def run(self) -> None:
-        """Serve until SIGTERM or SIGINT. Every stop is safe: what is open goes on at the start."""
+        """Serve until SIGTERM or SIGINT. Open messages resume at the next start."""
         settings = self.settings
         sockets.check_path(settings.socket, "socket")
         self._connections_max = allow_connections(settings.connections_max)
@@ -217,7 +217,7 @@ class Daemon:
             await self.clock.sleep(interval_s)
 
     async def _keep_socket(self, server: Server) -> None:
-        """Listen again when the socket's file was removed: nobody could reach us any more."""
+        """Recreate the socket if its file is removed."""
         path, told = self.settings.socket, ""
         while True:
             await self.clock.sleep(SOCKET_LOOK_S)
@@ -228,14 +228,14 @@ class Daemon:
             except CorralError as error:
                 if told != error.message:
                     told = error.message
-                    _log.error("the socket is lost", **error.as_dict())
+                    _log.error("cannot recreate the socket", **error.as_dict())
                 continue
             await server.start(listener)
             told = ""
-            _log.warning("the socket was removed, listens again", socket=str(path))
+            _log.warning("the socket was removed; listening again", socket=str(path))
 
     async def _purge(self) -> None:
-        """In small batches, so that nobody waits for it."""
+        """Purge expired bodies in small batches, so that sends are not delayed."""
         keep_ms = int(self.settings.retention_days * MS_PER_DAY)
         while True:
             before_ms = self.clock.wall_ms() - keep_ms
@@ -246,7 +246,7 @@ class Daemon:
                     )
                 )
             except StorageError as error:
-                _log.warning("not purged", **error.as_dict())
+                _log.warning("purge failed", **error.as_dict())
                 purged = 0
             if purged < PURGE_BATCH_ROWS:
                 await self.clock.sleep(PURGE_INTERVAL_S)

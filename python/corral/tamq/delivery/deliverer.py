@@ -1,7 +1,7 @@
-"""Brings messages into terminals, and ends what expired: all lanes and timers of one queue.
+"""Run one queue's endpoint workers and expiry timers.
 
-The store decides about every change, this only carries it out. `note` takes each committed change,
-from whoever made it; what is due is then known on a clock that does not jump.
+The store decides every transition. `note` receives each committed change and schedules the next
+deadline on the monotonic clock.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ class Deliverer:
         self._timer_changed = asyncio.Event()
 
     async def load(self) -> None:
-        """Learn what the store has: open messages and live endpoints."""
+        """Load open messages and live endpoints from the store."""
         messages = await self.writer.submit(store.open_messages)
         for endpoint in await self.writer.submit(endpoints.live):
             try:
@@ -85,7 +85,7 @@ class Deliverer:
                     lane.stop()
 
     def note(self, message: Message) -> None:
-        """A change of a message is committed."""
+        """Schedule a message after a committed change."""
         before = self.schedule.next_s()
         endpoint = self.schedule.note(message, self.clock.wall_ms(), self.clock.mono_s())
         if endpoint is not None:
@@ -95,7 +95,7 @@ class Deliverer:
             self._timer_changed.set()
 
     async def refresh(self, ident: MessageId) -> None:
-        """Look at a message in the store again."""
+        """Reload a message from the store."""
         with contextlib.suppress(StorageError):
             self.note(await self.writer.submit(lambda conn: store.get(conn, ident)))
 
@@ -105,7 +105,7 @@ class Deliverer:
         return len(self.schedule) + self._reserved <= self._open_messages_max
 
     def release(self) -> None:
-        """A send is over, whether or not it was admitted."""
+        """Release a reservation, whether or not the send succeeded."""
         self._reserved -= 1
 
     def add_endpoint(self, endpoint: Endpoint) -> None:
@@ -117,7 +117,7 @@ class Deliverer:
             self._start(self._add(endpoint))
 
     async def endpoint_gone(self, endpoint_id: str, reason: str) -> None:
-        """The session is no more. `NotFoundError` when that is known already."""
+        """Record that a session ended. Raise `NotFoundError` if that is already recorded."""
         now_ms = self.clock.wall_ms()
         changed = await self.writer.submit(
             lambda conn: endpoints.gone(conn, endpoint_id, reason, self.times, now_ms)
@@ -133,14 +133,14 @@ class Deliverer:
             self.note(message)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do it beside the lanes; not at all when the deliverer is ending."""
+        """Run `work` in the background, unless the deliverer is stopping."""
         if self._group is None:
             work.close()
         else:
             self._group.create_task(work)
 
     def attempt_ended(self, message: Message, injection: Injection) -> None:
-        """For the logs and the capture."""
+        """Log and capture an attempt's result."""
         fields: dict[str, object] = {
             "message_id": str(message.id),
             "endpoint_id": message.endpoint_id,
@@ -189,7 +189,7 @@ class Deliverer:
             await self.refresh(known.id)
             return
         except StorageError as error:
-            _log.error("an expiry is not recorded yet", **error.as_dict())
+            _log.error("cannot record an expiry; retrying", **error.as_dict())
             self.schedule.postpone(known, self.clock.mono_s() + STORAGE_RETRY_S)
             self._timer_changed.set()
             return

@@ -1,10 +1,8 @@
-"""One endpoint's deliveries: one message at a time, the oldest first.
+"""Deliver one endpoint's messages, one at a time, oldest first.
 
-But before it the one whose text stands in the composer already: only its Enter makes room.
-
-The terminal is asked whether it is ready before a lease is taken; while it is not, no attempt is
-spent and the message says why it waits. What an attempt came to is recorded until that succeeds or
-the lease is over.
+A message whose text is already in the composer goes first, because it blocks the others. Readiness
+is checked before taking a lease, so waiting costs no attempt. Recording a result is retried until
+it succeeds or the lease expires.
 """
 
 import asyncio
@@ -39,7 +37,7 @@ _log = logs.get("tamq.lane")
 
 @dataclass(frozen=True)
 class Pace:
-    """How often a terminal is looked at: while a message waits for it, and while nothing does."""
+    """Polling intervals for a terminal, with and without a waiting message."""
 
     look_first_s: float = 0.1
     look_max_s: float = 2.0
@@ -63,7 +61,7 @@ class Owner(Protocol):
 
 
 class Lane:
-    """Delivers to one live endpoint until that is gone or the lane is stopped."""
+    """The worker of one endpoint. Runs until the session ends or `stop` is called."""
 
     def __init__(self, owner: Owner, endpoint: Endpoint, open_terminal: Opener) -> None:
         self.endpoint = endpoint
@@ -135,7 +133,7 @@ class Lane:
         self._terminal = self._open_terminal(json.loads(self.endpoint.terminal), self._profile)
 
     async def _wake_of(self, known: Known) -> Wake | None:
-        """What would be written; `None` if that cannot be read now."""
+        """Load the message's next attempt. Return `None` on a storage error."""
         try:
             message, unsure = await self._owner.writer.submit(
                 lambda conn: (
@@ -150,7 +148,7 @@ class Lane:
         return _wake(message, known.serial + 1, unsure)
 
     async def _standing(self) -> Known | None:
-        """Whose text the draft is, if it is one of ours that was not submitted."""
+        """Return the message whose unsubmitted text is the current draft, if any."""
         begun = {known.id.row: known for known in self._owner.schedule.begun(self.endpoint.row)}
         if not begun:
             return None
@@ -170,11 +168,11 @@ class Lane:
         return None
 
     async def _look(self, wake: Wake | None) -> bool:
-        """Ask the terminal; whether it is still there."""
+        """Update `readiness`. Return whether the session still exists."""
         try:
             found = await self._terminal.readiness(wake)
         except Exception as error:
-            _log.error("looking failed", error=type(error).__name__, exc_info=True)
+            _log.error("readiness check failed", error=type(error).__name__, exc_info=True)
             found = Readiness(Ready.UNREACHABLE, "fault")
         if (found.state, found.reason) != (self.readiness.state, self.readiness.reason):
             self.readiness_since_ms = self._owner.clock.wall_ms()
@@ -192,7 +190,7 @@ class Lane:
         except NotFoundError:
             self._over = True
         except StorageError as error:
-            _log.error("the end of an endpoint is not recorded", **error.as_dict())
+            _log.error("cannot record that the session ended; retrying", **error.as_dict())
             await self._owner.clock.sleep(STORAGE_RETRY_S)
 
     async def _note_waiting(self, known: Known) -> None:
@@ -205,7 +203,7 @@ class Lane:
                 lambda conn: messages.waiting(conn, known.id, reason, now_ms)
             )
         except StorageError as error:
-            _log.warning("why a message waits is not recorded", **error.as_dict())
+            _log.warning("cannot record the waiting reason", **error.as_dict())
             return
         self._waits_noted = (known.id.row, reason)
 
@@ -223,7 +221,7 @@ class Lane:
             await owner.clock.sleep(self._pause.next_s())
             return
         except StorageError as error:
-            _log.error("no lease was taken", **error.as_dict())
+            _log.error("cannot take a lease; retrying", **error.as_dict())
             await owner.clock.sleep(STORAGE_RETRY_S)
             return
         crashpoint(crashpoints.LEASED)
@@ -259,10 +257,14 @@ class Lane:
                     )
                 )  # fmt: skip
             except StaleError:
-                _log.info("result came too late", message_id=str(message.id), attempt=serial)
+                _log.info(
+                    "result ignored: the lease is closed",
+                    message_id=str(message.id),
+                    attempt=serial,
+                )
                 return
             except StorageError as error:
-                _log.error("result is not recorded yet", **error.as_dict())
+                _log.error("cannot record the result; retrying", **error.as_dict())
                 await owner.clock.sleep(STORAGE_RETRY_S)
                 continue
             break
@@ -273,7 +275,7 @@ class Lane:
     # ---- the session's process
 
     def _watch_process(self) -> int | None:
-        """Be told when the registered process ends; what is there to see is left to `_look`."""
+        """Watch for the registered process to exit. Return the pidfd."""
         try:
             fd = procfs.pidfd_open(self._terminal.address.process.pid)
         except OSError:  # it ended already, or the kernel lets nobody watch

@@ -1,4 +1,4 @@
-"""From what `register` says of a session to the terminal that writes into it."""
+"""Open a terminal from a session's registered address and profile."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -16,11 +16,10 @@ class Sessions:
         self.profiles = dict(profiles.BUILT_IN) if file is None else profiles.load(file)
 
     def check(self, fields: Mapping[str, Any], profile: str) -> dict[str, Any]:
-        """The description to keep. `UsageError` for one that no terminal has, and for an unknown
-        profile.
+        """Return the address to store. Raise `UsageError` for an invalid address or profile.
 
-        Whoever registers lives, so in this boot. Its id is that which this process sees: in a
-        container a hardened service may see the computer's, and a session the container's.
+        The boot id is replaced with ours. In a container, a hardened service can see the host's id
+        while the session sees the container's.
         """
         found = address.of_boot(address.parse(fields), process.boot_id())
         self.profile(profile)
@@ -31,7 +30,7 @@ class Sessions:
         return open_terminal(address.parse(fields), self.profile(profile))
 
     def profile(self, name: str) -> profiles.Profile:
-        """By its name; `UsageError` when there is none."""
+        """Return the named profile, or raise `UsageError`."""
         if name not in self.profiles:
             raise UsageError(
                 f"profile: there is no {name!r}", hint=f"one of {', '.join(sorted(self.profiles))}"

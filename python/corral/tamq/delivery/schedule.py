@@ -1,7 +1,6 @@
-"""When what is due: the deliverer's memory of open messages. No I/O; the caller brings the time.
+"""The in-memory schedule of open messages. No I/O; the caller supplies the time.
 
-Deadlines in the store are wall time. Here they are kept on the clock that never jumps, from the
-moment that each was learnt. Bodies are not kept: only what says when and where.
+Stored deadlines are converted from wall time to monotonic time. Bodies are not kept.
 """
 
 import heapq
@@ -15,7 +14,7 @@ from corral.tamq.storage.rows import Message
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """What is remembered of an open message; `generation` says which of two is newer."""
+    """The scheduling state of an open message. A higher `generation` is newer."""
 
     id: MessageId
     endpoint: int
@@ -27,7 +26,7 @@ class Known:
 
 @dataclass
 class Schedule:
-    """All open messages by row, what is eligible by endpoint, and what is due when."""
+    """Open messages by row, a queue of eligible ones per endpoint, and a heap of timers."""
 
     times: Times
     _known: dict[int, Known] = field(default_factory=dict)
@@ -38,9 +37,9 @@ class Schedule:
         return len(self._known)
 
     def note(self, message: Message, wall_ms: int, mono_s: float) -> int | None:
-        """Take a committed change. Answers the endpoint that has something eligible now, if any.
+        """Apply a committed change. Return the endpoint if the message is eligible now.
 
-        Changes may arrive in another order than they were committed: an older one is ignored.
+        Changes can arrive out of order; an older generation is ignored.
         """
         row, progress = message.id.row, message.progress
         known = self._known.get(row)
@@ -65,13 +64,13 @@ class Schedule:
         heapq.heappush(self._timers, (mono_s, known.id.row, known.generation))
 
     def next_s(self) -> float | None:
-        """When the next timer runs out, on the clock that never jumps."""
+        """Return the monotonic time of the next timer."""
         while self._timers and self._current(self._timers[0][1], self._timers[0][2]) is None:
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else None
 
     def take_due(self, mono_s: float) -> tuple[list[Known], set[int]]:
-        """What expired by now (to be ended in the store), and endpoints with more to attempt."""
+        """Pop due timers. Return the expired messages, and the endpoints with new work."""
         expired, ready = [], set()
         while (at_s := self.next_s()) is not None and at_s <= mono_s:
             _, row, _ = heapq.heappop(self._timers)
@@ -98,7 +97,7 @@ class Schedule:
         return 0 if head is None else max(0, wall_ms - head.due_at_ms) // 1000
 
     def begun(self, endpoint: int) -> list[Known]:
-        """Those that may be attempted at this endpoint now, and were attempted before."""
+        """Return the endpoint's eligible messages that have been attempted before."""
         found = (self._current(*one) for one in self._eligible.get(endpoint, []))
         return [
             one

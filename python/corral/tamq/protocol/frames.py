@@ -49,21 +49,21 @@ def encode(fields: Mapping[str, object]) -> bytes:
     try:
         frame = _ENCODER.encode(fields).encode() + b"\n"
     except (ValueError, TypeError, RecursionError) as error:
-        raise InvalidRequestError(f"not to be written as JSON: {type(error).__name__}") from None
+        raise InvalidRequestError(f"cannot be encoded as JSON: {type(error).__name__}") from None
     if len(frame) > FRAME_MAX_BYTES:
         raise InvalidRequestError(f"a line is at most {FRAME_MAX_BYTES} bytes")
     return frame
 
 
 def compact(value: object) -> str:
-    """JSON as it is measured, stored and sent. `ValueError` for NaN and for a lone surrogate."""
+    """Return compact JSON. Raise `ValueError` for NaN or a lone surrogate."""
     text = _ENCODER.encode(value)
     text.encode()  # a lone surrogate is a UnicodeEncodeError, which is a ValueError
     return text
 
 
 def decode(line: bytes) -> dict[str, Any]:
-    """The object of one line. `InvalidRequestError` says what is wrong with it."""
+    """Parse one line. Raises `InvalidRequestError`."""
     if len(line) > FRAME_MAX_BYTES:
         raise InvalidRequestError(f"a line is at most {FRAME_MAX_BYTES} bytes")
     try:
@@ -80,7 +80,7 @@ def decode(line: bytes) -> dict[str, Any]:
 
 
 def answer(line: bytes) -> dict[str, Any]:
-    """The fields of an answer without `ok`. Raises the error that it carries, if it is one."""
+    """Return a response's fields without `ok`, or raise the error that it carries."""
     fields = decode(line)
     if fields.pop("ok", None) is True:
         return fields
@@ -88,14 +88,14 @@ def answer(line: bytes) -> dict[str, Any]:
 
 
 def refusal(error: TamqError) -> bytes:
-    """The frame that refuses."""
+    """Encode an error response."""
     return encode({"ok": False, "error": error.wire()})
 
 
 def check_protocol(value: object) -> None:
     """`IncompatibleProtocolError` unless the major version is ours; minor versions may differ."""
     if not isinstance(value, str):
-        raise InvalidRequestError('protocol: must be a text, as "0.1"')
+        raise InvalidRequestError('protocol: must be a string such as "0.1"')
     if value.partition(".")[0] != PROTOCOL.partition(".")[0]:
         raise IncompatibleProtocolError(
             f"protocol {value[:20]!r} is not {PROTOCOL}", hint="the major versions must be the same"
@@ -103,7 +103,7 @@ def check_protocol(value: object) -> None:
 
 
 def check_peer(pong: Mapping[str, Any]) -> None:
-    """What a client checks of the answer to a ping before it asks for anything else."""
+    """Check the protocol version and required capabilities in a ping response."""
     check_protocol(pong.get("protocol"))
     told = pong.get("capabilities")
     missing = REQUIRED_CAPABILITIES.difference(

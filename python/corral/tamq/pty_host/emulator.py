@@ -1,7 +1,7 @@
-"""The screen of a program on our own pseudo-terminal, kept from what it writes (with pyte).
+"""Track a program's screen and title from its output, using pyte.
 
-pyte draws what it does not know as text and raises on too many parameters; so sequences that it
-lacks are taken out or translated before, and no output of a program can break the emulator.
+pyte prints unknown sequences as text and raises on extra parameters, so those are removed or
+translated first.
 """
 
 import codecs

@@ -1,7 +1,6 @@
-"""What the kernel keeps of a line until it is ended, for whoever writes all of the input. Pure.
+"""Mirror the kernel's buffer for an unfinished input line. Pure: no I/O.
 
-A program that reads whole lines has not seen it, and the screen hides it as soon as the program
-prints something. So a look alone would take the place for empty.
+Program output can hide a half-typed line, so the screen alone would show no draft.
 """
 
 from typing import Final

@@ -1,7 +1,7 @@
-"""The session of `tamq run`: a person's terminal, the program's, and the daemon's way in.
+"""Relay between the user's terminal and the program, and serve the daemon's requests.
 
-Bytes go both ways unchanged. The screen is kept by an emulator. While a message is written, the
-person's keys wait in the kernel, so that no letter can come between the look, the paste and Enter.
+Bytes pass unchanged in both directions. During an injection the user's input is left in the kernel,
+so no key can come between the check, the paste and Enter.
 """
 
 import asyncio
@@ -133,7 +133,7 @@ class Host:
         set_size(self._child.master, size)
 
     async def end(self) -> None:
-        """The program ended: show what it said last."""
+        """Flush the program's last output after it exits."""
         self.port.ended = True
         self._from_person.pause(ENDED)
         self._from_program.pause(ENDED)
@@ -158,7 +158,7 @@ class Host:
             self._wait_for(self._to_person, self._from_program)
 
     def _wait_for(self, full: Outlet, inlet: Inlet) -> None:
-        """Nothing more is read until what was read has been taken."""
+        """Pause `inlet` until `full` has drained."""
 
         async def resume() -> None:
             await full.drained()
@@ -196,7 +196,7 @@ class Host:
         return await self._injector.readiness(wake)
 
     async def _inject(self, wake: Wake) -> Injection:
-        """A daemon that was killed meanwhile learns from its next attempt what became of this."""
+        """Inject, and remember the outcome in case the daemon is killed before recording it."""
         for before in self._earlier(wake):
             injection = await asyncio.shield(before)
             if injection.outcome is Outcome.INJECTED:

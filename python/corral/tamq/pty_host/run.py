@@ -1,7 +1,6 @@
-"""`tamq run -- COMMAND`: a program on a pseudo-terminal that TAMQ can write to, no tmux needed.
+"""Run a program on a pseudo-terminal that TAMQ can write to.
 
-The person sees and types what they would without it: window size, signals and exit status go
-through. The session does not depend on the daemon: it starts without one and outlives it.
+Window size, signals and the exit status pass through. The session does not depend on the daemon.
 """
 
 import asyncio

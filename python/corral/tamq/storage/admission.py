@@ -1,8 +1,8 @@
-"""The transaction of a send: admit, find what the key stands for, or rebind.
+"""The transaction of a send: insert, deduplicate or rebind.
 
-`(client_id, idempotency_key)` is one message for ever. Sender, target and body must be the same;
-the endpoint may be any that the message was ever bound to. Another endpoint is a conflict while
-the present one is live; when that is gone, an open message is rebound.
+`(client_id, idempotency_key)` identifies one message permanently. A repeat must have the same
+sender, target and body, and may name any endpoint that the message has had. A new endpoint is a
+conflict while the current one is live. Otherwise an open message is rebound.
 """
 
 import secrets
@@ -45,7 +45,7 @@ def send(
     now_ms: int,
     check: Callable[[], None],
 ) -> Admitted:
-    """Admit, or find what the key stands for. `check` refuses what would be new."""
+    """Insert the message, or return the one with its key. `check` runs only for a new message."""
     known = one(
         conn,
         "message_by_key",
@@ -79,7 +79,7 @@ def _elsewhere(
     times: Times,
     now_ms: int,
 ) -> Admitted:
-    """Another endpoint than the message was ever bound to, or none in particular."""
+    """Handle a repeated send that names a new endpoint, or none."""
     if not endpoint_gone:
         if request.endpoint_id is not None:
             raise _conflict(message, "endpoint")
@@ -98,10 +98,9 @@ def _elsewhere(
 def rebind(
     conn: sqlite3.Connection, request: Rebind, peer: Peer, times: Times, now_ms: int
 ) -> Admitted:
-    """An operator's decision: an open message of an ended session goes to another; recorded.
+    """Move an open message from an ended session to a live one, and record who did it.
 
-    One whose session is live stays there. `InvalidStateError` when it is to go to another for all
-    that, or is terminal; otherwise as `resolve`.
+    Raises `InvalidStateError` if the message is terminal or would leave a live session.
     """
     message = get(conn, request.message)
     ids = {"message_id": str(message.id), "endpoint_id": message.endpoint_id}
@@ -109,14 +108,14 @@ def rebind(
         state = message.progress.state
         hint = "see 'tamq retry'" if state is State.FAILED else ""
         raise InvalidStateError(
-            f"the message is {state}, only an open one is bound", hint=hint, ids=ids
+            f"the message is {state}; rebind needs an open one", hint=hint, ids=ids
         )
     bound = one(conn, "endpoint", {"endpoint_id": message.endpoint_id})
     if bound is not None and bound["gone_at_ms"] is None:
         if request.endpoint_id in {None, message.endpoint_id}:
             return Admitted(message, deduplicated=True)
         raise InvalidStateError(
-            "the message's session is live: nothing is moved between two live ones",
+            "cannot move a message away from a live session",
             hint="end that session first, or 'tamq detach' it",
             ids=ids,
         )

@@ -44,7 +44,9 @@ def register(
     else:
         count = messages.one(conn, "live_endpoint_count", {})
         if count is not None and count[0] >= endpoints_max:
-            raise BusyError(f"{endpoints_max} endpoints are live", hint="end one, then try again")
+            raise BusyError(
+                f"session limit reached ({endpoints_max})", hint="end one, then try again"
+            )
         endpoint_id = new_uuid()
         added = conn.execute(
             _SQL["register"], {**values, "endpoint_id": endpoint_id, "terminal": terminal}
@@ -86,9 +88,9 @@ def heartbeat(conn: sqlite3.Connection, endpoint_id: str, now_ms: int) -> Endpoi
 def gone(
     conn: sqlite3.Connection, endpoint_id: str, reason: str, times: Times, now_ms: int
 ) -> Sequence[Message]:
-    """The session is no more: its open leases end as failed attempts, its messages stay.
+    """End a session and fail its open leases. Return the changed messages.
 
-    Answers the messages that changed. `NotFoundError` when it is gone already.
+    Raises `NotFoundError` if it has already ended.
     """
     endpoint = get(conn, endpoint_id)
     params = {"id": endpoint.row, "endpoint": endpoint.row, "reason": reason, "now_ms": now_ms}

@@ -1,7 +1,6 @@
-"""The tables of messages and attempts. Each function runs in the transaction of its group.
+"""Queries on messages and attempts. Each function runs in the writer's current transaction.
 
-A decision of `domain` is made from the row that the same transaction read, and written by an
-update that is guarded by that row's state and generation.
+A transition is computed by `domain` and written with a guard on the row's state and generation.
 """
 
 import json
@@ -36,7 +35,7 @@ MIGRATIONS = migrations("corral.tamq")
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Who asks, as the kernel says. Pid 0: unknown (a process of another pid namespace)."""
+    """A client's kernel credentials. The pid is 0 if it is in another pid namespace."""
 
     uid: int
     pid: int
@@ -82,9 +81,9 @@ def instance(conn: sqlite3.Connection, now_ms: int) -> str:
 def lease(
     conn: sqlite3.Connection, ident: MessageId, endpoint: Endpoint, times: Times, now_ms: int
 ) -> tuple[Message, Unsure]:
-    """Begin an attempt; with it the former attempts whose text may still be in the composer.
+    """Start an attempt. Also return earlier attempts whose text may still be in the composer.
 
-    `StaleError` when it is not to be attempted any more, or not here, or the endpoint is gone.
+    Raises `StaleError` if the message is no longer pending at this live endpoint.
     """
     message = get(conn, ident)
     if message.endpoint != endpoint.row or not _is_live(conn, endpoint):
@@ -155,7 +154,7 @@ def ack_timed_out(conn: sqlite3.Connection, ident: MessageId, serial: int, now_m
 
 
 def acknowledge(conn: sqlite3.Connection, ident: MessageId, now_ms: int) -> tuple[Message, State]:
-    """An explicit acknowledgement, late or not; with it the state before."""
+    """Record an acknowledgement. Return the message and its previous state."""
     message = get(conn, ident)
     was = message.progress
     if was.state is State.ACKNOWLEDGED:
@@ -166,15 +165,15 @@ def acknowledge(conn: sqlite3.Connection, ident: MessageId, now_ms: int) -> tupl
 
 
 def retry(conn: sqlite3.Connection, request: Retry, peer: Peer, now_ms: int) -> Message:
-    """An operator's decision about a failed message; recorded with who and why."""
+    """Reset a failed message to pending, and record who did it and why."""
     message = get(conn, request.message)
     ids = {"message_id": str(message.id)}
     if message.progress.state is not State.FAILED:
         raise InvalidStateError(
-            f"the message is {message.progress.state}, only a failed one is retried", ids=ids
+            f"the message is {message.progress.state}; retry needs a failed one", ids=ids
         )
     if message.body is None:
-        raise InvalidStateError("the message's body is purged", hint="send it anew", ids=ids)
+        raise InvalidStateError("the message's body is purged", hint="send a new one", ids=ids)
     values = {
         "id": message.id.row,
         "now_ms": now_ms,
@@ -188,12 +187,12 @@ def retry(conn: sqlite3.Connection, request: Retry, peer: Peer, now_ms: int) -> 
 
 
 def waiting(conn: sqlite3.Connection, ident: MessageId, reason: str, now_ms: int) -> None:
-    """Why a pending message is not attempted; the time is kept while the reason is the same."""
+    """Record why a message waits. The timestamp changes only with the reason."""
     conn.execute(_SQL["waiting"], {"id": ident.row, "reason": reason, "now_ms": now_ms})
 
 
 def purge(conn: sqlite3.Connection, before_ms: int, limit: int) -> int:
-    """Forget what terminal messages said that ended before a time; how many they were."""
+    """Delete the content of messages that ended before `before_ms`. Return their number."""
     return conn.execute(_SQL["purge"], {"before_ms": before_ms, "limit": limit}).rowcount
 
 
@@ -224,7 +223,7 @@ def details(conn: sqlite3.Connection, ident: MessageId) -> dict[str, object]:
 
 
 def open_messages(conn: sqlite3.Connection) -> list[Message]:
-    """All that delivery still has to do something for, oldest first."""
+    """Return all non-terminal messages, oldest first."""
     return [rows.message_of(row) for row in many(conn, "open_messages", {})]
 
 
@@ -263,7 +262,7 @@ def many(conn: sqlite3.Connection, name: str, params: Mapping[str, object]) -> l
 
 
 def advance(conn: sqlite3.Connection, message: Message, now: Progress) -> Message:
-    """Write a decision. `GuardError` unless the row is still as the decision saw it."""
+    """Write a transition. Raise `GuardError` if the row changed since it was read."""
     was = message.progress
     values = {
         "id": message.id.row,

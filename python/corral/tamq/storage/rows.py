@@ -1,6 +1,6 @@
-"""Rows of the queue as values, and how they are shown in answers. Pure: no I/O.
+"""Convert database rows to values, and values to response fields. Pure: no I/O.
 
-A row that no rule of ours could have written is a damaged disk, and not shown: `DamagedError`.
+A row that violates an invariant raises `DamagedError`.
 """
 
 import functools
@@ -84,7 +84,7 @@ class Endpoint:
 
 
 def digest_of(sender_repo: str, target_repo: str, body: str) -> bytes:
-    """What makes two sends with one key the same; and by which a stored text is known again."""
+    """Return the digest that detects key conflicts and corrupted bodies."""
     return digest(_DIGEST_TAG, sender_repo, target_repo, body)
 
 
@@ -167,7 +167,7 @@ def moment(at_ms: int | None) -> str | None:
 
 
 def receipt(message: Message, *, body: bool) -> dict[str, object]:
-    """What a client learns about a message. `body` and `metadata` are None once purged."""
+    """Return a message's response fields. `body` and `metadata` are None once purged."""
     progress = message.progress
     fields: dict[str, object] = {
         "message_id": str(message.id),
@@ -201,10 +201,7 @@ def receipt(message: Message, *, body: bool) -> dict[str, object]:
 
 
 def admitted_frame(message: Message) -> bytes:
-    """The answer to a send that was admitted: what `wire` makes of `receipt`, without the detour.
-
-    Most of a new message's receipt is the same for all; a test compares the two.
-    """
+    """Encode a new message's receipt from a template. A test compares it with `receipt`."""
     quoted = frames.quoted
     policy = message.progress.policy
     admitted = moment(message.admitted_at_ms)
@@ -230,7 +227,7 @@ def _quoted_or_null(text: str | None) -> str:
 
 
 def endpoint_fields(endpoint: Endpoint) -> dict[str, object]:
-    """What a client learns about an endpoint."""
+    """Return an endpoint's response fields."""
     return {
         "endpoint_id": endpoint.endpoint_id,
         "repos": list(endpoint.repos),

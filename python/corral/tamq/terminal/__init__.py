@@ -1,4 +1,4 @@
-"""Terminals: where the messages of the queue are written. See `base` for what the queue knows."""
+"""Read terminal screens and type messages into them. `base` defines the interface."""
 
 from corral.tamq.terminal.base import Address, Terminal, TmuxAddress
 from corral.tamq.terminal.profiles import Profile

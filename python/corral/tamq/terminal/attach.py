@@ -1,4 +1,4 @@
-"""Finds out what to register for a tmux pane: who is in it now, by server, pane and process."""
+"""Resolve a tmux pane to its server and foreground process."""
 
 import os
 from collections.abc import Mapping
@@ -19,16 +19,15 @@ def pane_of(environ: Mapping[str, str]) -> tuple[str, str]:
     socket = environ.get("TMUX", "").rpartition(",")[0].rpartition(",")[0]
     pane = environ.get("TMUX_PANE", "")
     if not socket or not pane:
-        raise UsageError("not inside of tmux", hint="name the socket and the pane, as %7")
+        raise UsageError("not inside tmux", hint="pass --tmux-socket and --pane")
     return socket, pane
 
 
 async def discover(socket: str, pane: str) -> TmuxAddress:
-    """The address of a pane, with the program in its foreground as the one to write to.
+    """Return the address of a pane's foreground program. `socket` must be absolute.
 
-    `socket` is an absolute path.
-    When that is this very command, typed at a shell's prompt, it is the shell. `UnavailableError`
-    when there is no such pane, or nobody alive in it.
+    If that program is this command, its shell is used. Raises `UnavailableError` if the pane is
+    missing or dead.
     """
     answer = await run(socket, ("display-message", "-p", "-t", pane, _FORMAT))
     if answer is None or answer.status != 0:
@@ -43,9 +42,7 @@ async def discover(socket: str, pane: str) -> TmuxAddress:
         else _foreground(int(pane_pid), process.terminal_at(tty))
     )
     if server is None or target is None:
-        raise UnavailableError(
-            f"tmux {socket}, pane {pane}: nobody lives there", ids={"pane": pane}
-        )
+        raise UnavailableError(f"tmux {socket}, pane {pane}: no live process", ids={"pane": pane})
     return TmuxAddress(socket, server, pane_id, target)
 
 

@@ -1,10 +1,7 @@
-"""What the deliverer knows of a terminal: who lives there, whether it is ready, what a write did.
+"""The `Terminal` interface between delivery and a live session.
 
-A `Terminal` is one live session. It is asked `readiness` before a lease is taken, and told to
-`inject` after. Nothing here decides about attempts or states of messages; that is the deliverer's.
-
-Nothing is ever written to a session that is not the one that registered, to one that shows a
-dialog or a menu, is in copy mode, or holds somebody's draft. No Escape is ever sent.
+Delivery calls `readiness` before taking a lease and `inject` after. A terminal writes only to the
+registered process, never into a dialog, copy mode or a draft, and never sends Escape.
 """
 
 import enum
@@ -73,7 +70,7 @@ class Wake:
 
 
 class Ready(enum.StrEnum):
-    """What a terminal is before a write. Only `READY` is written to; only `GONE` is final."""
+    """A terminal's state. Only `READY` is written to, and only `GONE` is final."""
 
     READY = "ready"
     BUSY = "busy"  # no place to write is on the screen, or the program is at work
@@ -99,7 +96,7 @@ class Readiness:
 
 
 class Outcome(enum.StrEnum):
-    """What is known of one `inject`; each but the first is a failed attempt."""
+    """The result of `inject`. All but `INJECTED` are failed attempts."""
 
     INJECTED = "injected"  # seen: the composer took the text and drained (or the shell shows it)
     NOT_READY = "not_ready"  # nothing was written: it was no longer ready
@@ -122,10 +119,10 @@ class Injection:
 
 
 class Terminal(ABC):
-    """One live session. Calls of one session may overlap: injections wait for each other.
+    """One live session. Calls may overlap; injections are serialised.
 
-    No method raises for what the session does; the answers say it. Cancelling `inject` leaves
-    the outcome unknown.
+    Problems with the session are returned, not raised. Cancelling `inject` leaves the outcome
+    unknown.
     """
 
     @property
@@ -138,12 +135,12 @@ class Terminal(ABC):
 
     @abstractmethod
     async def inject(self, wake: Wake) -> Injection:
-        """Write it and see what became of it. Asks for readiness again, under the lock."""
+        """Recheck readiness under the lock, type the message and observe the outcome."""
 
     @abstractmethod
     async def capture(self) -> tuple[str, ...]:
-        """The visible lines, for the operator who asks (`OSError` when there are none to see)."""
+        """Return the visible lines. Raise `OSError` if the screen is unavailable."""
 
     @abstractmethod
     async def close(self) -> None:
-        """Let go of what the object holds. Never ends the session."""
+        """Release resources. The session keeps running."""

@@ -1,4 +1,4 @@
-"""What the daemon asks of a `tamq run`, over that program's own socket: frames as of `tamq.wire`.
+"""The protocol between the daemon and a `tamq run` process, framed as in `protocol.frames`.
 
 {"op": "readiness", "wake": {…} or null}    {"state", "reason", "pasted"}
 {"op": "inject", "wake": {…}}               {"outcome", "reason", "typed", "enters"}
@@ -45,7 +45,7 @@ def readiness_as_dict(readiness: Readiness) -> dict[str, object]:
 
 
 def parse_readiness(fields: Mapping[str, Any]) -> Readiness:
-    """`ValueError` or `KeyError` for what is none."""
+    """Raises `ValueError` or `KeyError` on invalid input."""
     return Readiness(Ready(fields["state"]), str(fields["reason"]), bool(fields["pasted"]))
 
 
@@ -54,7 +54,7 @@ def injection_as_dict(injection: Injection) -> dict[str, object]:
 
 
 def parse_injection(fields: Mapping[str, Any]) -> Injection:
-    """`ValueError` or `KeyError` for what is none."""
+    """Raises `ValueError` or `KeyError` on invalid input."""
     return Injection(
         Outcome(fields["outcome"]),
         str(fields["reason"]),

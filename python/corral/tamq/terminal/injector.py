@@ -1,4 +1,4 @@
-"""Writes one message into one session and sees what became of it; the same for tmux and pty.
+"""Paste a message, press Enter and verify the result, for both tmux and pty sessions.
 
     look ── not ready ──▶ NOT_READY, GONE
      │ ready                        │ holds exactly our text already
@@ -11,11 +11,9 @@
      ▼
     drained ▶ INJECTED      still there ▶ NOT_SUBMITTED      cannot be seen, not read ▶ UNKNOWN
 
-Enter is only ever written while the composer shows exactly our text (of a line that the kernel
-keeps, and that the program printed behind since it was typed: while it is above the cursor; of one
-that is taller than the screen: while nothing but its end is seen, and only once). So it can answer
-no question and submit nobody's draft, but for the milliseconds between the look and the write (a
-`Port` that can hold human input back has not even those).
+Enter is sent only while the agent is idle and the composer shows exactly our text, so it cannot
+answer a dialog or submit a draft. Two cases get a single Enter on weaker evidence: a line that the
+program has printed over, and a text so tall that only its end is visible.
 """
 
 import asyncio
@@ -56,11 +54,10 @@ LINE_MAX_BYTES: Final = 4_095  # what the kernel keeps of a line that a program 
 
 @dataclass(frozen=True)
 class Sight:
-    """A session at one moment. With a `hindrance`, nothing can be written, whatever it shows.
+    """A snapshot of a session. A `hindrance` prevents writing, whatever the screen shows.
 
-    `bracketed`: the program asked for bracketed paste; `None` where that cannot be known.
-    `unread`: bytes that were typed and that the program has not read yet. `held`: what was typed of
-    a line that the kernel keeps until it is ended; `None` where nobody knows.
+    `bracketed`: bracketed paste is on. `unread`: typed bytes that the program has not read. `held`:
+    the unfinished line in the kernel's buffer. `None` means unknown.
     """
 
     hindrance: Readiness | None = None
@@ -80,10 +77,10 @@ class NotWrittenError(Exception):
 
 
 class Port(ABC):
-    """The way into one session.
+    """Low-level access to one session.
 
-    The writers raise `NotWrittenError` when nothing was written, and `TimeoutError` when that is
-    not known.
+    Writes raise `NotWrittenError` if nothing was written, and `TimeoutError` if the outcome is
+    unknown.
     """
 
     @abstractmethod
@@ -101,7 +98,7 @@ class Port(ABC):
 
 
 class Injector:
-    """One profile's way of writing through a port."""
+    """Writes messages through a port, reading the screen with one profile."""
 
     def __init__(self, port: Port, profile: Profile, clock: Clock | None = None) -> None:
         self._port = port
@@ -170,7 +167,7 @@ class Injector:
         return self._fits(sight, wake), None
 
     def _left(self, wake: Wake, sight: Sight, view: View) -> tuple[Readiness, Paste | None] | None:
-        """What there is to see of the message's earlier attempts."""
+        """Look for text left by the message's earlier attempts."""
         remembered = ((wake.message_id, number) for number in wake.earlier_attempts)
         if wake.unread or any(one in self._unread for one in remembered):
             return Readiness(Ready.READY, "read_late", pasted=True), None
@@ -188,7 +185,7 @@ class Injector:
         return None
 
     def _fits(self, sight: Sight, wake: Wake | None) -> Readiness:
-        """Whether what the kernel does with a line lets the text through."""
+        """Check for a password prompt and the kernel's line length limit."""
         if sight.mode is not None and sight.mode.canonical:
             if not sight.mode.echo:  # somebody is asked for a password
                 return Readiness(Ready.DIALOG, "no_echo")
@@ -204,7 +201,7 @@ class Injector:
 
 
 def see(sight: Sight, screen: Screen, profile: Profile) -> View:
-    """What the screen shows; what the kernel holds of a line is in it, though it may be hidden."""
+    """Read the screen, taking the kernel's line buffer into account."""
     view = look(screen, profile, echoed=_is_canonical(sight))
     if sight.unread and sight.mode is not None and (sight.mode.canonical or sight.mode.echo):
         view = replace(view, unread=True)
@@ -217,7 +214,7 @@ def see(sight: Sight, screen: Screen, profile: Profile) -> View:
 
 
 def is_bracketed(sight: Sight, profile: Profile) -> bool:
-    """Whether line ends in a paste are text to the program. Where nobody knows: the profile."""
+    """Return whether bracketed paste is on. If that is unknown, the profile decides."""
     if _is_canonical(sight):
         return False
     return profile.bracketed if sight.bracketed is None else sight.bracketed
@@ -228,7 +225,7 @@ def _is_canonical(sight: Sight) -> bool:
 
 
 def _known(readiness: Readiness) -> Injection | None:
-    """What became of an attempt that has nothing to write."""
+    """Return the outcome of an attempt that has nothing to write."""
     match readiness.reason:
         case "line_too_long":
             return Injection(Outcome.NOT_READY, "line_too_long")
@@ -318,7 +315,7 @@ class _Attempt:
         return self._end(Outcome.NOT_SUBMITTED, "enter_ignored")
 
     async def _drained(self, paste: Paste) -> Injection | None:
-        """What was seen after an Enter; `None` when exactly our text is still in the composer."""
+        """Wait for the result of Enter. Return `None` if our text is still in the composer."""
         ours = unread = False
         seen_by_s = self._clock.mono_s() + DRAINED_MAX_MS / 1000
         await self._clock.sleep(POLL_MS / 1000)  # until the kernel has echoed it and counts it
@@ -355,7 +352,7 @@ class _Attempt:
         return view.shows(paste) or shows_collapsed(view, paste, self._profile)
 
     async def _view(self) -> View | None:
-        """What the session shows; `None` when it is gone."""
+        """Read the screen. Return `None` if the session has ended."""
         sight = await self._port.sight()
         if sight.hindrance is not None and sight.hindrance.state is Ready.GONE:
             return None
@@ -372,7 +369,7 @@ class _Attempt:
         return view
 
     async def _views(self, max_ms: int) -> AsyncIterator[View | None]:
-        """What is shown from now on, every `POLL_MS`, for at most `max_ms`."""
+        """Poll the screen for at most `max_ms`."""
         end = self._clock.mono_s() + max_ms / 1000
         while True:
             yield await self._view()

@@ -1,7 +1,6 @@
-"""Processes and terminals as /proc shows them. A process is named by pid, start time and boot.
+"""Inspect processes and terminals. A process is identified by pid, start time and boot.
 
-`None` and "" say what was seen. An `OSError` says that nothing could be (no descriptor is left, for
-example): the process may well live.
+`None` means that the process is gone. `OSError` means that it could not be inspected.
 """
 
 import errno
@@ -65,7 +64,7 @@ def find(process: ProcessId) -> Stat | None:
 
 
 def command(pid: int) -> str:
-    """What the process calls itself (15 bytes at most); empty when there is none."""
+    """Return the process name (at most 15 bytes), or an empty string."""
     try:
         with os.fdopen(os.open(f"/proc/{pid}/comm", os.O_RDONLY), "rb") as file:
             return file.read().decode(errors="replace").removesuffix("\n")

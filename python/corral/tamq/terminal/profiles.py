@@ -160,20 +160,16 @@ _PROGRAMS: Final[Mapping[str, str]] = {
 
 
 def usual(program: str) -> str:
-    """The profile for a program by its name, which may be a path or a login shell's `-bash`.
+    """Return the profile for a program name, a path or a login shell's `-bash`.
 
-    What nixpkgs wraps calls itself `.claude-wrapped` or `.claude-unwrapped`, cut to 15 bytes.
+    nixpkgs wrappers are named `.claude-wrapped` or `.claude-unwrapped`, cut to 15 bytes.
     """
     name = program.rpartition("/")[2].removeprefix("-")
     return _PROGRAMS.get(re.sub(r"^\.+(.+?)-(?:un)?wrap.*", r"\1", name), PLAIN.name)
 
 
 def load(path: Path) -> dict[str, Profile]:
-    """The built-in profiles and those of a TOML file, one table a profile, under its name.
-
-    `ConfigError`, which names the key, for a file that cannot be read or a profile that is wrong.
-    A built-in profile cannot be replaced: its name stands for what the documentation says.
-    """
+    """Return the built-in profiles and one for each table of a TOML file. Raises `ConfigError`."""
     tables = files.read_toml(path, FILE_MAX_BYTES)
     return dict(BUILT_IN) | {name: parse(name, table) for name, table in tables.items()}
 
@@ -218,5 +214,5 @@ def _value(name: str, key: str, value: object) -> object:
             except re.error as error:
                 problem = f"not a regular expression: {error}"
         case _:
-            problem = f"must be a text of at most {PATTERN_MAX_CHARS} characters"
+            problem = f"must be a string of at most {PATTERN_MAX_CHARS} characters"
     raise ConfigError(f"{name}.{key}: {problem}")

@@ -1,4 +1,4 @@
-"""A session of `tamq run`, as the daemon sees it: asked over that program's own socket."""
+"""The daemon's client for a `tamq run` session."""
 
 import os
 import stat
@@ -24,7 +24,7 @@ ANSWER_SLACK_MS: Final = 500  # the host's own bounds end first
 
 
 class PtyTerminal(Terminal):
-    """Opening does no I/O and holds nothing: each question is a connection of its own."""
+    """Holds no resources: each request uses its own connection."""
 
     def __init__(self, address: PtyAddress) -> None:
         self._address = address

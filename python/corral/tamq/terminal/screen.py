@@ -1,4 +1,4 @@
-"""A terminal's screen as text, with what matters of its looks, and where the cursor is."""
+"""A terminal screen: text, faint and reverse attributes, cursor and title."""
 
 import re
 from collections.abc import Iterable

@@ -1,12 +1,11 @@
-"""What is written into a terminal: the message in its envelope, with nothing that could act.
+"""Wrap a message in its envelope and escape control characters.
 
     [TAMQ message ID, attempt 2 (may repeat an earlier one), from SENDER; confirm: tamq ack ID]
     the body, as it was sent
     [end of TAMQ message ID]
 
-The id is random and made after the body was admitted, so no body holds the line that ends it; if
-one did, the id in it would be shown broken. So everything up to the end line with the id of the
-first line is body, whatever it looks like.
+The id is random and generated after the body is accepted, so a body cannot forge the end line. If a
+body does contain the id, it is escaped.
 """
 
 import re
@@ -85,7 +84,7 @@ def render(wake: Wake, *, attempt: int | None = None, one_line: bool = False) ->
 
 
 def squeeze(text: str) -> str:
-    """What two renderings of one text have in common: no blanks, no marks that may be dropped."""
+    """Normalise text for comparison with a screen: drop whitespace and zero-width characters."""
     if text.isascii():
         return text.translate(_ASCII_DROPPED)
     # First what no terminal keeps: letters and marks on both sides of it may be composed then.

@@ -1,9 +1,8 @@
-"""A pane of a tmux server.
+"""Read and write a tmux pane.
 
-Every look is one command list of tmux, so what it tells belongs together. Every write is one, too:
-the text goes through a buffer from standard input, and the server itself compares pane, process
-and mode in the instant before it pastes. Enter goes the same way, as a buffer that holds one CR:
-keys would be translated by the modes of the pane, and copied to synchronised ones.
+Each read or write is one tmux command list, so it is consistent. Text goes through a buffer loaded
+from standard input, and tmux rechecks the pane's mode just before pasting. Enter is pasted too:
+`send-keys` would be translated by pane modes and copied to synchronised panes.
 """
 
 import asyncio

@@ -70,9 +70,9 @@ class View:
 
 
 def look(screen: Screen, profile: Profile, *, echoed: bool = False) -> View:
-    """The verdict. `shows` decides what is ours: text of ours is a draft here like any other.
+    """Read a screen. Our own text counts as a draft here; `View.shows` recognises it.
 
-    `echoed`: the kernel shows what is typed, in one line, until the program reads it.
+    `echoed`: the terminal is in canonical mode, so the kernel echoes input.
     """
     if profile.layout is Layout.LINE:
         return replace(

@@ -61,7 +61,7 @@ def test_a_profile_of_ones_own(tmp_path: Path) -> None:
         ('[mine]\nlayout = "round"\nprompt = "x"', "mine.layout: must be one of line, box, tail"),
         ('[mine]\nlayout = "box"\nprompt = "x"', "mine.rule: is missing"),
         ('[mine]\nlayout = "line"\nprompt = "("', "mine.prompt: not a regular expression"),
-        ('[mine]\nlayout = "line"\nprompt = 1', "mine.prompt: must be a text"),
+        ('[mine]\nlayout = "line"\nprompt = 1', "mine.prompt: must be a string"),
         ('[mine]\nlayout = "line"\nprompt = "x"\nsubmits = 1', "mine.submits: must be true"),
         (
             f'[mine]\nlayout = "line"\nprompt = "x"\nsubmit_delay_ms = {SUBMIT_DELAY_MAX_MS + 1}',
@@ -73,7 +73,7 @@ def test_a_profile_of_ones_own(tmp_path: Path) -> None:
         ("[mine", "not valid TOML"),
         (
             f'[mine]\nlayout = "line"\nprompt = "{"x" * (PATTERN_MAX_CHARS + 1)}"',
-            "mine.prompt: must be a text of at most",
+            "mine.prompt: must be a string of at most",
         ),
     ],
 )
