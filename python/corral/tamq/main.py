@@ -1,9 +1,4 @@
-"""The program `tamq`: the service, and a command for each operation of the protocol.
-
-Exit codes: 0 done, 1 the message is failed (or `doctor` found a fault), 64 usage, 65 conflict,
-66 not found, 69 unavailable, 70 internal, 74 storage, 75 not complete yet, 77 not this user,
-78 configuration or protocol, 130 interrupted.
-"""
+"""The `tamq` command. Exit statuses are listed in docs/reference/tamq-cli.md."""
 
 import sys
 from pathlib import Path
@@ -35,15 +30,14 @@ class TamqGroup(ProgramGroup):
     "--socket",
     type=click.Path(path_type=Path),
     metavar="PATH",
-    help="Where TAMQ listens; default: TAMQ_SOCKET, or in the user's runtime directory.",
+    help="Socket path. Default: TAMQ_SOCKET, or one in the user's runtime directory.",
 )
-@click.option("--user", metavar="NAME", help="As root: ask this user's TAMQ, as that user.")
+@click.option("--user", metavar="NAME", help="As root, switch to this user and their TAMQ.")
 @click.pass_context
 def cli(context: click.Context, socket: Path | None, user: str | None) -> None:
     """A durable queue that wakes live agent sessions in their terminals.
 
-    Settings come from the environment (TAMQ_...), or from the file that the host has for the
-    user, /etc/tamq/USER/settings.json; see the reference of settings.
+    Settings come from TAMQ_* variables or from /etc/tamq/USER/settings.json.
     """
     host_config.adopt(user)
     context.meta[Place.KEY] = Place(socket, user)
@@ -80,7 +74,7 @@ def serve(context: click.Context, log_level: str) -> None:
 @click.pass_obj
 @click.pass_context
 def ping(context: click.Context, output: Output) -> None:
-    """Ask TAMQ whether it is there, which protocol it speaks and what it can do.
+    """Show the service's protocol and capabilities.
 
     \b
     Example:
@@ -96,9 +90,10 @@ def ping(context: click.Context, output: Output) -> None:
 @click.pass_obj
 @click.pass_context
 def doctor(context: click.Context, output: Output) -> int:
-    """Check the socket, the service, the registry of repositories and the sessions.
+    """Diagnose problems.
 
-    Exit status 1 when something is wrong; each line says what to do.
+    Checks the registry, the socket, the sessions and the queue, and commits a test message that is
+    never delivered. Exits with status 1 if a check fails.
 
     \b
     Example:
@@ -118,7 +113,9 @@ def doctor(context: click.Context, output: Output) -> int:
 @click.pass_obj
 @click.pass_context
 def backup(context: click.Context, output: Output) -> None:
-    """Write a consistent copy of the queue, while TAMQ works or not; prints its path.
+    """Back up the queue and print the copy's path.
+
+    The copy is consistent even while TAMQ runs.
 
     \b
     Examples:
@@ -133,7 +130,7 @@ def backup(context: click.Context, output: Output) -> None:
     Place.of(context).become_owner()
     path = load(TamqSettings).database
     if not path.exists():
-        raise UnavailableError(f"there is no {path}", hint="the first tamq serve makes it")
+        raise UnavailableError(f"there is no {path}", hint="'tamq serve' creates it")
     made = back_up(path)
     output.show({"path": str(made)}, str(made))
 
@@ -143,9 +140,9 @@ def backup(context: click.Context, output: Output) -> None:
 @json_option
 @click.pass_obj
 def check_config(output: Output, file: Path) -> None:
-    """Check FILE, a file of settings, as 'tamq serve' would read it.
+    """Validate a settings file.
 
-    Exit status 78 when it is wrong. Profiles are checked, too, if their file is on this machine.
+    Exits with status 78 if FILE is invalid. Its profile file is checked too, if it exists.
 
     \b
     Example:

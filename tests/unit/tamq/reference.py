@@ -44,13 +44,13 @@ def limits() -> str:
         ("`why`", f"{requests.WHY_MAX_BYTES} bytes"),
         ("repositories of a session", str(requests.REPOS_MAX)),
         ("`terminal`", f"{requests.TERMINAL_MAX_BYTES:,} bytes of compact JSON"),
-        ("a page", f"{requests.PAGE_MAX} messages, {requests.PAGE_DEFAULT} unless asked"),
+        ("a page", f"{requests.PAGE_MAX} messages, {requests.PAGE_DEFAULT} by default"),
         ("live sessions", str(endpoints.ENDPOINTS_MAX)),
         ("attempts", f"{domain.ATTEMPTS_MIN} to {domain.ATTEMPTS_MAX}"),
         ("connections", f"{server.CONNECTIONS_MAX:,} (a setting)"),
-        ("time for a line", f"{server.READ_TIMEOUT_S:g} s (a setting)"),
+        ("read timeout", f"{server.READ_TIMEOUT_S:g} s (a setting)"),
     ]
-    return table(["what", "at most"], [list(row) for row in rows])
+    return table(["item", "limit"], [list(row) for row in rows])
 
 
 def states() -> str:

@@ -255,7 +255,7 @@ async def test_registering_again_keeps_the_endpoint(queue: Store) -> None:
 async def test_live_endpoints_at_the_limit_and_one_past_it(queue: Store) -> None:
     await queue.register("a", endpoints_max=2)
     second = await queue.register("b", endpoints_max=2)
-    with pytest.raises(BusyError, match="2 endpoints are live"):
+    with pytest.raises(BusyError, match=r"session limit reached \(2\)"):
         await queue.register("c", endpoints_max=2)
     assert (await queue.register("b", endpoints_max=2)).endpoint_id == second.endpoint_id
     await queue.gone(second)

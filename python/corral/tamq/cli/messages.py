@@ -32,7 +32,7 @@ def exit_status(receipt: dict[str, Any]) -> int:
 
 
 def line(receipt: dict[str, Any]) -> str:
-    """A message in one line: what is certain, and why it is not further."""
+    """Summarise a receipt in one line."""
     text = f"{receipt['message_id']} {receipt['state']}"
     text += f" to {receipt['target_repo']}"
     text += f", attempt {receipt['attempt_count']} of {receipt['delivery_max_attempts']}"
@@ -49,25 +49,25 @@ def line(receipt: dict[str, Any]) -> str:
     "target",
     required=True,
     metavar="NAME",
-    help="Which repository to wake.",
+    help="Target repository.",
     shell_complete=completion.repos,
 )
 @click.option(
     "--sender",
     default=LOCAL_SENDER,
     show_default=True,
-    help="Repository that sends.",
+    help="Sending repository.",
     shell_complete=completion.repos,
 )
 @click.option(
     "--endpoint",
     metavar="ID",
-    help="Which session, if several serve the repository.",
+    help="Target session, if several serve the repository.",
     shell_complete=completion.endpoints,
 )
-@click.option("--key", metavar="KEY", help="Idempotency key; made up, and shown, when absent.")
-@click.option("--correlation", metavar="ID", help="Given back in receipts.")
-@click.option("--metadata", metavar="JSON", help="An object, given back in receipts.")
+@click.option("--key", metavar="KEY", help="Idempotency key. Default: a random one.")
+@click.option("--correlation", metavar="ID", help="Correlation id, returned in receipts.")
+@click.option("--metadata", metavar="JSON", help="A JSON object, returned in receipts.")
 @click.option(
     "--wait", "wait_s", type=click.FloatRange(0), metavar="SECONDS",
     help="Wait until it is acknowledged (written, in a session with '--ack-mode injected') or "
@@ -88,10 +88,10 @@ def send(
     metadata: str | None,
     wait_s: float | None,
 ) -> int:
-    """Send TEXT to the live session that serves a repository; prints its message id and state.
+    """Send a message to a repository's session.
 
-    Sent again with the same --key, it is the same message. Use "-" to read standard input: what
-    is an argument shows in the process list. Exit status 1 when the message is terminally failed.
+    Repeating a send with the same --key creates no new message. Pass "-" to read standard input,
+    which keeps the text out of the process list. Exits with status 1 if the message has failed.
 
     \b
     Examples:
@@ -127,7 +127,9 @@ def send(
 @click.pass_obj
 @click.pass_context
 def message(context: click.Context, output: Output, message_id: str) -> int:
-    """Show one message with its attempts; exit status 1 when it is terminally failed.
+    """Show a message and its attempts.
+
+    Exits with status 1 if the message has failed.
 
     \b
     Example:
@@ -158,20 +160,20 @@ def message(context: click.Context, output: Output, message_id: str) -> int:
     "--repo",
     "target",
     metavar="NAME",
-    help="Only to this repository.",
+    help="Filter by target repository.",
     shell_complete=completion.repos,
 )
-@click.option("--client", metavar="ID", help="Only of this client.")
-@click.option("--correlation", metavar="ID", help="Only with this correlation id.")
+@click.option("--client", metavar="ID", help="Filter by client id.")
+@click.option("--correlation", metavar="ID", help="Filter by correlation id.")
 @click.option(
-    "--state", type=click.Choice([state.value for state in State]), help="Only in this state."
+    "--state", type=click.Choice([state.value for state in State]), help="Filter by state."
 )
-@click.option("--bodies", is_flag=True, help="With what the messages say (for --json).")
+@click.option("--bodies", is_flag=True, help="Include bodies in the JSON output.")
 @click.option(
     "--limit", type=click.IntRange(1, PAGE_MAX), default=PAGE_DEFAULT, show_default=True,
-    help="At most so many.",
+    help="Page size.",
 )  # fmt: skip
-@click.option("--cursor", metavar="CURSOR", help="Go on where an earlier page ended.")
+@click.option("--cursor", metavar="CURSOR", help="Continue from an earlier page.")
 @json_option
 @click.pass_obj
 @click.pass_context
@@ -215,7 +217,9 @@ def history(
 @click.pass_obj
 @click.pass_context
 def ack(context: click.Context, output: Output, message_id: str) -> None:
-    """Acknowledge a message: it was received and understood. Late is better than never.
+    """Acknowledge a message.
+
+    This stops redelivery. It is accepted in any state.
 
     \b
     Example:
@@ -227,15 +231,17 @@ def ack(context: click.Context, output: Output, message_id: str) -> None:
 
 @click.command()
 @message_argument("failed")
-@click.option("--why", help="For the record.")
-@click.option("--actor", help="Who decides; default: the user's name.")
+@click.option("--why", help="Reason to record.")
+@click.option("--actor", help="Name to record. Default: the user's.")
 @json_option
 @click.pass_obj
 @click.pass_context
 def retry(
     context: click.Context, output: Output, message_id: str, why: str | None, actor: str | None
 ) -> None:
-    """Let a failed message be attempted again, with all its attempts. An operator's decision.
+    """Queue a failed message again.
+
+    Its attempt count restarts at zero.
 
     \b
     Example:
@@ -252,12 +258,12 @@ def retry(
     "message_ids", metavar="MESSAGE_ID...", nargs=-1, required=True,
     shell_complete=completion.messages("pending"),
 )  # fmt: skip
-@click.option("--why", required=True, help="For the record.")
+@click.option("--why", required=True, help="Reason to record.")
 @click.option(
-    "--endpoint", metavar="ID", help="Which session, if several serve the repository.",
+    "--endpoint", metavar="ID", help="Target session, if several serve the repository.",
     shell_complete=completion.endpoints,
 )  # fmt: skip
-@click.option("--actor", help="Who decides; default: the user's name.")
+@click.option("--actor", help="Name to record. Default: the user's.")
 @json_option
 @click.pass_obj
 @click.pass_context
@@ -269,10 +275,9 @@ def rebind(
     endpoint: str | None,
     actor: str | None,
 ) -> None:
-    """Give messages of an ended session to the one that took its place. An operator's decision.
+    """Move messages from an ended session to a live one.
 
-    A client that repeats its send with the same key does the same. A message whose session is
-    live stays there.
+    Repeating the send with the same key has the same effect. A message never leaves a live session.
 
     \b
     Example:
@@ -303,7 +308,7 @@ def _body(text: str) -> str:
     if text == "-" and len(data) > frames.BODY_MAX_BYTES:  # how much more is not known
         raise BodyTooLargeError(
             f"body: standard input has more than {frames.BODY_MAX_BYTES} bytes",
-            hint="put what is long into a file of the repository, and name it",
+            hint="put the text in a file and send its path",
         )
     try:
         return data.decode()

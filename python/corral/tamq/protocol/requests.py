@@ -1,7 +1,6 @@
-"""From the fields of a request to something that is checked. Pure: no I/O.
+"""Validate request fields. Pure: no I/O.
 
-Every refusal is an `InvalidRequestError` (or the two errors of size) that begins with the field.
-Fields that are not known are ignored.
+Each error message starts with the field's name. Unknown fields are ignored.
 """
 
 import re
@@ -41,7 +40,9 @@ class MessageId:
     def parse(cls, value: object, field: str = "message_id") -> "MessageId":
         found = _MESSAGE_ID.match(value) if isinstance(value, str) else None
         if found is None:
-            raise InvalidRequestError(f"{field}: is not a message id", hint="as 42-<32 hex digits>")
+            raise InvalidRequestError(
+                f"{field}: is not a message id", hint="the format is 42-<32 hex digits>"
+            )
         return cls(int(found[1]), bytes.fromhex(found[2]))
 
 
@@ -110,7 +111,7 @@ class Page:
     def parse(cls, fields: Fields) -> "Page":
         state = optional_text(fields, "state", 32)
         if state is not None and state not in list(State):
-            raise InvalidRequestError(f"state: is one of {', '.join(State)}")
+            raise InvalidRequestError(f"state: must be one of {', '.join(State)}")
         return cls(
             limit=number(fields, "limit", 1, PAGE_MAX, PAGE_DEFAULT),
             before=cursor(fields),
@@ -160,10 +161,10 @@ CURSOR_MAX: Final = 2**62
 
 
 def text(fields: Fields, name: str, max_bytes: int) -> str:
-    """A text of 1 to `max_bytes` bytes that can be stored and shown."""
+    """Return a required string of 1 to `max_bytes` bytes, without NUL or surrogates."""
     value = fields.get(name)
     if not isinstance(value, str) or not value:
-        raise InvalidRequestError(f"{name}: must be a text that is not empty")
+        raise InvalidRequestError(f"{name}: must be a non-empty string")
     if _utf8_bytes(name, value) > max_bytes:
         raise InvalidRequestError(f"{name}: is longer than {max_bytes} bytes")
     return value
@@ -188,33 +189,33 @@ def flag(fields: Fields, name: str) -> bool:
 
 
 def cursor(fields: Fields, default: int = CURSOR_MAX) -> int:
-    """Where a page begins."""
+    """Return the row at which a page starts."""
     value = fields.get("cursor")
     if value is None:
         return default
     if not isinstance(value, str) or not re.fullmatch(r"[0-9]{1,18}", value):
-        raise InvalidRequestError("cursor: must be one that an earlier page gave")
+        raise InvalidRequestError("cursor: must come from an earlier page")
     return int(value)
 
 
 def _utf8_bytes(name: str, value: str) -> int:
     if "\0" in value:
-        raise InvalidRequestError(f"{name}: must not hold a NUL character")
+        raise InvalidRequestError(f"{name}: must not contain a NUL character")
     try:
         return len(value.encode())
     except UnicodeEncodeError:
-        raise InvalidRequestError(f"{name}: holds a lone surrogate, which is no text") from None
+        raise InvalidRequestError(f"{name}: must not contain a lone surrogate") from None
 
 
 def _body(fields: Fields) -> str:
     value = fields.get("body")
     if not isinstance(value, str) or not value:
-        raise InvalidRequestError("body: must be a text that is not empty")
+        raise InvalidRequestError("body: must be a non-empty string")
     size = _utf8_bytes("body", value)
     if size > frames.BODY_MAX_BYTES:
         raise BodyTooLargeError(
             f"body: has {size} bytes of UTF-8, at most {frames.BODY_MAX_BYTES}",
-            hint="put what is long into a file of the repository, and name it",
+            hint="put the text in a file and send its path",
         )
     return value
 
@@ -228,14 +229,14 @@ def _metadata(fields: Fields) -> str | None:
     try:
         encoded = frames.compact(value)
     except (ValueError, RecursionError):
-        raise InvalidRequestError("metadata: holds what is no JSON or no text") from None
+        raise InvalidRequestError("metadata: must be valid JSON and Unicode") from None
     size = len(encoded.encode())
     if size > frames.METADATA_MAX_BYTES:
         raise MetadataTooLargeError(
             f"metadata: has {size} bytes of JSON, at most {frames.METADATA_MAX_BYTES}"
         )
     if "\\u0000" in encoded and _holds_nul(value):
-        raise InvalidRequestError("metadata: must not hold a NUL character")
+        raise InvalidRequestError("metadata: must not contain a NUL character")
     return encoded
 
 
@@ -262,7 +263,7 @@ def _terminal(fields: Fields) -> dict[str, Any]:
     try:
         size = len(frames.compact(value).encode())
     except (ValueError, RecursionError):
-        raise InvalidRequestError("terminal: holds what is no JSON or no text") from None
+        raise InvalidRequestError("terminal: must be valid JSON and Unicode") from None
     if size > TERMINAL_MAX_BYTES:
         raise InvalidRequestError(f"terminal: is longer than {TERMINAL_MAX_BYTES} bytes")
     return value
@@ -277,5 +278,5 @@ def _policy(fields: Fields) -> Policy:
     attempts = number(value, "delivery_max_attempts", ATTEMPTS_MIN, ATTEMPTS_MAX, ATTEMPTS_DEFAULT)
     mode = value.get("delivery_ack_mode", AckMode.ACKNOWLEDGED.value)
     if mode not in list(AckMode):
-        raise InvalidRequestError(f"delivery_ack_mode: is one of {', '.join(AckMode)}")
+        raise InvalidRequestError(f"delivery_ack_mode: must be one of {', '.join(AckMode)}")
     return Policy(attempts, AckMode(mode))
