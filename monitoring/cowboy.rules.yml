@@ -16,7 +16,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: Source {{ $labels.source }} of {{ $labels.agent }} does not work.
+          summary: Source {{ $labels.source }} of {{ $labels.agent }} is unhealthy.
           runbook: docs/runbooks/source-unhealthy.md
 
       - alert: CowboyPollStale
@@ -32,7 +32,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: The runner of {{ $labels.agent }} does not answer, so no turn can start.
+          summary: The runner of {{ $labels.agent }} is down, so no turn can start.
           runbook: docs/runbooks/runner-down.md
 
       - alert: CowboyMessageUnanswered
@@ -40,7 +40,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A message to {{ $labels.agent }}/{{ $labels.source }} waits for its answer for half an hour.
+          summary: A message to {{ $labels.agent }}/{{ $labels.source }} has had no reply for 30 minutes.
           runbook: docs/runbooks/missing-reply.md
 
       - alert: CowboyBacklogFull
@@ -48,7 +48,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.agent }}/{{ $labels.source }} has as many open turns as it may; nothing is read.'
+          summary: '{{ $labels.agent }}/{{ $labels.source }} has reached backlog_max and stopped reading.'
           runbook: docs/runbooks/backlog-full.md
 
       - alert: CowboyTurnHeld
@@ -63,28 +63,28 @@ groups:
         expr: increase(cowboy_events{kind="interrupted"}[30m]) > 3
         labels: { severity: warning }
         annotations:
-          summary: Runs of {{ $labels.agent }}/{{ $labels.source }} are interrupted again and again.
+          summary: Runs of {{ $labels.agent }}/{{ $labels.source }} are interrupted repeatedly.
           runbook: docs/runbooks/runner-down.md
 
       - alert: CowboyTurnPoisoned
         expr: increase(cowboy_events{kind="poisoned"}[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: A turn of {{ $labels.agent }}/{{ $labels.source }} was given up after its last start.
+          summary: A turn of {{ $labels.agent }}/{{ $labels.source }} was interrupted on every attempt.
           runbook: docs/runbooks/poison.md
 
       - alert: CowboyOutboxRefused
         expr: increase(cowboy_events{kind=~"outbox_refused|notice_undelivered"}[1h]) > 0
         labels: { severity: critical }
         annotations:
-          summary: The outbox of {{ $labels.agent }}/{{ $labels.source }} refuses answers ({{ $labels.kind }}).
+          summary: The outbox of {{ $labels.agent }}/{{ $labels.source }} refuses replies ({{ $labels.kind }}).
           runbook: docs/runbooks/outbox-refused.md
 
       - alert: CowboyAcknowledgementLost
         expr: increase(cowboy_events{kind=~"ack_short|ack_forgotten"}[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: Acknowledgements of {{ $labels.agent }}/{{ $labels.source }} do not land ({{ $labels.kind }}).
+          summary: Acknowledgements of {{ $labels.agent }}/{{ $labels.source }} fail ({{ $labels.kind }}).
           runbook: docs/runbooks/acknowledgement-lost.md
 
       - alert: CowboyEntryLost

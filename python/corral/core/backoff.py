@@ -1,4 +1,4 @@
-"""Growing pauses between attempts."""
+"""Exponential backoff between retries."""
 
 import random
 from dataclasses import dataclass, field

@@ -1,7 +1,4 @@
-"""The frame of a program's command line: exit codes, how errors are shown, `--json`.
-
-Nothing slow is imported here: a command loads what it needs when it runs.
-"""
+"""Command-line basics: exit codes, error output and `--json`. Imports nothing slow."""
 
 import json
 import sys
@@ -94,7 +91,7 @@ def _fail(error: Exception, output: Output) -> NoReturn:
             click.echo(f"{type(fault).__name__} at", err=True)
             click.echo("".join(traceback.format_tb(fault.__traceback__)), err=True, nl=False)
         found = CorralError(
-            "a fault of the program: " + ", ".join(type(fault).__name__ for fault in faults),
+            "internal error: " + ", ".join(type(fault).__name__ for fault in faults),
             hint="report it with the lines above",
         )
     output.show_error(found)
@@ -115,7 +112,7 @@ log_level_option = click.option(
     type=click.Choice(["debug", "info", "warning", "error"]),
     default="info",
     show_default=True,
-    help="Least level of log lines.",
+    help="Minimum log level.",
 )
 
 

@@ -1,4 +1,4 @@
-"""Time as something that a test can hold in its hand."""
+"""A system clock, and a manual clock for tests."""
 
 import heapq
 import itertools

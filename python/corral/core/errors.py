@@ -44,14 +44,14 @@ class ConfigError(CorralError):
 
 
 class UsageError(CorralError):
-    """The caller asked for something that makes no sense (arguments, not configuration)."""
+    """The arguments or the request are invalid."""
 
     code: ClassVar[str] = "usage"
     exit_code: ClassVar[int] = 64
 
 
 class UnavailableError(CorralError):
-    """Something that is needed does not answer. Trying again later may help."""
+    """A required service is unavailable. Retry later."""
 
     code: ClassVar[str] = "unavailable"
     exit_code: ClassVar[int] = 69
@@ -71,7 +71,7 @@ class ForeignDatabaseError(StorageError):
 
 
 class GuardError(CorralError):
-    """A guarded UPDATE touched another number of rows than 1: the state was not what we knew."""
+    """A guarded UPDATE did not match exactly one row: the stored state was unexpected."""
 
     code: ClassVar[str] = "guard_failed"
     exit_code: ClassVar[int] = 70

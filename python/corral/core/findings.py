@@ -1,4 +1,4 @@
-"""What a `doctor` found: checks with a level, a stable code and what to do; how it is shown."""
+"""Doctor findings: a level, a stable code, a description and a fix."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

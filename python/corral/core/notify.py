@@ -1,6 +1,6 @@
-"""Tells systemd how the service is (sd_notify), without a library.
+"""Report readiness and status to systemd (sd_notify).
 
-Outside systemd, where NOTIFY_SOCKET is not set, every call does nothing and returns `False`.
+Without NOTIFY_SOCKET, every call does nothing and returns `False`.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
-"""Listening at a Unix socket: its path, its lock, its file, and who connects. All of it blocks.
+"""Listen on a Unix socket and identify its peers. All functions block.
 
-A lock file decides who may serve; the socket's file never does. Who has the lock replaces the
-socket of a server that is dead, which is one that refuses a connection, and nothing else.
+A lock file decides which process may serve. Its holder replaces an existing socket only if that
+socket refuses connections.
 """
 
 import fcntl

@@ -1,4 +1,4 @@
-"""SQL lives in `.sql` files of the package that uses it; this reads them."""
+"""Load named queries and migrations from a package's `.sql` files."""
 
 import re
 from collections.abc import Iterator

@@ -1,8 +1,4 @@
-"""What an HTTP server of ours logs by itself: that something went wrong, and nothing of it.
-
-aiohttp logs what it could not parse together with the line that it could not parse, which may be a
-header with a token; and what a handler raises, with its text.
-"""
+"""Log aiohttp's errors without their text, which may quote a header with a token."""
 
 import logging
 

@@ -38,7 +38,7 @@ class PeerDeniedError(UnavailableError):
 
 
 class FrameError(UsageError):
-    """A request or an answer that is no JSON object on one line within the limits."""
+    """A request or response is not a one-line JSON object within the limits."""
 
     code: ClassVar[str] = "frame_invalid"
 
@@ -218,7 +218,7 @@ def ask(path: Path, request: Request, timeout_s: float = 10.0) -> dict[str, Any]
             what = f"did not answer within {timeout_s:g} s" if late else "gave no answer"
             raise UnavailableError(
                 f"the daemon at {path} {what}",
-                hint="what was asked may have been done: look with 'cowboy status'",
+                hint="the request may have been done: check with 'cowboy status'",
             ) from error
     if answer.pop("ok", False) is True:
         return answer

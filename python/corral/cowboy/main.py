@@ -36,17 +36,13 @@ from corral.cowboy.cli.turns import turns
 BACKUP_TIMEOUT_S: Final = 600.0
 
 ADOPTION = """\
-Adopting makes the ledger that the daemon has now the one that serves the agent's streams.
-
-cowboy refused because the streams were last served by another ledger, or by a later copy of this
-one: it was lost, moved, or restored from a backup. What only that other ledger knew is unknown
-from here on:
-  - an entry that it had started, and that is still pending in Redis, starts the agent again;
-  - an entry that it had acknowledged is not offered again: only the outbox shows its answer;
-  - a turn that is open in the present ledger is closed as the runner says; when its run is long
-    over, the sender is told "interrupted" even if an answer was given.
-So first make sure that no other daemon serves this agent and that the right ledger cannot be
-brought back, and look in the outbox for what was answered since the backup.
+These streams were last served by another ledger, or by a newer copy of this one. Adopting hands
+them to the current ledger, which lacks the other's records:
+  - an entry that was started and is still pending in Redis starts the agent again;
+  - an acknowledged entry is not redelivered, and only the outbox shows its reply;
+  - an open turn whose run has ended may get the notice "interrupted", even if it was answered.
+First check that no other daemon serves this agent and that the right ledger cannot be recovered.
+Then check the outbox for replies sent since the backup.
 """
 
 
@@ -57,9 +53,9 @@ brought back, and look in the outbox for what was answered since the backup.
 )
 @click.version_option(__version__, prog_name="cowboy")
 def cli() -> None:
-    """Carries messages from an agent's inboxes to the agent, and its answers back.
+    """Deliver messages from Redis streams to an agent, and return its replies.
 
-    Settings come from the environment (COWBOY_...), see the reference of settings.
+    Settings come from COWBOY_* environment variables.
     """
 
 
@@ -67,7 +63,9 @@ def cli() -> None:
 @agent_argument()
 @log_level_option
 def run(agent: str, log_level: str) -> None:
-    """Run the daemon of AGENT: all its sources, until SIGTERM.
+    """Run an agent's daemon.
+
+    Serves all sources of AGENT until SIGTERM.
 
     \b
     Example:
@@ -85,7 +83,9 @@ def run(agent: str, log_level: str) -> None:
 @agent_argument()
 @log_level_option
 def runner(agent: str, log_level: str) -> int:
-    """Run the runner of AGENT: it starts the agent's runs and outlives the daemon.
+    """Run an agent's runner.
+
+    The runner starts the agent's processes. They keep running when the daemon restarts.
 
     \b
     Example:
@@ -115,11 +115,11 @@ def runner(agent: str, log_level: str) -> int:
 @cli.command()
 @agent_argument()
 @source_argument
-@click.option("--content", required=True, metavar="TEXT|-", help="What to say; - reads it.")
+@click.option("--content", required=True, metavar="TEXT|-", help="Message text; - reads stdin.")
 @click.option("--channel", help="Channel; turns of one channel run in order.")
-@click.option("--sender", help="Who sends.")
-@click.option("--thread", help="Thread, given back with the answer.")
-@click.option("--message-id", help="Id of the message; made up when absent.")
+@click.option("--sender", help="Name of the sender.")
+@click.option("--thread", help="Thread, returned with the reply.")
+@click.option("--message-id", help="Deduplication id; generated if omitted.")
 @json_option
 @click.pass_obj
 def send(
@@ -132,11 +132,10 @@ def send(
     thread: str | None,
     message_id: str | None,
 ) -> None:
-    """Add one message to the inbox of SOURCE of AGENT.
+    """Send a message to an inbox.
 
-    Prints the entry's id and the message's id. The same command again, with the same --message-id,
-    is not taken twice: text, sender, channel and thread are what makes it the same.
-    Use "--content -" for what must not show in the process list.
+    Prints the entry id and the message id. A retry with the same --message-id, text, sender,
+    channel and thread is deduplicated. Use "--content -" to keep the text out of the process list.
 
     \b
     Examples:
@@ -172,7 +171,9 @@ def send(
 @json_option
 @click.pass_obj
 def check_config(output: Output, file: Path) -> int:
-    """Check FILE, a sources.json, and name every fault by the path of its key.
+    """Validate a sources.json file.
+
+    Lists every error by its key, and warns about commands that may not start.
 
     \b
     Example:
@@ -207,10 +208,10 @@ def check_config(output: Output, file: Path) -> int:
 @json_option
 @click.pass_obj
 def status(output: Output, agent: str | None) -> int:
-    """Show how AGENT is, or all agents of this host; exit status 1 when one is unhealthy.
+    """Show the health of one agent or all agents.
 
-    Asks the daemon. When it cannot be asked, shows what Redis knows, if COWBOY_REDIS_URL and the
-    credential of an identity that may look (the operator's) are set.
+    Queries the daemon, and Redis if the operator's credential is available. Exits with 1 if an
+    agent is unhealthy.
 
     \b
     Examples:
@@ -233,14 +234,14 @@ def status(output: Output, agent: str | None) -> int:
 
 @cli.command()
 @agent_argument()
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Skip the confirmation.")
 @json_option
 @click.pass_obj
 def adopt(output: Output, agent: str, yes: bool) -> None:
-    """Let the daemon's present ledger serve the streams of AGENT.
+    """Take over streams from another ledger.
 
-    For a source that is blocked because another ledger served it before. Says what that can lead
-    to, and asks, unless --yes is given.
+    Unblocks sources after a ledger was lost or restored. Lists the consequences and asks for
+    confirmation, unless --yes is given.
 
     \b
     Example:
@@ -248,7 +249,7 @@ def adopt(output: Output, agent: str, yes: bool) -> None:
     """
     if not yes:
         if output.as_json or not sys.stdin.isatty():
-            raise UsageError("adopt needs --yes where nobody can be asked", hint=ADOPTION)
+            raise UsageError("adopt needs --yes when it is not run interactively", hint=ADOPTION)
         click.echo(ADOPTION)
         click.confirm(f"Adopt the present ledger for {agent}?", abort=True)
     answer = asked(agent, {"op": "adopt"}, COMMAND_TIMEOUT_S)
@@ -262,7 +263,9 @@ def adopt(output: Output, agent: str, yes: bool) -> None:
 @json_option
 @click.pass_obj
 def backup(output: Output, agent: str) -> None:
-    """Write a consistent copy of the ledger of AGENT; prints its path.
+    """Back up an agent's ledger.
+
+    Writes a consistent copy and prints its path.
 
     \b
     Example:

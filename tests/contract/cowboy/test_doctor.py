@@ -110,7 +110,7 @@ async def test_a_missing_group_and_ghosts(one_backend: Backend) -> None:
         await house.make_pending("a2a", 2)
         _, found = await doctor(house)
         assert found["consumers a2a"]["result"] == "failed"
-        assert f"{GHOST!r} is not ours and has 2" in found["consumers a2a"]["text"]
+        assert f"{GHOST!r} is a foreign consumer with 2" in found["consumers a2a"]["text"]
         await house.admin("XGROUP", "DESTROY", INBOX, "cowboy")
         _, found = await doctor(house)
         assert found["group a2a"]["text"] == "the stream has no group 'cowboy'"

@@ -23,7 +23,7 @@ SOURCE = {"agent": "scout", "source": "a2a"}
 AGENT = {"agent": "scout"}
 KINDS = ("interrupted", "poisoned", "outbox_refused", "notice_undelivered", "ack_short",
          "ack_forgotten", "trimmed", "deleted", "payload_lost", "passed_over",
-         "incarnation_began")  # fmt: skip
+         "incarnation_began", "redis_rolled_back")  # fmt: skip
 
 
 def series(name: str, labels: dict[str, str]) -> str:
@@ -67,7 +67,7 @@ CASES = {
     ),
     "CowboySourceUnhealthy": Case(
         series("healthy", SOURCE), "1x120 0x120", "critical",
-        "Source a2a of scout does not work.", "source-unhealthy",
+        "Source a2a of scout is unhealthy.", "source-unhealthy",
     ),
     "CowboyPollStale": Case(
         series("last_poll_age_seconds", SOURCE), "60x120 61x120", "critical",
@@ -75,16 +75,16 @@ CASES = {
     ),
     "CowboyRunnerDown": Case(
         series("runner_connected", AGENT), "1x120 0x120", "critical",
-        "The runner of scout does not answer, so no turn can start.", "runner-down",
+        "The runner of scout is down, so no turn can start.", "runner-down",
         labels=AGENT,
     ),
     "CowboyMessageUnanswered": Case(
         series("oldest_unanswered_seconds", SOURCE), "1800x120 1801x120", "warning",
-        "A message to scout/a2a waits for its answer for half an hour.", "missing-reply",
+        "A message to scout/a2a has had no reply for 30 minutes.", "missing-reply",
     ),
     "CowboyBacklogFull": Case(
         series("open_turns", SOURCE), "999x120 1000x120", "warning",
-        "scout/a2a has as many open turns as it may; nothing is read.", "backlog-full",
+        "scout/a2a has reached backlog_max and stopped reading.", "backlog-full",
     ),
     "CowboyTurnHeld": Case(
         series("turns", SOURCE | {"state": "held"}), "0x120 2x120", "warning",
@@ -92,18 +92,18 @@ CASES = {
         labels=SOURCE | {"state": "held"},
     ),
     "CowboyRunsInterrupted": event(
-        "interrupted", "warning", "Runs of scout/a2a are interrupted again and again.",
+        "interrupted", "warning", "Runs of scout/a2a are interrupted repeatedly.",
         "runner-down", "5x120 5+1x10 15x110",
     ),
     "CowboyTurnPoisoned": event(
-        "poisoned", "critical", "A turn of scout/a2a was given up after its last start.", "poison"
+        "poisoned", "critical", "A turn of scout/a2a was interrupted on every attempt.", "poison"
     ),
     "CowboyOutboxRefused": event(
         "outbox_refused", "critical",
-        "The outbox of scout/a2a refuses answers (outbox_refused).", "outbox-refused",
+        "The outbox of scout/a2a refuses replies (outbox_refused).", "outbox-refused",
     ),
     "CowboyAcknowledgementLost": event(
-        "ack_short", "warning", "Acknowledgements of scout/a2a do not land (ack_short).",
+        "ack_short", "warning", "Acknowledgements of scout/a2a fail (ack_short).",
         "acknowledgement-lost",
     ),
     "CowboyEntryLost": event(
@@ -111,7 +111,7 @@ CASES = {
         "entry-lost",
     ),
     "CowboyRedisLostData": event(
-        "incarnation_began", "critical", "The stream of scout/a2a was gone and began anew.",
+        "incarnation_began", "critical", "The stream of scout/a2a was deleted or rolled back.",
         "redis-lost-data",
     ),
     "CowboyLedgerLogLarge": Case(

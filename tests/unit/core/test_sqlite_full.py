@@ -12,7 +12,7 @@ from tests.unit.core import child
 from tests.unit.core.databases import names, writer
 from tests.unit.core.failing_flush import NUMBERS
 
-FULL_HINT = "the disk is full: free space, work goes on by itself"
+FULL_HINT = "the disk is full: free space, work resumes automatically"
 
 
 def a_small_disk(directory: Path, size: str) -> list[str]:

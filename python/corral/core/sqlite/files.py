@@ -1,4 +1,4 @@
-"""A database file of ours: created private, recognised, migrated, copied. All of it blocks."""
+"""Create, identify, migrate and back up SQLite files. All functions block."""
 
 import contextlib
 import functools
@@ -70,7 +70,7 @@ def storage_error(error: BaseException, path: Path) -> StorageError:
 
 def _hint(name: str, error: BaseException) -> str:
     if name == "SQLITE_FULL":
-        return "the disk is full: free space, work goes on by itself"
+        return "the disk is full: free space, work resumes automatically"
     if name.startswith("SQLITE_IOERR"):
         return "the disk refused: is it full, is there a quota or a limit? Then see the kernel log"
     if name.startswith(("SQLITE_BUSY", "SQLITE_LOCKED")):

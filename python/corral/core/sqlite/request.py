@@ -1,4 +1,4 @@
-"""One request to the writer: how it runs in the thread and how its caller is answered."""
+"""Run one request in the writer's thread and return its result to the caller."""
 
 import asyncio
 import sqlite3

@@ -1,7 +1,4 @@
-"""The frame of cowboy's command line: arguments that recur. What is general is `corral.core.cli`.
-
-Nothing slow is imported here: a command loads what it needs when it runs.
-"""
+"""Shared arguments and shell completion for cowboy's commands. Imports nothing slow."""
 
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
@@ -51,7 +48,7 @@ def source_argument(command: CommandT) -> CommandT:
 
 def source_option(command: CommandT) -> CommandT:
     """`--source`, completed from the agent's sources."""
-    return click.option("--source", help="Only of this source.", shell_complete=_complete_source)(
+    return click.option("--source", help="Filter by source.", shell_complete=_complete_source)(
         command
     )
 

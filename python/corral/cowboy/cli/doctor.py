@@ -1,4 +1,4 @@
-"""`cowboy doctor`: every check by its name, with the fix in one line."""
+"""The `cowboy doctor` command."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -26,14 +26,14 @@ if TYPE_CHECKING:
     type=click.Path(path_type=Path),
     help="Also try each identity with its secret in DIR/redis-IDENTITY; leaves ACL LOG entries.",
 )
-@click.option("--all", "show_all", is_flag=True, help="Show what is in order, too.")
+@click.option("--all", "show_all", is_flag=True, help="Also show checks that passed.")
 @json_option
 @click.pass_obj
 def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: bool) -> int:
-    """Check AGENT, or all agents of this host: what is wrong, and how to repair it.
+    """Diagnose problems and suggest fixes.
 
-    Looks at files, disks, clock, network namespace, Redis, daemon and ledger. Writes nothing.
-    Exit status 1 when a check failed or could not run: a check that did not run is not green.
+    Checks files, disks, the clock, the network namespace, Redis, the daemon and the ledger. Writes
+    nothing. Exits with 1 if a check failed or could not run.
 
     \b
     Examples:

@@ -1,4 +1,4 @@
-"""How `cowboy doctor` shows its findings."""
+"""Format the doctor's findings as text or JSON."""
 
 from collections import Counter
 from collections.abc import Sequence

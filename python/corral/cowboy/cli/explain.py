@@ -1,4 +1,4 @@
-"""`cowboy explain` and `cowboy resubmit`: what became of one message, and sending it again."""
+"""The `cowboy explain` and `cowboy resubmit` commands."""
 
 import asyncio
 import sys
@@ -25,15 +25,14 @@ if TYPE_CHECKING:
 @agent_argument()
 @click.argument("id_", metavar="ID")
 @source_option
-@click.option("--show-content", is_flag=True, help="Print what the message says, too.")
+@click.option("--show-content", is_flag=True, help="Also print the message's content.")
 @json_option
 @click.pass_obj
 def explain(output: Output, agent: str, id_: str, source: str | None, show_content: bool) -> None:
-    """Say what became of a message of AGENT: what is certain, what is not, what to do.
+    """Explain what happened to a message.
 
-    ID is the id of an inbox entry, of a turn, of an entry of the outbox that answers it, or the
-    message id that its producer gave it. Asks the daemon and reads Redis; when one of them does
-    not answer, the rest is said, and that. Writes nothing.
+    ID is an inbox entry id, a turn id, an outbox entry id or the producer's message id. If the
+    daemon or Redis is unavailable, the output says so and shows the rest. Writes nothing.
 
     \b
     Examples:
@@ -57,18 +56,18 @@ def explain(output: Output, agent: str, id_: str, source: str | None, show_conte
     "--reconciled",
     required=True,
     metavar="NOTE",
-    help="What you found that the first run did; kept with the new entry and in the ledger.",
+    help="The first run's side effects; stored in the new entry and in the ledger.",
 )
-@click.option("--content", metavar="TEXT|-", help="What it said, when that is gone; - reads it.")
+@click.option("--content", metavar="TEXT|-", help="The text, if it was trimmed; - reads stdin.")
 @json_option
 @click.pass_obj
 def resubmit(
     output: Output, agent: str, id_: str, source: str | None, reconciled: str, content: str | None
 ) -> None:
-    """Send a message of AGENT again, to the same sender and channel, so that its reply is routed.
+    """Resend a message that got no reply.
 
-    Refused while its turn could still run, and when it has a reply. First find out with 'cowboy
-    explain', and by looking at what the message asked for, what the first run did.
+    Keeps the sender and channel. Refuses if the turn could still run or has a reply. Check the
+    first run's side effects before you use this.
 
     \b
     Example:
@@ -124,7 +123,7 @@ def _send(case: "Case", again: Any) -> str:
     return asyncio.run(admin.add(endpoint, case.source, again.fields(), again.message_id, _REPEAT))
 
 
-_REPEAT = "repeat the same command: it is never taken twice"
+_REPEAT = "repeat the same command: duplicates are ignored"
 
 
 def _record(agent: str, turn_id: str, entry_id: str, note: str) -> bool:

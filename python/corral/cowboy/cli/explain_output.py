@@ -1,4 +1,4 @@
-"""How `cowboy explain` shows a case: as fields for programs, as a few lines for people."""
+"""Format the output of `cowboy explain` as text or JSON."""
 
 from typing import Any
 

@@ -16,11 +16,10 @@ _TURN: Final = "scout.a2a.1.1732935482123-0"
 
 
 @click.command(
-    help=f"""Answer TURN_ID, as the live session that was woken for it.
+    help=f"""Reply to a turn from a live session.
 
-    The answer is TEXT, or what --file names; "--file -" reads standard input. It is UTF-8. Exit
-    status 0 means that it is committed: its sender gets it. The same answer again is taken once.
-    While the daemon does not answer, this tries again for --wait seconds.
+    Give the UTF-8 reply as TEXT or with --file ("-" reads standard input). Exit status 0 means that
+    it is committed. Sending the same reply again is safe.
 
     \b
     Examples:
@@ -32,14 +31,14 @@ _TURN: Final = "scout.a2a.1.1732935482123-0"
 @click.argument("turn_id")
 @click.argument("text", nargs=-1)
 @click.option(
-    "--file", "-f", metavar="FILE|-", type=click.Path(path_type=Path), help="Holds the answer."
+    "--file", "-f", metavar="FILE|-", type=click.Path(path_type=Path), help="File with the reply."
 )
 @click.option(
     "--state",
     type=click.Choice(["completed", "input_required", "failed"]),
     default="completed",
     show_default=True,
-    help="What the answer is: the result, a question to the sender, or why there is none.",
+    help="Whether the reply is a result, a question or a failure.",
 )
 @click.option(
     "--wait",
@@ -47,7 +46,7 @@ _TURN: Final = "scout.a2a.1.1732935482123-0"
     type=click.IntRange(0, 3600),
     default=30,
     show_default=True,
-    help="How many seconds to try while the daemon does not answer.",
+    help="Seconds to retry while the daemon is unavailable.",
 )
 @json_option
 @click.pass_obj

@@ -1,4 +1,4 @@
-"""What `cowboy status` finds out about one agent: the daemon's word, else what Redis knows."""
+"""Collect an agent's status from its daemon and from Redis."""
 
 import asyncio
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""`cowboy turns …`: look at turns, and decide about them."""
+"""The `cowboy turns` commands: list, show, release, abandon and cancel."""
 
 import click
 
@@ -17,22 +17,22 @@ from corral.cowboy.cli.common import (
 
 @click.group(no_args_is_help=False)
 def turns() -> None:
-    """Look at turns, and decide about those that are held."""
+    """Inspect, release and cancel turns."""
 
 
 @turns.command("list")
 @agent_argument()
 @source_option
-@click.option("--state", help="Only in this state, as held.")
+@click.option("--state", help="Filter by state, such as held.")
 @click.option(
-    "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="At most so many."
+    "--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Maximum rows."
 )
 @json_option
 @click.pass_obj
 def turns_list(
     output: Output, agent: str, source: str | None, state: str | None, limit: int
 ) -> None:
-    """List turns of AGENT that are not finished, oldest first.
+    """List open turns, oldest first.
 
     \b
     Examples:
@@ -55,7 +55,7 @@ def turns_list(
 @json_option
 @click.pass_obj
 def turns_show(output: Output, agent: str, turn_id: str) -> None:
-    """Show what the ledger knows of one turn, without its content.
+    """Show one turn, without its content.
 
     \b
     Example:
@@ -83,8 +83,8 @@ def _decision(op: str, done: str, what: str) -> None:
 
 
 _TURN = "scout.a2a.1.1732935482123-0"
-_decision("release", "released", "Let a held turn run again, as a resumed turn.")
-_decision("abandon", "abandoned", "End a held turn; its sender is told.")
+_decision("release", "released", "Run a held turn again.")
+_decision("abandon", "abandoned", "End a held turn and notify its sender.")
 
 
 @turns.command("cancel")
@@ -93,10 +93,10 @@ _decision("abandon", "abandoned", "End a held turn; its sender is told.")
 @json_option
 @click.pass_obj
 def turns_cancel(output: Output, agent: str, turn_id: str) -> int:
-    """Cancel a turn that is not answered yet; its sender is told.
+    """Cancel a turn and notify its sender.
 
-    A turn that runs is cancelled once its run, with all that it started, is over. Exit status 1
-    when it is not cancelled: it ended by itself first, or its run has not ended within 8 seconds.
+    A running turn is cancelled once all its processes have exited. Exits with 1 if the turn
+    finished first, or is still running after 8 seconds.
 
     \b
     Example:

@@ -1,4 +1,4 @@
-"""What the control socket offers, the heartbeat, and the figures that both give."""
+"""Control socket handlers for status, held turns and the ledger, and the watchdog heartbeat."""
 
 import asyncio
 import os
@@ -207,7 +207,7 @@ class Operations:
             lambda conn: engine.read_turn(conn, incarnation, entry)
         )
         if rows is None:
-            raise UsageError(f"no turn {turn_id}", hint="ended turns go after their retention")
+            raise UsageError(f"no turn {turn_id}", hint="ended turns are purged after retention_h")
         return {"turn": describe(rows)}
 
     async def release(self, request: Request) -> dict[str, object]:

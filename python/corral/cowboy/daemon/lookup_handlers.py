@@ -1,7 +1,6 @@
-"""The control socket's part for one entry or turn: find it, cancel it, note that it was sent again.
+"""Control socket handlers that find, cancel and annotate turns.
 
-What is read from the ledger is read on a connection of its own, from one snapshot, so that it
-holds up no commit.
+Queries use their own SQLite connection, so they never delay a commit.
 """
 
 import asyncio
@@ -56,7 +55,7 @@ class Inquiry:
         """
         text = request.get("id")
         if not isinstance(text, str) or not text or not text.isprintable():
-            raise UsageError("id is missing, or is no text")
+            raise UsageError("id must be a non-empty string")
         wanted = request.get("source")
         by, source = kind_of(text), wanted
         if by == "entry" and request.get("answer") is True:

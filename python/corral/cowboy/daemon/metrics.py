@@ -1,8 +1,6 @@
-"""What the daemon writes for a node exporter's textfile collector: gauges, and counts as gauges.
+"""The daemon's Prometheus metrics. docs/reference/metrics.md is generated from these tables.
 
-The tables below are the reference (docs/reference/metrics.md is made from them). Labels are names,
-states and kinds, never content. Every kind and state is there from the start, with 0, because
-what appears with its first event cannot be seen to rise.
+Every series starts at 0, because `increase()` misses the first event of a new series.
 """
 
 from typing import Final
@@ -13,18 +11,18 @@ from corral.cowboy.domain import TERMINAL, State
 
 NAMESPACE: Final = "cowboy"
 SOURCE: Final = {
-    "healthy": "1 when nothing stops the source.",
-    "last_poll_age_seconds": "Since Redis last answered a poll; -1 before the first.",
+    "healthy": "1 if the source is healthy.",
+    "last_poll_age_seconds": "Time since the last successful poll; -1 before the first.",
     "open_turns": "Turns that are not closed, parked ones among them.",
     "parked_turns": "Turns whose content still waits in Redis.",
-    "backlog_max": "At this many open turns nothing is read.",
+    "backlog_max": "Open turns at which reading stops.",
     "unanswered_turns": "Turns whose entry is acknowledged and that have no answer yet.",
     "oldest_unanswered_seconds": "Age of the oldest message without an answer.",
 }
 STATE: Final = {"turns": "Open turns by state."}
-KIND: Final = {"events": "Counted since the ledger began, by kind; a new ledger begins at 0."}
+KIND: Final = {"events": "Events since the ledger was created, by kind."}
 AGENT: Final = {
-    "runner_connected": "1 when the runner answers, or when no source needs one.",
+    "runner_connected": "1 if the runner is connected or not needed.",
     "ledger_wal_bytes": "Size of the ledger's write-ahead log.",
     "ledger_commits": "Commits since the daemon started.",
     "written_timestamp_seconds": "When this file was written, in seconds since 1970.",
@@ -39,18 +37,18 @@ KINDS: Final = {
     "cancelled": "turns that were cancelled",
     "empty": "entries without usable content",
     "duplicate": "entries that repeat an earlier message",
-    "conflict": "message ids that came again with other words",
+    "conflict": "message ids reused with different content",
     "interrupted": "runs that ended with an unknown outcome",
     "poisoned": "turns given up after too many interruptions",
-    "outbox_refused": "answers that the outbox refused for good",
+    "outbox_refused": "replies refused on every attempt",
     "notice_undelivered": "last notices that the outbox refused, too",
-    "ack_short": "acknowledgements that found fewer entries than they named",
-    "ack_forgotten": "acknowledgements that Redis refused for good",
+    "ack_short": "acknowledgements that matched too few entries",
+    "ack_forgotten": "acknowledgements that Redis refused `ack_attempts_max` times",
     "trimmed": "entries removed before they were read",
     "deleted": "pending entries that were deleted",
     "payload_lost": "parked turns whose content was removed",
-    "passed_over": "times that the group did not offer the next entry of its stream",
-    "below_watermark": "entries offered again long after they ended",
+    "passed_over": "times that the consumer group skipped entries",
+    "below_watermark": "entries redelivered long after they ended",
     "incarnation_began": "times that Redis had lost the stream",
     "redis_rolled_back": "times that Redis returned with older data and lacked replies",
     "adopted": "times that a ledger took the stream over",

@@ -1,7 +1,6 @@
-"""Answers of live sessions: what `cowboy reply` asks at `reply.sock`, which does nothing else.
+"""Accept replies from live sessions on `reply.sock`.
 
-The answer is committed before it is acknowledged, and a repeated one is recognised: by a digest
-of it that the turn keeps. So a session repeats its reply until it is told that it was taken.
+A reply is committed before it is acknowledged. The turn keeps its digest, so a retry is safe.
 """
 
 import base64
@@ -27,7 +26,7 @@ _log = logs.get("cowboy.replying")
 
 
 class TurnOverError(UsageError):
-    """The turn does not wait for an answer any more, or not yet: this one was not taken."""
+    """The reply was rejected because the turn has ended, is held or has not started."""
 
     code: ClassVar[str] = "turn_not_waiting"
 
@@ -75,7 +74,7 @@ class Replying:
             lambda conn: engine.read_turn(conn, incarnation, entry)
         )
         if turn is None:
-            raise UsageError(f"no turn {turn_id}", hint="ended turns go after their retention")
+            raise UsageError(f"no turn {turn_id}", hint="ended turns are purged after retention_h")
         return turn
 
 

@@ -1,8 +1,7 @@
-"""Tries what each identity of an agent may do and what it must not: `doctor --probe-acl`.
+"""Test each identity's allowed and denied commands, for `doctor --probe-acl`.
 
-Asked for explicitly, because every denial is an entry in `ACL LOG`, and because it reads the
-secrets of all identities. No command changes anything, allowed or not: what is written to is an
-id, a field or a length that cannot be there.
+This is opt-in because it reads every secret and adds entries to `ACL LOG`. It changes no data:
+writes target ids and fields that cannot exist.
 """
 
 import asyncio

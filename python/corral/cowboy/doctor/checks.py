@@ -1,6 +1,6 @@
-"""What `cowboy doctor` concludes from the facts. Pure: every check is a function of `Examined`.
+"""The doctor's checks, as pure functions of the collected facts.
 
-A check that could not run is `unknown`, never `ok`. Every finding that is not green has its fix.
+A check that could not run is `unknown`, never `ok`. Every problem comes with a fix.
 """
 
 from collections.abc import Callable, Iterator
@@ -18,23 +18,23 @@ SERVER_FLOOR: Final = (7, 0)
 
 _AT_WORK: Final = ("running", "redis_full", "not_now", "stalled")  # the daemon has made its mark
 _ASK_AGAIN: Final = "start the daemon, then run 'cowboy doctor' again"
-_REACH: Final = "repair the way to Redis first (the check 'redis' says what is wrong)"
+_REACH: Final = "fix the check 'redis' first"
 
 ANOMALIES: Final = {
     "ack_short": "an acknowledgement found nothing: compare the group of the stream with "
     "sources.json, and the identity's ACL with docs/reference/identities.md",
     "ack_forgotten": "Redis refuses XACK: give the agent's identity +xack again and restart Redis",
     "outbox_refused": "Redis refuses XADD to the outbox: repair its ACL, memory or type of key",
-    "notice_undelivered": "a sender was not told: tell it, and repair the outbox",
+    "notice_undelivered": "a notice was not delivered: inform the sender, and repair the outbox",
     "poisoned": "'cowboy turns list' and the dead-letter stream name them; find why runs die",
     "start_failed": "the agent cannot be started: is its program on the runner's PATH (NixOS: the "
     "agent's option 'path')? The sender's notice says why; the next answer ends this finding",
-    "conflict": "a producer reuses message ids for other words: repair the producer",
-    "trimmed": "somebody removes entries before they are read: find who trims the inbox",
-    "deleted": "somebody deletes entries that are pending: find who uses XDEL",
+    "conflict": "a producer reuses message ids for different content: fix the producer",
+    "trimmed": "entries were removed unread: find the client that trims the inbox",
+    "deleted": "pending entries were deleted: find the client that uses XDEL",
     "passed_over": "the group was set past entries, or another consumer took them: 'cowboy status' "
     "names the first; 'cowboy explain' it and those after it",
-    "payload_lost": "somebody removes entries before they are read: find who trims the inbox",
+    "payload_lost": "entries were removed unread: find the client that trims the inbox",
     "redis_rolled_back": "Redis returned with older data, and senders of lost replies got a "
     "notice: docs/runbooks/redis-lost-data.md",
     "incarnation_began": "Redis lost its data: check its append-only file and its disk",
@@ -60,7 +60,7 @@ def _unknown(check: str, why: str, fix: str) -> Finding:
 
 def configuration(facts: Examined) -> Iterator[Finding]:
     if facts.config_error:
-        fix = "correct what generates sources.json; 'cowboy check-config' lists every fault"
+        fix = "correct what generates sources.json; 'cowboy check-config' lists every error"
         yield _failed("configuration", facts.config_error, fix)
     else:
         yield _ok("configuration", f"{len(facts.consumers)} sources")
@@ -94,7 +94,9 @@ def disk(facts: Examined) -> Iterator[Finding]:
             yield _unknown("disk", f"{one.path}: {one.error}", "run this as root")
         elif one.free_bytes < DISK_FREE_MIN_BYTES:
             free = f"{one.free_bytes // (1024 * 1024)} MiB free"
-            yield _failed("disk", f"{one.path}: {free}", "make room; work goes on by itself")
+            yield _failed(
+                "disk", f"{one.path}: {free}", "free some space; work resumes automatically"
+            )
         elif one.free_inodes == 0:
             yield _failed("disk", f"{one.path}: no inodes free", "delete files; mkfs with more")
         else:
@@ -118,7 +120,7 @@ def poll(facts: Examined) -> Iterator[Finding]:
     for source, status in _sources(facts):
         check = f"poll {source}"
         if status is None:
-            yield _unknown(check, "the daemon cannot be asked", _ASK_AGAIN)
+            yield _unknown(check, "the daemon is unavailable", _ASK_AGAIN)
         elif status.get("healthy") is not True:
             state = str(status.get("state"))
             fix = _POLL_FIXES.get(state, "read the daemon's log")
@@ -126,7 +128,7 @@ def poll(facts: Examined) -> Iterator[Finding]:
                 fix = _CONNECTION_FIXES.get(status.get("error_code", ""), fix)
             yield _failed(check, f"{state}: {status.get('reason')}", fix)
         elif status.get("last_poll_age_s") is None:
-            yield _unknown(check, "no poll was answered so far", "ask again in a moment")
+            yield _unknown(check, "no poll has completed yet", "retry in a moment")
         else:
             yield _ok(check, f"last answered {status['last_poll_age_s']:.1f} s ago")
 
@@ -138,20 +140,20 @@ _CONNECTION_FIXES: Final = {
     "redis_not_replicated": "start a replica, and work resumes: docs/how-to/replication.md",
 }
 _POLL_FIXES: Final = {
-    "stalled": "look whether Redis answers ('redis-cli ping'); else restart the daemon",
+    "stalled": "check Redis with 'redis-cli ping', then restart the daemon",
     "blocked": "'cowboy adopt' explains whose ledger it is and takes over",
-    "disconnected": "look whether Redis runs, and at the credential and ACL of the agent's user",
+    "disconnected": "check that Redis is running, and the credential and ACL of the agent's user",
     "redis_full": "raise maxmemory, or wait for the trim: docs/runbooks/source-unhealthy.md",
-    "not_now": "look at the server's log: disk, replica or script",
-    "storage_full": "make room on the ledger's disk; work goes on by itself",
-    "storage_failed": "look at the ledger's disk and its owner; docs/how-to/ledger.md",
-    "running": "start the agent's runner, or give it what it lacks: docs/runbooks/runner-down.md",
+    "not_now": "read Redis' log: disk, replica or script",
+    "storage_full": "free space on the ledger's disk; work resumes automatically",
+    "storage_failed": "check the ledger's disk and its owner; docs/how-to/ledger.md",
+    "running": "start the agent's runner, or raise its limits: docs/runbooks/runner-down.md",
 }
 
 
 def runner(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
-        yield _unknown("runner", "the daemon cannot be asked", _ASK_AGAIN)
+        yield _unknown("runner", "the daemon is unavailable", _ASK_AGAIN)
         return
     found = facts.daemon.status.get("runner")
     if found is None:
@@ -189,12 +191,12 @@ def session(facts: Examined) -> Iterator[Finding]:
 def ledger_integrity(facts: Examined) -> Iterator[Finding]:
     found = facts.daemon.integrity
     if found is None:
-        why = facts.daemon.integrity_error or "the daemon cannot be asked"
+        why = facts.daemon.integrity_error or "the daemon is unavailable"
         yield _unknown("ledger integrity", why, _ASK_AGAIN)
     elif found != "ok":
         yield _failed("ledger integrity", found, "stop the daemon, restore: docs/how-to/ledger.md")
     else:
-        yield _ok("ledger integrity", "SQLite finds no fault")
+        yield _ok("ledger integrity", "integrity check passed")
 
 
 def ledger_schema(facts: Examined) -> Iterator[Finding]:
@@ -218,7 +220,7 @@ def ledger_schema(facts: Examined) -> Iterator[Finding]:
         yield _failed(check, text, hint)
     elif found < want:
         text = f"schema {found} is older than {want}"
-        yield _failed(check, text, "start the daemon of this version: it brings it up to date")
+        yield _failed(check, text, "start the daemon of this version: it migrates the ledger")
     else:
         yield _ok(check, f"schema {found}")
 
@@ -241,7 +243,7 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
         elif not facts.ledger.exists and not facts.ledger.error and not ours:
             yield _failed(check, f"lost: Redis names ledger {stream.ledger_uuid}", adopt)
         elif status is None or not ours:
-            yield _unknown(check, "the daemon cannot be asked which it has", _ASK_AGAIN)
+            yield _unknown(check, "the daemon is unavailable", _ASK_AGAIN)
         elif stream.ledger_uuid != ours:
             text = f"Redis names ledger {stream.ledger_uuid}, the daemon has {ours}"
             yield _failed(check, text, adopt)
@@ -255,7 +257,7 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
 def anomalies(facts: Examined) -> Iterator[Finding]:
     found = facts.daemon.anomalies
     if found is None:
-        why = facts.daemon.anomalies_error or "the daemon cannot be asked"
+        why = facts.daemon.anomalies_error or "the daemon is unavailable"
         yield _unknown("anomalies", why, _ASK_AGAIN)
         return
     bad = 0
@@ -291,7 +293,7 @@ def clock(facts: Examined) -> Iterator[Finding]:
             "check it (timedatectl); when it is right, restart the daemon",
         )
     elif step_s is None:
-        yield _unknown("clock", "the daemon cannot be asked whether it was set", _ASK_AGAIN)
+        yield _unknown("clock", "the daemon is unavailable", _ASK_AGAIN)
     else:
         yield _ok("clock", "not set while the daemon ran, no id is in the future")
 
@@ -316,7 +318,7 @@ def redis(facts: Examined) -> Iterator[Finding]:
     if facts.redis.server == "redis" and numbers < SERVER_FLOOR:
         yield _failed("redis", f"{name} is too old", "install Redis 7.0 or newer, or Valkey")
     else:
-        yield _ok("redis", f"{name} answers the operator")
+        yield _ok("redis", f"{name} accepts the operator")
     if facts.redis.info_error:
         text = f"persistence, eviction and memory were not checked: {facts.redis.info_error}"
         fix = "set COWBOY_REDIS_METRICS_PASSWORD_FILE to the password of the user 'metrics'"
@@ -349,9 +351,9 @@ def group(facts: Examined) -> Iterator[Finding]:
             what = "the stream has no group 'cowboy'" if stream.has_stream else "no stream yet"
             yield _failed(check, what, fix)
         elif stream.skipped is None:
-            why = "the daemon cannot be asked what it took"
+            why = "the daemon is unavailable"
             if status is not None:
-                why = "its source is not at work, or has too much pending"
+                why = "the source is not running, or has too many pending entries"
             yield _unknown(check, why, _ASK_AGAIN)
         elif stream.skipped:
             text = f"{len(stream.skipped)} entries were passed over, the first {stream.skipped[0]}"
@@ -373,7 +375,7 @@ def consumers(facts: Examined) -> Iterator[Finding]:
             continue
         ghosts = [c for c in stream.consumers if c.name != own]
         for ghost in ghosts:
-            text = f"{ghost.name!r} is not ours and has {ghost.pending} entries pending"
+            text = f"{ghost.name!r} is a foreign consumer with {ghost.pending} entries pending"
             fix = "stop that reader; once its entries are reclaimed, XGROUP DELCONSUMER it"
             yield _failed(check, text, fix)
         if not ghosts:
@@ -388,7 +390,7 @@ def namespace(facts: Examined) -> Iterator[Finding]:
         text = f"there is no network namespace {found.name}"
         yield _failed("namespace", text, "start the unit that makes it (cowboy-ns)")
     elif found.same is None:
-        why = found.error or "the daemon cannot be asked"
+        why = found.error or "the daemon is unavailable"
         yield _unknown("namespace", why, "run this as root, with the daemon running")
     elif not found.same:
         text = f"the daemon is not in {found.name}"

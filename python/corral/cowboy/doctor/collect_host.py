@@ -1,8 +1,4 @@
-"""What `doctor` finds out on the host itself: files, disks, the ledger's header, namespaces.
-
-Reads only, and no file's content but the first bytes of the ledger (and of its log), which hold
-numbers of SQLite's own.
-"""
+"""Collect the doctor's facts about files, disks, the ledger's header and namespaces."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""What `doctor` finds out about the TAMQ of each source that wakes a live session. Only asks."""
+"""Collect the doctor's facts about TAMQ, for sources that wake a live session."""
 
 import asyncio
 from collections.abc import Mapping

@@ -19,7 +19,7 @@ LAG_CHECKED_MAX: Final = 10
 
 
 class UncertainSendError(UnavailableError):
-    """The message was sent and no answer came: it may be in the stream, or not."""
+    """The message was possibly sent: Redis or its replicas did not confirm it."""
 
     code: ClassVar[str] = "send_uncertain"
 
@@ -126,7 +126,7 @@ async def add(
 
 
 def uncertain(message_id: str, repeat: str = "") -> UncertainSendError:
-    again = f"repeat the same command with --message-id {message_id}: it is never taken twice"
+    again = f"repeat the same command with --message-id {message_id}: duplicates are ignored"
     return UncertainSendError(
         f"no answer from Redis: message {message_id} may have been added",
         hint=repeat or again,

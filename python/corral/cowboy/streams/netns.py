@@ -1,4 +1,4 @@
-"""Network namespaces by name: which one a process is in, and how a command enters one."""
+"""Identify and enter named network namespaces."""
 
 import ctypes
 import os

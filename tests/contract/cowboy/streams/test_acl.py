@@ -325,13 +325,15 @@ def verbs_in(path: Path, commands: dict[str, int]) -> set[str]:
 def test_the_agent_has_the_verbs_that_the_daemon_sends(deployment: Deployment) -> None:
     commands = commands_of(deployment)
     cowboy = PACKAGE / "cowboy"
-    paths = [cowboy / "transport.py", *sorted((cowboy / "lua").glob("*.lua"))]
+    paths = [cowboy / "streams" / "consumer.py", *sorted((cowboy / "lua").glob("*.lua"))]
     sent = set().union(*(verbs_in(path, commands) for path in paths))
+    # WAITAOF is granted only by an option, because Redis 7.0 rejects it in an ACL file.
+    sent |= verbs_in(PACKAGE / "core" / "redis.py", commands) - policy.HANDSHAKE - {"waitaof"}
     assert {"xreadgroup", "xadd"} <= sent
     assert sent == set(map(container, policy.AGENT_VERBS))
 
 
 def test_the_operator_has_the_verbs_that_its_commands_send(deployment: Deployment) -> None:
-    sent = verbs_in(PACKAGE / "cowboy" / "redisops.py", commands_of(deployment))
+    sent = verbs_in(PACKAGE / "cowboy" / "streams" / "admin.py", commands_of(deployment))
     assert "xadd" in sent
     assert sent <= policy.OPERATOR_VERBS

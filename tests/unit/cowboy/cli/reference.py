@@ -173,7 +173,7 @@ def errors() -> str:
     for code, kind in sorted(error_classes().items()):
         meaning = inspect.cleandoc(kind.__doc__ or "").split("\n\n", maxsplit=1)[0]
         if kind is CorralError:
-            meaning = "A fault of the program itself."
+            meaning = "An internal error."
         rows.append([f"`{code}`", str(exit_code(kind)), " ".join(meaning.split())])
     return table(["code", "exit status", "meaning"], rows)
 

@@ -154,7 +154,7 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
     "ghost": (
         stream(consumers=(Consumer("harness-a2a", 0), Consumer("ghost", 2))),
         "consumers a2a",
-        "'ghost' is not ours and has 2 entries",
+        "'ghost' is a foreign consumer with 2 entries",
     ),
     "foreign ledger": (stream(ledger_uuid="other"), "ledger a2a", "names ledger other"),
     "older copy": (stream(ledger_sequence=8), "ledger a2a", "commit 8"),

@@ -57,7 +57,7 @@ def test_a_fault_of_the_program_quotes_nothing(run: Run, host: Host, daemon_rais
     daemon_raises(KeyError("a secret"))
     result = run("run", "scout")
     assert result.exit_code == 70
-    assert "cowboy: a fault of the program: KeyError" in result.err
+    assert "cowboy: internal error: KeyError" in result.err
     assert "in run_daemon" in result.err
     assert "a secret" not in result.err.replace('KeyError("a secret")', "")
 
@@ -68,7 +68,7 @@ def test_a_fault_in_a_task_shows_where_the_task_failed(
     daemon_raises(ExceptionGroup("tasks", [_raised_by_the_task()]))
     result = run("run", "scout")
     assert result.exit_code == 70
-    assert "cowboy: a fault of the program: LookupError" in result.err
+    assert "cowboy: internal error: LookupError" in result.err
     assert "in _raised_by_the_task" in result.err
     assert "a secret" not in result.err.replace('LookupError("a secret")', "")
 
