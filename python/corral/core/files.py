@@ -6,6 +6,7 @@ Errors name the file and the cause. They never quote a value.
 import codecs
 import json
 import os
+import re
 import shlex
 import tomllib
 from collections import Counter
@@ -25,6 +26,15 @@ _WIDE_MARKS: Final = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 _SAVE_AS_UTF8: Final = "save the file as UTF-8"
+_MISTAKES: Final = {
+    "a Markdown code fence": "^```",
+    "typographic quotes": "[\u201c\u201d\u201e\u2018\u2019]",
+    "a no-break or zero-width space": "[\u00a0\u202f\u200b\ufeff]",
+}
+_JSON_MISTAKES: Final = {
+    "a comment, which JSON does not allow": r"^[ \t]*(#|//|/\*)",
+    "a trailing comma, which JSON does not allow": r",\s*[}\]]",
+}
 
 
 class FileError(ConfigError):
@@ -92,16 +102,12 @@ def read_config(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
     return _parse(path, text, toml=not braced and suffix != ".json")
 
 
-def syntax_hint(text: str) -> str:
-    """Name a hard-to-see character that may explain a syntax error, or return ""."""
-    suspects = {
-        "typographic quotes": "\u201c\u201d\u201e\u2018\u2019",
-        "a no-break or zero-width space": "\u00a0\u202f\u200b\ufeff",
-    }
-    for number, line in enumerate(text.split("\n"), 1):
-        for name, characters in suspects.items():
-            if any(character in line for character in characters):
-                return f"line {number} contains {name}; retype it in a plain text editor"
+def syntax_hint(text: str, *, toml: bool = False) -> str:
+    """Name a common editing mistake that may explain a syntax error, or return ""."""
+    for name, pattern in (_MISTAKES if toml else _JSON_MISTAKES | _MISTAKES).items():
+        if found := re.search(pattern, text, re.MULTILINE):
+            line = text.count("\n", 0, found.start()) + 1
+            return f"line {line} contains {name}"
     return ""
 
 
@@ -126,7 +132,7 @@ def _parse(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
         if isinstance(content, dict):
             return content
         problem = "must be an object with the settings as its keys"
-    raise FileError(path, problem, syntax_hint(text))
+    raise FileError(path, problem, syntax_hint(text, toml=toml))
 
 
 def parse_env(text: str) -> dict[str, str]:

@@ -79,7 +79,10 @@ async def test_a_group_that_was_set_to_the_end_and_a_ghost(backend: Backend) -> 
         house.supervisor.resume(DAEMON)
         found = await until_found(house, "group a2a", "1 entries were passed over")
         assert passed in found["group a2a"]["text"]
-        assert found["consumers a2a"]["text"] == "'impostor' is a foreign consumer with 1 entries pending"
+        assert (
+            found["consumers a2a"]["text"]
+            == "'impostor' is a foreign consumer with 1 entries pending"
+        )
         found = await until_found(house, "anomalies a2a", "passed_over: 1 in 24 h")
         assert set(found) == {"group a2a", "consumers a2a", "anomalies a2a"}
         # Given back, both: the ghost's by a claim, the other by the group's place before it.

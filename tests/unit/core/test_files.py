@@ -77,6 +77,12 @@ def test_typographic_quotes_are_named(save):
         files.read_config(save("x.toml", "a = \u201cb\u201d\n"))
 
 
+def test_comments_and_trailing_commas_in_json_are_named(save):
+    for text, cause in (("// a\n{}", "a comment"), ('{"a": 1,\n}', "a trailing comma")):
+        with pytest.raises(ConfigError, match=cause):
+            files.read_config(save("x.json", text))
+
+
 def test_a_quoted_delay_in_a_profile_is_a_number(save):
     text = '[mine]\nlayout = "line"\nprompt = ""\nsubmit_delay_ms = "{}"\n'
     assert profiles.load(save("p.toml", text.format(250)))["mine"].submit_delay_ms == 250
