@@ -6,10 +6,10 @@ from typing import Final
 
 from corral.bridge.a2a import card_checks
 from corral.bridge.a2a.card_checks import Examination
-from corral.bridge.matrix.client import UNSUPPORTED
 from corral.core.errors import CorralError
 from corral.core.findings import Finding, Level, fault, ok, warning
 
+NO_PING: Final = "m_unrecognized"
 CLOCK_OFF_MAX_S: Final = 60.0
 QUEUE_WARN_SHARE: Final = 0.8
 WAITING_S: Final = 60.0  # a due job that nobody took for so long
@@ -202,7 +202,7 @@ def _ping(code: str) -> Iterator[Finding]:
     if not code:
         yield ok("delivery", "the homeserver reaches the bridge, and hs_token matches")
         return
-    if code in UNSUPPORTED:
+    if code == NO_PING:
         yield ok("delivery", "not checked: the homeserver has no appservice ping")
         return
     known = (f"ping_{code}", f"the appservice ping failed ({code})", "see the server log")

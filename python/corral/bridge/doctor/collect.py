@@ -8,6 +8,7 @@ from typing import Any, Final
 from corral.bridge import service
 from corral.bridge.a2a import card_checks
 from corral.bridge.doctor.checks import (
+    NO_PING,
     WAITING_S,
     HomeserverFacts,
     LedgerFacts,
@@ -18,7 +19,7 @@ from corral.bridge.doctor.checks import (
 )
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import Target, check, check_sessions, connection, faults_named
-from corral.bridge.matrix.client import MatrixRooms, Pinged, Problem
+from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged, Problem
 from corral.bridge.ports import Forbidden, Limited
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
@@ -125,6 +126,8 @@ async def homeserver_facts(
             if not ghosts.get(agent, "unknown")
         ]
         ping = "" if isinstance(pinged, Pinged) else _code(pinged)
+        if ping in UNSUPPORTED:  # whoami worked, so a bare 404 is no outage
+            ping = NO_PING
         return HomeserverFacts(sender=who, ping=ping, ghosts=ghosts, rooms=seen)
 
 
