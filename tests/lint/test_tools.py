@@ -86,6 +86,11 @@ def test_mypy_catches_it(code: str, text: str, tmp_path: Path) -> None:
     assert f"[{code}]" in run([*MYPY, str(planted)]).stdout
 
 
+def test_imports_follow_the_layers_and_have_no_cycles(monkeypatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(repository.ROOT / "python"))
+    assert_clean(run([str(Path(SHELLCHECK).with_name("lint-imports")), "--no-cache"]))
+
+
 def test_shellcheck_finds_nothing() -> None:
     assert_clean(run([SHELLCHECK, *map(str, repository.shell())]))
 

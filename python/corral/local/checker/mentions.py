@@ -13,7 +13,7 @@ from corral.bridge.domain import State
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.local.checker.evidence import Effect, TurnRow, sha
 from corral.local.checker.rules import TERMINAL, Report, Violation
-from corral.local.report.html_page import Hop, Message
+from corral.local.checker.timings import Hop, Message
 from corral.local.servers.matrix_client import replies_to, shown
 
 LIVE: Final = "pilot"  # the agent whose turns a live session answers

@@ -7,7 +7,8 @@ from typing import Final
 
 from corral.core.errors import UnavailableError
 from corral.local.checker.evidence import Effect, Evidence, Seen, Sent
-from corral.local.report.html_page import Hop, Lane, Message, Page, render
+from corral.local.checker.timings import Hop, Message
+from corral.local.report.html_page import Lane, Page, render
 from corral.local.servers.supervisor import Event
 
 NOTHING_DUE: Final = frozenset({"duplicate", "empty"})

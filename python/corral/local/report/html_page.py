@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Final
 
+from corral.local.checker.timings import Hop, Message
+
 WIDTH: Final = 1000  # of a picture, in its own units
 LEFT: Final = 130  # of the time axis
 LANE: Final = 22
@@ -25,25 +27,6 @@ class Lane:
     name: str
     up: Sequence[tuple[int, int]]
     kills: Sequence[int]
-
-
-@dataclass(frozen=True)
-class Message:
-    """One message: `end_ms` is None when nothing came back, `sent_ms` when nothing had to."""
-
-    name: str
-    group: str
-    sent_ms: float
-    end_ms: float | None
-    outcome: str
-
-
-@dataclass(frozen=True)
-class Hop:
-    """A part of the way, and how long each message took for it, in milliseconds."""
-
-    name: str
-    took_ms: Sequence[float]
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,23 @@
+"""The measured times of a run, by message and by hop."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Message:
+    """One message: `end_ms` is None when nothing came back, `sent_ms` when nothing had to."""
+
+    name: str
+    group: str
+    sent_ms: float
+    end_ms: float | None
+    outcome: str
+
+
+@dataclass(frozen=True)
+class Hop:
+    """A part of the way, and how long each message took for it, in milliseconds."""
+
+    name: str
+    took_ms: Sequence[float]
