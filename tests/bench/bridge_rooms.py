@@ -33,7 +33,7 @@ WORKS_S = 2.0
 LONG_S = 60.0
 LONG_TASKS = 9
 WARM_UP = 2
-SETTLE_S = 0.3  # so that one exchange does not pay for the end of the previous one
+SETTLE_S = 0.5  # so that one exchange does not pay for the end of the previous one
 ANSWER_S = 300.0
 SETTINGS = {"concurrency": 10, "sender_rate_per_min": 0, "catch_up_interval_s": 15}
 

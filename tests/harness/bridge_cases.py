@@ -57,6 +57,7 @@ SLOW = Case(
     {"reconcile_timeout_s": 60.0}, answers=True,
 )  # fmt: skip
 DIRECT = Case("direct", ("direct color",), (ANSWERED,), ("color: blue",), answers=True)
+SHOW = Case("show", ("show color",), (ANSWERED,), ("color: blue", "ARTIFACT diff"), answers=True)
 QUIZ = Case("quiz", ("quiz 2 color",), (ANSWERED,), ("color: blue: blue",), answers=True)
 STREAM = Case("stream", ("stream 0.4 done",), (ANSWERED,), ("done",), {"placeholder_after_s": 0.0})
 CANCEL = Case("cancel", ("task inf done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
@@ -112,6 +113,7 @@ KILLS: Final = (
     Kill(crashpoints.ANSWER_CALLED, ASK),
     Kill(crashpoints.ANSWER_CALLED, SLOW),
     Kill(crashpoints.ANSWER_CALLED, QUIZ),
+    Kill(crashpoints.PART_SENT, SHOW),
     Kill(crashpoints.RESULT, DIRECT),
     Kill(crashpoints.PARTIAL_SENT, STREAM),
     Kill(crashpoints.CONTROLLED, CANCEL),

@@ -74,6 +74,7 @@ class OneTask:
     answers: int = 0
     lag_s: float = 0.0  # the status stays unchanged for so long after an answer
     direct: bool = False  # an answer gets a direct reply, and the status never changes
+    shows: tuple[Artifact, ...] = ()  # with each question
     streams: bool = False
 
     def polled(self) -> TaskView:
@@ -104,7 +105,9 @@ class OneTask:
 
     def _question(self, number: int) -> TaskView:
         state = TaskState.INPUT_REQUIRED
-        return TaskView(self.task_id, self.context_id, state, "which one?", (), f"q{number}")
+        return TaskView(
+            self.task_id, self.context_id, state, "which one?", self.shows, f"q{number}"
+        )
 
 
 @dataclass
@@ -115,7 +118,8 @@ class Agent:
     `fail`, `reject`, `auth`, `refuse`, `lost TEXT` (done, the answer does not arrive),
     `down N TEXT` (the first N calls never leave), `unauthorized N TEXT`,
     `stream SECONDS TEXT` (partial output), `slow SECONDS TEXT` (asks, and is slow to change its
-    status), `quiz N TEXT` (asks N times), `direct TEXT` (asks, then replies without the task).
+    status), `quiz N TEXT` (asks N times), `direct TEXT` (asks, then replies without the task),
+    `show TEXT` (asks with a file).
 
     A task that takes time is found at work by its first poll. Where more must happen before its
     end, seconds would be a race: `task inf TEXT` goes on until `finish`.
@@ -184,7 +188,8 @@ class Agent:
                 task.polls_left = 1 if task.takes_s else 0
                 if word == "progress":
                     task.progress = ("one", "two", "three", "four", "five", "six")
-            case "ask" | "direct":
+            case "ask" | "direct" | "show":
+                task.shows = (Artifact("status/1", "diff", data=b"+"),) if word == "show" else ()
                 task.state, task.direct = TaskState.INPUT_REQUIRED, word == "direct"
             case "slow":
                 task.state, task.lag_s, task.text = TaskState.INPUT_REQUIRED, float(number), text

@@ -11,7 +11,7 @@ import logging
 import os
 import sys
 import traceback
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager
 from json import JSONEncoder
 from pathlib import Path
@@ -48,6 +48,7 @@ FRAMES_MAX: Final = 8
 SYSTEM_LOG = "/dev/log"
 SYSTEM_LOG_PRIORITY: Final = 4 << 3 | 6  # auth, info: RFC 3164
 _NAME: Final = "_logger_name"  # "logger" is an argument of structlog's own
+_ROWS: Final = "_rows"
 LEVELS: Final = {
     "debug": logging.DEBUG,
     "info": logging.INFO,
@@ -80,6 +81,12 @@ def get(name: str) -> FilteringBoundLogger:
     """The logger of one module; `name` appears as `logger`."""
     logger: FilteringBoundLogger = structlog.get_logger(**{_NAME: name})
     return logger
+
+
+def info_each(log: FilteringBoundLogger, event: str, rows: Sequence[Mapping[str, Any]]) -> None:
+    """Log one line per row, with one timestamp and one write."""
+    if rows:
+        log.info(event, **{_ROWS: rows})
 
 
 def fault(error: BaseException) -> dict[str, str]:
@@ -223,8 +230,12 @@ def _terminal_renderers() -> list[Processor]:
 
 
 def _configure_structlog(processors: list[Processor], level: str) -> None:
+    def render(logger: Any, method: str, event: MutableMapping[str, Any]) -> str:
+        rows = event.pop(_ROWS, ({},))
+        return "\n".join([str(processors[-1](logger, method, {**row, **event})) for row in rows])
+
     structlog.configure(
-        processors=processors,
+        processors=[*processors[:-1], render],
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[level]),
         logger_factory=lambda *_: structlog.WriteLogger(_STREAM),
         cache_logger_on_first_use=False,

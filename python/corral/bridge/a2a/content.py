@@ -18,6 +18,7 @@ from corral.core.text import storable
 
 INLINE_TEXT_MAX_BYTES: Final = 64 * 1024  # of all artifacts together; the rest becomes files
 INLINE_DATA_MAX_BYTES: Final = 8 * 1024
+QUESTION_MAX_BYTES: Final = 6_000
 STATUS: Final = "status"  # id prefix of the artifacts that were parts of the status message
 NO_QUESTION: Final = "The agent needs more input."
 
@@ -90,6 +91,15 @@ def output(view: TaskView) -> str:
 def question(view: TaskView) -> str:
     """The text to post for a task in `input-required`."""
     return storable(status_text(view) or output(view) or NO_QUESTION)
+
+
+def question_files(view: TaskView) -> list[Artifact]:
+    """The files to post with a question, including its own text if an event may not hold it."""
+    _, files = compose(view.text, [one for one in view.artifacts if _in_status(one)])
+    found = [one for one in files if one.url is None]
+    if len(text := question(view).encode()) > QUESTION_MAX_BYTES:
+        found.append(Artifact("question", "question.txt", data=text))
+    return found
 
 
 def _in_status(artifact: Artifact) -> bool:

@@ -145,6 +145,8 @@ def _digest(event: Any, position: int) -> EventDigest:
 
 def _canonical(value: object) -> str:
     """JSON in ASCII, keys sorted: also text with lone surrogates has such a form."""
+    if type(value) is str:
+        return json.encoder.encode_basestring_ascii(value)
     if value is None:
         return "null"
     try:

@@ -1,13 +1,15 @@
 """Store a Matrix transaction as jobs, controls and notices in one database transaction.
 
 One statement reads the ledger, `admission_plan` decides, and the plan is written unless another
-transaction was admitted in between. Plain jobs need a single write statement
+transaction was admitted in between. Plain jobs usually need one statement and no read
 (docs/explanation/decisions/0004-counted-admissions.md).
 """
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from corral.bridge import crashpoints, ids
@@ -28,6 +30,33 @@ TURNS_MAX: Final = 50  # write conflicts before giving up
 T = TypeVar("T")
 
 
+def _guarded(statement: str, *conditions: str) -> str:
+    head, fence, tail = SQL[statement].partition("WHERE admissions = $1")
+    return head + "\nAND ".join([fence, *(SQL[name].rstrip("; \n") for name in conditions)]) + tail
+
+
+_IF_NEW: Final = {
+    "record": _guarded("record", "new_transaction"),
+    "admit": _guarded("admit", "new_transaction", "new_mentions"),
+}
+
+
+@dataclass(slots=True)
+class _Load:
+    """Upper bounds on the open jobs, valid at this admission count: workers only end jobs."""
+
+    admissions: int
+    total: int
+    fullest: int  # jobs in any one room at the last read
+    added: Counter[str] = field(default_factory=Counter)
+
+    def add(self, plan: Plan) -> None:
+        rooms = [one.mention.room_id for one in plan.jobs if one.reason is None]
+        self.admissions += 1
+        self.total += len(rooms)
+        self.added.update(rooms)
+
+
 class LedgerAdmission:
     """Admits transactions, one after the other, over a connection of its own."""
 
@@ -45,6 +74,7 @@ class LedgerAdmission:
         self._epochs = epochs
         self._by_power = by_power
         self._denied = denied
+        self._load: _Load | None = None
         self._turn = asyncio.Lock()
         self._connection: asyncpg.Connection[asyncpg.Record] | None = None
 
@@ -78,6 +108,7 @@ class LedgerAdmission:
         connection = self._connection
         if connection is None or connection.is_closed():
             connection = self._connection = await connect(self._target)
+            self._load = None
         return connection
 
     async def _fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
@@ -93,6 +124,8 @@ class LedgerAdmission:
 
     async def _admit(self, incoming: Incoming) -> Admitted:
         connection = await self._connected()
+        if committed := await self._without_reading(connection, incoming):
+            return committed
         for _ in range(TURNS_MAX):
             admitted = await self._try(connection, incoming)
             if admitted is not None:
@@ -102,9 +135,29 @@ class LedgerAdmission:
             hint="only one bridge process should accept transactions; run a2a-bridge doctor",
         )
 
+    async def _without_reading(self, connection: Any, incoming: Incoming) -> Committed | None:
+        """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
+        load = self._load
+        _, marks, _, rooms, needs_jobs = admission_plan.question(incoming)
+        if not load or needs_jobs or load.total + len(marks) > self._limits.global_queue_capacity:
+            return None
+        known = Known(
+            load.admissions, epoch=None, body_digest=None, events={}, seen=frozenset(),
+            processed=frozenset(), total=load.total, jobs=[],
+            rooms={room: load.fullest + load.added.get(room, 0) for room in rooms},
+        )  # fmt: skip
+        plan = admission_plan.plan(incoming, known, self._limits, by_power=self._by_power)
+        if plan.denied or not plan.jobs_alone:
+            return None
+        if not await self._write_jobs(connection, incoming, plan, load.admissions, 0, sql=_IF_NEW):
+            return None
+        return self._committed(incoming, plan, 0, [])
+
     async def _try(self, connection: Any, incoming: Incoming) -> Admitted | None:
         """Return None, with nothing written, after a write conflict."""
-        known = Known.of(await connection.fetchrow(SQL["look"], *admission_plan.question(incoming)))
+        row = await connection.fetchrow(SQL["look"], *admission_plan.question(incoming))
+        known = Known.of(row)
+        self._load = _Load(known.admissions, known.total, row["fullest"] or 0)
         seen = admission_plan.compare(incoming, known)
         if isinstance(seen, Replay):
             if since := admission_plan.redacted_since(incoming, known):
@@ -132,12 +185,18 @@ class LedgerAdmission:
 
     @staticmethod
     async def _write_jobs(
-        connection: Any, incoming: Incoming, plan: Plan, admissions: int, epoch: int
+        connection: Any,
+        incoming: Incoming,
+        plan: Plan,
+        admissions: int,
+        epoch: int,
+        *,
+        sql: Mapping[str, str] = SQL,
     ) -> bool:
         """Write the transaction and its new jobs. False after a write conflict."""
         columns = plan.job_columns() if plan.jobs else ()
         written = await connection.fetchrow(
-            SQL["admit" if plan.jobs else "record"],
+            sql["admit" if plan.jobs else "record"],
             admissions,
             incoming.txn_id,
             epoch,
@@ -174,6 +233,8 @@ class LedgerAdmission:
         self, incoming: Incoming, plan: Plan, epoch: int, redacted: list[str]
     ) -> Committed:
         crashpoint(crashpoints.INTAKE)
+        if self._load is not None:
+            self._load.add(plan)
         # The homeserver has its answer first.
         asyncio.get_running_loop().call_soon(_tell, incoming.txn_id, plan, epoch, redacted)
         if plan.denied:

@@ -15,6 +15,7 @@ _log = logs.get("bridge.audit")
 
 def decided(txn_id: str, plan: Plan) -> None:
     """What a transaction came to."""
+    admitted, denied = [], []
     for job in plan.jobs:
         mention = job.mention
         about = {
@@ -22,9 +23,11 @@ def decided(txn_id: str, plan: Plan) -> None:
             "agent": mention.ghost, "by": mention.sender, "txn_id": txn_id,
         }  # fmt: skip
         if job.reason is None:
-            _log.info("admitted", **about)
+            admitted.append(about)
         else:
-            _log.info("denied", reason=job.reason.value, **about)
+            denied.append(about | {"reason": job.reason.value})
+    logs.info_each(_log, "admitted", admitted)
+    logs.info_each(_log, "denied", denied)
     for control in plan.canceled:
         canceled(control.job_id, control.sender, control.source_event)
     for control in plan.controls:

@@ -24,6 +24,8 @@ def as_text(value: object) -> str | None:
 
 
 def as_id(value: object) -> str | None:
+    if type(value) is str and value.isascii():  # the common case, several times per event
+        return value if 0 < len(value) <= ID_MAX_BYTES and "\0" not in value else None
     text = as_text(value)
     return text if text and len(text.encode()) <= ID_MAX_BYTES else None
 

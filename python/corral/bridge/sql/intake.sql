@@ -19,6 +19,8 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
            AND processed_at > statement_timestamp() - interval '24 hours') AS processed,
        (SELECT admissions FROM bridge_intake) AS admissions,
        (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL) AS total,
+       (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL
+         GROUP BY room_id ORDER BY 1 DESC LIMIT 1) AS fullest,
        (SELECT json_object_agg(room_id, queued) FROM (
            SELECT room_id, count(*) AS queued FROM bridge_delegations
             WHERE terminal_at IS NULL AND room_id = ANY ($4::text[]) GROUP BY room_id
@@ -101,6 +103,15 @@ WITH turn AS (
       FROM given, txn ORDER BY ord
 )
 SELECT id, pg_notify('bridge_work', '') FROM txn;
+
+-- name: new_transaction
+-- A condition for `record` and `admit` when they run without `look`.
+NOT EXISTS (SELECT FROM bridge_appservice_transactions WHERE txn_id = $2::text);
+
+-- name: new_mentions
+-- Likewise, for `admit`.
+NOT EXISTS (SELECT FROM bridge_seen WHERE mention = ANY ($17::bytea[]))
+AND NOT EXISTS (SELECT FROM bridge_processed_events WHERE event_id = ANY ($8::text[]));
 
 -- name: answered
 -- Mentions that became controls: in another transaction they are no new jobs.

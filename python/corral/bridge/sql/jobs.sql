@@ -89,13 +89,13 @@ RETURNING *;
 
 -- name: resumed
 -- The task has left its latest question behind. If that was still open, the task's clock restarts.
--- $4, $5: message id and timestamp of the next question, when `ask` follows in this transaction.
+-- $4 to $6: message id, timestamp and files of the next question, if `ask` follows.
 UPDATE bridge_delegations
    SET generation = generation + 1, resumed_generation = input_generation,
        state = CASE state WHEN 'awaiting_input' THEN 'awaiting_task' ELSE state END,
        deadline_at = coalesce(statement_timestamp() + deadline_left, deadline_at),
        deadline_left = NULL, input_deadline_at = NULL, result = NULL,
-       question_id = $4, question_time = $5, poll_failures = 0
+       question_id = $4, question_time = $5, artifacts = $6::bytea, poll_failures = 0
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
    AND state IN ('a2a_prepared', 'awaiting_task', 'awaiting_input')
 RETURNING *;

@@ -26,7 +26,7 @@ from corral.bridge.ports import (
     TaskGone,
 )
 from corral.bridge.worker import preflight, send_event, submit
-from corral.bridge.worker.context import Machine, Released
+from corral.bridge.worker.context import Machine, Released, unpack
 from corral.bridge.worker.send_event import Undeliverable
 from corral.core.crashpoints import crashpoint
 
@@ -200,7 +200,6 @@ async def _answered(
 
 
 async def _say(machine: Machine, control: Control) -> None:
-    await prepare(machine, control)
     job = machine.job
     question = control.kind is ControlKind.QUESTION
     notify = job.sender if question else None
@@ -210,14 +209,28 @@ async def _say(machine: Machine, control: Control) -> None:
         where, control.payload or "", kind=control.kind.value, our_id=txn_id
     )
     try:
+        if question and control.state is ControlState.PENDING:
+            await _post_files(machine, control)
+        await prepare(machine, control)
         event_id = await send_event.post(machine, txn_id, content, give_back=question)
     except Undeliverable as error:
         await end(machine, control, ControlState.DEAD, error.code)
         if question:
-            await machine.end(error.reason, code=error.code)
+            await submit.give_up(machine, error.reason, code=error.code)
         return
     crashpoint(crashpoints.QUESTION_SENT if question else crashpoints.PROGRESS_SENT)
     await end(machine, control, ControlState.APPLIED, None, event_id)
+
+
+async def _post_files(machine: Machine, control: Control) -> None:
+    """Post a question's files first, so that nobody approves without being able to read them."""
+    job = machine.job
+    where = Place(job.room_id, job.primary_event_id or job.event_id, job.thread)
+    for number, file in enumerate(unpack(job.artifacts)):
+        txn_id = ids.matrix_txn(ids.Stage.ARTIFACT, number, control.control_id, job.ghost)
+        content = await send_event.artifact_content(machine, where, file, txn_id)
+        await send_event.post(machine, txn_id, content)
+        crashpoint(crashpoints.PART_SENT)
 
 
 async def _pin(machine: Machine, control: Control) -> None:

@@ -146,7 +146,7 @@ class Coordinator:
         found = self._running.get(job_id)
         if found is not None:
             found.held.wake.set()
-        else:
+        elif len(self._running) < self._concurrency:  # otherwise `_done` wakes the claims
             self._woken.set()
 
     async def _claims(self) -> None:

@@ -88,7 +88,7 @@ async def _update(machine: Machine, view: TaskView, progress: Progress, age_s: f
             await machine.held.change("polled")
     elif not await submit.over(machine, view):
         if job.resumed_generation != job.input_generation:
-            await machine.held.change("resumed", None, None)
+            await machine.held.change("resumed", None, None, None)
         await machine.held.change("polled")
         await progress.show(view, age_s)
 

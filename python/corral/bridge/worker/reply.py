@@ -7,10 +7,16 @@ from collections.abc import Sequence
 from corral.bridge import crashpoints, domain
 from corral.bridge.domain import ENDS, Reason
 from corral.bridge.ids import Stage
-from corral.bridge.ports import Artifact, Content, Place, Uploaded
+from corral.bridge.ports import Content, Place
 from corral.bridge.worker import controls
 from corral.bridge.worker.context import Machine, intended, unpack
-from corral.bridge.worker.send_event import Problem, Undeliverable, insist, our_id, place, post
+from corral.bridge.worker.send_event import (
+    Undeliverable,
+    artifact_content,
+    our_id,
+    place,
+    post,
+)
 from corral.core.crashpoints import crashpoint
 
 NOTIFY_AFTER_S = 10.0
@@ -68,7 +74,9 @@ async def _tell(machine: Machine) -> None:
             txn_id, content = our_id(machine, Stage.PART, slot), rest[slot]
         else:
             txn_id = our_id(machine, Stage.ARTIFACT, slot - len(rest))
-            content = await _artifact(machine, artifacts[slot - len(rest)], txn_id)
+            content = await artifact_content(
+                machine, place(machine), artifacts[slot - len(rest)], txn_id
+            )
         event_id = await post(machine, txn_id, content)
         crashpoint(crashpoints.PART_SENT)
         await machine.held.change("part_sent", event_id, slot)
@@ -124,24 +132,3 @@ def _edits(machine: Machine, txn_id: str) -> Sequence[Content]:
         failed = reason is Reason.TASK_FAILED
         return machine.contents.edit(where, primary, text or "", failed=failed, our_id=txn_id)
     return [machine.contents.edit_notice(where, primary, reason.value, our_id=txn_id)]
-
-
-async def _artifact(machine: Machine, artifact: Artifact, txn_id: str) -> Content:
-    """The upload may happen twice: only the event that names it is sent once."""
-    job, data = machine.job, artifact.data
-    if data is None and artifact.text is not None and not machine.contents.fits(artifact):
-        data = artifact.text.encode("utf-8", "replace")
-    if data is None:
-        return machine.contents.artifact(place(machine), artifact, None, our_id=txn_id)
-
-    async def upload() -> Uploaded | Problem:
-        file = job.ghost, data, artifact.media_type, artifact.name
-        if machine.homeserver is None:
-            return await machine.rooms.upload(*file)
-        return await machine.homeserver.client.upload(*file, job.room_id)
-
-    uploaded = await insist(machine, upload)
-    content = machine.contents.artifact(place(machine), artifact, uploaded.uri, our_id=txn_id)
-    if uploaded.file is None:
-        return content
-    return {key: value for key, value in content.items() if key != "url"} | {"file": uploaded.file}

@@ -13,6 +13,7 @@ from corral.bridge.matrix import messages
 from corral.bridge.matrix.directory import MAX_AGE_S, Room
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.ports import (
+    Artifact,
     AuthFailed,
     Content,
     Forbidden,
@@ -23,6 +24,7 @@ from corral.bridge.ports import (
     Sent,
     TooLarge,
     Unreachable,
+    Uploaded,
 )
 from corral.bridge.worker.context import IN_PROCESS_PAUSE_MAX_S, Homeserver, Machine, Pauses
 from corral.core import logs
@@ -210,3 +212,26 @@ async def _join(machine: Machine, refused: Forbidden) -> None:
             await machine.refused_us(Pauses.MATRIX, answer.code)
         case _:
             raise Undeliverable(Reason.ROOM_REFUSED, refused.code)
+
+
+async def artifact_content(
+    machine: Machine, where: Place, artifact: Artifact, txn_id: str
+) -> Content:
+    """Upload a file if needed, and return its event's content. A retry may upload it again."""
+    job, data = machine.job, artifact.data
+    if data is None and artifact.text is not None and not machine.contents.fits(artifact):
+        data = artifact.text.encode("utf-8", "replace")
+    if data is None:
+        return machine.contents.artifact(where, artifact, None, our_id=txn_id)
+
+    async def upload() -> Uploaded | Problem:
+        file = job.ghost, data, artifact.media_type, artifact.name
+        if machine.homeserver is None:
+            return await machine.rooms.upload(*file)
+        return await machine.homeserver.client.upload(*file, job.room_id)
+
+    uploaded = await insist(machine, upload)
+    content = machine.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
+    if uploaded.file is None:
+        return content
+    return {key: value for key, value in content.items() if key != "url"} | {"file": uploaded.file}

@@ -28,7 +28,7 @@ from corral.bridge.ports import (
     Unsupported,
 )
 from corral.bridge.worker import preflight
-from corral.bridge.worker.context import Machine, Released
+from corral.bridge.worker.context import Machine, Released, pack
 from corral.core.crashpoints import crashpoint
 
 GIVE_UP_WAIT_S: Final = 5.0  # timeout of a best-effort cancellation
@@ -188,8 +188,14 @@ async def ask(machine: Machine, view: TaskView, note: str = "") -> None:
         return
     context_id = view.context_id or machine.job.context_id
     timeout = timedelta(seconds=machine.policy.input_wait_timeout_s)
+    files = content.question_files(view)
     await machine.held.commit(
-        ("resumed", view.status_id or None, view.status_time or None),
+        (
+            "resumed",
+            view.status_id or None,
+            view.status_time or None,
+            pack(files) if files else None,
+        ),
         ("ask", view.task_id, context_id, content.question(view) + note, timeout),
     )
     crashpoint(crashpoints.ASKED)

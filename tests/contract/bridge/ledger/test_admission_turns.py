@@ -78,3 +78,15 @@ async def test_whoever_is_always_outrun_says_so_and_writes_nothing(
 async def another_admits(sql: Any, event_id: str) -> None:
     await sql.execute("UPDATE bridge_intake SET admissions = admissions + 1")
     await sql.execute("INSERT INTO bridge_seen VALUES ($1)", ids.seen(event_id, mention("a").ghost))
+
+
+async def test_remembered_counts_never_overfill_a_room_or_deny_a_free_one(admission, target, sql):
+    other = LedgerAdmission(target, SMALL)
+    await admission.admit(incoming("first", mention("first")))
+    for number in range(SMALL.room_queue_capacity - 1):
+        await other.admit(incoming(f"t{number}", mention(f"m{number}")))
+    await other.close()
+    for name in ("full", "still-full"):
+        assert await admission.admit(incoming(name, mention(name))) == Committed(denied=1)
+    await sql.execute("DELETE FROM bridge_delegations")
+    assert await admission.admit(incoming("free", mention("free"))) == Committed(accepted=1)
