@@ -8,14 +8,19 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NoReturn
 
+import aiohttp
 import pytest
 
 from corral.core.settings import load
 from corral.gateway import daemon
 from corral.gateway.relay import Carrier
 from corral.gateway.settings import GatewaySettings
+from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until_async
 from corral.local.stack.topology import base_environment
+from tests.contract.cowboy.test_redis_setup import second_server
+from tests.contract.kit import AGENT, House
+from tests.harness.gateway_process import GatewayProcess
 
 WAIT_S = 60
 
@@ -66,6 +71,42 @@ async def test_it_serves_once_and_stops_when_asked(tmp_path: Path) -> None:
     assert not (tmp_path / "s").exists()
 
 
+def peak_mib(pid):
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1024
+
+
+async def test_stalled_uploads_use_bounded_memory_and_block_nobody(tmp_path):
+    socket, writers = tmp_path / "s", []
+    head = b"POST /a2a/scout/ HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer a-token\r\n"
+
+    async def listed():
+        headers = {"Authorization": "Bearer a-token", "A2A-Version": "1.0"}
+        call = {"jsonrpc": "2.0", "id": 1, "method": "ListTasks"}
+        async with (
+            aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(socket))) as http,
+            http.post("http://localhost/a2a/scout/", json=call, headers=headers) as response,
+        ):
+            return (await response.json())["result"]["tasks"]
+
+    process = await start(environment(tmp_path), "run")
+    try:
+        while b"serving" not in await process.stderr.readuntil():
+            pass
+        assert await listed() == []
+        before = await asyncio.to_thread(peak_mib, process.pid)
+        for _ in range(300):
+            writers.append((await asyncio.open_unix_connection(socket))[1])
+            writers[-1].write(head + b"Content-Length: 1000001\r\n\r\n" + bytes(1_000_000))
+            await writers[-1].drain()
+        assert await listed() == []
+        assert await asyncio.to_thread(peak_mib, process.pid) - before < 64
+    finally:
+        for writer in writers:
+            writer.transport.abort()
+        process.kill()
+        await process.communicate()
+
+
 class Broken(Carrier):
     """As if nobody had foreseen what its leg meets."""
 
@@ -93,7 +134,7 @@ async def test_fault_of_a_leg_that_nobody_foresaw_ends_all(
         ({"GATEWAY_AGENTS": '{"scout": {"password": "secret"}}'}, "agents.scout"),
         ({"GATEWAY_CLIENTS": "{}"}, "clients"),
         ({"GATEWAY_BASE_URL": "ftp://x"}, "base_url"),
-        ({"GATEWAY_SOCKET_MODE": "512"}, "socket_mode"),
+        ({"GATEWAY_SOCKET_MODE": "01000"}, "socket_mode"),
         ({"GATEWAY_REDIS_URL": "redis://u:secret@h"}, "redis_url"),
         ({"GATEWAY_RETENTION_S": "1"}, "retention_s"),
     ],
@@ -124,3 +165,11 @@ async def test_two_clients_need_two_tokens(tmp_path: Path) -> None:
     clients = json.dumps({"ann": token, "bob": token})
     status, err = await ended(environment(tmp_path, GATEWAY_CLIENTS=clients), "run")
     assert (status, "same token" in err) == (78, True)
+
+
+async def test_redis_cluster_is_refused_at_start(one_backend, tmp_path):
+    cluster = {"cluster-enabled": "yes", "port": free_port(), "cluster-port": free_port()}
+    async with House(one_backend, only=("echo",)) as house, second_server(house, cluster) as redis:
+        given = base_environment() | GatewayProcess(tmp_path / "g", house.topology, AGENT).environ
+        status, err = await ended(given | {"GATEWAY_REDIS_URL": f"unix://{redis.socket}"}, "run")
+    assert (status, "Redis Cluster is not supported" in err) == (78, True)

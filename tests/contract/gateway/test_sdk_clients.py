@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -9,7 +10,10 @@ from typing import Any
 import pytest
 
 from corral.gateway.domain import Limits
-from tests.contract.gateway.kit import CLIENTS, gateway
+from corral.gateway.server import Server, listening
+from corral.gateway.service import Gateway
+from tests.contract.gateway.kit import AGENTS, CLIENTS, gateway, settle
+from tests.harness import npm
 from tests.harness.a2a_peers import RELEASES, ROOT, sdk_python
 
 PROGRAM = ROOT / "tests" / "harness" / "a2a_sdk_client.py"
@@ -77,3 +81,26 @@ def more(told: dict[str, Any]) -> None:
         assert told["failed pages"] == [told["pages"][0]]
     else:
         assert [state(one) for one in told["stream over"]] == [("completed", "blue")]
+
+
+@pytest.mark.parametrize("version", ["1.3.0", "0.3.14"])
+async def test_the_javascript_client_streams_files_between_keep_alives(
+    version, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("corral.gateway.server.KEEP_ALIVE_S", 0.001)
+    packages = (f"@a2a-js/sdk@{version}", "express@5.1.0")
+    prefix = await asyncio.to_thread(npm.prefix, "a2a-js", *packages)
+    listener = socket.create_server(("127.0.0.1", 0))
+    url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+    async with (
+        Gateway(tmp_path / "gateway.db") as service,
+        listening(Server(service, agents=AGENTS, clients=CLIENTS, base_url=url), listener),
+    ):
+        process = await asyncio.create_subprocess_exec(
+            "node", Path(__file__).with_name("js_client.mjs"),
+            prefix, f"{url}/a2a/scout/", CLIENTS["ann"], stdout=subprocess.PIPE,
+        )  # fmt: skip
+        assert await process.stdout.readline() == b"task\n"
+        await settle(service, *await service.take("scout", 1))
+        out, _ = await process.communicate()
+    assert (process.returncode, out.split()) == (0, [b"here", b"aGk="])

@@ -1,0 +1,186 @@
+"""Files, progress and approvals between a Matrix room and an ACP agent, through every service.
+
+The person is matrix-nio on a real Synapse. The agent is built on the official ACP SDK.
+"""
+
+import asyncio
+import base64
+import sys
+
+import pytest
+import pytest_asyncio
+
+from corral.gateway import crashpoints
+from corral.local.agents import acp_scripted
+from corral.local.servers.wait import until_async
+from corral.local.stack.bridge import BRIDGE, ghost_of
+from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
+from corral.local.stack.gateway import GATEWAY, SOURCE
+from tests.contract.agents import lines
+from tests.harness.chain_stack import AGENT, PATIENCE_S, ChainStack
+from tests.harness.homeserver import ready_to_start
+from tests.harness.nio_person import NioPerson, ok, shown
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+GHOST = ghost_of(AGENT)
+
+
+class AcpChain(ChainStack):
+    def _edit(self, sources):
+        self.state = self.base / "agent"
+        command = [sys.executable, "-P", acp_scripted.__file__, str(self.state)]
+        self.runner = {"kind": "acp", "command": command}
+        super()._edit(sources)
+        sources["sources"][SOURCE]["progress"] = True
+
+    def runs(self, tool):
+        return lines(self.state / "ran").count(tool)
+
+
+class Room:
+    def __init__(self, person, room_id):
+        self.person, self.id = person, room_id
+
+    async def ask(self, text, **fields):
+        return await self.person.say(self.id, text, mention=[GHOST], **fields)
+
+    async def sees(self, text):
+        return await self.person.sees(self.id, GHOST, text)
+
+    async def question(self, tool):
+        return await self.sees(f'"command": "{tool}"')
+
+    async def answer(self, question, text):
+        root = question["content"]["m.relates_to"]["event_id"]
+        await self.person.say(self.id, text, thread=root, reply_to=question["event_id"])
+
+    def posts(self, text):
+        """The agent's messages that contain `text`, without partial output."""
+        return [
+            shown(one)
+            for one in self.person.messages(self.id, GHOST)
+            if text in shown(one)["body"] and "corral.partial" not in one["content"]
+        ]
+
+    async def final(self, text):
+        [post] = await self.person.until(lambda: self.posts(text), f"a message with {text!r}")
+        return post
+
+    async def download(self, post):
+        return ok(await self.person.client.download(post["url"])).body
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def chain():
+    ready_to_start()
+    async with AcpChain() as made:
+        yield made
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def room(chain):
+    async with NioPerson(chain.person.url, "ann") as person:
+        yield Room(person, await person.room(GHOST))
+
+
+async def test_files_travel_both_ways_across_gateway_kills(chain, room):
+    data = bytes(range(256)) * 8192  # more than a request without attachments may have
+    url = await room.person.upload(data, "application/octet-stream")
+    await chain.arm(GATEWAY, f"{crashpoints.SENT}:1")
+    await room.ask("read this", msgtype="m.file", filename="data.bin", url=url)
+    await chain.killed(GATEWAY)
+    await chain.start(GATEWAY)
+    assert (await room.final("echo:"))["body"] == f"echo: read this [data.bin: {len(data)} bytes]"
+
+    await chain.arm(GATEWAY, f"{crashpoints.SETTLED}:1")
+    await room.ask("picture")
+    await chain.killed(GATEWAY)
+    await chain.start(GATEWAY)
+    [image] = await room.person.until(lambda: [x for x in room.posts("") if "url" in x], "an image")
+    assert image["msgtype"] == "m.image"
+    assert await room.download(image) == base64.b64decode(acp_scripted.PIXEL_PNG)
+
+
+async def test_progress_is_visible_while_the_agent_works(chain, room):
+    await room.ask("wait gate")
+    await room.sees("Wait for gate")
+    await room.sees("waiting …")
+    (chain.state / "gate").touch()
+    assert (await room.final("waiting done"))["body"] == "waiting done"
+
+
+async def test_a_question_survives_kills_and_its_answer_applies_once(chain, room):
+    asked = await room.ask("run build deploy")
+    build = await room.question("build")
+    await asyncio.gather(*map(chain.kill, (BRIDGE, GATEWAY, DAEMON, REDIS)))
+    await chain.start(REDIS)
+    await asyncio.gather(*map(chain.start, (BRIDGE, GATEWAY, DAEMON)))
+    assert chain.runs("build") == 0
+
+    await chain.arm(GATEWAY, f"{crashpoints.ADDED}:1")
+    await room.answer(build, "yes")
+    await chain.killed(GATEWAY)
+    await chain.start(GATEWAY)
+    deploy = await room.question("deploy")
+    await room.answer(build, "yes")  # again, to the first question
+    await room.answer(deploy, "no")
+    await room.final("denied deploy")
+    assert (chain.runs("build"), chain.runs("deploy")) == (1, 0)
+    assert len(room.posts("asks for permission")) == 2
+
+    async def finished():
+        return (await chain.jobs(asked))[0]["terminal_at"]
+
+    await until_async(finished, PATIENCE_S, "the job to finish")
+    trace = await chain.trace(asked)
+    assert trace["complete"], trace
+
+
+async def test_an_answer_applies_once_when_the_gateways_response_is_lost(chain, room):
+    await room.ask("run patient")
+    question = await room.question("patient")
+    await chain.arm(GATEWAY, f"{crashpoints.SENT}:1")
+    await room.answer(question, "yes")
+    await chain.killed(GATEWAY)
+    await chain.start(GATEWAY)
+    await room.final("ran patient")
+    assert chain.runs("patient") == 1
+
+
+async def test_only_the_asker_can_approve(chain, room):
+    async with NioPerson(chain.person.url, "bob") as bob:
+        ok(await room.person.client.room_invite(room.id, bob.user_id))
+        ok(await bob.client.join(room.id))
+        await room.ask("run private")
+        question = await room.question("private")
+        await Room(bob, room.id).answer(question, "yes")
+    await room.answer(question, "no")
+    await room.final("denied private")
+    assert chain.runs("private") == 0
+
+
+async def test_the_person_is_told_if_the_agent_died_before_the_answer(chain, room):
+    await room.ask("run orphan")
+    question = await room.question("orphan")
+    await chain.kill(RUNNER)
+    await chain.start(RUNNER)
+    await room.answer(question, "yes")
+    await room.final("This answer was not applied")
+    assert chain.runs("orphan") == 0
+
+
+async def test_a_request_too_long_to_show_is_attached_to_its_question(room):
+    tool = "x" * 3000 + "-end"
+    await room.ask(f"run {tool}")
+    await room.sees("See request.txt")
+    [file] = await room.person.until(lambda: [x for x in room.posts("") if "url" in x], "the file")
+    assert f'"command": "{tool}"'.encode() in await room.download(file)
+
+
+async def test_thirty_approvals_fit_in_one_turn(chain, room):
+    tools = [f"step{number}" for number in range(30)]
+    await room.ask(f"run {' '.join(tools)}")
+    for tool in tools:
+        await room.answer(await room.question(tool), "yes")
+    await room.final("ran step29")
+    assert [chain.runs(tool) for tool in tools] == [1] * 30
