@@ -170,6 +170,7 @@ class Bridge:
         self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
         self._open_by_default = False
+        self._directory: RoomDirectory | None = None
         self._ghost_failing = False
 
     async def run(self) -> None:
@@ -212,6 +213,7 @@ class Bridge:
             ):
                 self._ledger = ledger
                 directory, activity = RoomDirectory(rooms), Activity(rooms)
+                self._directory = directory
                 homeserver = Homeserver(
                     rooms, directory, activity, settings.room_rules(), self.replica.active.is_set
                 )
@@ -377,6 +379,8 @@ class Bridge:
     def _told(self, active: bool) -> None:
         """Report readiness to systemd. A standby counts as started."""
         status = "takes transactions" if active else "standby: another replica takes transactions"
+        if self._directory is not None:
+            self._directory.clear()  # a standby misses state events
         self.notifier.ready(status)
         if active:
             _log.info("ready", port=self.settings.listen_port)

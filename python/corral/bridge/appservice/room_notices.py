@@ -67,7 +67,7 @@ class RoomNotices:
     async def _deliver_due(self) -> None:
         now_s = time.monotonic()
         self._retry_at_s = {key: at_s for key, at_s in self._retry_at_s.items() if at_s > now_s}
-        await self.ledger.execute(SQL["mark_waiting"], WAITING_AFTER)
+        await self.ledger.execute(SQL["mark_waiting"], WAITING_AFTER, BATCH)
         for row in await self.ledger.fetch(SQL["due_notices"], list(self._retry_at_s), BATCH):
             await self._deliver(row)
         if now_s >= self._purge_at_s:

@@ -61,6 +61,9 @@ class RoomDirectory:
     def invalidate(self, room_id: str) -> None:
         self._entries.pop(room_id, None)
 
+    def clear(self) -> None:
+        self._entries.clear()
+
     def observe(self, event: Mapping[str, Any]) -> None:
         """Apply a state event. People joining or leaving a larger group keep its entry valid."""
         room_id, kind = as_id(event.get("room_id")) or "", event.get("type")

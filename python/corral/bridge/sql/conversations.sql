@@ -70,12 +70,15 @@ SELECT $3, ghost, context_id FROM bridge_contexts WHERE room_id = $1 AND ghost =
 ON CONFLICT DO NOTHING;
 
 -- name: mark_waiting
--- Requests that have been queued for longer than $1.
+-- Requests that have been queued for longer than $1. At most $2 signs are unsent at any time.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
 SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
  WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL
    AND created_at < statement_timestamp() - $1::interval
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
+ ORDER BY seq
+ LIMIT greatest(0, $2 - (SELECT count(*) FROM bridge_room_notices
+                          WHERE done_at IS NULL AND kind = 'waiting' AND event_id IS NULL))
 ON CONFLICT DO NOTHING;
 
 -- name: due_notices

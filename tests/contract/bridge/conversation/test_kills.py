@@ -1,15 +1,18 @@
 """SIGKILL at each crash point of conversations: the person sees every reply once."""
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from corral.bridge import crashpoints
 from corral.bridge.ledger.database import Target
 from corral.core.crashpoints import registered
+from corral.local.servers import wait
 from tests.contract.bridge.conversation.deployment import (
     ECHO,
 )
 from tests.harness import postgres
-from tests.harness.nio_person import ok, shown
+from tests.harness.nio_person import TIMEOUT_S, ok, shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -62,3 +65,26 @@ async def test_a_backlog_is_read_as_it_was_meant(bridge, alice, bob, group):
         last = await alice.say(group, "alone now")
     await bridge.settled(last)
     assert bridge.prompts() == ["first", "follow-up", "alone now"]
+
+
+async def test_catch_up_finds_a_lost_direct_message_and_revives_nothing(
+    bridge, alice, direct, group
+):
+    root = await alice.say(group, "lunch?")
+    await alice.say(group, "before the agent was asked", thread=root)
+    await bridge.settled(await alice.say(group, "@echo asked", thread=root))
+    swallowed = []
+
+    async def swallow(request):
+        swallowed.append(await request.text())
+        return web.json_response({})
+
+    async with (
+        bridge.bridge_down(catch_up_interval_s=0.2),
+        RawTestServer(swallow, port=bridge.stack.settings.listen_port),
+    ):
+        lost = await alice.say(direct, "lost")
+        await wait.until_true(lambda: lost in str(swallowed), TIMEOUT_S, "the transaction")
+    await bridge.settled(lost)
+    async with bridge.bridge_down(catch_up_interval_s=0):
+        assert bridge.prompts() == ["asked", "lost"]
