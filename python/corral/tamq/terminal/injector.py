@@ -46,6 +46,7 @@ POLL_MS: Final = 50
 SEEN_MAX_MS: Final = 4_000  # from the paste until the composer shows it
 IDLE_MAX_MS: Final = 4_000  # from the paste until a turn that started meanwhile ends
 DRAINED_MAX_MS: Final = 2_500  # from an Enter until the composer is empty
+TURN_START_MAX_MS: Final = 1_500  # from a submission until the agent shows that it works
 READ_MAX_MS: Final = 5_000  # from an Enter until the program has read a line that was echoed
 UNREAD_MAX: Final = 64  # attempts that are remembered for a daemon that did not record them
 ENTERS_MAX: Final = 3
@@ -105,13 +106,24 @@ class Injector:
         self._profile = profile
         self._clock = clock or SystemClock()
         self._unread: deque[tuple[str, int]] = deque(maxlen=UNREAD_MAX)
+        self._turn_by_s = 0.0
 
     async def readiness(self, wake: Wake | None) -> Readiness:
         try:
             async with asyncio.timeout(LOOK_MAX_MS / 1000):
-                return self._judge(await self._port.sight(), wake)[0]
+                return await self._settled(wake)
         except TimeoutError:
             return Readiness(Ready.UNREACHABLE, "look_timeout")
+
+    async def _settled(self, wake: Wake | None) -> Readiness:
+        """Distrust `ready` just after Enter: an agent shows its new turn a moment later."""
+        while True:
+            readiness = self._judge(await self._port.sight(), wake)[0]
+            if readiness.reason == "working":
+                self._turn_by_s = 0.0
+            if not wake or readiness.reason != "ready" or self._clock.mono_s() >= self._turn_by_s:
+                return readiness
+            await self._clock.sleep(POLL_MS / 1000)
 
     async def explain(self) -> dict[str, object]:
         """Return the screen, its readiness and the evidence, as the JSON of `tamq screen`."""
@@ -134,6 +146,8 @@ class Injector:
     async def inject(self, wake: Wake) -> Injection:
         attempt = _Attempt(self._port, self._profile, self._clock, self._judge)
         injection = await self._bounded(attempt, wake)
+        if injection.enters and (self._profile.title_busy or self._profile.busy_footer):
+            self._turn_by_s = self._clock.mono_s() + TURN_START_MAX_MS / 1000
         if injection.reason == "not_read":
             self._unread += (
                 (wake.message_id, one) for one in (*wake.earlier_attempts, wake.attempt)

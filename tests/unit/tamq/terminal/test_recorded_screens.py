@@ -127,6 +127,30 @@ class TurnStartsAfterPaste(Port):
         return contextlib.nullcontext()
 
 
+class TurnShowsLate(TurnStartsAfterPaste):
+    """After Enter, Codex looks idle for three readings."""
+
+    coming = iter(())
+
+    async def sight(self):
+        self.screen = next(self.coming, self.screen)
+        return await super().sight()
+
+    async def paste(self, paste, *, bracketed):
+        self.screen = recorded("codex:paste-501")[0]
+
+    async def enter(self):
+        self.coming = (recorded(f"codex:{name}")[0] for name in ["idle"] * 3 + ["thinking"])
+
+
+async def test_the_next_wake_waits_for_the_turn_that_the_last_one_started(monkeypatch):
+    monkeypatch.setattr("corral.tamq.terminal.injector.TURN_START_MAX_MS", 60_000)
+    port = TurnShowsLate()
+    injector = Injector(port, port.profile)
+    assert (await injector.inject(wake_of("paste-501"))).outcome == "injected"
+    assert (await injector.readiness(wake_of("paste-short"))).reason == "working"
+
+
 async def test_enter_is_withheld_if_a_turn_starts_after_the_paste(monkeypatch):
     monkeypatch.setattr("corral.tamq.terminal.injector.IDLE_MAX_MS", 0)
     port = TurnStartsAfterPaste()
