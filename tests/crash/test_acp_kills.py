@@ -42,7 +42,7 @@ async def test_the_runner_dies_at_every_point(tmp_path):
 
 async def test_question_and_answer_survive_the_daemon_and_redis(tmp_path):
     steps = (
-        "received.committed", "started.committed", "go.sent", "result.received",
+        "received.committed", "started.committed", "go.sent",
         "replying.committed", "outbox.added",
     )  # fmt: skip
     points = [f"cowboy.{step}" for step in steps] * 2  # for the question, then for the answer

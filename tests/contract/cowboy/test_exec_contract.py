@@ -63,7 +63,7 @@ async def test_files_survive_parking_and_a_kill_and_are_then_deleted(house):
     copy = 'cp "$CORRAL_ATTACHMENTS_DIR"/* "$CORRAL_OUTPUT_DIR"'
     parked = await chat.send(copy, corral_attachments=json.dumps([big]))
     no_text = await chat.send(None, corral_attachments='[{"data": 1}]')
-    await house.until_status("a2a", turns={"dispatched": 1, "received": 2})
+    await house.until_status("a2a", parked=2)
     await house.slay(DAEMON)
     gate.touch()
     await house.start(DAEMON)
