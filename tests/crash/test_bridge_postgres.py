@@ -27,6 +27,7 @@ from tests.harness.bridge_cases import (
     ASK,
     CANCEL,
     CROWD,
+    DIRECT,
     DOWN,
     KILLS,
     LONG,
@@ -148,7 +149,8 @@ CUTS = {
     "ask": ("state = 'awaiting_input'", ASK),
     "control prepared": ("SET state = 'prepared'", CANCEL),
     "control ended": ("event_id = coalesce(event_id", LONG),
-    "continuation": ("deadline_left = NULL", ASK),
+    "continuation": ("state = 'awaiting_task', input_deadline_at", ASK),
+    "direct reply": ("state = 'reply_pending', intended", DIRECT),
     "release": ("due_at = CASE WHEN", ASK),
     "finish": ("SET generation = generation + 1, state = intended", TWO),
     "notice": ("notice_pending = NULL", CROWD),
@@ -167,7 +169,8 @@ async def test_the_connection_is_cut_after_the_commit_was_sent(
             f"postgresql://{SUPERUSER}@/ledger?host={quote(str(proxy.folder))}&port={PORT}"
         )
         async with Bridge(through, **case.policy) as bridge:
-            proxy.arm(needle, at_commit=cut in {"admission of a control", "claim", "finish"})
+            several = {"admission of a control", "claim", "finish", "ask", "direct reply"}
+            proxy.arm(needle, at_commit=cut in several)
             wrong = await play(bridge, case, ledger)
         assert proxy.cuts == 1
     assert not wrong, "\n".join(wrong)

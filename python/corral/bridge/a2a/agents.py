@@ -83,7 +83,7 @@ class HttpAgents:
         return Unreachable(found.code)
 
     async def send(self, submission: Submission) -> SendAnswer:
-        """One message. After `MayHaveLeft` nothing is known but that it may have arrived."""
+        """Send one message, without retries."""
 
         def request(endpoint: Endpoint) -> Request:
             enabled = self._caller.target(submission.agent).idempotent
@@ -135,7 +135,7 @@ class HttpAgents:
         return TaskGone(answer.code) if answer.kind is Kind.GONE else _unanswered(answer)
 
     async def cancel(self, agent: str, task_id: str) -> CancelAnswer:
-        """One cancellation. What became of the task is in the view: it need not be canceled."""
+        """Request cancellation once. The returned task may be in any state."""
         answer = await self._caller.call(
             agent,
             lambda endpoint: requests.cancel(endpoint.version, task_id),
@@ -193,7 +193,7 @@ def _of_task(view: TaskView, task_id: str) -> TaskView:
 
 
 def _uncertain(fault: Fault) -> NeverLeft | MayHaveLeft | AuthFailed:
-    """Of a call that has an effect, when the agent gave no definite answer."""
+    """Classify the failure of a call that has side effects."""
     match fault.kind:
         case Kind.NEVER_LEFT:
             return NeverLeft(fault.code, full=fault.code == FULL_CODE)
@@ -203,5 +203,5 @@ def _uncertain(fault: Fault) -> NeverLeft | MayHaveLeft | AuthFailed:
 
 
 def _unanswered(fault: Fault) -> Unreachable | AuthFailed:
-    """Of a question, which may be asked again."""
+    """Classify the failure of a read-only call."""
     return AuthFailed(fault.code) if fault.kind is Kind.AUTH else Unreachable(fault.code)

@@ -23,6 +23,7 @@ STATUS: Final = "status"  # id prefix of the artifacts that were parts of the st
 NO_QUESTION: Final = "The agent needs more input."
 
 _QUOTATION_MIN_CHARS: Final = 40  # a shorter text may occur inside another by chance
+_SEARCH_MAX_CHARS: Final = 16_000  # keeps a result with thousands of artifacts cheap
 _GENERATED_NAME: Final = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
 
 
@@ -57,19 +58,21 @@ def compose(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifa
     """Return the reply's Markdown, and the files and links that follow it, without repeats."""
     sections: list[tuple[str, str]] = []
     files: dict[object, Artifact] = {}
-    space = INLINE_TEXT_MAX_BYTES
+    seen: set[tuple[str, str]] = set()
+    space, status = INLINE_TEXT_MAX_BYTES, text.strip()
     for one in _merged(artifacts):
         inline = _inline(one)
         if inline is not None:
-            known = (text, *(body for name, body in sections if name in {"", _name(one)}))
-            if not inline.strip() or any(_contains(other, inline) for other in known):
+            body, name = inline.strip(), "" if one.structured else _name(one)
+            if not body or _contains(status, body) or seen & {("", body), (name, body)}:
                 continue
+            seen.add((name, body))
             if (size := len(storable(inline).encode())) <= space:
                 space -= size
-                sections.append(("" if one.structured else _name(one), inline))
+                sections.append((name, inline))
                 continue
         files.setdefault((one.name, one.data, one.url, one.text), _file(one))
-    if any(_contains(body, text) for _, body in sections):
+    if any(_contains(body.strip(), status) for _, body in sections):
         text = ""
     titled = len({name for name, _ in sections if name}) > 1
     blocks = [text, *(f"{name}:\n{body}" if titled and name else body for name, body in sections)]
@@ -128,8 +131,8 @@ def _name(artifact: Artifact) -> str:
 
 
 def _contains(whole: str, part: str) -> bool:
-    part = part.strip()
-    return whole.strip() == part or (len(part) >= _QUOTATION_MIN_CHARS and part in whole)
+    searchable = _QUOTATION_MIN_CHARS <= len(part) <= len(whole) <= _SEARCH_MAX_CHARS
+    return whole == part or (searchable and part in whole)
 
 
 def _inline(artifact: Artifact) -> str | None:

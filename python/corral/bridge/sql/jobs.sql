@@ -1,5 +1,5 @@
--- What a worker does to the job that it holds. Each statement is one transaction. It is fenced by
--- the owner ($2) and the generation ($3) that the worker knows, raises the generation, and answers
+-- Transitions of a leased job. Each statement is fenced by
+-- the owner ($2) and the generation ($3) that the worker knows, raises the generation, and returns
 -- the row: none means that the lease is lost. Nothing here looks at the process's clock.
 
 -- name: read
@@ -39,7 +39,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: never_left
--- Attempt n is proven not to have left. $5: what it costs; released until the pause is over.
+-- Attempt n was not sent. $5: what it costs; released until the pause is over.
 UPDATE bridge_delegations
    SET generation = generation + 1, never_left = attempts, failures = failures + $5,
        error_code = $6, lease_owner = NULL, lease_expires_at = NULL,
@@ -141,7 +141,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: answered
--- A continuation ($4) was taken, or nobody knows ($5 its end, $6 code): the clock goes on.
+-- A continuation ($4) ends ($5 state, $6 code), and the clock of the task restarts.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = 'awaiting_task', input_deadline_at = NULL,
@@ -276,7 +276,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: control_again
--- The call of a control ($4) is proven not to have left: it is as if it had not been prepared, and
+-- The call of a control ($4) was not sent: it is as if it had not been prepared, and
 -- the job is given back until the pause ($5) is over. $6: what it costs, $7 code.
 WITH job AS (
     UPDATE bridge_delegations

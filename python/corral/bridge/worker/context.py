@@ -230,14 +230,14 @@ class Machine:
 
 
 def intended(job: Job) -> tuple[State, Reason]:
-    """Of a job in `reply_pending`: the database has made sure that both are there."""
+    """The terminal state and reason of a job in `reply_pending`."""
     if job.intended is None or job.reason is None:
         raise ValueError(f"job {job.job_id} has no intended end")
     return job.intended, job.reason
 
 
 def pack(artifacts: Sequence[Artifact]) -> bytes:
-    """Artifacts as the ledger keeps them until they are shown."""
+    """Serialise artifacts for the ledger."""
     rows = [
         {
             "artifact_id": storable(one.artifact_id),

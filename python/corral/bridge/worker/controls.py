@@ -234,7 +234,7 @@ async def _post_files(machine: Machine, control: Control) -> None:
 
 
 async def _pin(machine: Machine, control: Control) -> None:
-    """Reads what is pinned first; any failure ends the control, never the job."""
+    """Pin or unpin the placeholder. A failure ends the control, never the job."""
     await prepare(machine, control)
     job, rooms = machine.job, machine.rooms
     primary, wanted = job.primary_event_id, control.kind is ControlKind.PIN
@@ -290,14 +290,14 @@ async def progress(machine: Machine, text: str) -> None:
 
 
 async def _optional(machine: Machine) -> None:
-    """Progress and pins now; trouble with them does not hold the job up."""
+    """Run open progress and pin controls."""
     for control in await machine.held.controls():
         if control.open and control.kind in OPTIONAL:
             await _do(machine, control)
 
 
 async def question(machine: Machine) -> None:
-    """The question that was committed with `awaiting_input` gets its control."""
+    """Move the committed question into a control."""
     job = machine.job
     text = job.result or ""
     control_id = ids.control(job.job_id, ControlKind.QUESTION, "", job.input_generation)
@@ -307,7 +307,7 @@ async def question(machine: Machine) -> None:
 
 
 async def placeholder(machine: Machine, *, give_back: bool = True) -> None:
-    """Posts the placeholder, once; then it is pinned, if that is wanted."""
+    """Post the placeholder once, and pin it if configured."""
     if not machine.job.placeholder:
         await machine.held.change("placeholder_planned")
     if machine.job.primary_event_id is None:
@@ -322,7 +322,7 @@ async def placeholder(machine: Machine, *, give_back: bool = True) -> None:
 
 
 async def unpin(machine: Machine) -> None:
-    """Before the end: whatever became of the pin, the placeholder shall not stay pinned."""
+    """Unpin the placeholder if a pin was ever attempted."""
     found = await machine.held.controls()
     if any(one.kind is ControlKind.PIN for one in found):
         if not any(one.kind is ControlKind.UNPIN for one in found):

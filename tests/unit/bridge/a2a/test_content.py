@@ -97,3 +97,10 @@ def test_a_timeout_below_the_agents_is_reported(ours, codes):
     target = Target("a", "unix:/agent:/", task_timeout_s=ours)
     found = card_checks.of_card(target, card.parse(json.dumps(body).encode()))
     assert [one.code for one in found] == codes
+
+
+def test_a_long_question_is_attached_in_full():
+    longest = "x" * content.QUESTION_MAX_BYTES
+    assert content.question_files(view("input-required", parts(longest))) == []
+    [file] = content.question_files(view("input-required", parts(longest, "!")))
+    assert (file.name, file.data) == ("question.txt", f"{longest}!".encode())
