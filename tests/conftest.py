@@ -94,6 +94,8 @@ def blockbuster() -> Iterator[BlockBuster]:
         detector.functions[function].can_block_in(
             "asyncpg/connect_utils.py", "_parse_connect_dsn_and_args"
         )
+        # The local stack reads its own settings through the helpers in `corral.core`.
+        detector.functions[function].can_block_in("corral/local/stack/bridge.py", "_settings")
     detector.activate()
     try:
         yield detector
