@@ -76,3 +76,15 @@ def test_the_daemon_writes_its_metrics_file(process, tmp_path):
     process.start(TAMQ_METRICS_DIR=str(tmp_path))
     [file] = until(lambda: list(tmp_path.glob("tamq-*.prom")), 60, "the metrics file")
     assert "tamq_open_messages{" in file.read_text()
+
+
+def test_screen_marks_the_row_that_blocks_a_wake(process, tmux):
+    process.start()
+    assert process.run("screen").returncode == 66
+    attach(process, tmux)
+    tmux.run("select-pane", "-T", "a | b")
+    tmux.type("half a line")
+    tmux.see("half a line")
+    shown = process.run("screen", "--repo", "shop").stdout.decode().splitlines()
+    assert shown[0] == "  0 > half a line"
+    assert {"title:   a | b", "state:   draft (draft)"} <= set(shown)

@@ -96,7 +96,8 @@ def check(file: Path) -> tuple[int, str]:
 
 def test_check_config_reads_what_the_service_would(etc: Path) -> None:
     status, said = check(configured(etc, ME))
-    assert (status, said) == (0, f"ok: {SOCKET}, profiles claude-code, codex, plain, shell\n")
+    profiles = "claude-code, codex, gemini, opencode, plain, shell"
+    assert (status, said) == (0, f"ok: {SOCKET}, profiles {profiles}\n")
 
 
 @pytest.mark.parametrize(

@@ -129,15 +129,15 @@ def attach(
         own_socket, own_pane = pane_of(os.environ)
         pane, tmux_socket = pane or own_pane, tmux_socket or own_socket
     found = asyncio.run(discover(tmux_socket, pane))
-    if not session["profile"]:
-        session["profile"] = detect.of_process(found.process.pid)
-        if session["profile"] == profiles.PLAIN.name:
-            _warn("no known agent or shell in the pane; using the profile 'plain'", "see --profile")
-    if detect.outlives_terminal(found.process.pid):
-        _warn(detect.CODEX_DAEMON_WARNING, detect.CODEX_DAEMON_HINT)
+    given = session["profile"]
+    session["profile"] = given or detect.of_process(found.process.pid)
     fields = {"op": "register", "terminal": address.as_dict(found), **registration(**session)}
     answer = Place.of(context).ask(fields)
     warn_of_unknown(session["repos"])
+    if not given and session["profile"] == profiles.PLAIN.name:
+        _warn("no known agent or shell in the pane; using the profile 'plain'", "see --profile")
+    if detect.outlives_terminal(found.process.pid):
+        _warn(detect.CODEX_DAEMON_WARNING, detect.CODEX_DAEMON_HINT)
     output.show(answer, f"endpoint {answer['endpoint_id']} serves {', '.join(answer['repos'])}")
 
 
