@@ -50,7 +50,7 @@ def nodes():
 
 def standby_first(nodes):
     hosts = ",".join(f"{LOOPBACK}:{node.port}" for node in reversed(nodes))
-    return Target(f"postgresql://{SUPERUSER}@{hosts}/ledger")
+    return Target(f"postgresql://{SUPERUSER}@{hosts}/ledger?sslmode=disable")
 
 
 class Failovers(Run):

@@ -162,7 +162,7 @@ class PostgresNode(PostgresServer):
         super().__init__(directory, binaries, settings=FAST | settings)
 
     def dsn(self, database="postgres"):
-        return f"postgresql://{SUPERUSER}@{LOOPBACK}:{self.port}/{database}"
+        return f"postgresql://{SUPERUSER}@{LOOPBACK}:{self.port}/{database}?sslmode=disable"
 
     def _tool(self, name, *words):
         return self._run([str(self._bin / name), *map(str, words)])
