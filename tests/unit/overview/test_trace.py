@@ -140,6 +140,12 @@ async def test_each_id_leads_to_the_whole_chain(host: Host, any_id: str) -> None
     assert list(found.lines())[-1] == "next: nothing: its way is complete"
 
 
+async def test_the_output_of_a_failed_run_is_shown_escaped(host):
+    host.case = {**CASE, "turn": {**CASE["turn"], "output": {"stderr": "one\n\x1b[2Jtwo\n"}}}
+    found = await host.trace(TURN)
+    assert {"cowboy: stderr: one", "cowboy: stderr: \\x1b[2Jtwo"} <= set(found.certain)
+
+
 async def test_an_id_that_nobody_knows_is_refused(host: Host) -> None:
     with pytest.raises(UsageError, match=r"no service that answers here knows '\$other'"):
         await host.trace("$other")
