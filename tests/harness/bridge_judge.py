@@ -40,6 +40,15 @@ def told(world: World) -> Counter[str]:
     return Counter(str(e.content["reply_to"]) for e in world.rooms.events if told_once(e))
 
 
+def finished(world: World) -> set[str]:
+    """The mentions that have their final reply or notice. A placeholder is neither."""
+    return {
+        e.content["reply_to"]
+        for e in world.rooms.events
+        if not (_beside(e) or e.text == "PLACEHOLDER" or e.content.get("corral.partial"))
+    }
+
+
 def violations(
     mentions: Sequence[Mention],
     cancelled: frozenset[str],

@@ -28,7 +28,7 @@ from corral.local.servers.wait import at, until_true
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import postgres
 from tests.harness.armed import read_hits
-from tests.harness.bridge_judge import ANSWER, UNDELIVERED, told, violations
+from tests.harness.bridge_judge import ANSWER, UNDELIVERED, finished, violations
 from tests.harness.bridge_process import BridgeProcess, ledger, over
 from tests.harness.bridge_world import World
 
@@ -175,7 +175,7 @@ class Run:
         """A long trial says how far it is."""
         while True:
             await at(time.monotonic() + TELL_EVERY_S)
-            ended = sum(map(bool, told(self.world).values()))
+            ended = len(finished(self.world))
             print(
                 f"seed {self.trial.seed}: {len(self.acknowledged)} of {self.trial.jobs} mentions "
                 f"taken, {ended} ended, {self.result.kills} kills",
@@ -261,8 +261,10 @@ class Run:
     def count(self) -> None:
         """A kill: into work in flight, if a mention was acknowledged whose end nobody has seen."""
         self.result.kills += 1
-        seen = told(self.world)
-        self.result.kills_in_flight += any(not seen[one] for one in self.acknowledged)
+        self.result.kills_in_flight += self.in_flight()
+
+    def in_flight(self) -> bool:
+        return not finished(self.world).issuperset(self.acknowledged)
 
     async def keep(self, worker: BridgeProcess) -> None:
         """Starts it again when it has killed itself at a point."""
@@ -281,6 +283,11 @@ class Run:
         await until_true(lambda: self.acknowledged, START_S, "the first mention to be taken")
         for _ in range(self.trial.faults):
             await at(time.monotonic() + self.rng.uniform(0.3, 2 * self.trial.every_s))
+            await until_true(
+                lambda: self.in_flight() or len(self.acknowledged) == self.trial.jobs,
+                START_S,
+                "work for the fault to hit",
+            )
             fault = self.rng.choices(FAULTS, FAULT_WEIGHTS)[0]
             self.result.faults[fault] += 1
             await self.inflict(fault)
