@@ -1,0 +1,176 @@
+"""matrix-nio talks to an agent in encrypted rooms of a real Synapse while the bridge is killed.
+
+CORRAL_ENCRYPTION_SEEDS sets the number of random runs; CORRAL_SEED repeats them.
+"""
+
+import os
+import time
+
+import pytest
+import pytest_asyncio
+
+from corral.bridge import crashpoints as bridge
+from corral.bridge.domain import Reason
+from corral.bridge.encryption import crashpoints
+from corral.bridge.matrix.messages import NOTICES
+from corral.local.servers import wait
+from corral.local.servers.encrypting_client import EncryptingPerson
+from corral.local.servers.matrix_client import shown
+from corral.local.stack.bridge import BRIDGE, POSTGRES
+from tests.harness.encrypted_stack import GHOST, TIMEOUT_S, encrypted_stack, secret_text
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+SEEDS = int(os.environ.get("CORRAL_ENCRYPTION_SEEDS", "3"))
+SETUP = [crashpoints.DEVICE, crashpoints.GENERATED, crashpoints.UPLOADED, crashpoints.PUBLISHED]
+MESSAGE = [
+    point for name, point in vars(crashpoints).items() if name.isupper() and point not in SETUP
+]
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def stack():
+    async with encrypted_stack(*SETUP) as made:
+        yield made
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def alice(stack):
+    async with stack.member("alice") as person:
+        yield person
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def room(alice):
+    """Every reply here needs a new room key."""
+    return await alice.encrypted_room(rotation_period_msgs=1)
+
+
+async def say_with_new_key(alice, room, text):
+    alice.client.invalidate_outbound_session(room)
+    return await alice.say(room, text)
+
+
+async def only_reply(stack, alice, room, asked):
+    await alice.until(lambda: alice.replies(room, asked), "a reply")
+    await stack.idle()
+    await alice.sync(0)
+    assert all(map(alice.can_decrypt, await alice.ciphertexts(room)))
+    (reply,) = alice.replies(room, asked)
+    return reply["content"]["body"]
+
+
+@pytest.mark.quick
+async def test_kills_during_setup_leave_one_cross_signed_device(stack, alice):
+    assert set(SETUP) <= set(stack.kills())
+    async with alice.raw() as raw:
+        keys = await raw.call("POST", "/keys/query", {"device_keys": {GHOST: []}})
+    (device,) = keys["device_keys"][GHOST].values()
+    (signer,) = keys["self_signing_keys"][GHOST]["keys"]
+    assert signer in device["signatures"][GHOST]
+
+
+@pytest.mark.quick
+async def test_direct_conversation_with_a_file_each_way(stack, alice, room):
+    text = f"{secret_text()} grüße 🔐"
+    assert await only_reply(stack, alice, room, await alice.say(room, text)) == text
+    assert await alice.exchange_file(room, b"\x00\xff file") == b"elif \xff\x00"
+    await stack.idle()
+
+
+@pytest.mark.quick
+async def test_group_conversation_with_a_file_each_way(stack, alice):
+    async with stack.member("bob") as bob:
+        room, chatter = await alice.encrypted_room(bob), secret_text()
+        ignored = await bob.say(room, chatter)
+        await bob.sees(room, GHOST, (await alice.ask(room))["content"]["body"])
+        assert await bob.exchange_file(room, b"abc", mention=[GHOST]) == b"cba"
+        await stack.idle()
+    assert stack.agent.starts(chatter) == 0
+    erased = "SELECT event IS NULL FROM bridge_encrypted_events WHERE event_id = $1"
+    assert await stack.value(erased, ignored)
+    assert await alice.ciphertexts(room)
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("point", [*MESSAGE, bridge.REPLY_SENT])
+async def test_one_readable_reply_after_a_kill(stack, alice, room, point):
+    text = secret_text()
+    async with stack.killed_at(point):
+        asked = await say_with_new_key(alice, room, text)
+    assert await only_reply(stack, alice, room, asked) == text
+    assert stack.agent.starts(text) == 1
+
+
+async def test_messages_sent_while_the_bridge_is_down_are_answered_in_order(stack, alice, room):
+    texts = [secret_text() for _ in range(3)]
+    async with stack.down():
+        asked = [await say_with_new_key(alice, room, text) for text in texts]
+    assert [await only_reply(stack, alice, room, one) for one in asked] == texts
+    assert stack.agent.prompts[-3:] == texts
+
+
+async def test_a_question_and_an_edit_appear_once(stack, alice):
+    room, question, answer = await alice.encrypted_room(), secret_text(), secret_text()
+    async with stack.killed_at(bridge.QUESTION_SENT):
+        await alice.say(room, f"ask {question}")
+    thread = (await alice.sees(room, GHOST, question))["content"]["m.relates_to"]["event_id"]
+    async with stack.killed_at(bridge.EDIT_SENT):
+        await alice.say(room, answer, thread=thread)
+    await stack.idle()
+    assert "m.new_content" in (await alice.sees(room, GHOST, answer))["content"]
+    bodies = [one["content"]["body"] for one in alice.messages(room, GHOST)]
+    assert [sum(text in body for body in bodies) for text in (question, answer)] == [1, 1]
+    assert all(map(alice.can_decrypt, await alice.ciphertexts(room)))
+
+
+async def test_progress_and_a_file_appear_once(stack, alice):
+    room = await alice.encrypted_room()
+    async with stack.killed_at(bridge.PART_SENT):
+        assert await alice.exchange_file(room, b"abc") == b"cba"
+    async with stack.killed_at(bridge.PROGRESS_SENT):
+        await alice.say(room, "slow 8 finished")
+    await alice.sees(room, GHOST, "finished")
+    await stack.idle()
+    bodies = [one["content"]["body"] for one in alice.messages(room, GHOST)]
+    progress = [body for body in bodies if "% done" in body]
+    assert len(progress) == len(set(progress)) > 0
+    assert sum("file" in one["content"] for one in alice.messages(room, GHOST)) == 1
+    assert all(map(alice.can_decrypt, await alice.ciphertexts(room)))
+
+
+async def test_the_demos_scripted_person_reads_replies_across_a_kill(stack, alice):
+    room, texts = await alice.encrypted_room(), [secret_text(), secret_text()]
+    async with EncryptingPerson(await stack.person()) as person:
+        await person.publish_keys()
+        await alice.client.room_invite(room, person.user_id)
+        await person.join(room)
+        person.encrypted_rooms.add(room)
+        for text in texts:
+            async with stack.killed_at(bridge.REPLY_SENT):
+                await person.say(room, text, mention=[GHOST])
+            await person.until(room, lambda event, text=text: shown(event) == text, "the reply")
+            await alice.sees(room, person.user_id, text)
+            await stack.idle()
+        assert [shown(one) for one in await person.history(room) if shown(one)] == texts
+
+
+@pytest.mark.parametrize("run", range(SEEDS))
+async def test_random_kills(stack, alice, rng, run):
+    room = await alice.encrypted_room(rotation_period_msgs=rng.randint(1, 3))
+    asked, kill_after = {}, rng.randrange(3)
+    for number in range(3):
+        if rng.random() < 0.5:
+            alice.client.invalidate_outbound_session(room)
+        text = secret_text()
+        asked[await alice.say(room, text)] = text
+        if number == kill_after:
+            await wait.at(time.monotonic() + rng.uniform(0, 0.25))
+            assert stack.supervisor.kill(POSTGRES if rng.random() < 0.1 else BRIDGE)
+    await alice.until(lambda: all(alice.replies(room, one) for one in asked), "all replies")
+    for name in (POSTGRES, BRIDGE):
+        await stack.supervisor.ready(name, TIMEOUT_S)
+    for event_id, text in asked.items():
+        reply = await only_reply(stack, alice, room, event_id)
+        assert reply in (text, NOTICES[Reason.CALL_UNCERTAIN])
+        assert stack.agent.starts(text) <= 1
