@@ -16,7 +16,14 @@ from collections.abc import Sequence
 from typing import Any
 
 from corral.core.errors import CorralError
-from tests.bench import bridge_growth, bridge_rates, bridge_report, bridge_rooms, bridge_work
+from tests.bench import (
+    bridge_encryption,
+    bridge_growth,
+    bridge_rates,
+    bridge_report,
+    bridge_rooms,
+    bridge_work,
+)
 from tests.bench.bridge_stand import BridgeStand
 from tests.bench.figures import disk
 from tests.bench.inbound import Progress
@@ -65,6 +72,8 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
         if not asked.no_synapse:
             progress("rooms of a real Synapse")
             figures["rooms"] = await bridge_rooms.measure(asked.alone, progress)
+            progress("an encrypted room beside an unencrypted one")
+            figures["encryption"] = await bridge_encryption.measure(asked.alone)
     figures["load_after"] = os.getloadavg()[0]
     return figures
 

@@ -18,6 +18,8 @@ BOUNDS: Bounds = {
     "10 x 10 mentions, s": (("rooms", "load_s"), 25.0, 39.0, False),
     "reply time, of a bare bot": (("rooms", "of_bare_bot"), 1.3, 1.8, False),
     "60 s task, of an instant one": (("rooms", "long_of_instant"), 1.5, 3.0, False),
+    "encrypted, of unencrypted": (("encryption", "ratio"), 1.3, 1.3, False),
+    "encrypted, resident MiB": (("encryption", "resident_mib"), 150.0, 150.0, False),
 }
 
 
@@ -62,6 +64,8 @@ def _show_rest(figures: Mapping[str, Any]) -> None:
         print(f"SIGKILL to next job, s: {listed(figures['after_a_kill_s'])}")
     if "growth" in figures:
         print(f"cost of many ended jobs: {listed(figures['growth'])}")
+    if "encryption" in figures:
+        print(f"mention to answer with encryption on: {listed(figures['encryption'])}")
     if "rooms" in figures:
         rooms = figures["rooms"]
         print(f"{rooms['jobs']} mentions in Synapse's rooms: {rooms['load_s']:.1f} s")

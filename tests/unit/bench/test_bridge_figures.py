@@ -50,6 +50,7 @@ def figures(**changes: Any) -> dict[str, Any]:
             "jobs": 10, "database_mib": 1.0, "claim_ms": 1.0, "claim_ratio": 1.1,
             "admission_ms": 1.0, "admission_ratio": 1.2,
         },
+        "encryption": {"ratio": 1.2, "resident_mib": 90.0},
         "rooms": {
             "load_s": 23.0, "jobs": 100, "of_bare_bot": 1.2, "long_of_instant": 1.1,
             "bare_ms": {"p50": 100.0}, "finish_ms": {"long": 66.0, "instant": 60.0},

@@ -1,10 +1,8 @@
-"""The demo's rooms: people mention two agents, and everything on its way is killed meanwhile.
+"""The demo's rooms: three people mention two agents while the services are killed.
 
-A real Synapse and PostgreSQL, the bridge, and the gateway in front of a deployment's agent and of
-the one whose turns a live session answers. Three people ask in six rooms and repeat what was not
-answered, with the same transaction id, as any client does. Bridge, gateway, PostgreSQL, Synapse,
-the session and its cowboy are killed by a seeded schedule; Redis, the other cowboy and TAMQ by
-whoever owns them.
+They ask in six rooms of a real Synapse, one of them encrypted, and retry under the same transaction
+id as any client does. A seeded schedule kills the bridge, the gateway, PostgreSQL, Synapse, the
+live session and its cowboy. The other scenarios kill Redis, the second cowboy and TAMQ.
 """
 
 import asyncio
@@ -28,7 +26,8 @@ from corral.local.checker.mentions import LIVE, Asked, MentionEvidence, add_jobs
 from corral.local.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER, PILOT_SESSION, Pilot
 from corral.local.scenarios.live_session import PROCESSES as PILOTS
 from corral.local.servers import wait
-from corral.local.servers.matrix_client import Person, unless_down
+from corral.local.servers.encrypting_client import ENCRYPTION_ON, EncryptingPerson
+from corral.local.servers.matrix_client import unless_down
 from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Options, ghost_of
 from corral.local.stack.cowboy import Deployment
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
@@ -40,6 +39,7 @@ AGENTS: Final = {AGENT: "Works for a while.", LIVE: "Sits in a terminal."}
 GHOSTS: Final = {agent: ghost_of(agent) for agent in AGENTS}
 PEOPLE: Final = ("ada", "grace", "edsger")
 ROOMS: Final = 6
+ENCRYPTED_ROOM: Final = ROOMS - 1
 MENTIONS: Final = 60
 # A session works on one turn after the other, and a room's later mentions wait for it: in turn one
 # of these rooms asks it, each room's others ask the program.
@@ -99,7 +99,13 @@ class Mentions:
         self.base = passable_base("corral-rooms-")
         self.pilot = pilot
         self.front = Front(deployment, self.base, AGENTS)
-        self.stack = BridgeStack(Options(self.base / "rooms", agents=self.front.agent_entries()))
+        self.stack = BridgeStack(
+            Options(
+                self.base / "rooms",
+                settings={"encryption": True},
+                agents=self.front.agent_entries(),
+            )
+        )
         self.supervisor = self.stack.supervisor
         self.supervisor.in_flight = self._in_flight
         for service in (self.front.service(), *pilot.services()):
@@ -110,7 +116,7 @@ class Mentions:
         self.trouble: list[str] = []
         self.asked: dict[int, Asked] = {}
         self.ended: set[str] = set()
-        self._people: list[Person] = []
+        self._people: list[EncryptingPerson] = []
         self._rooms: list[str] = []
         self._closing = contextlib.AsyncExitStack()
 
@@ -124,8 +130,9 @@ class Mentions:
                 self.stack.start(SYNAPSE),
             )
             for name in PEOPLE:
-                person = await self.stack.person(name)
+                person = EncryptingPerson(await self.stack.person(name))
                 self._people.append(await self._closing.enter_async_context(person))
+                await person.publish_keys()
             await self.stack.start(BRIDGE)
             self._rooms = await asyncio.gather(*map(self._room, range(ROOMS)))
         except BaseException:
@@ -147,7 +154,11 @@ class Mentions:
         others = [one for one in self._people if one is not owner]
         ghosts = [GHOSTS[agent] for agent in AGENTS if agent != LIVE or number < LIVE_ROOMS]
         invited = [*ghosts, *(one.user_id for one in others)]
-        room_id = await owner.create_room(f"room {number}", invited)
+        state = ENCRYPTION_ON if number == ENCRYPTED_ROOM else []
+        room_id = await owner.create_room(f"room {number}", invited, initial_state=state)
+        if state:
+            for person in self._people:
+                person.encrypted_rooms.add(room_id)
         for other in others:
             await other.join(room_id)
         await self.stack.joined(owner, room_id, *ghosts)
