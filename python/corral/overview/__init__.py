@@ -1,4 +1,4 @@
-"""All services of a host on one screen: each is asked by its own program, and says how it is."""
+"""Health checks and message traces across all services, through each service's own program."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""One message's way through the services: its hops, where it ends, what is certain. Pure."""
+"""Build a message's trace: its hops, its next step and the facts on record. Pure."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Where a message's way ends, and what to do next. Pure.
+"""Find where a message stopped, and suggest the next step. Pure.
 
 The gap is behind the last hop that there is, unless that is the end. It says what is not known as
 not known: a call that was prepared may have arrived, an answer that is not recorded may be shown.

@@ -1,4 +1,4 @@
-"""The hops of one message, in order, as its services tell of them. Pure.
+"""List the hops of one message, in order. Pure.
 
 | hop | whose | id |
 | --- | --- | --- |

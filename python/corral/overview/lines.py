@@ -1,4 +1,4 @@
-"""What the programs said, as lines of one screen. Pure.
+"""Turn the services' status and doctor output into one table. Pure.
 
 A line says of one thing how it is (`ok`, `warn`, `bad`), what waits there, and what to do about it.
 """

@@ -1,4 +1,4 @@
-"""Gathers what each service's own program says of one message, by any id that it has anywhere.
+"""Collect each service's records of one message, starting from any of its ids.
 
 The ids lead from one service to the next: a job knows its A2A message and task, a task the entries
 that carry its messages, an entry its turn, a turn its task again (as the thread), and the wakes of

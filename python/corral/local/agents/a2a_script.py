@@ -1,4 +1,4 @@
-"""What the scriptable A2A agent does with a message, and how a task looks at an instant. Pure.
+"""The script language of the test A2A agent, and a task's state over time. Pure.
 
 The words before the first one that the table names do not count (a mention of the agent, say):
 

@@ -1,4 +1,4 @@
-"""The tasks of the scriptable A2A agent, and the log of what was asked of it.
+"""The task store and request log of the scriptable A2A agent.
 
 Every call is a line of JSON in the log, on disk before anything is answered: what a test counts to
 see that nothing was begun twice. Tasks are rebuilt from the log, so the agent may be killed too.

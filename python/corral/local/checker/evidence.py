@@ -1,4 +1,4 @@
-"""What a run leaves for the model to judge: plain data, kept as JSON when a run fails.
+"""The record of a run for the checker, saved as JSON when the run fails.
 
 Bytes of entries are kept as text with surrogate escapes where they are names, and as SHA-256 where
 they are content. Times are wall-clock milliseconds of this machine, which Redis shares.

@@ -1,4 +1,4 @@
-"""Reconciles what was sent, seen, done and remembered: violations and a summary. Pure.
+"""Compare sent messages, replies, agent effects and the ledger. Pure.
 
 `python -m corral.local.checker.inbound EVIDENCE.json` judges the evidence of a kept run again.
 """

@@ -1,4 +1,4 @@
-"""The rules about runs, judged by the agents' own effect log, and about what is left at the end."""
+"""Checker rules for agent runs and for state left behind."""
 
 import signal
 from collections import defaultdict

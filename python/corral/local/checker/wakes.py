@@ -1,4 +1,4 @@
-"""Judges the demo's wakes: what was sent, what the sessions were shown, what TAMQ says. Pure."""
+"""Check the demo's wakes against the sessions' screens and TAMQ's receipts. Pure."""
 
 from collections import defaultdict
 from collections.abc import Iterator

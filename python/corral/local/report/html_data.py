@@ -1,4 +1,4 @@
-"""What a run left, as the page that shows it. Pure but for `write`."""
+"""Convert the record of a run into data for the HTML report."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""What a run says while it works and at its end: live on a terminal, plain lines elsewhere."""
+"""Print the demo's progress and result: live on a terminal, plain lines elsewhere."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""Ends a deployment and gathers the evidence that the model judges."""
+"""Stop a deployment and collect its record for the checker."""
 
 import asyncio
 import json

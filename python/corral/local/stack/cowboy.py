@@ -1,4 +1,4 @@
-"""One private deployment: a server, an agent's daemon and runner, and what watches them."""
+"""A local deployment of Redis and one agent's daemon and runner, under a supervisor."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A planned workload: what each sender will put into which inbox, and when. Pure and seeded."""
+"""Plan a seeded workload of inbox messages. Pure."""
 
 import random
 from collections.abc import Sequence

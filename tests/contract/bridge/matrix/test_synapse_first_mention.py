@@ -18,6 +18,7 @@ import pytest
 
 from corral.local.servers import wait
 from corral.local.servers.synapse import PYTHON_VARIABLE
+from tests.contract.local.kit import Shell
 
 ROOT = Path(__file__).parents[4]
 PAGE = ROOT / "docs/tutorial/first-mention.md"
@@ -170,3 +171,10 @@ def test_doctor_finds_nothing_wrong_and_then_what_is(work: Path) -> None:
     assert examined() == (0, {})
     status, found = examined(BRIDGE_HOMESERVER_URL="http://127.0.0.1:9")
     assert (status, found) == (1, {"homeserver_unreachable": "homeserver"})
+
+
+@pytest.mark.parametrize("name", ["status", "doctor"])
+def test_the_tutorials_health_commands_find_every_service(work: Path, name: str) -> None:
+    assert f"\n./corral {name}\n" in PAGE.read_text()
+    lines = json.loads(Shell(work).run(name, "--json").stdout)["lines"]
+    assert {line["service"] for line in lines} == {"a2a-bridge", "corral-gateway", "cowboy"}
