@@ -1,5 +1,5 @@
-# Two agents with three sources each. What writes their inboxes and reads their outboxes is
-# elsewhere: here it is a service of this host, which gets the password of each source it serves.
+# Two agents with three sources each, and no rooms. A service of your own writes their inboxes and
+# reads their outboxes. It gets the password of each source that it serves.
 { lib, pkgs, ... }:
 let
   exec = command: {

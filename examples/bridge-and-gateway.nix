@@ -1,5 +1,5 @@
-# A mention in a room reaches an agent of this host, by the preset; homeserver and PostgreSQL are
-# elsewhere. The homeserver calls this host, and has a copy of the registration.
+# The preset with a remote homeserver and a remote PostgreSQL. The homeserver calls this host and
+# needs a copy of the registration.
 { lib, pkgs, ... }:
 {
   services.corral.enable = true;

@@ -1,6 +1,5 @@
-# The bridge alone on a host: homeserver, PostgreSQL and agents are elsewhere. All secrets are
-# files, as agenix, sops-nix or a person puts them there. The registration is copied to the
-# homeserver.
+# Only the bridge: homeserver, PostgreSQL and agents are remote. All secrets are files. Copy the
+# registration to the homeserver.
 { lib, ... }:
 let
   secret = name: "/run/secrets/${name}";

@@ -51,6 +51,6 @@
     };
   };
 
-  # Here so that what separates two agents can be tried.
+  # A second agent, for testing isolation.
   agents.smith.sources.echo.runner.kind = "echo";
 }

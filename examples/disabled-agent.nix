@@ -1,6 +1,5 @@
-# One agent is switched off: no identity, no unit and no user of it is left. Its ledger and its
-# streams stay, and it goes on where it was when it is switched on again. Another runs as a
-# person's own user, beside that person's terminals.
+# A disabled agent, which keeps its ledger and streams but has no identity, units or users. The
+# other agent runs as a person's own user.
 { lib, pkgs, ... }:
 {
   services.cowboy = {

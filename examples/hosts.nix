@@ -4,6 +4,7 @@
   bridge-and-gateway = ./bridge-and-gateway.nix;
   bridge-remote-postgres = ./bridge-remote-postgres.nix;
   disabled-agent = ./disabled-agent.nix;
+  external-redis = ./external-redis.nix;
   renamed-namespace = ./renamed-namespace.nix;
   secrets-as-files = ./secrets-as-files.nix;
   single-host = ./single-host.nix;

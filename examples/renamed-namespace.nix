@@ -1,4 +1,4 @@
-# The namespace has another name, Redis another port, and the agent's runs may reach one address.
+# A renamed namespace, another Redis port, and direct egress to one address for all agents.
 { lib, pkgs, ... }:
 {
   services.cowboy = {
@@ -11,7 +11,7 @@
           address = "203.0.113.7";
           port = 443;
         }
-        # Names are resolved inside only when a name server may be reached, too.
+        # Programs that bypass nscd need a reachable DNS server.
         {
           address = "203.0.113.53";
           protocol = "udp";

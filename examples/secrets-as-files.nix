@@ -1,11 +1,11 @@
-# Every secret comes as a file: from agenix, sops-nix or by hand. The files are read when the
-# units start; none of them, and no path into the Nix store, is ever part of the configuration.
+# All secrets are files, for example from agenix or sops-nix. Units read them at start, so they
+# never enter the Nix store.
 { lib, pkgs, ... }:
 {
   services.cowboy = {
     enable = true;
 
-    # Passwords of the identities of Redis. What is not listed is made on the first boot.
+    # Redis passwords. Unlisted ones are generated at first boot.
     secrets.files = {
       redis-agent-scout = "/run/secrets/redis-agent-scout";
       "redis-source.scout.a2a" = "/run/secrets/redis-source-scout-a2a";

@@ -1,10 +1,9 @@
-# One host with everything on it: a person mentions the agent in a room of this host's Synapse, the
-# bridge asks the gateway, that passes it on through Redis, cowboy runs the command, and its answer
-# comes back into the room. Replace the names, the file system, the boot loader and the command.
+# Synapse, the bridge, the gateway, Redis and one agent on one host. Replace the names, the file
+# system, the boot loader and the command.
 { lib, pkgs, ... }:
 {
   services.corral.enable = true;
-  # The bridge comes by the socket; nixpkgs would open a port on loopback, too.
+  # The bridge uses the Unix socket, so close the loopback port.
   services.postgresql.settings.listen_addresses = lib.mkForce "";
 
   services.cowboy.agents.scout = {
@@ -20,10 +19,9 @@
     };
     path = [ pkgs.coreutils ];
 
-    # Acknowledged at the hand-over; an interrupted turn is reported to its sender. Rooms come by
-    # this source.
+    # Messages from rooms arrive through this source.
     sources.a2a = { };
-    # Here to see that messages pass, without an agent.
+    # Echoes each message, for testing.
     sources.echo.runner.kind = "echo";
   };
 
@@ -31,11 +29,10 @@
     enable = true;
     settings = {
       server_name = "example.org";
-      # Enough for a small server. For PostgreSQL leave it out, and make the database as NixOS'
-      # manual says before the first switch: its `initialScript` runs once, when PostgreSQL is set
-      # up, which the bridge's own database does otherwise.
+      # SQLite is enough for a small server. For PostgreSQL, remove this line and follow the NixOS
+      # manual before the first switch: `initialScript` runs only when the cluster is created.
       database.name = "sqlite3";
-      # Made by Synapse: root makes users with it.
+      # Synapse generates this secret, and root registers users with it.
       registration_shared_secret_path = "/var/lib/matrix-synapse/registration-secret";
     };
   };

@@ -1,5 +1,5 @@
-# The preset: what carries a mention in a room to an agent of this host and its answer back, wired
-# together. It only sets defaults. Synapse is not among them: it needs a name that is yours.
+# The preset connects cowboy, TAMQ, the gateway and the bridge. It sets only defaults, and does not
+# enable Synapse.
 { config, lib, ... }:
 let
   inherit (lib) mapAttrs mkDefault mkIf;
@@ -11,11 +11,11 @@ let
     cfg = services.cowboy;
   };
 
-  # Of the gateway: the bridge is one among others.
+  # The bridge's client name at the gateway.
   client = "bridge";
   urlOf = agent: "unix:${gateway.socket}:/a2a/${agent}/";
 
-  # An agent of that name elsewhere is not told the token of this host's.
+  # A remote agent with the same name must not get this gateway's token.
   isHere = agent: gateway.clients ? ${client} && bridge.agents.${agent}.url == urlOf agent;
 
   tamqOf = lib.mapAttrs' (_: agent: lib.nameValuePair agent.user (mkDefault { })) (
@@ -24,10 +24,8 @@ let
 in
 {
   options.services.corral.enable = lib.mkEnableOption ''
-    the parts of Corral, wired together on one host: cowboy, a TAMQ for each user whose sessions an
-    agent's runner wakes, the gateway with every agent of `services.cowboy.agents` by its source
-    `a2a`, and the bridge, in whose rooms each of them can be mentioned. Each part is switched on
-    and set up by defaults, so that anything can be set otherwise'';
+    cowboy, the gateway and the bridge on one host, with every agent available in rooms, and TAMQ
+    where a runner needs it. The preset sets only defaults'';
 
   config = mkIf services.corral.enable {
     services.cowboy.enable = mkDefault true;
@@ -46,7 +44,7 @@ in
         mapAttrs (agent: _: {
           url = mkDefault (urlOf agent);
           tokenFile = mkIf (isHere agent) (mkDefault gateway.clients.${client}.tokenPath);
-          # The gateway knows a message that comes again.
+          # The gateway deduplicates messages.
           idempotent = mkDefault true;
         }) gateway.agents
       );

@@ -1,19 +1,33 @@
-# `nix run .#demo`: the demo with everything that it starts.
+# `nix run .#demo`: the demo and every server that it starts.
 {
-  python3,
+  bash,
+  coreutils,
   corral,
+  matrix-synapse-unwrapped,
+  postgresql,
+  python3,
   redis,
   tmux,
   writeShellApplication,
 }:
+let
+  synapse = python3.withPackages (packages: [
+    (packages.toPythonModule matrix-synapse-unwrapped)
+    packages.psycopg2
+  ]);
+in
 writeShellApplication {
   name = "corral-demo";
   runtimeInputs = [
     (python3.withPackages (packages: [ (packages.toPythonModule corral) ]))
+    bash
+    coreutils
+    postgresql
     redis
     tmux
   ];
   text = ''
+    export CORRAL_SYNAPSE_PYTHON=${synapse}/bin/python3
     exec python3 -P -m corral.local.demo "$@"
   '';
 }

@@ -1,6 +1,5 @@
-# The other of two hosts: an agent, the gateway, and a second process of the bridge. Rooms and the
-# database are on rooms.nix. When the bridge there dies, this one takes over what is in work; what
-# is said meanwhile Synapse keeps until it is back.
+# The agents' host: an agent, the gateway and a second bridge worker. The worker takes over running
+# jobs if the bridge of rooms.nix dies.
 { lib, pkgs, ... }:
 {
   imports = [ ./both.nix ];
@@ -21,7 +20,7 @@
   };
 
   services.a2a-gateway = {
-    # The gateway itself listens on a socket of this host; what comes here is passed on to it.
+    # A proxy forwards this address to the gateway's Unix socket.
     listen = [ "192.0.2.20:8080" ];
     clients.bridge.tokenFile = "/run/secrets/gateway-bridge";
   };
@@ -32,7 +31,7 @@
       # postgresql://a2a-bridge:PASSWORD@192.0.2.10/a2a-bridge
       urlFile = "/run/secrets/bridge-database";
     };
-    # Synapse calls the process of its own host, so this one must not be the one that it looks for.
+    # Synapse sends transactions only to the bridge on its own host.
     settings.takes_transactions = false;
   };
 

@@ -1,12 +1,9 @@
-# What the bridge's two processes have in common: each works on the jobs of both, so each needs the
-# same agents and the same settings. Secrets are files on both hosts, as agenix, sops-nix or a
-# person puts them there.
+# Settings of both bridge workers. They share jobs, so they need the same agents, settings and
+# secrets.
 #
-# 192.0.2.10 and 192.0.2.20 stand for the hosts' addresses in a network that is theirs alone, such
-# as WireGuard's: the token of the gateway, the bridge's tokens and what is said cross it as they
-# are. Elsewhere put a server with TLS (nginx) before the gateway and Synapse, name `https://` here,
-# and give PostgreSQL a certificate.
-{ ... }:
+# 192.0.2.10 and 192.0.2.20 are addresses in a private network such as WireGuard: tokens and
+# messages cross it without TLS. Otherwise put a TLS proxy in front of the gateway and Synapse, use
+# `https://` here, and give PostgreSQL a certificate.
 let
   secret = name: "/run/secrets/${name}";
 in
@@ -23,19 +20,20 @@ in
       url = "http://192.0.2.20:8080/a2a/scout/";
       display_name = "Scout";
       tokenFile = secret "gateway-bridge";
-      # The gateway knows a message that comes again: a lost call is repeated, and runs once.
+      # The gateway deduplicates messages, so a lost call can be retried.
       idempotent = true;
+      # Longer than the turn timeout, which the rooms' host cannot see.
+      task_timeout_s = 660;
     };
 
     settings = {
-      # Synapse has SQLite, on the other host for one of the two.
+      # Synapse uses SQLite, which the agents' host cannot detect.
       txn_conflict = "epoch";
-      # A call to a host that is gone is given up after this, and tried again for some ten minutes:
-      # what is said while the agents' host boots is answered.
+      # Retry for about ten minutes, so that mentions survive a reboot of the agents' host.
       request_timeout_s = 20;
       attempts_max = 25;
-      # A host that boots takes connections before its gateway answers them. Such a call may have
-      # arrived, and is repeated for this long before the room is told that nobody knows.
+      # A booting host accepts connections before its gateway responds. Retry such a call for this
+      # long before reporting an unknown outcome.
       reconcile_timeout_s = 600;
     };
   };

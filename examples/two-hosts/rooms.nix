@@ -1,5 +1,5 @@
-# One of two hosts: Synapse, PostgreSQL and the bridge. The agents are on another, agents.nix, and
-# with them a second process of the bridge, which has its jobs in the database of this host.
+# The rooms' host: Synapse, PostgreSQL and the bridge. The second worker in agents.nix uses this
+# database too.
 { lib, ... }:
 {
   imports = [ ./both.nix ];
@@ -8,12 +8,12 @@
 
   services.postgresql = {
     enableTCPIP = true;
-    # Only the process there, by password; the one of this host comes by the socket.
+    # The remote worker uses a password. The local one uses the Unix socket.
     authentication = ''
       host a2a-bridge a2a-bridge 192.0.2.20/32 scram-sha-256
     '';
     settings = {
-      # A host that lost its power says no goodbye: its sessions are closed after a minute.
+      # Close the sessions of a host that lost power after one minute.
       tcp_keepalives_idle = 30;
       tcp_keepalives_interval = 10;
       tcp_keepalives_count = 3;

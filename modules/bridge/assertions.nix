@@ -1,5 +1,4 @@
-# What concerns several options of the bridge at once, or options of others. Every message begins
-# with the path of the option to change.
+# Assertions across options. Each message starts with the option to change.
 { config, lib, ... }:
 let
   cfg = config.services.a2a-bridge;
@@ -9,7 +8,7 @@ let
     inherit lib;
     cfg = cowboy;
   };
-  checks = (import ../lib).checks;
+  inherit (import ../lib) checks;
 
   at = path: "services.a2a-bridge.${path}";
   problem = message: {
@@ -19,33 +18,51 @@ let
   problemIf = condition: path: text: lib.optional condition (problem "${at path}: ${text}");
 
   withoutSynapse =
-    "is needed, because there is no Synapse on this host"
-    + lib.optionalString config.services.corral.enable (
-      "; services.corral.enable has switched the bridge on, and ${at "enable"} = false does without"
-    );
+    "is required, because there is no Synapse on this host"
+    + lib.optionalString config.services.corral.enable
+      "; services.corral.enable enables the bridge, and ${at "enable"} = false disables it";
   homeserver =
-    problemIf (cfg.homeserver.url == null) "homeserver.url" withoutSynapse
+    problemIf (cfg.homeserver.url == null) "homeserver.url" (
+      if config.services.matrix-synapse.enable then
+        "is required, because Synapse has no TCP client listener without TLS"
+      else
+        withoutSynapse
+    )
     ++ problemIf (cfg.homeserver.domain == null) "homeserver.domain" withoutSynapse;
 
   database =
-    problemIf (cfg.database.createLocally && cfg.database.urlFile != null) "database.urlFile" (
+    problemIf (cfg.database.createLocally && cfg.database.urlFile != null) "database.urlFile"
       "is not used with a database on this host; set ${at "database.createLocally"} to false"
+    ++ problemIf (!cfg.database.createLocally && cfg.database.urlFile == null) "database.urlFile"
+      "is required, because ${at "database.createLocally"} is false";
+
+  inherit (config.services.postgresql.package) version;
+  oldPostgres = lib.optional (cfg.database.createLocally && lib.versionOlder version "15") (
+    problem (
+      "services.postgresql.package: the bridge requires PostgreSQL 15 or later, not ${version}; "
+      + "upgrade the cluster as the NixOS manual describes, and set this option"
     )
-    ++ problemIf (!cfg.database.createLocally && cfg.database.urlFile == null) "database.urlFile" (
-      "is needed, because ${at "database.createLocally"} is false"
-    );
+  );
+
+  # Another process with a generated key could not read the shared key state.
+  sharedKey = problemIf (
+    cfg.encryption.enable && cfg.encryption.keyFile == null && !takesTransactions
+  ) "encryption.keyFile" "is required on a second worker; all workers must use the same key";
+  takesTransactions = cfg.settings.takes_transactions != false;
 
   tokens =
     problemIf (cfg.asTokenFile != null && cfg.asTokenFile == cfg.hsTokenFile) "hsTokenFile"
-      "is also ${at "asTokenFile"}; each side proves itself with a token of its own";
+      "is also ${at "asTokenFile"}; the two tokens must differ";
 
   secret = path: "is a secret, and settings are in the Nix store; see ${at path}";
-  elsewhere = path: "has an option of its own, ${at path}";
+  elsewhere = path: "use the option ${at path}";
   settingsOfOurs = {
     agents = elsewhere "agents";
     as_token = secret "asTokenFile";
     hs_token = secret "hsTokenFile";
     database = secret "database";
+    encryption = elsewhere "encryption.enable";
+    encryption_key = secret "encryption.keyFile";
     homeserver_url = elsewhere "homeserver.url";
     server_name = elsewhere "homeserver.domain";
   };
@@ -53,7 +70,7 @@ let
     lib.attrNames (builtins.intersectAttrs cfg.settings settingsOfOurs)
   );
 
-  # Who is the bridge's user reads its tokens and its ledger.
+  # An agent with this user could read the service's tokens and data.
   users = lib.optionals cowboy.enable (
     lib.mapAttrsToList (agent: options: {
       option = "services.cowboy.agents.${agent}.user";
@@ -66,9 +83,11 @@ in
     assertions =
       homeserver
       ++ database
+      ++ oldPostgres
+      ++ sharedKey
       ++ tokens
       ++ foreignSettings
-      ++ problemIf (cfg.agents == { }) "agents" "at least one agent is needed"
+      ++ problemIf (cfg.agents == { }) "agents" "at least one agent is required"
       ++ map problem (
         checks.repeated "user" (
           [

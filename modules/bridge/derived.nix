@@ -1,11 +1,61 @@
-# From the options of the bridge to names, paths and the text of settings. Pure.
+# Names, paths and settings derived from the options.
 { lib, config }:
 let
   cfg = config.services.a2a-bridge;
   synapse = config.services.matrix-synapse;
   withoutNulls = lib.filterAttrs (_: value: value != null);
+  gateway = import ../gateway/derived.nix { inherit lib config; };
+
+  servesClients =
+    listener:
+    listener.type or "http" == "http"
+    && !(listener.tls or false)
+    && listener.port or null != null
+    && lib.any (resource: lib.elem "client" resource.names) listener.resources;
+
+  listenerUrl =
+    listener:
+    let
+      bound = listener.bind_addresses or [ "127.0.0.1" ];
+      has = address: lib.elem address bound;
+      first = lib.head bound;
+      host =
+        if has "127.0.0.1" || has "0.0.0.0" || has "" then
+          "127.0.0.1"
+        else if has "::1" || has "::" then
+          "[::1]"
+        else if lib.hasInfix ":" first then
+          "[${first}]"
+        else
+          first;
+    in
+    "http://${host}:${toString listener.port}";
+
+  # Defaults for an agent behind this host's gateway. The task timeout outlasts the turn, so that
+  # the runner reports a timeout first. An explicit settings.task_timeout_s still applies.
+  gatewayDefaults =
+    url:
+    let
+      served = lib.findFirst (agent: lib.elem url (gateway.urls agent.name)) null (
+        lib.optionals config.services.a2a-gateway.enable (lib.attrValues gateway.agents)
+      );
+      turn = gateway.turnTimeout served;
+      derive = turn != null && cfg.settings.task_timeout_s == null;
+    in
+    lib.optionalAttrs (served != null) (withoutNulls {
+      answer_max_bytes = 16777216;
+      description = if served.description == "" then null else served.description;
+      task_timeout_s = if derive then lib.max 600 (turn + 60) else null;
+    });
 in
 rec {
+  # The URL of the local Synapse's first plain-HTTP client listener, or null.
+  synapseUrl =
+    if synapse.settings ? listeners then
+      lib.mapNullable listenerUrl (lib.findFirst servesClients null synapse.settings.listeners)
+    else
+      "http://127.0.0.1:8008";
+
   user = "a2a-bridge";
   unit = "a2a-bridge";
   registrationUnit = "a2a-bridge-registration";
@@ -14,22 +64,23 @@ rec {
   registrationDirectory = "/run/a2a-bridge-registration";
   registrationFile = "${registrationDirectory}/registration.yaml";
 
-  # Whoever reads the registration beside the bridge.
+  # The group that may read the registration.
   registrationGroup = if synapse.enable then "matrix-synapse" else user;
 
-  # Synapse on SQLite begins its transaction numbers again at each start.
+  # Synapse on SQLite reuses transaction ids after a restart.
   synapseOnSqlite = synapse.enable && synapse.settings.database.name == "sqlite3";
 
-  # What makes a request's identity known to each side: given as files, or made at the first boot.
+  # Secrets that are given as files, or generated at first boot if null.
   tokens = {
     as-token = cfg.asTokenFile;
     hs-token = cfg.hsTokenFile;
-  };
+  }
+  // lib.optionalAttrs cfg.encryption.enable { encryption-key = cfg.encryption.keyFile; };
   given = withoutNulls tokens;
   made = lib.attrNames (lib.filterAttrs (_: file: file == null) tokens);
-  tokenFile = name: if given ? ${name} then given.${name} else "${state}/${name}";
+  tokenFile = name: given.${name} or "${state}/${name}";
 
-  # By checked name: whatever is made of an agent, a name that is none is refused first.
+  # Keyed by the checked name, so that an invalid name fails before it is used.
   agents = lib.mapAttrs' (_: options: lib.nameValuePair options.name options) cfg.agents;
 
   agentCredentials = lib.mapAttrs' (
@@ -41,11 +92,20 @@ rec {
     // lib.optionalAttrs (cfg.database.urlFile != null) { database = cfg.database.urlFile; }
     // agentCredentials;
 
+  # The encryption key is not watched: stored keys cannot be read with another one.
+  watched = {
+    ${registrationUnit} = lib.attrValues (removeAttrs given [ "encryption-key" ]);
+    ${unit} = lib.filter (file: file != null && !lib.hasPrefix "${gateway.tokens}/" file) (
+      [ cfg.database.urlFile ] ++ lib.attrValues agentCredentials
+    );
+  };
+
   loadCredentials = lib.mapAttrsToList (name: file: "${name}:${file}");
 
   agentSettings =
     agent: options:
-    withoutNulls (
+    gatewayDefaults options.url
+    // withoutNulls (
       removeAttrs options [
         "_module"
         "name"
@@ -64,7 +124,8 @@ rec {
         server_name = cfg.homeserver.domain;
         agents = lib.mapAttrs agentSettings agents;
       }
-      # The server knows the user by the socket: there is no secret in it.
+      // lib.optionalAttrs cfg.encryption.enable { encryption = true; }
+      # Peer authentication: the URL contains no secret.
       // lib.optionalAttrs cfg.database.createLocally {
         database = "postgresql://${user}@/${user}?host=/run/postgresql";
       }

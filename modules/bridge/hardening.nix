@@ -1,2 +1,2 @@
-# What the bridge may not do. docs/explanation/hardening.md says why lines are missing.
+# Sandbox of the bridge. See docs/explanation/hardening.md.
 import ../common/strict.nix

@@ -13,13 +13,7 @@ let
   synapse = config.services.matrix-synapse;
 
   inherit (import ../common/settings-options.nix { inherit lib; }) setting count time;
-  list =
-    example: description:
-    mkOption {
-      type = types.listOf types.str;
-      default = [ ];
-      inherit example description;
-    };
+  list = setting (types.listOf types.str);
   flag =
     description:
     mkOption {
@@ -40,13 +34,7 @@ let
     { name, ... }:
     {
       options = agentOptions // {
-        name = mkOption {
-          type = optionTypes.sourceName;
-          default = name;
-          readOnly = true;
-          internal = true;
-          description = "The agent's name.";
-        };
+        name = optionTypes.checkedName name;
       };
     };
 
@@ -55,51 +43,72 @@ let
       type = types.strMatching "(https?://|unix:/).+";
       example = "https://agents.example.org/scout/";
       description = ''
-        Of the agent's card when it ends in `.json`, else the address below which the card is looked
-        for: `http://…`, `https://…` or `unix:/socket:/path`.
+        URL of the agent card if it ends in `.json`, otherwise the agent's base URL: `http://…`,
+        `https://…` or `unix:/socket:/path`.
       '';
     };
     localpart = setting types.str "scout" ''
-      Of the user that stands for the agent in rooms. Unset: the agent's name.
+      Localpart of the agent's ghost user. Unset: the agent's name.
     '';
-    display_name = setting types.str "Scout" "Of that user.";
+    display_name = setting types.str "Scout" "Display name of the ghost.";
     protocol = setting (types.enum [
       "1.0"
       "0.3"
-    ]) "1.0" "Of A2A. Unset: what the agent's card says.";
+    ]) "1.0" "A2A protocol version. Unset: taken from the agent card.";
     endpoint = setting types.str "https://agents.example.org/scout/a2a" ''
-      Replaces the address that the card names.
+      Overrides the endpoint URL in the agent card.
     '';
     tokenFile = file "/run/secrets/scout-token" ''
       File that holds the agent's bearer token. The bridge gets it as a systemd credential.
     '';
-    allowed_senders = list [ "@*:example.org" ] ''
-      Who may ask this agent; `*` stands for anything. Empty: everybody.
+    allowed_senders = mkOption {
+      type = types.listOf types.str;
+      default = [ ];
+      example = [ "@*:example.org" ];
+      description = ''
+        Users who may address this agent, among `settings.allowed_senders`. `*` is a wildcard.
+        Empty: no further restriction.
+      '';
+    };
+    allowed_inviters = list [ "@admin:example.org" ] "Users who may invite this agent.";
+    allowed_rooms = list [ "!room:example.org" ] "Rooms in which this agent works.";
+    avatar = setting (types.either types.path types.str) "mxc://example.org/scout" ''
+      Avatar of the ghost: an image file or an `mxc://` URI.
     '';
+    description = setting types.str "Looks things up." "Description shown by `!agents`.";
+    context = setting (types.enum [
+      "room"
+      "thread"
+    ]) "thread" "Scope of one conversation. Unset: the room.";
+    subscribe = setting types.bool false "Whether to use `SubscribeToTask` if the card offers it.";
+    answer_max_bytes = count 16777216 "Maximum size of one response from this agent.";
     reconcile = flag "After a lost call, look for the task in the agent's list.";
     idempotent = flag ''
-      Send a lost message again, if the agent's card declares that it knows it.
+      Retry a message whose outcome is unknown, if the agent card declares idempotency.
     '';
-    request_timeout_s = time 30 "Of one HTTP call to this agent. Unset: that of the settings.";
-    task_timeout_s = time 3600 "Of one task of this agent. Unset: that of the settings.";
+    request_timeout_s = time 30 "Timeout of one HTTP request. Unset: the value in `settings`.";
+    task_timeout_s = time 3600 ''
+      Timeout of one task. Unset: the value in `settings`. If that is unset too, an agent behind the
+      local gateway gets its turn timeout plus 60 s, and at least 600 s.
+    '';
   };
 
   settings = types.submodule {
     freeformType = format.type;
     options = {
-      appservice_id = setting types.str "corral-bridge" "As in the registration.";
-      sender_localpart = setting types.str "a2a-bridge" "Of the bridge's own user.";
+      appservice_id = setting types.str "corral-bridge" "Appservice id in the registration.";
+      sender_localpart = setting types.str "a2a-bridge" "Localpart of the bridge's own user.";
       listen_host = setting types.str "192.0.2.7" ''
-        Where the homeserver calls the bridge. Unset: only on this host.
+        Listen address for the homeserver's requests. Unset: loopback.
       '';
-      listen_port = setting types.port 29331 "Port there.";
+      listen_port = setting types.port 29331 "Listen port.";
       url = setting types.str "http://bridge.internal:29331" ''
-        How the homeserver reaches the bridge. Unset: by host and port.
+        URL of the bridge in the registration. Unset: derived from the listen address.
       '';
-      database_pooled = flag "Whether the database is reached through a pooler of transactions.";
+      database_pooled = flag "Whether a transaction pooler is in front of the database.";
       takes_transactions = setting types.bool false ''
-        Whether this process may be the one that takes transactions. False: it only works on jobs,
-        for a second process that the homeserver does not reach. Unset: it may.
+        Whether this process may accept homeserver transactions. Disable it on extra workers that
+        the homeserver cannot reach. Unset: true.
       '';
       txn_conflict = mkOption {
         type = types.enum [
@@ -112,50 +121,70 @@ let
         '';
         example = "epoch";
         description = ''
-          What is done when the homeserver uses a transaction's number for other events: refuse, or
-          take the events by their own ids. Synapse on SQLite begins its numbers again at each
-          start: set `"epoch"` when such a one is on another host.
+          Handling of a reused transaction id: `reject` it, or start a new `epoch` and deduplicate
+          by event id. Set `"epoch"` for a remote Synapse on SQLite, which reuses ids after a
+          restart.
         '';
       };
-      concurrency = count 32 "Jobs in work.";
-      room_queue_capacity = count 64 "Open jobs of a room.";
-      global_queue_capacity = count 512 "Open jobs.";
-      control_capacity_per_job = count 32 "Questions, answers, cancellations and posts of one job.";
-      max_task_progress_posts = setting types.ints.unsigned 5 "Posts about progress of one job.";
-      claim_interval_s = time 1 "How often is looked for work; a new job wakes the bridge at once.";
-      lease_s = time 30 "How long a job is a worker's without being renewed.";
-      retry_initial_s = time 1 "The first pause after a failure.";
-      retry_max_s = time 60 "The longest pause.";
-      attempts_max = count 8 "Failures in a row.";
-      request_timeout_s = time 30 "Of one HTTP call.";
-      task_timeout_s = time 3600 ''
-        Of a task, from the first call on; paused while input is awaited.
+      concurrency = count 32 "Maximum concurrent jobs.";
+      room_queue_capacity = count 64 "Maximum open jobs per room.";
+      global_queue_capacity = count 512 "Maximum open jobs in total.";
+      control_capacity_per_job = count 32 ''
+        Maximum questions, answers and other controls per job.
       '';
-      input_wait_timeout_s = time 3600 "For the answer to an agent's question.";
-      reconcile_timeout_s = time 120 "For finding a lost call, or sending it again.";
+      max_task_progress_posts = setting types.ints.unsigned 5 ''
+        Maximum progress posts per job.
+      '';
+      claim_interval_s = time 1 "Poll interval for jobs. New jobs start immediately.";
+      lease_s = time 30 "Duration of a worker's lease on a job.";
+      retry_initial_s = time 1 "Initial retry backoff.";
+      retry_max_s = time 60 "Maximum retry backoff.";
+      attempts_max = count 8 "Maximum consecutive failed attempts.";
+      request_timeout_s = time 30 "Timeout of one HTTP request.";
+      task_timeout_s = time 3600 ''
+        Timeout of a task from its first request, excluding time spent waiting for input.
+      '';
+      input_wait_timeout_s = time 3600 "Timeout for answering an agent's question.";
+      reconcile_timeout_s = time 120 "Timeout for recovering a call with unknown outcome.";
       placeholder_after_s = time 5 "A task that takes longer gets a placeholder.";
-      shutdown_timeout_s = time 20 "For what is in work when the bridge is stopped.";
+      shutdown_timeout_s = time 20 "Grace period for running jobs at shutdown.";
       tombstone_retention_h = time 72 ''
         How long delivered and denied jobs are kept, without content.
       '';
-      transaction_max_bytes = count 33554432 "Of one delivery of the homeserver.";
+      transaction_max_bytes = count 33554432 "Maximum size of a homeserver transaction.";
       catch_up_interval_s = time 60 ''
-        How often is looked for what the homeserver forgot to deliver when it was killed. 0: never.
+        Interval between searches for events that the homeserver did not deliver. 0: never.
       '';
-      catch_up_age_max_s = time 3600 "What is older is not looked for.";
-      pin_placeholders = flag "Whether what is in work is pinned.";
+      catch_up_age_max_s = time 3600 "Maximum age of events found by catch-up.";
+      pin_placeholders = flag "Whether to pin the placeholders of running jobs.";
       cancel_power_level = setting types.int 50 ''
-        Whoever has it in a room may cancel what others asked for. Unset: nobody.
+        Power level required to cancel another user's job. Unset: nobody may.
       '';
-      sender_rate_per_min = time 12 "Requests of one person; 0 means no limit.";
-      sender_burst = count 6 "At once.";
-      room_rate_per_min = time 60 "Requests in one room; 0 means no limit.";
-      room_burst = count 20 "At once.";
-      allowed_senders = list [ "@*:example.org" ] "Who may ask. Empty: everybody.";
-      allowed_rooms = list [ "!room:example.org" ] "Where. Empty: in every room.";
+      sender_rate_per_min = time 12 "Rate limit per sender. 0: no limit.";
+      sender_burst = count 6 "Burst size of the corresponding rate limit.";
+      room_rate_per_min = time 60 "Rate limit per room. 0: no limit.";
+      room_burst = count 20 "Burst size of the corresponding rate limit.";
+      allowed_senders = list [ "@*:example.org" ] ''
+        Users who may address agents. `*` is a wildcard, and an empty list allows everyone. Unset:
+        users of this homeserver, or everyone if the ledger predates this default.
+      '';
+      allowed_rooms = mkOption {
+        type = types.listOf types.str;
+        default = [ ];
+        example = [ "!room:example.org" ];
+        description = "Rooms in which agents work. Empty: all rooms.";
+      };
       allowed_inviters = list [ "@*:example.org" ] ''
-        Whose invitations are accepted. Empty: everybody's.
+        Users who may invite agents, with the same rules as `allowed_senders`.
       '';
+      message_age_max_s = time 3600 "Older messages get a notice and are not run. 0: no limit.";
+      attachment_max_bytes = setting types.ints.unsigned 1048576 "Maximum size of an attachment.";
+      attachment_types = list [ "image/*" ] "Media types of accepted attachments.";
+      welcome = setting types.bool false "Whether a ghost posts a welcome when it joins.";
+      poll_attempts_max = count 40 "Consecutive failed polls after which a job is dead.";
+      partial_output_interval_s = time 5 "Interval between partial output edits. 0: no edits.";
+      encryption_key_wait_s = time 60 "Time that an encrypted event waits for its room key.";
+      encryption_queue_capacity = count 20000 "Maximum encrypted events awaiting decryption.";
     };
   };
 in
@@ -176,17 +205,17 @@ in
     homeserver = {
       url = mkOption {
         type = types.nullOr (types.strMatching "https?://.+");
-        default = if synapse.enable then "http://127.0.0.1:8008" else null;
-        defaultText = lib.literalMD "`\"http://127.0.0.1:8008\"` when Synapse is on this host";
+        default = if synapse.enable then derived.synapseUrl else null;
+        defaultText = lib.literalMD "the client listener of a local Synapse";
         example = "https://matrix.example.org";
         description = "The base address of the homeserver's client API.";
       };
       domain = mkOption {
         type = types.nullOr types.nonEmptyStr;
         default = if synapse.enable then synapse.settings.server_name else null;
-        defaultText = lib.literalMD "that of Synapse when it is on this host";
+        defaultText = lib.literalMD "the `server_name` of a local Synapse";
         example = "example.org";
-        description = "What follows the colon in user ids of the homeserver.";
+        description = "Server name of the homeserver, as in user ids.";
       };
     };
 
@@ -202,8 +231,8 @@ in
         }
       '';
       description = ''
-        The agents that can be mentioned. The ledger knows an agent by its name: with another name
-        it is another agent.
+        Agents available in rooms. The ledger identifies an agent by name, so renaming creates a new
+        agent.
       '';
     };
 
@@ -213,32 +242,39 @@ in
         default = true;
         example = false;
         description = ''
-          Whether the ledger is in a PostgreSQL of this host, in a database `a2a-bridge` of a user
-          of that name, both made by `services.postgresql`. The socket shows who connects; there is
-          no password.
+          Whether to create the database and role `a2a-bridge` in the local PostgreSQL, version 15
+          or later. The bridge uses peer authentication.
         '';
       };
       urlFile = file "/run/secrets/bridge-database" ''
-        File with the address of a database elsewhere,
-        `postgresql://user:password@host/database?sslmode=verify-full`; the bridge gets it as a
-        systemd credential. Needs `createLocally = false`.
+        File with the URL of a remote database, such as
+        `postgresql://user:password@host/database?sslmode=verify-full`. Requires `createLocally =
+        false`.
       '';
     };
 
     asTokenFile = file "/run/secrets/bridge-as-token" ''
-      File with the token by which the homeserver knows the bridge. Unset: made at the first boot.
+      File with the token that authenticates the bridge. Unset: generated at first boot.
     '';
     hsTokenFile = file "/run/secrets/bridge-hs-token" ''
-      File with the token by which the bridge knows the homeserver. Unset: made at the first boot.
+      File with the token that authenticates the homeserver. Unset: generated at first boot.
     '';
+
+    encryption = {
+      enable = mkEnableOption "agents in end-to-end encrypted rooms";
+      keyFile = file "/run/secrets/bridge-encryption-key" ''
+        File with at least 32 random characters that encrypt the ghosts' keys in PostgreSQL. All
+        workers need the same value, and it must never change. Unset: generated at first boot.
+      '';
+    };
 
     registrationFile = mkOption {
       type = types.path;
       readOnly = true;
       default = derived.registrationFile;
       description = ''
-        The registration for the homeserver, made when the host starts. Synapse on this host gets
-        it by itself; for one elsewhere, copy it. It holds both tokens.
+        The appservice registration, which contains both tokens. A local Synapse loads it
+        automatically. Copy it to a remote homeserver.
       '';
     };
 
@@ -254,9 +290,8 @@ in
         concurrency = 32;
       };
       description = ''
-        Settings of the bridge, by the names that the reference of its settings has; what is unset
-        has the default that is named there. They are checked when the host is built. Not for
-        secrets: they are in the Nix store.
+        Bridge settings, validated at build time. The bridge reference lists the defaults. They are
+        stored in the Nix store, so do not put secrets here.
       '';
     };
   };

@@ -1,5 +1,4 @@
-# The bridge: one unit that makes the registration, before Synapse and before the bridge, and the
-# bridge itself.
+# Units of the bridge and of its registration.
 {
   config,
   lib,
@@ -8,14 +7,13 @@
 }:
 let
   cfg = config.services.a2a-bridge;
-  synapse = config.services.matrix-synapse;
   derived = import ./derived.nix { inherit lib config; };
   hardening = import ./hardening.nix;
   inherit (derived) user;
 
   registration = "${derived.registrationUnit}.service";
 
-  # Checked by the program that reads it, when it is built. The secrets are not there then.
+  # Validated at build time by the program itself, without the real secrets.
   settingsFile =
     pkgs.runCommand "a2a-bridge-settings.json"
       {
@@ -27,6 +25,7 @@ let
       ''
         export BRIDGE_AS_TOKEN=not-the-token-of-the-bridge
         export BRIDGE_HS_TOKEN=not-the-token-of-the-homeserver
+        export BRIDGE_ENCRYPTION_KEY=not-the-encryption-key-of-the-bridge
         export BRIDGE_DATABASE=postgresql:///not-the-database
         BRIDGE_CONFIG="$textPath" a2a-bridge check-config
         cp "$textPath" "$out"
@@ -47,16 +46,23 @@ let
     secrets = derived.loadCredentials derived.credentials;
   };
 
-  # No start without the registration; a restart of that unit, which is how a token or an agent
-  # reaches the homeserver, restarts both sides.
+  # The bridge restarts with the registration. It only wants that unit, so that each automatic
+  # restart retries a failed registration.
   holder = {
-    requires = [ registration ];
+    wants = [ registration ];
+    partOf = [ registration ];
     after = [ registration ];
   };
 in
 {
   config = lib.mkIf cfg.enable {
-    environment.etc."a2a-bridge/settings.json".source = settingsFile;
+    environment.etc = {
+      "a2a-bridge/settings.json".source = settingsFile;
+      # `corral backup` adds these directories to PATH, so that it works from any unit.
+      "corral/path" = lib.mkIf cfg.database.createLocally {
+        text = "${config.services.postgresql.package}/bin";
+      };
+    };
     environment.systemPackages = [
       operator
       config.services.cowboy.package # `corral`, also where there are no agents
@@ -80,21 +86,20 @@ in
       ];
     };
 
-    services.matrix-synapse = lib.mkIf synapse.enable {
-      settings.app_service_config_files = [ derived.registrationFile ];
-    };
+    services.corral.watchedSecrets = derived.watched;
 
     systemd.services = lib.mkMerge [
       {
         ${derived.registrationUnit} = {
-          description = "Tokens of the bridge, made when missing, and its registration";
-          # A restart in one step is passed on to both sides; a stop would end them.
+          description = "Generate the bridge's tokens and registration";
+          # A restart propagates to dependent units. A stop and a start would leave them stopped.
           stopIfChanged = false;
+          startLimitIntervalSec = 0;
           restartTriggers = [ settingsFile ];
           path = [ cfg.package ];
           environment = {
             BRIDGE_CONFIG = config';
-            # The registration says nothing of the ledger.
+            # The registration does not depend on the database.
             BRIDGE_DATABASE = "postgresql:///not-the-database";
             TOKENS = lib.concatStringsSep " " derived.made;
           }
@@ -107,13 +112,14 @@ in
             Type = "oneshot";
             RemainAfterExit = true;
             User = user;
-            # Whoever reads the file, and nobody else.
+            # Only this group can read the file.
             Group = derived.registrationGroup;
             LoadCredential = derived.loadCredentials derived.given;
             StateDirectory = "a2a-bridge";
             StateDirectoryMode = "0700";
             RuntimeDirectory = derived.registrationUnit;
             RuntimeDirectoryMode = "0750";
+            RuntimeDirectoryPreserve = "yes";
             PrivateNetwork = true;
             RestrictAddressFamilies = [ "AF_UNIX" ];
           };
@@ -124,7 +130,7 @@ in
           holder
           {
             description = "Bridge from Matrix rooms to A2A agents";
-            # It waits for the database by itself; at a shutdown it still writes what it did.
+            # Ordered for shutdown, when the bridge still writes to the database.
             after = [
               "network.target"
             ]
@@ -136,7 +142,7 @@ in
               User = user;
               Group = user;
               LoadCredential = derived.loadCredentials derived.credentials;
-              # What is in work gets its time.
+              # Leave time for a graceful shutdown.
               TimeoutStopSec = lib.mkIf (cfg.settings.shutdown_timeout_s != null) (
                 lib.mkForce "${toString (cfg.settings.shutdown_timeout_s + 5)}s"
               );
@@ -149,10 +155,9 @@ in
           }
         ];
       }
-      (lib.mkIf synapse.enable { matrix-synapse = holder; })
       (lib.mkIf cfg.database.createLocally {
-        # nixpkgs gives it up after five starts in ten minutes, and every mention would wait for a
-        # person then. Stronger than that setting, weaker than the operator's mkForce.
+        # nixpkgs stops restarting PostgreSQL after five starts in ten minutes. Priority 75
+        # overrides that, and mkForce overrides this.
         postgresql = {
           unitConfig.StartLimitIntervalSec = lib.mkOverride 75 0;
           serviceConfig.Restart = lib.mkDefault "always";

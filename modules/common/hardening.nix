@@ -1,5 +1,4 @@
-# What no unit of ours may do, whatever it is for: each profile begins with this and adds to it.
-# docs/explanation/hardening.md says why.
+# The base of every sandbox. See docs/explanation/hardening.md.
 {
   LockPersonality = true;
   NoNewPrivileges = true;

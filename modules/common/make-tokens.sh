@@ -1,12 +1,11 @@
 # shellcheck shell=bash
-# Makes the tokens that are missing. No token is ever an argument or in the environment of a
-# program.
+# Generates missing tokens. No token appears in an argument or an environment.
 #
-# TOKENS: the names of the tokens that are made, in STATE_DIRECTORY.
+# TOKENS: names of the files to generate in STATE_DIRECTORY.
 set -euo pipefail
 umask 0377
 
-# 244 random bits of the kernel's generator; whole and on the disk, or not at all.
+# Writes 244 random bits, atomically and durably.
 make_token() {
   local first second
   read -r first </proc/sys/kernel/random/uuid

@@ -1,5 +1,5 @@
-# A service's program for PATH, with what the service has: before the same name of another package.
-# User, settings, groups and namespace are those of systemd.services.SERVICE. See operator.sh.
+# A wrapper that runs a service's program with the user, settings, groups and namespace of its unit.
+# It shadows the plain program on PATH. See operator.sh.
 {
   config,
   lib,

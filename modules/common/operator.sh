@@ -1,11 +1,9 @@
 # shellcheck shell=bash
-# A service's program as it is on the PATH of this host: what root asks runs as the service's user,
-# with the settings, the secrets and the groups of the service.
+# Runs root's command as the service's user, with the service's settings, secrets and groups.
 #
-# PROGRAM: the program itself; NAME: how it is called. SYSTEMD_RUN: with what it is run, as
-# SERVICE_USER, with the SETTINGS that VARIABLE names. SERVICE: the unit; WHAT: what it is. SECRETS:
-# an array, each `NAME:FILE`; MEMBER_OF: its groups. NAMESPACE: that of the network in which `doctor`
-# looks; empty: this one.
+# PROGRAM, NAME: the program's path and name. SERVICE, WHAT: the unit and its label. VARIABLE: the
+# environment variable for the SETTINGS file. SECRETS: an array of NAME:FILE. MEMBER_OF: an array of
+# groups. NAMESPACE: the network namespace for `doctor`, if any.
 set -euo pipefail
 
 refuse() { # STATUS CODE MESSAGE HINT, as the program itself says it
@@ -21,7 +19,7 @@ refuse() { # STATUS CODE MESSAGE HINT, as the program itself says it
 
 words=("$@")
 
-# Whoever has settings of their own, or wants only to read, needs nothing of the service.
+# Help and custom settings need none of the service's secrets.
 if [ "${!VARIABLE-$SETTINGS}" != "$SETTINGS" ] || [ "$#" = 0 ]; then
   exec "$PROGRAM" "$@"
 fi
@@ -32,14 +30,14 @@ for word in "$@"; do
 done
 
 if [ "$EUID" != 0 ]; then
-  refuse 77 no_permission "no permission: only root can ask with the secrets of the $WHAT" \
+  refuse 77 no_permission "no permission: only root can use the secrets of the $WHAT" \
     'run it as root'
 fi
 if [ "$1" = run ]; then
   refuse 64 usage "on this host a service runs the $WHAT" "systemctl start $SERVICE"
 fi
 
-# The description stands in the journal, where no argument of the command belongs.
+# A fixed description keeps the command's arguments out of the journal.
 options=(--quiet --collect --pipe --wait --service-type=exec "--uid=$SERVICE_USER")
 options+=("--description=A command about the $WHAT" "--setenv=$VARIABLE=$SETTINGS")
 options+=("--setenv=SUDO_USER=${SUDO_USER:-root}") # who asks, for the audit
@@ -52,8 +50,8 @@ done
 if [ -n "$NAMESPACE" ] && [ "$1" = doctor ]; then
   options+=("--property=NetworkNamespacePath=$NAMESPACE")
 fi
-# Nothing reads its standard input; a terminal that systemd gets there becomes the service user's.
-# It would replace what follows a dollar by a variable, and ids of Matrix begin with one.
+# No standard input: systemd would hand the terminal to the service's user. Dollar signs are
+# doubled, because systemd expands them and Matrix ids start with one.
 status=0
 "$SYSTEMD_RUN" "${options[@]}" -- "$PROGRAM" "${@//\$/\$\$}" </dev/null || status=$?
 case $status in # systemd's own words: for a namespace, and for credentials that it cannot read

@@ -1,5 +1,4 @@
-# Option types that more than one module needs. Each makes a mistake an error that names the
-# option, where the mistake would else be found by a service at run time, or never.
+# Shared option types. They reject at evaluation the values that would fail at run time.
 { lib }:
 let
   names = import ../lib/names.nix;
@@ -15,9 +14,53 @@ let
       name = "checkedStr";
       inherit description;
     };
+
+  octet = "(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])";
+  ipv4 = "${octet}([.]${octet}){3}";
+  hostName = "[A-Za-z0-9][A-Za-z0-9-]*([.][A-Za-z0-9][A-Za-z0-9-]*)*";
+  https = "https://((${hostName})(:([1-9][0-9]{0,4}))?)(/[A-Za-z0-9._~/-]*)?";
+  portInRange =
+    value:
+    let
+      found = builtins.match ".*:([0-9]+)(/.*)?" value;
+    in
+    found == null || lib.toInt (lib.head found) <= 65535;
 in
-{
-  # No type, but an option of one: where a file of this package is.
+rec {
+  ipv4Address = checked "IPv4 address" (matches 15 ipv4);
+  ipv4Network = checked "IPv4 address or network" (matches 18 "${ipv4}(/(3[0-2]|[12]?[0-9]))?");
+
+  hostPattern = checked "host name, optionally with a leading \"*.\" or a trailing \":port\"" (
+    value: matches 259 "([*][.])?${hostName}(:[1-9][0-9]{0,4})?" value && portInRange value
+  );
+
+  httpsUrl = checked "https URL without credentials or query" (
+    value: matches 1024 https value && portInRange value
+  );
+  urlParts =
+    url:
+    let
+      group = lib.elemAt (builtins.match https url);
+    in
+    {
+      authority = group 0;
+      host = group 1;
+      port = if group 4 == null then "443" else group 4;
+      path = lib.removeSuffix "/" (toString (group 5));
+    };
+
+  # An internal option that checks the name of its submodule.
+  checkedName =
+    name:
+    lib.mkOption {
+      type = sourceName;
+      default = name;
+      readOnly = true;
+      internal = true;
+      description = "The checked name.";
+    };
+
+  # A read-only option with the path of a file in this repository.
   ourFile =
     file: description:
     lib.mkOption {

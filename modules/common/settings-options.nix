@@ -1,5 +1,4 @@
-# Options for the settings of a program. What is null is left out of the settings: its default is
-# that of the program, in one place.
+# Helpers for optional settings. A null value is omitted, so the program's default applies.
 { lib }:
 let
   inherit (lib) mkOption types;

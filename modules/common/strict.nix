@@ -1,5 +1,4 @@
-# What no service of ours may do that starts nothing: what it adds says what it needs less, or more.
-# docs/explanation/hardening.md says why.
+# The sandbox of services that run no agent code. See docs/explanation/hardening.md.
 import ./hardening.nix
 // {
   CapabilityBoundingSet = "";

@@ -1,5 +1,4 @@
-# What every daemon's unit has in common: it says when it is ready and that it lives, and no
-# number of kills makes systemd give it up.
+# Settings of every daemon: readiness, a watchdog and unlimited restarts.
 {
   wantedBy = [ "multi-user.target" ];
   startLimitIntervalSec = 0;

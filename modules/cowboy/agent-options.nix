@@ -28,8 +28,8 @@ in
       default = true;
       example = false;
       description = ''
-        Whether this agent exists. A disabled agent has no identity, no units and no users; its
-        ledger and its streams stay where they are.
+        Whether to run this agent. A disabled agent keeps its ledger and streams, but has no
+        identity, units or users.
       '';
     };
     name = mkOption {
@@ -45,8 +45,8 @@ in
       defaultText = lib.literalMD "the agent's name";
       example = "alice";
       description = ''
-        The user that the agent's runner and its runs have. The daemon never has it, so that a run
-        reads neither the ledger nor the daemon's credential.
+        User of the runner and its runs. The daemon has another user, so runs cannot read the ledger
+        or the Redis password.
       '';
     };
     createUser = mkOption {
@@ -54,13 +54,13 @@ in
       default = config.user == name;
       defaultText = lib.literalMD "true when `user` is the agent's name";
       example = false;
-      description = "Whether to make `user` as a system user; false when it is declared elsewhere.";
+      description = "Whether to create `user` as a system user.";
     };
     sources = mkOption {
       type = types.attrsOf (types.submodule sourceOptions.source);
       default = { };
       example = lib.literalExpression ''{ a2a = { ack = "reply"; }; }'';
-      description = "Where entries for the agent come from, each with an inbox and an outbox.";
+      description = "Message sources of the agent. Each has an inbox and an outbox.";
     };
     runner = mkOption {
       type = types.nullOr sourceOptions.runner;
@@ -69,7 +69,7 @@ in
         kind = "exec";
         command = [ "my-agent" ];
       };
-      description = "What answers the entries of every source that sets no `runner` of its own.";
+      description = "Default runner of the agent's sources.";
     };
     limits = mkOption {
       type = types.submodule sourceOptions.limits;
@@ -79,6 +79,29 @@ in
       };
       description = "Limits over all sources of the agent together.";
     };
+    resources = {
+      memoryMax = mkOption {
+        type = types.nullOr (types.strMatching "[1-9][0-9]*[MGT]|([1-9][0-9]?|100)%");
+        default = "80%";
+        example = "4G";
+        description = ''
+          Memory limit of the runner and all its runs, which then use no swap. A run that is killed
+          at the limit gets a notice. `null` removes the limit.
+        '';
+      };
+      cpuQuota = mkOption {
+        type = types.nullOr (types.strMatching "[1-9][0-9]*%");
+        default = null;
+        example = "200%";
+        description = "CPU limit, where 100% is one core. Runs are throttled, not killed.";
+      };
+      tasksMax = mkOption {
+        type = types.nullOr types.ints.positive;
+        default = null;
+        example = 512;
+        description = "Limit on processes and threads. Unset: systemd's `DefaultTasksMax`.";
+      };
+    };
     settings = mkOption {
       type = settings;
       default = { };
@@ -86,8 +109,8 @@ in
         redis_protocol = 2;
       };
       description = ''
-        Settings of the agent's daemon and runner beside those that the modules make, as the
-        reference of settings names them. Not for secrets: they are in the Nix store.
+        Extra settings of the daemon and the runner; see the settings reference. They are stored in
+        the Nix store, so do not put secrets here.
       '';
     };
     environmentFiles = mkOption {
@@ -95,8 +118,8 @@ in
       default = [ ];
       example = [ "/run/secrets/scout.env" ];
       description = ''
-        Files with environment variables for the agent's runs, as systemd's EnvironmentFile= reads
-        them. Root reads them, so the agent's user need not be able to. Only the runner gets them.
+        Environment files for runs, in the format of systemd's `EnvironmentFile=`. Runs can read and
+        disclose these values, so use `apis` for API keys.
       '';
     };
     credentials = mkOption {
@@ -106,15 +129,15 @@ in
         api-key = "/run/secrets/scout-api-key";
       };
       description = ''
-        systemd credentials for the agent's runs, by name: a run finds each as a file of that name
-        in the directory that its `CREDENTIALS_DIRECTORY` names. Only the runner gets them.
+        systemd credentials for runs, which find each as a file in `$CREDENTIALS_DIRECTORY`. Use
+        `apis` for API keys.
       '';
     };
     path = mkOption {
       type = types.listOf (types.either types.path types.package);
       default = [ ];
       example = lib.literalExpression "[ pkgs.git pkgs.my-agent ]";
-      description = "Packages whose programs are in the `PATH` of the agent's runs.";
+      description = "Packages on the `PATH` of runs, in addition to bash and coreutils.";
     };
   };
 }

@@ -1,6 +1,4 @@
-# What concerns several options at once, or options of others. Types are checked before, and
-# what concerns the topology alone is in lib/checks.nix. Every message begins with the path of
-# the option to change.
+# Assertions across options. Each message starts with the option to change.
 { config, lib, ... }:
 let
   cfg = config.services.cowboy;
@@ -45,25 +43,32 @@ let
       )
     );
 
-  missingCommands = ofRunners (
-    runner: runner.kind == "exec" && runner.command == [ ]
-  ) "command" "is empty; kind \"exec\" needs one";
+  missingCommand =
+    kind:
+    ofRunners (
+      runner: runner.kind == kind && runner.command == [ ]
+    ) "command" "is empty; kind \"${kind}\" needs one";
+
+  # Ignoring this option would leave the operator believing that tool calls are restricted.
+  unusedPermissions = ofRunners (
+    runner: runner.kind != "acp" && runner.permissions != null
+  ) "permissions" "applies only to kind \"acp\"";
 
   missingRepos = ofRunners (
     runner: runner.kind == "tamq" && runner.repo == null
   ) "repo" "is not set; kind \"tamq\" needs one";
 
-  # They are in a file that everybody reads, and these are not for a host to choose.
+  # Settings that a host must not set.
   settingsOfOurs = {
-    config_dir = "is made by the modules";
-    daemon_user = "is made by the modules";
+    config_dir = "is set by the modules";
+    daemon_user = "is set by the modules";
     redis_password = "is a secret, and would be in the Nix store; the daemon has its own";
-    redis_url = "is made by the modules";
-    redis_username = "is made by the modules";
-    runner_dir = "is made by the modules";
-    runner_user = "is made by the modules";
-    runtime_dir = "is made by the modules; see ${at "runtimeDir"}";
-    state_dir = "is made by the modules";
+    redis_url = "is set by the modules";
+    redis_username = "is set by the modules";
+    runner_dir = "is set by the modules";
+    runner_user = "is set by the modules";
+    runtime_dir = "is set by the modules; see ${at "runtimeDir"}";
+    state_dir = "is set by the modules";
   };
   foreignSettings = each agents (
     agent: options:
@@ -81,7 +86,7 @@ let
     lib.optional (bytes > derived.user_name_max_bytes) (
       problem (
         "${at "agents.${agent}"}: its daemon's user ${user} has ${toString bytes} bytes; "
-        + "the system takes ${toString derived.user_name_max_bytes}"
+        + "the limit is ${toString derived.user_name_max_bytes}"
       )
     )
   );
@@ -95,7 +100,7 @@ let
     lib.optional (bytes > longest) (
       problem (
         "${at "runtimeDir"}: the socket path ${socket} has ${toString bytes} bytes; "
-        + "the kernel takes ${toString longest}"
+        + "the limit is ${toString longest}"
       )
     )
   );
@@ -129,7 +134,7 @@ let
         value = "0";
       }
     ]
-    ++ entry "users.users.redis-cowboy" config.services.redis.servers.cowboy.user
+    ++ lib.optionals derived.localRedis (entry "users.users.redis-cowboy" server.user)
     ++ each agents (
       agent: options:
       entry (at "agents.${agent}.user") options.user
@@ -140,7 +145,7 @@ let
     credential: _:
     lib.optional (!(derived.credentials ? ${credential})) (
       problem (
-        "${at "secrets.files.${credential}"}: no identity has this credential; there are: "
+        "${at "secrets.files.${credential}"}: no identity has this credential; valid names: "
         + lib.concatStringsSep ", " (lib.attrNames derived.credentials)
       )
     )
@@ -156,6 +161,26 @@ let
     )
   ) derived.clients;
 
+  externalRedis =
+    let
+      inherit (cfg.redis) external;
+      requires =
+        met: text: options:
+        map (name: problem "${at "redis.external.${name}"}: requires ${text}") (
+          lib.filter (name: !met && external.${name} != null) options
+        );
+    in
+    requires (lib.hasPrefix "rediss" derived.redisUrl) "a rediss URL" [
+      "caFile"
+      "certFile"
+    ]
+    ++ requires (lib.hasInfix "+sentinel:" derived.redisUrl) "a Sentinel URL" [
+      "sentinelUsername"
+      "sentinelPasswordFile"
+    ]
+    ++ requires (external.certFile != null) (at "redis.external.certFile") [ "keyFile" ]
+    ++ requires (!derived.localRedis) (at "redis.external.url") [ "minReplicas" ];
+
   server = config.services.redis.servers.cowboy;
   redisServer =
     let
@@ -164,14 +189,14 @@ let
         assertion = server.${option} == wanted;
         message = "${place option}: ${reason}";
       };
-      durable = "an entry whose XADD was answered must survive a power failure";
+      durable = "an accepted entry must survive a power failure";
 
       setting = name: wanted: {
         assertion = server.settings.${name} == wanted;
         message = "${place "settings.${name}"}: must be ${builtins.toJSON wanted}";
       };
-      # The server takes settings in upper and lower case, and the last one wins. What an option
-      # of nixpkgs' module has set is told above, with the path of that option.
+      # Redis ignores the case of setting names, and the last one wins. Settings that come from a
+      # nixpkgs option are reported under that option.
       without = {
         appendonly = true;
         replicaof = true;
@@ -184,13 +209,13 @@ let
     in
     [
       (must "unixSocket" null "must be null: a socket would cross the network namespace")
-      (must "requirePass" null "must be null: who may do what is in the ACL file")
-      (must "requirePassFile" null "must be null: who may do what is in the ACL file")
+      (must "requirePass" null "must be null: the ACL file controls access")
+      (must "requirePassFile" null "must be null: the ACL file controls access")
       (must "bind" "127.0.0.1" "must be 127.0.0.1, the loopback interface of the namespace")
-      (must "openFirewall" false "must be false: nobody outside of the namespace is served")
+      (must "openFirewall" false "must be false: Redis serves only the namespace")
       (must "appendOnly" true "must be true: ${durable}")
       (must "appendFsync" "always" "must be \"always\": ${durable}")
-      (must "slaveOf" null "must be null: replication is asynchronous and loses answered entries")
+      (must "slaveOf" null "must be null: replication is asynchronous and can lose entries")
     ]
     ++ lib.mapAttrsToList setting {
       aclfile = derived.aclFile;
@@ -200,7 +225,7 @@ let
       no-appendfsync-on-rewrite = "no";
     }
     ++ map (
-      name: problem "${place "settings.${name}"}: must not be set: it undoes what is promised"
+      name: problem "${place "settings.${name}"}: must not be set: it breaks the guarantees"
     ) (lib.filter unwanted (lib.attrNames server.settings));
 in
 {
@@ -208,7 +233,9 @@ in
     assertions =
       map problem (derived.corral.checks.problems "services.cowboy." topology)
       ++ missingRunners
-      ++ missingCommands
+      ++ missingCommand "exec"
+      ++ missingCommand "acp"
+      ++ unusedPermissions
       ++ missingRepos
       ++ foreignSettings
       ++ longUsers
@@ -217,6 +244,7 @@ in
       ++ map problem (derived.corral.checks.repeated "uid" usersWithUid)
       ++ unknownSecrets
       ++ missingClients
-      ++ redisServer;
+      ++ externalRedis
+      ++ lib.optionals derived.localRedis redisServer;
   };
 }

@@ -1,5 +1,4 @@
-# Services of this host that speak to an agent through its streams: each joins the namespace
-# and gets the password of its own identity.
+# Producers on this host. Each gets access to Redis and the password of its source.
 { config, lib, ... }:
 let
   cfg = config.services.cowboy;
@@ -9,7 +8,7 @@ let
     { unit, credential, ... }:
     {
       ${derived.serviceName unit} = lib.mkMerge [
-        derived.membership
+        derived.redisNetwork
         derived.holder
         { serviceConfig.LoadCredential = [ (derived.loadCredential credential credential) ]; }
       ];

@@ -1,5 +1,4 @@
-# From the options to what modules/lib derives from a topology. Pure: the modules beside this
-# file take everything that is a name, a path or a table from here.
+# Names, paths and settings derived from the options.
 { lib, cfg }:
 let
   corral = import ../lib;
@@ -7,7 +6,7 @@ let
 
   withoutNulls = lib.filterAttrs (_: value: value != null);
 
-  # By checked name: whatever is made of an agent, a name that is none is refused first.
+  # Keyed by the checked name, so that an invalid name fails before it is used.
   byName = lib.mapAttrs' (_: options: lib.nameValuePair options.name options);
 
   agents = byName (lib.filterAttrs (_: agent: agent.enable) cfg.agents);
@@ -21,35 +20,27 @@ let
     else
       noRunner;
 
-  # Stands in until assertions.nix has said that there is none.
+  # A placeholder, so that assertions.nix can report the missing runner.
   noRunner = {
     kind = "echo";
   };
 
+  # Options that each kind of runner writes to sources.json.
+  runnerKeys = lib.mapAttrs (_: keys: lib.splitString " " "kind reply_max_bytes${keys}") {
+    echo = "";
+    exec = " command environment turn_timeout_s output";
+    tamq = " repo turn_timeout_s";
+    acp =
+      " command environment turn_timeout_s permissions approval_timeout_s"
+      + " processes_max idle_timeout_s mode working_directory";
+  };
+
   runner =
     agent: options:
-    withoutNulls (
-      if options.kind == "exec" then
-        removeAttrs options [
-          "_module"
-          "repo"
-        ]
-      else if options.kind == "tamq" then
-        {
-          inherit (options)
-            kind
-            repo
-            reply_max_bytes
-            turn_timeout_s
-            ;
-          socket = "${cfg.tamqDirectory}/${agent.user}/tamq.sock";
-        }
-      else
-        {
-          inherit (options) kind;
-          reply_max_bytes = options.reply_max_bytes or null;
-        }
-    );
+    withoutNulls (lib.filterAttrs (key: _: lib.elem key runnerKeys.${options.kind}) options)
+    // lib.optionalAttrs (options.kind == "tamq") {
+      socket = "${cfg.tamqDirectory}/${agent.user}/tamq.sock";
+    };
 
   source =
     agent: options:
@@ -99,8 +90,7 @@ rec {
 
   user_name_max_bytes = 31;
 
-  # NixOS itself ends at a longer name, without a word of the option that it came from;
-  # assertions.nix has that word.
+  # NixOS aborts on a longer name before assertions.nix can name the option.
   withUsers = lib.filterAttrs (
     agent: _: builtins.stringLength (names.daemonUser agent) <= user_name_max_bytes
   ) agents;
@@ -115,7 +105,10 @@ rec {
   namespacePath = "/run/netns/${cfg.namespace.name}";
   aclFile = "${paths.runtime}/redis.acl";
   environmentFile = "${paths.runtime}/operator-redis.env";
-  redisUrl = "redis://127.0.0.1:${toString cfg.redis.port}";
+  localRedis = cfg.redis.external.url == null;
+  redisUrl =
+    if localRedis then "redis://127.0.0.1:${toString cfg.redis.port}" else cfg.redis.external.url;
+  redisClient = import ../redis/client.nix { inherit lib cfg; };
 
   # The runner's socket and records are apart from the daemon's: another user owns them.
   runnerRuntime = "${paths.runtime}-runner";
@@ -154,19 +147,37 @@ rec {
     ++ map (client: client.unit) clients
   );
 
-  # What every member of the namespace says of it.
+  # For each unit in the namespace.
   membership = {
     bindsTo = [ units.namespace ];
     after = [ units.namespace ];
     serviceConfig.NetworkNamespacePath = namespacePath;
   };
 
-  # What every holder of a secret says of the unit that makes it: no start without it, and a
-  # restart of that unit, which is how a secret is changed, restarts the holder.
+  # A Redis client joins the namespace only if the server is in it.
+  redisNetwork = if localRedis then membership else { after = [ "network.target" ]; };
+
+  # For each unit with a Redis password. It restarts with cowboy-secrets, and each start checks
+  # that the ACL still matches the password files.
   holder = {
     requires = [ units.secrets ];
     after = [ units.secrets ];
+    wants = [ "cowboy-rotate.service" ];
   };
+
+  # The effective turn timeout of a source, or null. A test compares these defaults with cowboy's.
+  turnTimeout =
+    agent: source:
+    let
+      used = topology.agents.${agent}.sources.${source}.runner or noRunner;
+      defaults = {
+        acp = 600;
+        echo = null;
+        exec = 600;
+        tamq = 3600;
+      };
+    in
+    used.turn_timeout_s or defaults.${used.kind};
 
   # Whether live sessions of the agent's user answer.
   wakes =

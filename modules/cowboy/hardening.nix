@@ -1,5 +1,4 @@
-# What the units of an agent may not do. docs/explanation/hardening.md says why each line of
-# the runner's profile is as it is.
+# Sandboxes of an agent's units. See docs/explanation/hardening.md.
 {
   daemon = import ../common/strict.nix // {
     IPAddressAllow = "localhost";

@@ -1,32 +1,61 @@
-# Options of one source of an agent, and of a runner. What is null is left out of sources.json:
-# its default is that of the program, in one place.
+# Options of a source and its runner. A null value is omitted from sources.json, so cowboy's default
+# applies.
 { lib }:
 let
   inherit (lib) mkOption types;
   optionTypes = import ../common/option-types.nix { inherit lib; };
+  inherit (import ../common/settings-options.nix { inherit lib; }) count setting;
+  limit = lib.flip count;
 
-  limit =
-    description: example:
-    mkOption {
-      type = types.nullOr types.ints.positive;
-      default = null;
-      inherit example description;
+  presets = lib.importJSON ../../python/corral/cowboy/presets.json;
+
+  # Each value of a preset is a default, so one variable can be overridden by itself.
+  fromPreset =
+    { config, ... }:
+    let
+      preset = presets.${config.preset}.runner;
+    in
+    {
+      config = lib.mkIf (config.preset != null) {
+        kind = lib.mkDefault preset.kind;
+        command = lib.mkDefault preset.command;
+        mode = lib.mkDefault (preset.mode or null);
+        environment = lib.mapAttrs (_: lib.mkDefault) (preset.environment or { });
+      };
     };
 
   runner = types.submodule {
+    imports = [ fromPreset ];
     options = {
       kind = mkOption {
         type = types.enum [
           "exec"
+          "acp"
           "tamq"
           "echo"
         ];
         example = "exec";
         description = ''
-          What answers: `exec` runs a program for each entry, `tamq` wakes a live session of the
-          agent's user, who has a TAMQ then (`services.tamq.users`), `echo` gives the entry back.
+          `exec` runs a program per message. `acp` talks to an Agent Client Protocol agent. `tamq`
+          wakes a terminal session of the agent's user. `echo` returns the message.
         '';
       };
+      preset = setting (types.enum (lib.attrNames presets)) "claude" ''
+        Sets `kind`, `command`, `environment` and `mode` for a known ACP agent. Add the agent's
+        package to `path`.
+      '';
+      permissions = setting (types.enum [
+        "ask"
+        "deny"
+        "allow"
+      ]) "deny" "For `acp`: policy for permission requests. Unset: ask the sender.";
+      approval_timeout_s = limit "For `acp`: a request is denied after this time." 300;
+      processes_max = limit "For `acp`: maximum warm agent processes, one per channel." 8;
+      idle_timeout_s = limit "For `acp`: an idle agent process stops after this time." 1800;
+      mode = setting types.str "plan" "For `acp`: the session mode.";
+      working_directory = setting (types.strMatching "/.*") "/srv/shop" ''
+        For `acp`: the working directory. Unset: one directory per channel.
+      '';
       repo = mkOption {
         type = types.nullOr types.str;
         default = null;
@@ -41,8 +70,8 @@ let
           "--answer"
         ];
         description = ''
-          Program and arguments of `exec`: no shell takes part. The program is an absolute path, or
-          a name that is found in the agent's `path`. The prompt is its standard input.
+          For `exec` and `acp`: program and arguments, run without a shell. The program is an
+          absolute path or a name in the agent's `path`.
         '';
       };
       output = mkOption {
@@ -63,13 +92,11 @@ let
           LANG = "C.UTF-8";
         };
         description = ''
-          Added to the environment of a run of `exec`. Not for secrets: it is in the Nix store.
-          Use the agent's `environmentFiles` or `credentials` for those.
+          For `exec` and `acp`: extra environment variables. They are stored in the Nix store, so do
+          not put secrets here.
         '';
       };
-      turn_timeout_s = limit ''
-        A run of `exec` that takes longer is killed; a session of `tamq` has so long to answer.
-      '' 120;
+      turn_timeout_s = limit "Timeout of one turn. Unset: 600 s, or 3600 s for `tamq`." 120;
       reply_max_bytes = limit "Longest reply, in bytes." 65536;
     };
   };
@@ -77,26 +104,20 @@ in
 {
   inherit runner;
 
-  limits.options.turns_concurrent_max = limit "Runs at one time, over all sources." 16;
+  limits.options.turns_concurrent_max = limit "Maximum concurrent runs over all sources." 16;
 
   source =
     { name, ... }:
     {
       options = {
-        name = mkOption {
-          type = optionTypes.sourceName;
-          default = name;
-          readOnly = true;
-          internal = true;
-          description = "The source's name.";
-        };
+        name = optionTypes.checkedName name;
         runner = mkOption {
           type = types.nullOr runner;
           default = null;
           example = {
             kind = "echo";
           };
-          description = "What answers the entries of this source; unset: the agent's `runner`.";
+          description = "Runner of this source. Unset: the agent's `runner`.";
         };
         ack = mkOption {
           type = types.enum [
@@ -116,15 +137,15 @@ in
           default = "notify";
           example = "hold";
           description = ''
-            For a turn whose run is over with unknown outcome: tell the sender (`notify`), run it
-            again as a resumed turn (`resume`), or hold it for the operator (`hold`).
+            Handling of an interrupted turn: `notify` the sender, `resume` it, or `hold` it for the
+            operator.
           '';
         };
         read_count = mkOption {
           type = types.ints.between 1 1000;
           default = 10;
           example = 100;
-          description = "Most entries taken by one read.";
+          description = "Maximum entries per read.";
         };
         reclaim_idle_ms = mkOption {
           type = types.ints.between 100 86400000;
@@ -132,25 +153,31 @@ in
           example = 60000;
           description = "An entry that is pending for longer is claimed again.";
         };
-        ack_attempts_max = limit "Failed acknowledgements before one is forgotten." 5;
-        backlog_max = limit "Open turns; at this many nothing is read." 1000;
+        progress = setting types.bool true ''
+          Whether `acp` runners write progress entries to the outbox. It is enabled for the
+          gateway's source.
+        '';
+        attachments_max_bytes = setting (types.ints.between 0 8388608) 1048576 ''
+          Maximum size of an entry's encoded attachments.
+        '';
+        ack_attempts_max = limit "Attempt limit for one acknowledgement." 5;
+        backlog_max = limit "Maximum open turns. Reading pauses at this limit." 1000;
         block_ms = limit "How long an idle read waits for an entry." 2000;
-        channel_backlog_max = limit "Open turns of one channel among them." 100;
+        channel_backlog_max = limit "Maximum open turns per channel." 100;
         content_max_bytes = limit "Longest content of an entry." 1048576;
-        dispatch_attempts_max = limit "Starts of one turn before it is given up." 3;
+        dispatch_attempts_max = limit "Maximum attempts to start one turn." 3;
         metadata_max_bytes = limit "Longest value of any other field of an entry." 1024;
-        outbox_attempts_max = limit "Refusals by the outbox before a reply is dead." 10;
+        outbox_attempts_max = limit "Maximum attempts to write one reply to the outbox." 10;
         retention_h = limit "How long the row of a finished turn is kept." 24;
-        trim_interval_ms = limit "Between trims of the inbox." 1000;
-        turns_concurrent_max = limit "Runs of this source at one time; one per channel." 4;
+        trim_interval_ms = limit "Interval between trims of the inbox." 1000;
+        turns_concurrent_max = limit "Maximum concurrent runs of this source." 4;
         client.units = mkOption {
           type = types.listOf optionTypes.serviceUnit;
           default = [ ];
           example = [ "a2a-gateway.service" ];
           description = ''
-            Services of this host that write this inbox and read its outbox. Each joins the
-            namespace and gets the password of the source's identity as the systemd credential
-            `redis-source.<agent>.<source>`. Declare the services themselves elsewhere.
+            Your services that write this inbox and read its outbox. Each joins the namespace of a
+            local Redis and gets the systemd credential `redis-source.<agent>.<source>`.
           '';
         };
       };

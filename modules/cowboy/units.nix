@@ -11,6 +11,8 @@ let
   derived = import ./derived.nix { inherit lib cfg; };
   hardening = import ./hardening.nix;
   inherit (derived) agents names paths;
+  inherit (derived) redisClient;
+  redis = lib.optional derived.localRedis derived.units.redis;
 
   cowboy = lib.getExe' cfg.package "cowboy";
   metricsDirectory = cfg.metrics.directory;
@@ -33,20 +35,49 @@ let
         cp "$textPath" "$out"
       '';
 
-  settingsText =
+  settings =
     options:
-    builtins.toJSON (
-      options.settings
-      // {
-        config_dir = paths.config;
-        state_dir = paths.state;
-        runtime_dir = paths.runtime;
-        runner_dir = derived.runnerRuntime;
-        redis_url = derived.redisUrl;
-      }
-      // lib.optionalAttrs hasMetrics { metrics_dir = metricsDirectory; }
-    )
-    + "\n";
+    options.settings
+    // {
+      config_dir = paths.config;
+      state_dir = paths.state;
+      runtime_dir = paths.runtime;
+      runner_dir = derived.runnerRuntime;
+      redis_url = derived.redisUrl;
+    }
+    // lib.optionalAttrs hasMetrics { metrics_dir = metricsDirectory; };
+  settingsText = options: builtins.toJSON (settings options) + "\n";
+
+  # A restart of the runner interrupts its turns, so only the configuration that it uses counts.
+  runnerTrigger =
+    agent: options:
+    builtins.toJSON {
+      sources = lib.mapAttrs (_: source: {
+        inherit (source) runner;
+        progress = source.progress or null;
+        attachments_max_bytes = source.attachments_max_bytes or null;
+      }) derived.topology.agents.${agent}.sources;
+      settings = lib.filterAttrs (name: _: !lib.hasPrefix "redis_" name && name != "metrics_dir") (
+        settings options
+      );
+    };
+
+  defaults = set: lib.mapAttrs (_: lib.mkDefault) (lib.filterAttrs (_: value: value != null) set);
+  certificates = "/etc/ssl/certs/ca-certificates.crt";
+
+  runDefaults = options: {
+    environment = defaults {
+      NODE_EXTRA_CA_CERTS = certificates;
+      SHELL = "${pkgs.bash}/bin/bash";
+      SSL_CERT_FILE = certificates;
+    };
+    serviceConfig = defaults {
+      CPUQuota = options.resources.cpuQuota;
+      MemoryMax = options.resources.memoryMax;
+      MemorySwapMax = lib.mapNullable (_: 0) options.resources.memoryMax;
+      TasksMax = options.resources.tasksMax;
+    };
+  };
 
   common = import ../common/unit.nix;
 
@@ -59,15 +90,12 @@ let
     {
       ${derived.serviceName (names.daemonUnit agent)} = lib.mkMerge [
         common
-        derived.membership
+        derived.redisNetwork
         derived.holder
         {
           description = "cowboy, the daemon of agent ${agent}";
-          wants = [
-            derived.units.redis
-            (names.runnerUnit agent)
-          ];
-          after = [ derived.units.redis ];
+          wants = redis ++ [ (names.runnerUnit agent) ];
+          after = redis;
           restartTriggers = [
             (sourcesFile agent)
             (settingsText options)
@@ -75,13 +103,17 @@ let
           environment = {
             COWBOY_CONFIG = "/etc/cowboy/${agent}/settings.json";
           }
+          // redisClient.variables (redisClient.settings (names.daemonUnit agent))
           # Its sessions answer by `cowboy reply`, and have this user.
           // lib.optionalAttrs (derived.wakes options) { COWBOY_RUNNER_USER = options.user; };
-          serviceConfig = hardening.daemon // {
+          serviceConfig = hardening.daemon // redisClient.network // {
             ExecStart = "${cowboy} run ${agent}";
             User = user;
             Group = user;
-            LoadCredential = [ (derived.loadCredential "redis-password" redisPassword) ];
+            LoadCredential = [
+              (derived.loadCredential "redis-password" redisPassword)
+            ]
+            ++ redisClient.loadCredential;
             StateDirectory = "cowboy/${agent}";
             StateDirectoryMode = "0700";
             SupplementaryGroups = lib.optional hasMetrics metricsGroup;
@@ -100,17 +132,17 @@ let
       ${derived.serviceName (names.runnerUnit agent)} = lib.mkMerge [
         common
         derived.membership
+        (runDefaults options)
         {
           description = "cowboy, the runner of agent ${agent}";
-          inherit (options) path;
-          restartTriggers = [
-            (sourcesFile agent)
-            (settingsText options)
-          ];
+          path = options.path ++ [ pkgs.bash ];
+          restartTriggers = [ (runnerTrigger agent options) ];
           environment = {
             COWBOY_CONFIG = "/etc/cowboy/${agent}/settings.json";
             # This unit's environment is the agent's: its path, files and credentials.
             COWBOY_RUNS_INHERIT = "true";
+            COWBOY_CHANNELS_DIR =
+              options.settings.channels_dir or "${derived.agentHome agent}/channels";
             COWBOY_DAEMON_USER = names.daemonUser agent;
           };
           serviceConfig = hardening.runner // {
@@ -156,8 +188,8 @@ let
     "cowboy/${agent}/settings.json".text = settingsText options;
   };
 
-  # The daemon's directory may be entered by all: its sockets say who is served. The runner's
-  # is for the agent's user and the daemon alone, and keeps the records of runs when a unit ends.
+  # Anyone may enter the daemon's directory, because its sockets check the peer's uid. The runner's
+  # directory is private to both units, and keeps run records across restarts.
   directories = agent: options: {
     ${derived.daemonDirectory agent}.d = {
       mode = "0755";
@@ -171,13 +203,16 @@ let
     };
     ${derived.runnerDirectory agent}.d = {
       mode = "0710";
-      user = options.user;
+      inherit (options) user;
       group = names.daemonUser agent;
     };
   };
 in
 {
   config = lib.mkIf cfg.enable {
+    services.corral.watchedSecrets = each (
+      agent: _: { ${derived.serviceName (names.daemonUnit agent)} = redisClient.files; }
+    );
     environment.etc = each etc;
     environment.systemPackages = [ cfg.package ];
     systemd.services = lib.mkMerge [
@@ -187,7 +222,7 @@ in
     systemd.tmpfiles.settings."10-cowboy" = lib.mkMerge [
       (each directories)
       (lib.mkIf hasMetrics {
-        # Several users write into it, and nobody replaces the file of another.
+        # The sticky bit stops one service from replacing another's file.
         ${metricsDirectory}.d = {
           mode = "1775";
           user = "root";

@@ -1,5 +1,4 @@
-# What concerns several options of the gateway at once, or options of others. Every message begins
-# with the path of the option to change.
+# Assertions across options. Each message starts with the option to change.
 { config, lib, ... }:
 let
   cfg = config.services.a2a-gateway;
@@ -8,7 +7,7 @@ let
     inherit lib;
     cfg = config.services.cowboy;
   };
-  checks = (import ../lib).checks;
+  inherit (import ../lib) checks;
 
   at = path: "services.a2a-gateway.${path}";
   problem = message: {
@@ -19,9 +18,8 @@ let
 
   absent = lib.concatMap (
     agent:
-    problemIf (!cowboy.agents ? ${agent}) "agents.${agent}" (
+    problemIf (!cowboy.agents ? ${agent}) "agents.${agent}"
       "there is no services.cowboy.agents.${agent}, or it is disabled"
-    )
   ) (lib.attrNames derived.agents);
 
   tokens = checks.repeated "token" (
@@ -32,24 +30,23 @@ let
   );
 
   settingsOfOurs = {
-    agents = "has an option of its own, ${at "agents"}";
-    clients = "has an option of its own, ${at "clients"}";
-    metrics_dir = "is made by the modules; see services.cowboy.metrics.directory";
-    redis_url = "is made by the modules";
-    socket = "is made by the modules";
-    socket_mode = "is made by the modules";
-    state_dir = "is made by the modules";
+    agents = "use the option ${at "agents"}";
+    clients = "use the option ${at "clients"}";
+    metrics_dir = "is set by the modules; see services.cowboy.metrics.directory";
+    redis_url = "is set by the modules";
+    socket = "is set by the modules";
+    socket_mode = "is set by the modules";
+    state_dir = "is set by the modules";
   };
   foreignSettings = map (name: problem "${at "settings.${name}"}: ${settingsOfOurs.${name}}") (
     lib.attrNames (builtins.intersectAttrs cfg.settings settingsOfOurs)
   );
 
-  # Every network of the host would be one of them, those of tomorrow too.
+  # A wildcard would expose the gateway without TLS on every network.
   wildcards = lib.concatMap (
     address:
-    problemIf (lib.hasPrefix "0.0.0.0:" address || lib.hasPrefix "[::]:" address) "listen" (
-      "${address} is every address of the host; name those of the private network"
-    )
+    problemIf (lib.hasPrefix "0.0.0.0:" address || lib.hasPrefix "[::]:" address) "listen"
+      "${address} is every address of the host; use a private address"
   ) cfg.listen;
   listened = checks.repeated "address" (
     lib.imap0 (number: value: {
@@ -58,7 +55,7 @@ let
     }) cfg.listen
   );
 
-  # Who is the gateway's user reads its tokens and its tasks.
+  # An agent with this user could read the service's tokens and data.
   users = lib.mapAttrsToList (agent: options: {
     option = "services.cowboy.agents.${agent}.user";
     value = options.user;
@@ -68,8 +65,8 @@ in
   config = lib.mkIf cfg.enable {
     assertions =
       problemIf (!config.services.cowboy.enable) "enable" "needs services.cowboy.enable"
-      ++ problemIf (cfg.agents == { }) "agents" "at least one agent is needed"
-      ++ problemIf (cfg.clients == { }) "clients" "at least one client is needed"
+      ++ problemIf (cfg.agents == { }) "agents" "at least one agent is required"
+      ++ problemIf (cfg.clients == { }) "clients" "at least one client is required"
       ++ lib.optionals config.services.cowboy.enable absent
       ++ map problem (tokens ++ listened)
       ++ wildcards

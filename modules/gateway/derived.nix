@@ -1,4 +1,4 @@
-# From the options of the gateway to names, paths and the text of settings. Pure.
+# Names, paths and settings derived from the options.
 { lib, config }:
 let
   cfg = config.services.a2a-gateway;
@@ -18,10 +18,10 @@ rec {
   runtime = "/run/a2a-gateway";
   socket = "${runtime}/socket";
   state = "/var/lib/a2a-gateway";
-  # The tokens that are made are apart from the tasks: their unit owns their folder.
+  # A separate directory, because another unit owns it.
   tokens = "/var/lib/a2a-gateway-tokens";
 
-  # By checked name: whatever is made of one, a name that is none is refused first.
+  # Keyed by the checked name, so that an invalid name fails before it is used.
   byName = lib.mapAttrs' (_: options: lib.nameValuePair options.name options);
   agents = byName cfg.agents;
   clients = byName cfg.clients;
@@ -38,22 +38,40 @@ rec {
   ) clients;
   credential = name: "/run/credentials/${unit}.service/${name}";
 
+  inherit (cowboy) redisClient;
+  turnTimeout = agent: cowboy.turnTimeout agent.name agent.source;
+
+  # The URLs at which a bridge can reach an agent.
+  urls =
+    agent:
+    lib.concatMap (base: [
+      "${base}/a2a/${agent}"
+      "${base}/a2a/${agent}/"
+    ]) ([ "unix:${socket}:" ] ++ map (address: "http://${address}") cfg.listen);
+
+  agentSettings =
+    agent: options:
+    withoutNulls {
+      inherit (options) source description;
+      password_file = credential (identity agent options);
+      skills = lib.mapNullable (map (skill: removeAttrs skill [ "_module" ])) options.skills;
+      turn_timeout_s = turnTimeout options;
+    };
+
   metricsDirectory = config.services.cowboy.metrics.directory;
 
   settingsText =
     builtins.toJSON (
       lib.optionalAttrs (cfg.listen != [ ]) { base_url = "http://${lib.head cfg.listen}"; }
       // withoutNulls cfg.settings
+      // redisClient.settings "${unit}.service"
       // {
         inherit socket;
         # 0660: its group may connect.
         socket_mode = 432;
         state_dir = state;
         redis_url = cowboy.redisUrl;
-        agents = lib.mapAttrs (agent: options: {
-          inherit (options) source description;
-          password_file = credential (identity agent options);
-        }) agents;
+        agents = lib.mapAttrs agentSettings agents;
         clients = lib.mapAttrs (client: _: credential "client-${client}") clients;
       }
       // lib.optionalAttrs (metricsDirectory != null) { metrics_dir = metricsDirectory; }

@@ -1,6 +1,5 @@
-# What the proxy in front of the gateway's socket may not do: systemd gives it what it listens to,
-# it connects to one socket of this host, and needs no network of its own.
-# docs/explanation/hardening.md says why.
+# Sandbox of the proxy in front of the gateway's socket. systemd passes in the listening sockets, so
+# it needs no network. See docs/explanation/hardening.md.
 import ../common/strict.nix
 // {
   PrivateNetwork = true;

@@ -1,7 +1,11 @@
-# What the gateway may not do. docs/explanation/hardening.md says why.
+# Sandbox of the gateway. See docs/explanation/hardening.md.
 import ../common/strict.nix
 // {
   IPAddressAllow = "localhost";
   IPAddressDeny = "any";
   ProcSubset = "pid";
+  RestrictAddressFamilies = [
+    "AF_INET"
+    "AF_UNIX"
+  ];
 }

@@ -12,35 +12,56 @@ let
   derived = import ./derived.nix { inherit lib config; };
 
   inherit (import ../common/settings-options.nix { inherit lib; }) setting count time;
-  nameOf =
-    name: what:
-    mkOption {
-      type = optionTypes.sourceName;
-      default = name;
-      readOnly = true;
-      internal = true;
-      description = "The ${what}'s name.";
+
+  skill.options =
+    let
+      text =
+        example: description:
+        mkOption {
+          type = types.nonEmptyStr;
+          inherit example description;
+        };
+      texts =
+        example: description:
+        mkOption {
+          type = types.listOf types.str;
+          default = [ ];
+          inherit example description;
+        };
+    in
+    {
+      id = text "search" "Identifier of the skill.";
+      name = text "Search" "Display name of the skill.";
+      description = text "Searches the wiki." "Description of the skill.";
+      tags = texts [ "wiki" ] "Keywords of the skill.";
+      examples = texts [ "Find the release plan." ] "Example prompts.";
     };
 
   agent =
     { name, ... }:
     {
       options = {
-        name = nameOf name "agent";
+        name = optionTypes.checkedName name;
+        skills = setting (types.listOf (types.submodule skill)) [
+          {
+            id = "search";
+            name = "Search";
+            description = "Searches the wiki.";
+          }
+        ] "Skills listed in the agent card.";
         source = mkOption {
           type = optionTypes.sourceName;
           default = "a2a";
           example = "requests";
           description = ''
-            The source of `services.cowboy.agents.<name>` that is the gateway's: it gets that
-            source's password, writes its inbox and reads its outbox.
+            The cowboy source whose inbox the gateway writes and whose outbox it reads.
           '';
         };
         description = mkOption {
           type = types.str;
           default = "";
           example = "Looks things up.";
-          description = "For the agent's card.";
+          description = "Description in the agent card.";
         };
       };
     };
@@ -49,14 +70,13 @@ let
     { name, ... }:
     {
       options = {
-        name = nameOf name "client";
+        name = optionTypes.checkedName name;
         tokenFile = mkOption {
           type = types.nullOr optionTypes.secretPath;
           default = null;
           example = "/run/secrets/gateway-bridge";
           description = ''
-            File that holds the bearer token of this client. The gateway gets it as a credential.
-            Unset: made at the first boot, at `tokenPath`.
+            File with this client's bearer token. Unset: generated at first boot, at `tokenPath`.
           '';
         };
         tokenPath = mkOption {
@@ -64,7 +84,7 @@ let
           readOnly = true;
           default = derived.tokenFile name config.services.a2a-gateway.clients.${name};
           defaultText = lib.literalMD "`/var/lib/a2a-gateway-tokens/<name>`, or `tokenFile`";
-          description = "Where the token is; for the `tokenFile` of a bridge on this host.";
+          description = "Path of the token, for the `tokenFile` of a local bridge.";
         };
       };
     };
@@ -73,17 +93,23 @@ let
     freeformType = format.type;
     options = {
       base_url = setting (types.strMatching "https?://.+") "https://agents.example.org" ''
-        What clients see before `/a2a/`, for the cards. Unset: the first address of `listen`.
+        Public base URL in agent cards. Unset: the first address in `listen`.
       '';
-      body_max_bytes = count 4194304 "Of one call.";
-      open_tasks_max = count 1000 "Tasks of one client that have not ended.";
-      tasks_max = count 5000000 "Tasks that are known, ended ones too.";
-      task_timeout_s = time 3600 "A task that has not moved for so long has failed.";
-      input_timeout_s = time 3600 "For the answer to an agent's question.";
+      body_max_bytes = count 4194304 "Maximum size of a request body.";
+      attachments_max_bytes = setting types.ints.unsigned 1048576 ''
+        Maximum size of a message's encoded file and data parts.
+      '';
+      connections_max = count 500 "Maximum open connections.";
+      header_timeout_s = time 5 "Timeout for reading request headers.";
+      body_timeout_s = time 60 "Timeout for reading a request body.";
+      open_tasks_max = count 1000 "Maximum open tasks per client.";
+      tasks_max = count 5000000 "Maximum stored tasks, including finished ones.";
+      task_timeout_s = time 3600 "A task fails after this time without an update.";
+      input_timeout_s = time 3600 "Timeout for answering an agent's question.";
       content_kept_s = time 3600 ''
-        How long the content of an ended task is kept after its client got it.
+        Retention of a finished task's content after its client has fetched it.
       '';
-      retention_s = count 604800 "How long an ended task and its message ids are known.";
+      retention_s = count 604800 "Retention of finished tasks and their message ids.";
     };
   };
 in
@@ -108,8 +134,7 @@ in
         scout.description = "Looks things up.";
       };
       description = ''
-        The agents of `services.cowboy.agents` that are served, each at `/a2a/<name>/`. Their source
-        is made, if it is not declared there.
+        The cowboy agents to serve, each at `/a2a/<name>/`. A missing source is created.
       '';
     };
 
@@ -119,7 +144,9 @@ in
       example = {
         bridge = { };
       };
-      description = "Who may ask: each client has a token of its own, and sees its own tasks.";
+      description = ''
+        Clients of the gateway. Each has its own token and sees only its own tasks.
+      '';
     };
 
     socket = mkOption {
@@ -127,8 +154,8 @@ in
       readOnly = true;
       default = derived.socket;
       description = ''
-        Where it listens, for the group `a2a-gateway`. A bridge on this host is in that group; its
-        agent's `url` is `unix:/run/a2a-gateway/socket:/a2a/<name>/`.
+        The gateway's Unix socket, open to the group `a2a-gateway`. A local bridge reaches an agent
+        at `unix:/run/a2a-gateway/socket:/a2a/<name>/`.
       '';
     };
 
@@ -139,18 +166,15 @@ in
       default = [ ];
       example = [ "192.0.2.20:8080" ];
       description = ''
-        Addresses of this host where bridges of other hosts reach the gateway, each with a port.
-        What comes there is passed on to the socket by a proxy of systemd, as it is: without TLS, so
-        that tokens and content can be read on the way. Name only addresses of a private network
-        (WireGuard, for example), or put a server with TLS in front. Whoever gets there needs a
-        client's token; the firewall is yours to open (`networking.firewall`). Cards name the first
-        one, unless `settings.base_url` is set.
+        TCP addresses for remote clients, forwarded to the Unix socket without TLS. Use a private
+        network such as WireGuard, or a TLS proxy. Clients still need a token, and you must open the
+        firewall.
       '';
     };
 
     metrics.rules = optionTypes.ourFile ../../monitoring/gateway.rules.yml ''
-      Alert rules on the gateway's metrics, each with a runbook, for
-      `services.prometheus.ruleFiles`. They are written where those of the agents are.
+      Alert rules for `services.prometheus.ruleFiles`. The gateway writes its metrics to
+      `services.cowboy.metrics.directory`.
     '';
 
     settings = mkOption {
@@ -160,9 +184,8 @@ in
         open_tasks_max = 1000;
       };
       description = ''
-        Settings of the gateway, by the names that its reference has; what is unset has the default
-        that is named there. They are checked when the host is built. Not for secrets: they are in
-        the Nix store.
+        Gateway settings, validated at build time. The gateway reference lists the defaults. They
+        are stored in the Nix store, so do not put secrets here.
       '';
     };
   };

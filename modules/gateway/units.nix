@@ -1,6 +1,4 @@
-# The gateway: one unit that makes the tokens that are missing, and the server itself, which is a
-# member of the agents' namespace. Its socket is reached from outside of it; with `listen`, a proxy
-# of systemd passes on to it what comes from other hosts.
+# Units of the gateway: the token generator, the server, and a TCP proxy for `listen`.
 {
   config,
   lib,
@@ -16,7 +14,7 @@ let
 
   tokens = "${derived.tokensUnit}.service";
 
-  # Checked by the program that reads it, when it is built. The secrets are not there then.
+  # Validated at build time by the program itself, without the real secrets.
   settingsFile =
     pkgs.runCommand "a2a-gateway-settings.json"
       {
@@ -41,6 +39,7 @@ let
     service = derived.unit;
     what = "gateway";
     variable = "GATEWAY_CONFIG";
+    secrets = derived.redisClient.loadCredential;
   };
 
   # No start without the tokens.
@@ -49,14 +48,16 @@ let
     after = [ tokens ];
   };
 
-  # The password of its source, and the namespace, for each agent that is served. A part of the
-  # agents' options and no definition of agents: whoever serves all of them, as the preset does,
-  # would define agents by the agents that are defined.
+  # Makes the gateway a client of each served source. This extends the agent submodule, because
+  # defining agents here would recurse with the preset.
   served =
     { name, ... }:
     {
       sources = lib.mkIf (cfg.enable && derived.agents ? ${name}) {
-        ${derived.agents.${name}.source}.client.units = [ "${derived.unit}.service" ];
+        ${derived.agents.${name}.source} = {
+          client.units = [ "${derived.unit}.service" ];
+          progress = lib.mkDefault true;
+        };
       };
     };
 in
@@ -66,7 +67,15 @@ in
   };
 
   config = lib.mkIf cfg.enable {
-    environment.etc."a2a-gateway/settings.json".source = settingsFile;
+    services.corral.watchedSecrets.${derived.unit} =
+      lib.remove null (lib.catAttrs "tokenFile" (lib.attrValues derived.clients))
+      ++ derived.redisClient.files;
+
+    environment.etc = {
+      "a2a-gateway/settings.json".source = settingsFile;
+      # `corral backup` needs the wrapper, which switches to the gateway's user.
+      "corral/path".text = "${operator}/bin";
+    };
     environment.systemPackages = [ operator ];
 
     users.users.${user} = {
@@ -74,7 +83,7 @@ in
       group = user;
       description = "A2A server in front of agents";
     };
-    # Who is in it may connect.
+    # Members of this group may connect to the socket.
     users.groups.${user} = { };
 
     systemd.sockets = lib.mkIf listens {
@@ -85,7 +94,7 @@ in
         socketConfig = {
           # The private network may come up later.
           FreeBind = true;
-          # A host that lost its power says no goodbye.
+          # Detect peers that lost power.
           KeepAlive = true;
           KeepAliveTimeSec = "60s";
           KeepAliveIntervalSec = "10s";
@@ -97,7 +106,7 @@ in
     systemd.services = lib.mkMerge [
       (lib.mkIf listens {
         ${derived.listenUnit} = {
-          description = "Passes on to the gateway what comes from other hosts";
+          description = "TCP proxy to the gateway's socket";
           requires = [ "${derived.listenUnit}.socket" ];
           after = [
             "${derived.listenUnit}.socket"
@@ -107,7 +116,7 @@ in
             Type = "exec";
             ExecStart = "${proxy} ${derived.socket}";
             DynamicUser = true;
-            # Who is in it may connect to the socket.
+            # Members of this group may connect to the socket.
             SupplementaryGroups = [ user ];
             Restart = "on-failure";
           };
@@ -115,8 +124,8 @@ in
       })
       {
         ${derived.tokensUnit} = {
-          description = "Tokens of the gateway's clients, made when missing";
-          # A restart in one step is passed on to who holds them; a stop would end them.
+          description = "Generate the gateway's client tokens";
+          # A restart propagates to dependent units. A stop and a start would leave them stopped.
           stopIfChanged = false;
           environment.TOKENS = lib.concatStringsSep " " derived.made;
           unitConfig.RequiresMountsFor = [ derived.tokens ];
@@ -139,29 +148,25 @@ in
           holder
           {
             description = "A2A server in front of agents";
-            # It waits for Redis by itself, and takes messages meanwhile.
+            # It accepts messages while Redis is unavailable, so it is not ordered after Redis.
             restartTriggers = [ settingsFile ];
             environment.GATEWAY_CONFIG = "/etc/a2a-gateway/settings.json";
-            serviceConfig = hardening // {
+            serviceConfig = hardening // derived.redisClient.network // {
               ExecStart = "${lib.getExe' cfg.package "corral-gateway"} run";
               User = user;
               Group = user;
-              LoadCredential = derived.loadCredential;
+              LoadCredential = derived.loadCredential ++ derived.redisClient.loadCredential;
               StateDirectory = "a2a-gateway";
               StateDirectoryMode = "0700";
               RuntimeDirectory = "a2a-gateway";
               RuntimeDirectoryMode = "0750";
               SupplementaryGroups = lib.optional hasMetrics "corral-metrics";
               ReadWritePaths = lib.optional hasMetrics metricsDirectory;
-              RestrictAddressFamilies = [
-                "AF_INET"
-                "AF_UNIX"
-              ];
             };
           }
         ];
       }
-      # A bridge of this host may have a token that is made here, and may connect.
+      # A local bridge needs its token and access to the socket.
       (lib.mkIf config.services.a2a-bridge.enable {
         a2a-bridge = lib.mkMerge [
           holder

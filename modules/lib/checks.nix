@@ -1,6 +1,5 @@
-# What concerns several options at once. All problems are told together; each names its
-# option. Most duplicates cannot be written at all, since names are derived: they are
-# checked all the same, so that a change of names.nix cannot merge two identities in silence.
+# Checks across options. All problems are reported together, each with its option. Derived names are
+# checked too, so that a change to names.nix cannot merge two identities.
 let
   credentials = import ./credentials.nix;
   names = import ./names.nix;
@@ -71,7 +70,7 @@ let
     map (
       socket:
       "${socket.option}: the socket path ${socket.value} has ${toString (bytes socket)} bytes; "
-      + "the kernel takes ${toString socket_path_max_bytes}"
+      + "the limit is ${toString socket_path_max_bytes}"
     ) long;
 
   # An agent's runtime directory is that agent's alone.

@@ -54,6 +54,6 @@ in
     };
   });
 
-  # What the daemon of an agent loads: the name it asks for -> the credential.
+  # The daemon's credentials, by the name under which it loads them.
   ofAgent = agent: { redis-password = names.credential (names.identity.agent agent); };
 }

@@ -60,8 +60,7 @@ rec {
   daemonUnit = agent: "cowboy-${agent}.service";
   runnerUnit = agent: "cowboy-runner-${agent}.service";
 
-  # Units of the deployment itself that begin as an agent's units do; and an agent "runner-x"
-  # would meet the runner of agent "x". Such names are no names of agents where units are made.
+  # Agent names whose units would collide with other units.
   reservedAgent =
     agent:
     builtins.elem agent [

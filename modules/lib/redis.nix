@@ -1,4 +1,4 @@
-# Options of the server. What a guarantee rests on is fixed here and cannot be set otherwise.
+# Redis settings. Those that the guarantees depend on are fixed.
 let
   types = import ./types.nix;
   util = import ./util.nix;
@@ -15,15 +15,15 @@ let
   fixed = {
     appendonly = {
       value = "yes";
-      reason = "without it a killed server forgets entries that were answered";
+      reason = "without it a killed server loses accepted entries";
     };
     appendfsync = {
       value = "always";
-      reason = "an XADD that was answered must survive a power failure";
+      reason = "an accepted entry must survive a power failure";
     };
     "no-appendfsync-on-rewrite" = {
       value = "no";
-      reason = "an XADD that was answered must survive a power failure";
+      reason = "an accepted entry must survive a power failure";
     };
     maxmemory-policy = {
       value = "noeviction";

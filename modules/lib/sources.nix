@@ -60,7 +60,35 @@ let
     else
       words;
 
+  environment = types.attrsOf {
+    key = variable;
+    value = variableValue;
+  };
+
   runners = {
+    acp = types.struct {
+      required = {
+        kind = types.string;
+        inherit command;
+      };
+      optional = {
+        inherit environment;
+        mode = types.string;
+        working_directory = types.string;
+        permissions = types.oneOf [
+          "ask"
+          "deny"
+          "allow"
+        ];
+      }
+      // wholeNumbers [
+        "approval_timeout_s"
+        "idle_timeout_s"
+        "processes_max"
+        "reply_max_bytes"
+        "turn_timeout_s"
+      ];
+    };
     exec = types.struct {
       required = {
         kind = types.string;
@@ -71,10 +99,7 @@ let
           "text"
           "json"
         ];
-        environment = types.attrsOf {
-          key = variable;
-          value = variableValue;
-        };
+        inherit environment;
       }
       // wholeNumbers [
         "turn_timeout_s"
@@ -116,7 +141,7 @@ let
   # Who holds the credential of the source's own identity: the producer of its inbox.
   client = types.struct {
     optional = {
-      user = names.user;
+      inherit (names) user;
       units = types.listOf names.unit;
     };
   };
@@ -151,6 +176,8 @@ in
           ]
           // {
             inherit client;
+            progress = types.bool;
+            attachments_max_bytes = types.unsigned;
             ack = types.oneOf [
               "dispatch"
               "reply"
@@ -180,8 +207,8 @@ in
         removeAttrs set [ "client" ]
         // {
           stream = keys.inbox;
-          outbox = keys.outbox;
-          group = names.group;
+          inherit (keys) outbox;
+          inherit (names) group;
           consumer = names.consumer source;
         };
     in

@@ -1,5 +1,4 @@
-# The options of a whole topology: shape, types, defaults. What concerns several options
-# at once is in checks.nix.
+# Types and defaults of a topology. Checks across options are in checks.nix.
 let
   names = import ./names.nix;
   redis = import ./redis.nix;
@@ -42,7 +41,7 @@ let
       required.sources = nonEmpty (named sources.options);
       optional = {
         limits = sources.agentLimits;
-        user = names.user;
+        inherit (names) user;
       };
     } path value;
 
@@ -75,7 +74,7 @@ let
     defaults
     // types.struct {
       optional = {
-        user = names.user;
+        inherit (names) user;
         units = types.listOf names.unit;
       };
     } path value;

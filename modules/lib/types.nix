@@ -35,7 +35,7 @@ in
 rec {
   inherit attrs string;
 
-  # The length is tested before the pattern: a regular expression over megabytes ends Nix itself.
+  # Check the length first: a regular expression on megabytes of text crashes Nix.
   matching =
     {
       pattern,
@@ -59,6 +59,17 @@ rec {
       value
     else
       fail path "must be a whole number above 0, not ${show value}";
+
+  unsigned =
+    path: value:
+    if isInt value && value >= 0 then
+      value
+    else
+      fail path "must be a whole number, 0 or more, not ${show value}";
+
+  bool =
+    path: value:
+    if builtins.isBool value then value else fail path "must be true or false, not ${show value}";
 
   oneOf =
     choices: path: value:

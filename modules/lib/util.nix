@@ -61,7 +61,7 @@ rec {
 
   hasPrefix = prefix: text: builtins.substring 0 (stringLength prefix) text == prefix;
 
-  # Without a regular expression: those over a long text end Nix itself.
+  # No regular expression, which would crash Nix on a long text.
   contains = part: text: builtins.replaceStrings [ part ] [ "" ] text != text;
 
   # [ { option = "agents.a"; value = "x"; } … ] -> one message for each value that comes again.
@@ -78,7 +78,7 @@ rec {
         let
           entry = at index;
         in
-        "${entry.option}: ${what} ${show entry.value} is already that of "
+        "${entry.option}: ${what} ${show entry.value} is already used by "
         + "${(firstWith entry.value).option}";
     in
     map message again;

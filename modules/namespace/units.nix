@@ -1,5 +1,5 @@
-# The network namespace: one unit makes it, its members are bound to that unit. Inside there is a
-# loopback interface and, when something outside may be reached, one end of a pair.
+# The unit that creates the network namespace. The namespace has a loopback interface and, with
+# `egress`, a veth pair.
 {
   config,
   lib,
@@ -9,28 +9,16 @@
 let
   cfg = config.services.cowboy;
   derived = import ../cowboy/derived.nix { inherit lib cfg; };
-  inherit (cfg.namespace) egress;
+  inherit (cfg.namespace) egress hostAddress insideAddress;
+  rules = import ./rules.nix { inherit lib cfg; };
 
-  allow =
-    entry: "    ip daddr ${entry.address} ${entry.protocol} dport ${toString entry.port} accept\n";
-
-  answers = lib.optionalString (egress != [ ]) "    ct state established,related accept\n";
-
-  rules = ''
-    table inet cowboy {
-      chain input {
-        type filter hook input priority 0; policy drop;
-        iif lo accept
-    ${answers}  }
-      chain forward {
-        type filter hook forward priority 0; policy drop;
-      }
-      chain output {
-        type filter hook output priority 0; policy drop;
-        oif lo accept
-    ${answers}${lib.concatMapStrings allow egress}  }
-    }
-  '';
+  # These are files and not part of the unit, so that a change reloads it and restarts no member.
+  files = {
+    "cowboy/namespace.nft" = rules.inside;
+    "cowboy/namespace-host.nft" = rules.host;
+    "cowboy/namespace.addresses" =
+      lib.optionalString (egress != [ ]) "${hostAddress} ${insideAddress}" + "\n";
+  };
 
   membership = {
     version = 1;
@@ -49,24 +37,25 @@ in
         pkgs.nftables
         pkgs.util-linux
       ];
-      # A restart in one step is passed on to the members; a stop and a start would end them.
+      # A restart propagates to dependent units. A stop and a start would leave them stopped.
       stopIfChanged = false;
       environment = {
         NAMESPACE = cfg.namespace.name;
         RULES = "/etc/cowboy/namespace.nft";
-      }
-      // lib.optionalAttrs (egress != [ ]) {
-        HOST_ADDRESS = cfg.namespace.hostAddress;
-        INSIDE_ADDRESS = cfg.namespace.insideAddress;
+        HOST_RULES = "/etc/cowboy/namespace-host.nft";
+        ADDRESSES = "/etc/cowboy/namespace.addresses";
       };
-      restartTriggers = [ rules ];
+      # The host's firewall may flush all tables when it loads.
+      after = [ "nftables.service" ];
+      unitConfig.ReloadPropagatedFrom = "nftables.service";
+      reloadTriggers = lib.attrValues files;
+      reload = builtins.readFile ./up.sh;
       script = builtins.readFile ./up.sh;
       preStop = builtins.readFile ./down.sh;
       serviceConfig = {
         Type = "oneshot";
         RemainAfterExit = true;
-        # What is mounted at /run/netns must be seen by everybody. Any sandbox of the file system
-        # would give this unit mounts of its own.
+        # Other units must see the mount at /run/netns, so this unit has no file system sandbox.
         PrivateMounts = false;
         CapabilityBoundingSet = [
           "CAP_NET_ADMIN"
@@ -82,8 +71,12 @@ in
       };
     };
 
-    environment.etc."cowboy/namespace.nft".text = rules;
-    environment.etc."cowboy/namespace.json".text = builtins.toJSON membership + "\n";
+    environment.etc = lib.mapAttrs (_: text: { inherit text; }) files // {
+      # Operator commands enter the namespace named here to reach Redis.
+      "cowboy/namespace.json" = lib.mkIf derived.localRedis {
+        text = builtins.toJSON membership + "\n";
+      };
+    };
 
     networking = lib.mkIf (egress != [ ]) {
       nat = {

@@ -1,12 +1,23 @@
 # shellcheck shell=bash
-# Makes the namespace NAMESPACE and loads RULES into it. May be repeated, and may run twice at one
-# time: the first `ip netns add` of a host prepares a directory, and two of them would race.
+# Creates or updates the namespace NAMESPACE. It is idempotent, and also runs as the unit's reload.
+#
+# RULES, HOST_RULES: nftables files for the namespace and for the host.
+# ADDRESSES: a file with the host's and the namespace's veth address; blank without egress.
 set -euo pipefail
 
+# The first `ip netns add` on a host prepares a directory, and two of them would race.
 exec 9>/run/netns.lock
 flock 9
 
-# A file that is no namespace is what a killed `ip netns add` leaves behind.
+# Prints one nftables transaction that replaces the table $1 with the file $2.
+replace_table() {
+  printf 'table %s\ndelete table %s\n' "$1" "$1"
+  cat "$2"
+}
+
+has_address() { [[ $(ip "${@:2}") == *" $1/30"* ]]; }
+
+# A killed `ip netns add` leaves a file that is not a namespace.
 if ! ip netns exec "$NAMESPACE" ip link show lo >/dev/null 2>&1; then
   if [ -e "/run/netns/$NAMESPACE" ]; then
     ip netns delete "$NAMESPACE"
@@ -15,22 +26,22 @@ if ! ip netns exec "$NAMESPACE" ip link show lo >/dev/null 2>&1; then
 fi
 
 ip -n "$NAMESPACE" link set lo up
+replace_table "inet cowboy" "$RULES" | ip netns exec "$NAMESPACE" nft -f -
+replace_table "ip cowboy" "$HOST_RULES" | nft -f -
 
-if [ -n "${HOST_ADDRESS:-}" ]; then
-  if ! ip -n "$NAMESPACE" link show egress >/dev/null 2>&1; then
-    ip link delete "$NAMESPACE" 2>/dev/null || true
-    ip link add "$NAMESPACE" type veth peer name egress netns "$NAMESPACE"
-  fi
-  ip address replace "$HOST_ADDRESS/30" dev "$NAMESPACE"
-  ip link set "$NAMESPACE" up
-  ip -n "$NAMESPACE" address replace "$INSIDE_ADDRESS/30" dev egress
-  ip -n "$NAMESPACE" link set egress up
-  ip -n "$NAMESPACE" route replace default via "$HOST_ADDRESS"
+read -r host inside <"$ADDRESSES"
+if [ -z "$host" ]; then
+  ip -n "$NAMESPACE" link delete egress 2>/dev/null || true
+  exit
 fi
 
-# One transaction: at no moment is there a namespace without its rules once it had them.
-{
-  echo "table inet cowboy"
-  echo "delete table inet cowboy"
-  cat "$RULES"
-} | ip netns exec "$NAMESPACE" nft -f -
+if ! has_address "$inside" -n "$NAMESPACE" -brief address ||
+  ! has_address "$host" -brief address; then
+  ip link delete "$NAMESPACE" 2>/dev/null || true
+  ip link add "$NAMESPACE" type veth peer name egress netns "$NAMESPACE"
+fi
+ip address replace "$host/30" dev "$NAMESPACE"
+ip link set "$NAMESPACE" up
+ip -n "$NAMESPACE" address replace "$inside/30" dev egress
+ip -n "$NAMESPACE" link set egress up
+ip -n "$NAMESPACE" route replace default via "$host"

@@ -1,16 +1,15 @@
 # shellcheck shell=bash
-# Makes what is missing of the secrets, joins their hashes into the ACL file, and writes the
-# operator's environment. With RESTART set it writes none of these, and restarts that unit until the
-# ACL file is that of the secrets and all who hold one run again. No secret is ever an argument of
-# a program.
+# Generates missing Redis passwords, and writes the ACL file and the operator's environment. With
+# RESTART set, it instead restarts that unit until the ACL matches the passwords and the dependent
+# units run again. No secret appears in an argument. Runs after read-secret.sh, in the same shell.
 #
-# SECRETS: one "credential file made|given" a line; what is made is in SECRETS_DIRECTORY.
-# ACL: the file with @credential@ where a hash belongs.
-# HELD: where it is written down who is to be started again.
+# SECRETS: a file with one "credential path origin" per line; origin is "made" or "given". ACL: the
+# ACL with @credential@ in place of each hash. HELD: records the units to start again.
 set -euo pipefail
 umask 0377
 
-declare -A hash_of
+declare -A hash_of secret_of
+secret=
 
 # 244 random bits of the kernel's generator.
 make_secret() {
@@ -20,7 +19,7 @@ make_secret() {
   printf '%s\n' "$first$second" >"$1"
 }
 
-# What is made appears whole and on the disk, or not at all.
+# Writes each password atomically and durably.
 make_missing() {
   local credential file origin
   local made=()
@@ -43,16 +42,16 @@ make_missing() {
   sync "$SECRETS_DIRECTORY"
 }
 
-# The secret of $1, in $secret; without the newline at its end.
+# Reads and validates the file $1 into $secret.
 read_secret() {
   local file=$1
   if [ ! -r "$file" ]; then
-    echo "$file: there is no such secret; make it, or see which unit should" >&2
+    echo "$file: the secret file is missing; create it, or check the unit that provides it" >&2
     exit 1
   fi
-  secret=$(<"$file")
+  trim_secret "$file"
   if [[ ! $secret =~ ^[A-Za-z0-9._~+/=-]{16,512}$ ]]; then
-    echo "$file: must hold 16 to 512 of A-Z a-z 0-9 . _ ~ + / = - in one line" >&2
+    echo "$file: must hold 16 to 512 of A-Z a-z 0-9 . _ ~ + / = - in one line of UTF-8" >&2
     exit 1
   fi
 }
@@ -75,10 +74,9 @@ joined_acl() {
   done <"$ACL"
 }
 
-# Sets hash_of and operator_secret; false when one that is made here is missing.
+# Fills hash_of and secret_of. Fails if a generated password is missing.
 read_all() {
   local credential file origin hash
-  operator_secret=
   while read -r credential file origin; do
     if [ "$origin" = made ] && [ ! -e "$file" ]; then
       return 1
@@ -86,20 +84,18 @@ read_all() {
     read_secret "$file"
     hash=$(printf '%s' "$secret" | sha256sum)
     hash_of[$credential]=${hash%% *}
-    if [ "$credential" = redis-operator ]; then
-      operator_secret=$secret
-    fi
+    secret_of[$credential]=$secret
   done <"$SECRETS"
 }
 
-# Whether the ACL is that of the secrets, and who held the former ones runs.
+# Succeeds if the ACL matches the passwords and no unit is waiting to start.
 settled() {
   local acl
   read_all && acl=$(joined_acl) && [ "$acl" = "$(<"$ACL_FILE")" ] && [ ! -e "$HELD" ]
 }
 
-# When the unit fails, as it may while a file is being replaced, those that need it are not started,
-# and nobody would start them later. So who runs is written down until it was started again.
+# If the restart fails, systemd leaves the dependent units stopped. Record the running ones, to
+# start them later.
 note_holders() {
   local unit
   for unit in $(systemctl show --property=RequiredBy --value "$RESTART"); do
@@ -139,14 +135,21 @@ done
 
 acl=$(joined_acl)
 
-# What a killed start left behind may belong to another user.
+# Files left by a killed run may belong to another user.
 rm -f "$ACL_FILE.new" "$OPERATOR_FILE.new"
 printf '%s\n' "$acl" >"$ACL_FILE.new"
 replace_file "$ACL_FILE" "$ACL_OWNER"
 
 {
-  printf 'export REDIS_URL=%s\n' "$REDIS_URL"
-  printf 'export REDISCLI_AUTH=%s\n' "$operator_secret"
-  printf 'export COWBOY_REDIS_NETNS=%s\n' "$REDIS_NETNS"
+  cat "$OPERATOR_TEMPLATE"
+  printf 'export REDISCLI_AUTH=%s\n' "${secret_of[redis-operator]:-}"
+  # `cowboy doctor` reads INFO as the metrics user.
+  if [ -n "${secret_of[redis-metrics]:-}" ]; then
+    printf 'export COWBOY_REDIS_METRICS_PASSWORD=%s\n' "${secret_of[redis-metrics]}"
+  fi
+  if [ -n "${SENTINEL_PASSWORD_FILE:-}" ]; then
+    trim_secret "$SENTINEL_PASSWORD_FILE"
+    printf 'export COWBOY_REDIS_SENTINEL_PASSWORD=%s\n' "${secret@Q}"
+  fi
 } >"$OPERATOR_FILE.new"
 replace_file "$OPERATOR_FILE" "$OPERATOR_OWNER"

@@ -1,5 +1,5 @@
-# Secrets: made on the first boot, or given as files. Here are only their names and places; the
-# ACL file gets hashes of them, and every unit that holds one gets it by LoadCredential=.
+# Redis passwords, generated at first boot or given as files. The ACL gets their hashes, and units
+# get them through LoadCredential=.
 {
   config,
   lib,
@@ -12,7 +12,33 @@ let
   inherit (derived) paths;
   server = config.services.redis.servers.cowboy;
 
-  acl = lib.concatStringsSep "\n" (derived.corral.acl.lines derived.topology) + "\n";
+  inherit (cfg.redis) external;
+  withWaitAof = lib.replaceStrings [ " +wait" ] [ " +wait +waitaof" ];
+  acl = (if external.waitAof then withWaitAof else lib.id) (
+    lib.concatLines (derived.corral.acl.lines derived.topology)
+  );
+
+  script = builtins.readFile ../common/read-secret.sh + builtins.readFile ./secrets.sh;
+
+  # redis-cli reads a password from REDISCLI_AUTH, but a user name only from its arguments. With
+  # this wrapper, `redis-cli -u "$REDIS_URL"` works and the password stays out of the process list.
+  redisCli = pkgs.writeShellScriptBin "redis-cli" ''
+    exec ${config.services.redis.package}/bin/redis-cli --user operator "$@"
+  '';
+  tools = lib.makeBinPath [
+    redisCli
+    pkgs.iproute2
+    pkgs.jq
+  ];
+  operatorVariables = {
+    REDIS_URL = derived.redisUrl;
+  }
+  // lib.optionalAttrs derived.localRedis { COWBOY_REDIS_NETNS = cfg.namespace.name; }
+  // derived.redisClient.variables derived.redisClient.operatorSettings;
+  operatorText = lib.concatLines (
+    lib.mapAttrsToList (name: value: "export ${name}=${lib.escapeShellArg value}") operatorVariables
+    ++ [ "export PATH=${tools}:$PATH" ]
+  );
 
   table = lib.concatMapStrings (
     credential:
@@ -29,14 +55,15 @@ let
     SECRETS_DIRECTORY = cfg.secrets.directory;
     ACL = "/etc/cowboy/redis.acl.in";
     ACL_FILE = derived.aclFile;
-    ACL_OWNER = "${server.user}:${server.group or server.user}";
+    ACL_OWNER =
+      if derived.localRedis then "${server.user}:${server.group or server.user}" else "root:root";
     OPERATOR_OWNER = "root:root";
     OPERATOR_FILE = derived.environmentFile;
-    REDIS_URL = derived.redisUrl;
-    REDIS_NETNS = cfg.namespace.name;
+    OPERATOR_TEMPLATE = "${pkgs.writeText "operator-redis.env" operatorText}";
+    SENTINEL_PASSWORD_FILE = external.sentinelPasswordFile;
   };
 
-  # What a root unit that reads secrets and writes two files needs not have.
+  # Sandbox of the units that run secrets.sh as root.
   hardening = import ../common/hardening.nix // {
     CapabilityBoundingSet = [
       "CAP_CHOWN"
@@ -56,14 +83,22 @@ in
   config = lib.mkIf cfg.enable {
     services.cowboy.operator.environmentFile = derived.environmentFile;
 
-    # Where a person's commands look, if it is not where they look by themselves.
+    # Tells the operator's commands about a non-default directory.
     environment.variables = lib.mkIf (paths.runtime != "/run/cowboy") {
       COWBOY_RUNTIME_DIR = paths.runtime;
       COWBOY_OPERATOR_ENV = derived.environmentFile;
     };
 
-    environment.etc."cowboy/redis.acl.in".text = acl;
-    environment.etc."cowboy/secrets.list".text = table;
+    environment.etc = {
+      "cowboy/redis.acl.in".text = acl;
+      "cowboy/secrets.list".text = table;
+      # Tells `corral backup` that this host has no Redis data.
+      "cowboy/external-redis" = lib.mkIf (!derived.localRedis) { text = "${derived.redisUrl}\n"; };
+    };
+
+    services.corral.watchedSecrets.cowboy-secrets = lib.remove null [
+      external.sentinelPasswordFile
+    ];
 
     # Several units write below these, so none of them owns them.
     systemd.tmpfiles.settings."10-cowboy" = {
@@ -85,17 +120,16 @@ in
     };
 
     systemd.services.cowboy-secrets = {
-      description = "Secrets of cowboy, made when missing, and the ACL of its Redis";
+      description = "Generate Redis passwords and the ACL";
       wantedBy = [ "multi-user.target" ];
-      # A restart in one step is passed on to the holders of secrets; a stop would end them.
+      # A restart propagates to dependent units. A stop and a start would leave them stopped.
       stopIfChanged = false;
       restartTriggers = [
         acl
         table
       ];
       unitConfig.RequiresMountsFor = [ cfg.secrets.directory ];
-      inherit environment;
-      script = builtins.readFile ./secrets.sh;
+      inherit environment script;
       serviceConfig = hardening // {
         Type = "oneshot";
         RemainAfterExit = true;
@@ -106,10 +140,9 @@ in
       };
     };
 
-    # A secret that was replaced takes effect by itself: when the ACL is no longer that of the
-    # secrets, all who hold one are restarted with the unit above.
+    # Applies a password file that was replaced or deleted.
     systemd.paths.cowboy-rotate = {
-      description = "Watches the secrets of cowboy";
+      description = "Watch the Redis password files";
       wantedBy = [ "multi-user.target" ];
       # By default a path unit is started before all services: that of the secrets, too.
       unitConfig.DefaultDependencies = false;
@@ -119,17 +152,19 @@ in
       pathConfig.PathChanged = files;
     };
     systemd.services.cowboy-rotate = {
-      description = "Restarts what holds a secret of cowboy that was replaced";
+      description = "Apply changed Redis passwords";
+      # The path unit misses a switched symlink, so this also runs at each activation.
+      wantedBy = [ "multi-user.target" ];
       after = [ derived.units.secrets ];
       environment = environment // {
         RESTART = derived.units.secrets;
         HELD = "/run/cowboy-rotate/held";
       };
       path = [ config.systemd.package ];
-      script = builtins.readFile ./secrets.sh;
+      inherit script;
       serviceConfig = hardening // {
         Type = "oneshot";
-        # Killed, it goes on with what it has written down.
+        # After a kill, it resumes from the HELD file.
         Restart = "on-abnormal";
         RuntimeDirectory = "cowboy-rotate";
         RuntimeDirectoryPreserve = "yes";

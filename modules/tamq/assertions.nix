@@ -1,5 +1,4 @@
-# What concerns several options of TAMQ at once, or options of others. Every message begins with
-# the path of the option to change.
+# Assertions across options. Each message starts with the option to change.
 { config, lib, ... }:
 let
   cfg = config.services.tamq;
@@ -9,7 +8,7 @@ let
     inherit lib;
     cfg = cowboy;
   };
-  checks = (import ../lib).checks;
+  inherit (import ../lib) checks;
   inherit (derived) users;
 
   longest = checks.socket_path_max_bytes;
@@ -44,15 +43,15 @@ let
     lib.optional (bytes > longest) (
       problem (
         "${at "runtimeDir"}: the socket path ${socket} has ${toString bytes} bytes; "
-        + "the kernel takes ${toString longest}"
+        + "the limit is ${toString longest}"
       )
     )
   );
 
-  # They are made by the modules: a command finds the service by them.
+  # Settings that a host must not set.
   settingsOfOurs = {
-    socket = "is made by the modules; see ${at "runtimeDir"}";
-    state_dir = "is made by the modules";
+    socket = "is set by the modules; see ${at "runtimeDir"}";
+    state_dir = "is set by the modules";
   };
   foreignSettings = each users (
     user: options:
@@ -61,7 +60,7 @@ let
     )
   );
 
-  # A user of a service of ours has no sessions, and whoever could write to its TAMQ would be it.
+  # A service's user must not have a TAMQ: senders could act as that service.
   servants =
     let
       entry = option: value: { inherit option value; };
@@ -69,7 +68,9 @@ let
     lib.optional config.services.a2a-bridge.enable (entry "services.a2a-bridge" "a2a-bridge")
     ++ lib.optional config.services.a2a-gateway.enable (entry "services.a2a-gateway" "a2a-gateway")
     ++ lib.optionals cowboy.enable (
-      [ (entry "services.redis.servers.cowboy.user" config.services.redis.servers.cowboy.user) ]
+      lib.optional agents.localRedis (
+        entry "services.redis.servers.cowboy.user" config.services.redis.servers.cowboy.user
+      )
       ++ map (
         agent:
         entry "the daemon of services.cowboy.agents.${agent}" (agents.names.daemonUser agent)

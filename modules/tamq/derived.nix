@@ -1,7 +1,7 @@
-# From the options of TAMQ to names, paths and the text of settings. Pure.
+# Names, paths and settings derived from the options.
 { lib, cfg }:
 rec {
-  # By checked name: whatever is made of a user, a name that is none is refused first.
+  # Keyed by the checked name, so that an invalid name fails before it is used.
   users = lib.mapAttrs' (_: options: lib.nameValuePair options.name options) (
     lib.filterAttrs (_: user: user.enable) cfg.users
   );
@@ -10,18 +10,18 @@ rec {
   directory = user: "${cfg.runtimeDir}/${user}";
   socket = user: "${directory user}/tamq.sock";
 
-  # The longest that is made there: `tamq run` has a socket of its own, named by its pid.
+  # The longest socket path: `tamq run` names its socket by its pid.
   longestSocket = user: "${directory user}/pty-4194304.sock";
 
   state = user: "/var/lib/tamq/${user}";
 
-  # What is written elsewhere than in the unit's own folders.
+  # Writable directories outside the unit's state directory.
   foreignFolders =
     user: options:
-    let
-      folder = options.settings.capture_dir;
-    in
-    lib.optional (folder != null && !lib.hasPrefix "${state user}/" folder) folder;
+    lib.filter (folder: folder != null && !lib.hasPrefix "${state user}/" folder) [
+      options.settings.capture_dir
+      options.settings.metrics_dir
+    ];
 
   settingsText =
     user: options:

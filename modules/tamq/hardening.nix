@@ -1,5 +1,4 @@
-# What a TAMQ may not do, although it is a person's process and reaches that person's terminals.
-# docs/explanation/hardening.md says why each line is as it is, and why lines are missing.
+# Sandbox of TAMQ, which must reach its user's terminals. See docs/explanation/hardening.md.
 import ../common/hardening.nix
 // {
   CapabilityBoundingSet = "";

@@ -24,8 +24,7 @@ let
           defaultText = lib.literalMD "gita's own, in the user's home";
           example = "/srv/alice/gita/repos.csv";
           description = ''
-            The registry of repositories, which gita writes. It is read again when it changes, and
-            may be made later.
+            gita's repository list. TAMQ reloads it when it changes, and it need not exist yet.
           '';
         };
         profiles = setting types.path "/etc/tamq-profiles.toml" ''
@@ -38,25 +37,27 @@ let
         retry_delays_ms = setting (types.nonEmptyListOf types.ints.positive) [
           1000
           10000
-        ] "Pauses after failed attempts, in order; the last one repeats.";
-        open_messages_max = count 1000 "Messages that are neither delivered nor failed.";
-        connections_max = count 256 "Connections at one time.";
-        read_timeout_s = setting types.number 5 "How long a client may take for its line.";
-        idle_look_s = setting types.number 10 ''
-          How often a session without messages is looked at.
-        '';
+        ] "Backoff delays between attempts. The last one repeats.";
+        open_messages_max = count 1000 "Maximum open messages.";
+        connections_max = count 256 "Maximum concurrent connections.";
+        read_timeout_s = setting types.number 5 "Timeout for reading a request.";
+        idle_look_s = setting types.number 10 "Interval between checks of an idle session.";
         retention_days = setting types.number 7 ''
           How long the bodies of messages that are delivered or failed are kept.
         '';
         capture_dir = setting optionTypes.secretPath "/var/lib/tamq/alice/capture" ''
-          Where requests, answers and attempts are logged. Below `/var/lib/tamq/<name>` it is made;
-          any other folder must exist and be the user's. Unset: nothing is logged.
+          Directory for the capture log. It is created if it is below `/var/lib/tamq/<name>`;
+          otherwise it must exist and belong to the user. Unset: no capture.
+        '';
+        metrics_dir = setting optionTypes.secretPath "/var/lib/node-exporter-text-files" ''
+          Directory for `tamq-<user>.prom`. Use `services.cowboy.metrics.directory`, or a directory
+          that the user can write.
         '';
         capture_bodies = setting types.bool true ''
           Whether the capture has bodies and metadata, too.
         '';
-        capture_file_max_bytes = count 1048576 "Of one file of the capture.";
-        capture_files = count 10 "Files of the capture that are kept.";
+        capture_file_max_bytes = count 1048576 "Maximum size of one capture file.";
+        capture_files = count 10 "Number of capture files to keep.";
       };
     };
 
@@ -69,7 +70,7 @@ let
           default = true;
           example = false;
           description = ''
-            Whether this user has a TAMQ. Its queue stays where it is when there is none any more.
+            Whether to run TAMQ for this user. Disabling it keeps the queue on disk.
           '';
         };
         name = mkOption {
@@ -86,9 +87,8 @@ let
             retention_days = 7;
           };
           description = ''
-            Settings of this TAMQ, by the names that the reference of its settings has; what is
-            unset has the default that is named there. They are checked when the host is built.
-            Not for secrets: they are in the Nix store.
+            TAMQ settings, validated at build time. The settings reference lists the defaults. They
+            are stored in the Nix store, so do not put secrets here.
           '';
         };
       };
@@ -111,8 +111,7 @@ in
       default = "/run/tamq";
       example = "/run/queues";
       description = ''
-        Holds a folder for each user, of mode 0700, with the socket of the user's TAMQ. Commands
-        and clients of the user find it by themselves.
+        Directory with one private socket folder per user. Clients find it automatically.
       '';
     };
 

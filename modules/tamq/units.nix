@@ -1,5 +1,4 @@
-# One TAMQ for each user: a unit that runs as that user. The sessions that it writes to are
-# nothing of the unit's, so they go on when it is stopped, killed or replaced.
+# One TAMQ unit per user. Terminal sessions run outside the unit and survive its restarts.
 {
   config,
   lib,
@@ -30,6 +29,13 @@ let
         cp "$textPath" "$out"
       '';
 
+  inherit (config.services) cowboy;
+  metricsGroups =
+    folder:
+    lib.optional (
+      cowboy.enable && folder != null && folder == cowboy.metrics.directory
+    ) "corral-metrics";
+
   unit = user: options: {
     ${derived.unitName user} = lib.mkMerge [
       (import ../common/unit.nix)
@@ -46,6 +52,7 @@ let
           RuntimeDirectoryMode = "0700";
           # The sockets of sessions under `tamq run` are in there, and outlive the service.
           RuntimeDirectoryPreserve = "yes";
+          SupplementaryGroups = metricsGroups options.settings.metrics_dir;
           ReadWritePaths = derived.foreignFolders user options;
         };
       }

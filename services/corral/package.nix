@@ -10,8 +10,11 @@ python3Packages.callPackage (
     asyncpg,
     click,
     hiredis,
+    markdown-it-py,
     mautrix,
+    mcp,
     prometheus-client,
+    pycryptodome,
     pydantic,
     pydantic-settings,
     pyte,
@@ -25,6 +28,19 @@ python3Packages.callPackage (
     version = builtins.match ".*__version__ = \"([^\"]+)\".*" (
       builtins.readFile ../../python/corral/__init__.py
     );
+
+    # Prefers the package in nixpkgs if its version is in the range of pyproject.toml.
+    supported =
+      name: from: below:
+      let
+        found = python3Packages.${name}.version or "0";
+      in
+      if lib.versionAtLeast found from && lib.versionOlder found below then
+        python3Packages.${name}
+      else
+        python3Packages.callPackage (../python + "/${name}.nix") { };
+    agent-client-protocol = supported "agent-client-protocol" "1.1.0" "2";
+    vodozemac = supported "vodozemac" "0.10.0" "0.11";
   in
   python3Packages.buildPythonApplication {
     pname = "corral";
@@ -32,23 +48,32 @@ python3Packages.callPackage (
     pyproject = true;
 
     src = ../../python;
-    postPatch = "cp ${../../examples/demo.json} corral/local/demo.json";
+    # Both are symlinks that point outside src.
+    postPatch = ''
+      cp --remove-destination ${../../README.md} README.md
+      cp --remove-destination ${../../LICENSE} LICENSE
+    '';
 
     build-system = [ setuptools ];
     dependencies = [
+      agent-client-protocol
       aiohttp
       aiosqlite
       asyncpg
       click
       hiredis
+      markdown-it-py
       mautrix
+      mcp
       prometheus-client
+      pycryptodome
       pydantic
       pydantic-settings
       pyte
       redis
       rich
       structlog
+      vodozemac
       wcwidth
     ];
 

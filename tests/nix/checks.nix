@@ -20,6 +20,12 @@ let
 in
 {
   package = pkgs.corral;
+  lint = pkgs.runCommand "corral-nix-lint" { } ''
+    cd ${../..}
+    ${lib.getExe' pkgs.statix "statix"} check
+    ${lib.getExe' pkgs.deadnix "deadnix"} --fail
+    touch "$out"
+  '';
   docs = pkgs.corral-docs;
   inherit (pkgs) a2a-bridge corral-gateway tamq;
 }

@@ -10,7 +10,7 @@ from tests.nix.nix import MISSING, ROOT, SHIM, NixError, NixMissingError
 
 PARTS = (
     *("flake.nix", "flake.lock", "modules", "services", "examples", "python", "tests"),
-    *("README.md", "CHANGELOG.md", "docs", "monitoring"),
+    *("README.md", "CONTRIBUTING.md", "LICENSE", "CHANGELOG.md", "docs", "monitoring"),
 )
 TIMEOUT_S = 300
 

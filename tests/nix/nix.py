@@ -18,7 +18,8 @@ LIB = ROOT / "modules" / "lib"
 EXAMPLES = ROOT / "examples"
 SHIM = ROOT / "tests" / "nix" / "shim"
 SAMPLES = ROOT / "tests" / "nix" / "samples"
-READABLE = (ROOT / "modules", ROOT / "services", EXAMPLES, SAMPLES, SHIM)
+PRESETS = ROOT / "python" / "corral" / "cowboy" / "presets.json"
+READABLE = (PRESETS, ROOT / "modules", ROOT / "services", EXAMPLES, SAMPLES, SHIM)
 MISSING = (
     "nix-instantiate is not on PATH, so nothing can be said about the Nix files; install it with: "
     "apt-get install -y --no-install-recommends nix-bin"

@@ -41,14 +41,14 @@ FAILED = (
     Host(
         "bridge_without_agents",
         bridge(agents=""),
-        (f"{_BRIDGE}.agents: at least one agent is needed",),
+        (f"{_BRIDGE}.agents: at least one agent is required",),
     ),
     Host(
         "bridge_without_a_homeserver",
         bridge(server=""),
         (
-            f"{_BRIDGE}.homeserver.url: is needed, because there is no Synapse on this host",
-            f"{_BRIDGE}.homeserver.domain: is needed, because there is no Synapse on this host",
+            f"{_BRIDGE}.homeserver.url: is required, because there is no Synapse on this host",
+            f"{_BRIDGE}.homeserver.domain: is required, because there is no Synapse on this host",
         ),
     ),
     Host(
@@ -66,7 +66,7 @@ FAILED = (
         bridge("database.createLocally = false;"),
         (
             (
-                f"{_BRIDGE}.database.urlFile: is needed, "
+                f"{_BRIDGE}.database.urlFile: is required, "
                 f"because {_BRIDGE}.database.createLocally is false"
             ),
         ),
@@ -74,12 +74,7 @@ FAILED = (
     Host(
         "bridge_with_one_token_for_both_sides",
         bridge('asTokenFile = "/run/secrets/t"; hsTokenFile = "/run/secrets/t";'),
-        (
-            (
-                f"{_BRIDGE}.hsTokenFile: is also {_BRIDGE}.asTokenFile; "
-                "each side proves itself with a token of its own"
-            ),
-        ),
+        ((f"{_BRIDGE}.hsTokenFile: is also {_BRIDGE}.asTokenFile; the two tokens must differ"),),
     ),
     Host(
         "bridge_settings_of_the_modules",
@@ -88,29 +83,23 @@ FAILED = (
             'homeserver_url = "u"; server_name = "n"; };'
         ),
         (
-            f"{_BRIDGE}.settings.agents: has an option of its own, {_BRIDGE}.agents",
+            f"{_BRIDGE}.settings.agents: use the option {_BRIDGE}.agents",
             f"{_BRIDGE}.settings.as_token: {_SECRET}; see {_BRIDGE}.asTokenFile",
             f"{_BRIDGE}.settings.database: {_SECRET}; see {_BRIDGE}.database",
-            (
-                f"{_BRIDGE}.settings.homeserver_url: has an option of its own, "
-                f"{_BRIDGE}.homeserver.url"
-            ),
+            (f"{_BRIDGE}.settings.homeserver_url: use the option {_BRIDGE}.homeserver.url"),
             f"{_BRIDGE}.settings.hs_token: {_SECRET}; see {_BRIDGE}.hsTokenFile",
-            (
-                f"{_BRIDGE}.settings.server_name: has an option of its own, "
-                f"{_BRIDGE}.homeserver.domain"
-            ),
+            (f"{_BRIDGE}.settings.server_name: use the option {_BRIDGE}.homeserver.domain"),
         ),
     ),
     Host(
         "agent_with_the_user_of_the_bridge",
         f'[ ({AGENT}) {{ services.cowboy.agents.a.user = "a2a-bridge"; }} ] ++ {bridge()}',
-        (f'services.cowboy.agents.a.user: user "a2a-bridge" is already that of {_BRIDGE}',),
+        (f'services.cowboy.agents.a.user: user "a2a-bridge" is already used by {_BRIDGE}',),
     ),
     Host(
         "tamq_of_the_bridge",
         bridge(more="services.tamq.users.a2a-bridge = { };"),
-        (f'services.tamq.users.a2a-bridge: user "a2a-bridge" is already that of {_BRIDGE}',),
+        (f'services.tamq.users.a2a-bridge: user "a2a-bridge" is already used by {_BRIDGE}',),
     ),
 )
 

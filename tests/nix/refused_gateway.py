@@ -35,8 +35,8 @@ FAILED = (
         "gateway_without_anything",
         gateway(all_of_it=""),
         (
-            f"{_GATEWAY}.agents: at least one agent is needed",
-            f"{_GATEWAY}.clients: at least one client is needed",
+            f"{_GATEWAY}.agents: at least one agent is required",
+            f"{_GATEWAY}.clients: at least one client is required",
         ),
     ),
     Host(
@@ -62,7 +62,7 @@ FAILED = (
         ),
         (
             (
-                f'{_GATEWAY}.clients.bob.tokenFile: token "/run/secrets/t" is already that of '
+                f'{_GATEWAY}.clients.bob.tokenFile: token "/run/secrets/t" is already used by '
                 f"{_GATEWAY}.clients.ann.tokenFile"
             ),
         ),
@@ -71,8 +71,7 @@ FAILED = (
         "gateway_at_every_address",
         gateway('listen = [ "0.0.0.0:8080" "[::]:8080" ];'),
         tuple(
-            f"{_GATEWAY}.listen: {address} is every address of the host; name those of the private "
-            "network"
+            f"{_GATEWAY}.listen: {address} is every address of the host; use a private address"
             for address in ("0.0.0.0:8080", "[::]:8080")
         ),
     ),
@@ -81,7 +80,7 @@ FAILED = (
         gateway('listen = [ "192.0.2.20:8080" "192.0.2.20:8080" ];'),
         (
             (
-                f'{_GATEWAY}.listen.1: address "192.0.2.20:8080" is already that of '
+                f'{_GATEWAY}.listen.1: address "192.0.2.20:8080" is already used by '
                 f"{_GATEWAY}.listen.0"
             ),
         ),
@@ -93,27 +92,27 @@ FAILED = (
             'socket = "s"; socket_mode = 0; state_dir = "d"; };'
         ),
         (
-            f"{_GATEWAY}.settings.agents: has an option of its own, {_GATEWAY}.agents",
-            f"{_GATEWAY}.settings.clients: has an option of its own, {_GATEWAY}.clients",
+            f"{_GATEWAY}.settings.agents: use the option {_GATEWAY}.agents",
+            f"{_GATEWAY}.settings.clients: use the option {_GATEWAY}.clients",
             (
-                f"{_GATEWAY}.settings.metrics_dir: is made by the modules; "
+                f"{_GATEWAY}.settings.metrics_dir: is set by the modules; "
                 "see services.cowboy.metrics.directory"
             ),
-            f"{_GATEWAY}.settings.redis_url: is made by the modules",
-            f"{_GATEWAY}.settings.socket: is made by the modules",
-            f"{_GATEWAY}.settings.socket_mode: is made by the modules",
-            f"{_GATEWAY}.settings.state_dir: is made by the modules",
+            f"{_GATEWAY}.settings.redis_url: is set by the modules",
+            f"{_GATEWAY}.settings.socket: is set by the modules",
+            f"{_GATEWAY}.settings.socket_mode: is set by the modules",
+            f"{_GATEWAY}.settings.state_dir: is set by the modules",
         ),
     ),
     Host(
         "agent_with_the_user_of_the_gateway",
         gateway(more='services.cowboy.agents.a.user = "a2a-gateway";'),
-        (f'services.cowboy.agents.a.user: user "a2a-gateway" is already that of {_GATEWAY}',),
+        (f'services.cowboy.agents.a.user: user "a2a-gateway" is already used by {_GATEWAY}',),
     ),
     Host(
         "tamq_of_the_gateway",
         gateway(more="services.tamq.users.a2a-gateway = { };"),
-        (f'services.tamq.users.a2a-gateway: user "a2a-gateway" is already that of {_GATEWAY}',),
+        (f'services.tamq.users.a2a-gateway: user "a2a-gateway" is already used by {_GATEWAY}',),
     ),
 )
 

@@ -39,7 +39,7 @@ def _user(name: str, uid: int) -> str:
     )
 
 
-_DURABLE = "an entry whose XADD was answered must survive a power failure"
+_DURABLE = "an accepted entry must survive a power failure"
 _SERVER = "services.redis.servers.cowboy"
 _COWBOY = "services.cowboy"
 _ECHO = 'sources.s.runner.kind = "echo";'
@@ -49,7 +49,7 @@ FAILED = (
     Host(
         "two_agents_with_one_user",
         _agent("b", 'user = "a";'),
-        (f'{_COWBOY}.agents.b.user: user "a" is already that of {_COWBOY}.agents.a.user',),
+        (f'{_COWBOY}.agents.b.user: user "a" is already used by {_COWBOY}.agents.a.user',),
     ),
     Host(
         "two_agents_with_one_uid",
@@ -58,7 +58,7 @@ FAILED = (
             f'b = {{ user = "x"; {_ECHO} }}; c = {{ user = "y"; {_ECHO} }}; }};'
         ),
         (
-            f'{_COWBOY}.agents.c.user: uid "1" is already that of {_COWBOY}.agents.b.user',
+            f'{_COWBOY}.agents.c.user: uid "1" is already used by {_COWBOY}.agents.b.user',
             "UIDs and GIDs must be unique!",
         ),
     ),
@@ -69,7 +69,7 @@ FAILED = (
             f'{_COWBOY}.agents.b = {{ user = "x"; {_ECHO} }};'
         ),
         (
-            f'{_COWBOY}.agents.b.user: uid "7" is already that of {_COWBOY}.agents.a',
+            f'{_COWBOY}.agents.b.user: uid "7" is already used by {_COWBOY}.agents.a',
             "UIDs and GIDs must be unique!",
         ),
     ),
@@ -78,13 +78,13 @@ FAILED = (
         _agent("b", 'user = "root";'),
         (
             f"{_COWBOY}.agents.b.user: an agent must not run as root",
-            f'{_COWBOY}.agents.b.user: uid "0" is already that of users.users.root',
+            f'{_COWBOY}.agents.b.user: uid "0" is already used by users.users.root',
         ),
     ),
     Host(
         "user_of_a_daemon",
         _agent("b", 'user = "cowboy-a";'),
-        (f'{_COWBOY}.agents.b.user: user "cowboy-a" is already that of {_COWBOY}.agents.a',),
+        (f'{_COWBOY}.agents.b.user: user "cowboy-a" is already used by {_COWBOY}.agents.a',),
     ),
     Host(
         "unknown_user",
@@ -102,7 +102,7 @@ FAILED = (
         (
             (
                 f"{_COWBOY}.agents.{'b' * 25}: its daemon's user cowboy-{'b' * 25} has 32 bytes; "
-                "the system takes 31"
+                "the limit is 31"
             ),
         ),
     ),
@@ -112,7 +112,7 @@ FAILED = (
         (
             (
                 f"{_COWBOY}.runtimeDir: the socket path /run/{_LONG}r-runner/a/runner.sock "
-                "has 108 bytes; the kernel takes 107"
+                "has 108 bytes; the limit is 107"
             ),
         ),
     ),
@@ -122,19 +122,19 @@ FAILED = (
         (
             (
                 f"{_COWBOY}.agents.a: the socket path /run/{'r' * 100}/a/control.sock "
-                "has 120 bytes; the kernel takes 107"
+                "has 120 bytes; the limit is 107"
             ),
             (
                 f"{_COWBOY}.agents.a: the socket path /run/{'r' * 100}/a/reply.sock "
-                "has 118 bytes; the kernel takes 107"
+                "has 118 bytes; the limit is 107"
             ),
             (
                 f"{_COWBOY}.agents.a: the socket path /run/{'r' * 100}/a/runner.sock "
-                "has 119 bytes; the kernel takes 107"
+                "has 119 bytes; the limit is 107"
             ),
             (
                 f"{_COWBOY}.runtimeDir: the socket path /run/{'r' * 100}-runner/a/runner.sock "
-                "has 126 bytes; the kernel takes 107"
+                "has 126 bytes; the limit is 107"
             ),
         ),
     ),
@@ -178,10 +178,10 @@ FAILED = (
                 "Nix store; the daemon has its own"
             ),
             (
-                f"{_COWBOY}.agents.a.settings.runtime_dir: is made by the modules; "
+                f"{_COWBOY}.agents.a.settings.runtime_dir: is set by the modules; "
                 f"see {_COWBOY}.runtimeDir"
             ),
-            f"{_COWBOY}.agents.a.settings.state_dir: is made by the modules",
+            f"{_COWBOY}.agents.a.settings.state_dir: is set by the modules",
         ),
     ),
     Host(
@@ -190,7 +190,7 @@ FAILED = (
         (
             (
                 f"{_COWBOY}.secrets.files.redis-agent-b: no identity has this credential; "
-                "there are: redis-agent-a, redis-metrics, redis-operator, redis-source.a.s"
+                "valid names: redis-agent-a, redis-metrics, redis-operator, redis-source.a.s"
             ),
         ),
     ),
@@ -212,12 +212,12 @@ FAILED = (
     Host(
         "server_with_a_password",
         _server('requirePass = "x";'),
-        (f"{_SERVER}.requirePass: must be null: who may do what is in the ACL file",),
+        (f"{_SERVER}.requirePass: must be null: the ACL file controls access",),
     ),
     Host(
         "server_with_a_password_file",
         _server('requirePassFile = "/run/x";'),
-        (f"{_SERVER}.requirePassFile: must be null: who may do what is in the ACL file",),
+        (f"{_SERVER}.requirePassFile: must be null: the ACL file controls access",),
     ),
     Host(
         "server_on_every_address",
@@ -227,7 +227,7 @@ FAILED = (
     Host(
         "server_behind_an_open_firewall",
         _server("openFirewall = true;"),
-        (f"{_SERVER}.openFirewall: must be false: nobody outside of the namespace is served",),
+        (f"{_SERVER}.openFirewall: must be false: Redis serves only the namespace",),
     ),
     Host(
         "server_that_forgets",
@@ -240,12 +240,7 @@ FAILED = (
     Host(
         "replica",
         _server('slaveOf = { ip = "192.0.2.1"; port = 6379; };'),
-        (
-            (
-                f"{_SERVER}.slaveOf: must be null: replication is asynchronous "
-                "and loses answered entries"
-            ),
-        ),
+        ((f"{_SERVER}.slaveOf: must be null: replication is asynchronous and can lose entries"),),
     ),
     Host(
         "another_acl_file",
@@ -262,9 +257,9 @@ FAILED = (
         (
             f"{_SERVER}.settings.appendOnly: must be true",
             f'{_SERVER}.settings.no-appendfsync-on-rewrite: must be "no"',
-            f"{_SERVER}.settings.SlaveOf: must not be set: it undoes what is promised",
-            f"{_SERVER}.settings.replicaof: must not be set: it undoes what is promised",
-            f"{_SERVER}.settings.requirepass: must not be set: it undoes what is promised",
+            f"{_SERVER}.settings.SlaveOf: must not be set: it breaks the guarantees",
+            f"{_SERVER}.settings.replicaof: must not be set: it breaks the guarantees",
+            f"{_SERVER}.settings.requirepass: must not be set: it breaks the guarantees",
         ),
     ),
     Host(
@@ -276,9 +271,9 @@ FAILED = (
         (
             f'{_SERVER}.settings.appendfsync: must be "always"',
             f'{_SERVER}.settings.maxmemory-policy: must be "noeviction"',
-            f"{_SERVER}.settings.APPENDONLY: must not be set: it undoes what is promised",
-            f"{_SERVER}.settings.unixsocket: must not be set: it undoes what is promised",
-            f"{_SERVER}.settings.user: must not be set: it undoes what is promised",
+            f"{_SERVER}.settings.APPENDONLY: must not be set: it breaks the guarantees",
+            f"{_SERVER}.settings.unixsocket: must not be set: it breaks the guarantees",
+            f"{_SERVER}.settings.user: must not be set: it breaks the guarantees",
         ),
     ),
 )
@@ -365,7 +360,7 @@ THROWN = (
     Host(
         "durability",
         _with(f'{_COWBOY}.redis.settings.appendfsync = "no";'),
-        (f'{_COWBOY}.redis.settings.appendfsync: must be "always", not "no": an XADD that',),
+        (f'{_COWBOY}.redis.settings.appendfsync: must be "always", not "no": an accepted entry',),
     ),
     Host(
         "relative_command",

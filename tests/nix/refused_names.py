@@ -3,7 +3,11 @@
 from tests.nix.topologies import ECHO, LIMITS, Refusal, agent, agents, exec_with, runner, source
 
 NAME = "must be a name of a-z, 0-9 and '-' that begins with a letter, not"
-SOURCE_OPTIONS = ", ".join(sorted((*LIMITS, "ack", "client", "on_interrupt", "runner")))
+SOURCE_OPTIONS = ", ".join(
+    sorted(
+        (*LIMITS, "ack", "attachments_max_bytes", "client", "on_interrupt", "progress", "runner")
+    )
+)
 
 NAMES = (
     Refusal("star", agents(f'{{ "*".sources.s = {ECHO}; }}'), f'agents."*": {NAME} "*"'),

@@ -77,20 +77,20 @@ FAILED = (
         _tamq("root"),
         (
             f"{_TAMQ}.users.root: TAMQ types into terminals; it must not run as root",
-            f'{_TAMQ}.users.root: uid "0" is already that of users.users.root',
+            f'{_TAMQ}.users.root: uid "0" is already used by users.users.root',
         ),
     ),
     Host(
         "tamqs_of_one_uid",
         _tamq("a b", _user("a", 1000) + _user("b", 1000)),
-        (f'{_TAMQ}.users.b: uid "1000" is already that of {_TAMQ}.users.a', _UIDS),
+        (f'{_TAMQ}.users.b: uid "1000" is already used by {_TAMQ}.users.a', _UIDS),
     ),
     Host(
         "tamq_of_a_daemon",
         _beside_an_agent(f"{_TAMQ}.users.cowboy-a = {{ }};"),
         (
             (
-                f'{_TAMQ}.users.cowboy-a: user "cowboy-a" is already that of '
+                f'{_TAMQ}.users.cowboy-a: user "cowboy-a" is already used by '
                 "the daemon of services.cowboy.agents.a"
             ),
         ),
@@ -102,7 +102,7 @@ FAILED = (
             'users.users.b = { uid = 7; isSystemUser = true; group = "b"; }; users.groups.b = { };'
         ),
         (
-            (f'{_TAMQ}.users.b: uid "7" is already that of the daemon of services.cowboy.agents.a'),
+            (f'{_TAMQ}.users.b: uid "7" is already used by the daemon of services.cowboy.agents.a'),
             _UIDS,
         ),
     ),
@@ -111,7 +111,7 @@ FAILED = (
         _beside_an_agent(f"{_TAMQ}.users.redis-cowboy = {{ }};"),
         (
             (
-                f'{_TAMQ}.users.redis-cowboy: user "redis-cowboy" is already that of '
+                f'{_TAMQ}.users.redis-cowboy: user "redis-cowboy" is already used by '
                 "services.redis.servers.cowboy.user"
             ),
         ),
@@ -121,7 +121,7 @@ FAILED = (
         _beside_an_agent(f'{_TAMQ} = {{ users.a = {{ }}; runtimeDir = "/run/cowboy"; }};'),
         (
             (
-                f'{_TAMQ}.users.a: directory "/run/cowboy/a" is already that of '
+                f'{_TAMQ}.users.a: directory "/run/cowboy/a" is already used by '
                 "services.cowboy.agents.a"
             ),
         ),
@@ -132,7 +132,7 @@ FAILED = (
         (
             (
                 f"{_TAMQ}.runtimeDir: the socket path {_LONGEST}r/a/pty-4194304.sock "
-                "has 108 bytes; the kernel takes 107"
+                "has 108 bytes; the limit is 107"
             ),
         ),
     ),
@@ -140,8 +140,8 @@ FAILED = (
         "tamq_settings_of_the_modules",
         _settings('socket = "/run/s"; state_dir = "/srv/s";'),
         (
-            (f"{_TAMQ}.users.a.settings.socket: is made by the modules; see {_TAMQ}.runtimeDir"),
-            f"{_TAMQ}.users.a.settings.state_dir: is made by the modules",
+            (f"{_TAMQ}.users.a.settings.socket: is set by the modules; see {_TAMQ}.runtimeDir"),
+            f"{_TAMQ}.users.a.settings.state_dir: is set by the modules",
         ),
     ),
 )

@@ -19,7 +19,7 @@ VALUES = (
     Refusal(
         "kind",
         runner('{ kind = "shell"; }'),
-        'agents.a.sources.s.runner.kind: must be one of "echo", "exec", "tamq", not "shell"',
+        'agents.a.sources.s.runner.kind: must be one of "acp", "echo", "exec", "tamq", not "shell"',
     ),
     Refusal(
         "tamq_without_a_repository",
@@ -178,19 +178,19 @@ VALUES = (
                 "appendonly",
                 "no",
                 "yes",
-                "without it a killed server forgets entries that were answered",
+                "without it a killed server loses accepted entries",
             ),
             (
                 "appendfsync",
                 "everysec",
                 "always",
-                "an XADD that was answered must survive a power failure",
+                "an accepted entry must survive a power failure",
             ),
             (
                 "no-appendfsync-on-rewrite",
                 "yes",
                 "no",
-                "an XADD that was answered must survive a power failure",
+                "an accepted entry must survive a power failure",
             ),
             (
                 "maxmemory-policy",

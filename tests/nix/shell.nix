@@ -1,5 +1,6 @@
 # `nix develop`: what `./corral` needs on a machine without Debian's packages.
 {
+  deadnix,
   git,
   mkShell,
   nixfmt,
@@ -10,6 +11,7 @@
 }:
 mkShell {
   packages = [
+    deadnix
     git
     nixfmt
     python3

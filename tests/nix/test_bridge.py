@@ -23,7 +23,7 @@ BRIDGE, REGISTRATION = "a2a-bridge.service", "a2a-bridge-registration.service"
 EXPOSURE_MAX = 2.0
 WANTED = """{
   services = lib.mapAttrs (_: s: {
-    inherit (s) after requires serviceConfig environment stopIfChanged;
+    inherit (s) after requires wants partOf serviceConfig environment stopIfChanged;
   }) config.systemd.services;
   synapse = config.services.matrix-synapse.settings.app_service_config_files;
   postgresql = { inherit (config.services.postgresql) enable ensureDatabases ensureUsers; };
@@ -64,12 +64,14 @@ def test_the_registration_is_made_before_both_sides() -> None:
     """At the first boot Synapse needs the file that the bridge writes later."""
     host = evaluated(refused_bridge.bridge(more=refused_bridge.SYNAPSE, server=""))
     for side in ("a2a-bridge", "matrix-synapse"):
-        assert REGISTRATION in host["services"][side]["requires"]
+        assert REGISTRATION in host["services"][side]["wants"]
+        assert REGISTRATION not in host["services"][side]["requires"]
+        assert (REGISTRATION in host["services"][side]["partOf"]) is (side == "a2a-bridge")
         assert REGISTRATION in host["services"][side]["after"]
     made = host["services"]["a2a-bridge-registration"]
     # A start that waits for either would wait for itself.
     assert not [one for one in made["after"] + made["requires"] if "synapse" in one]
-    assert host["synapse"] == ["/run/a2a-bridge-registration/registration.yaml"]
+    assert host["synapse"] == ["/var/lib/matrix-synapse/a2a-bridge-registration.yaml"]
     assert made["serviceConfig"]["Type"] == "oneshot"
     assert made["serviceConfig"]["RemainAfterExit"] is True
     # So that a restart, and no stop, reaches both.
@@ -204,6 +206,7 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     names = [option["name"].removeprefix(prefix) for option in options_page.options()]
     typed = {name.removeprefix("settings.") for name in names if name.startswith("settings.")}
     ours = {"homeserver_url", "server_name", "as_token", "hs_token", "database", "agents"}
+    ours |= {"encryption", "encryption_key"}
     assert typed | ours == set(BridgeSettings.model_fields)
     assert not typed & ours
     agent = {one.removeprefix("agents.<name>.") for one in names if one.startswith("agents.<name>")}

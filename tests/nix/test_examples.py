@@ -13,6 +13,7 @@ from tests.nix import hosts, nix, rendered_hosts
 EXAMPLES = [str(path.relative_to(nix.EXAMPLES)) for path in rendered_hosts.examples()]
 WITHOUT_AGENTS = {"bridge-remote-postgres.nix", "terminals.nix", "two-hosts/rooms.nix"}
 WITH_AGENTS = [name for name in EXAMPLES if name not in WITHOUT_AGENTS]
+WITH_REDIS = [name for name in WITH_AGENTS if name != "external-redis.nix"]
 # What a host is made of, as far as these tests look.
 WANTED = f"""{{
   refused = {hosts.FAILED};
@@ -57,7 +58,7 @@ def test_evaluates(file: str) -> None:
     assert all(host["units"].values())
 
 
-@pytest.mark.parametrize("file", WITH_AGENTS)
+@pytest.mark.parametrize("file", WITH_REDIS)
 def test_members_of_the_namespace_are_those_that_are_published(file: str) -> None:
     host = example(file)
     published = json.loads(host["etc"]["cowboy/namespace.json"])
@@ -74,7 +75,7 @@ def test_members_of_the_namespace_are_those_that_are_published(file: str) -> Non
         assert "cowboy-ns.service" in host["bindsTo"][name]
 
 
-@pytest.mark.parametrize("file", WITH_AGENTS)
+@pytest.mark.parametrize("file", WITH_REDIS)
 def test_who_holds_a_secret_needs_the_unit_that_makes_it(file: str) -> None:
     host = example(file)
     given = {line.split()[0]: line.split()[1] for line in _secrets(host)}
@@ -108,6 +109,17 @@ def test_no_path_or_socket_waits_for_a_service_that_waits_for_it(file: str) -> N
         after = re.findall(r"^After=(.*)$", units[name], re.MULTILINE)
         if any(one.endswith(".service") for line in after for one in line.split()):
             assert "DefaultDependencies=false" in units[name]
+
+
+def test_with_an_external_redis_only_the_runner_stays_in_the_namespace():
+    host = example("external-redis.nix")
+    inside = [name for name, unit in host["services"].items() if "NetworkNamespacePath" in unit]
+    assert inside == ["cowboy-runner-scout"]
+    assert "+waitaof" in host["etc"]["cowboy/redis.acl.in"]
+    assert host["services"]["cowboy-runner-scout"]["LoadCredential"] == []
+    for name in ("cowboy-scout", "a2a-gateway"):
+        assert "LoadCredential=redis-sentinel-password:" in host["units"][f"{name}.service"]
+        assert "IPAddressDeny" not in host["units"][f"{name}.service"]
 
 
 def test_two_agents_with_three_sources_each() -> None:
@@ -180,7 +192,7 @@ def test_without_egress_nothing_leaves_the_namespace() -> None:
         "oif lo accept",
     ]
     assert rules.count("policy drop") == 3
-    assert "HOST_ADDRESS" not in host["units"]["cowboy-ns.service"]
+    assert host["etc"]["cowboy/namespace.addresses"] == "\n"
     assert host["internalInterfaces"] == []
 
 

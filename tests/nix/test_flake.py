@@ -89,6 +89,15 @@ def test_a_scenario_is_a_check_of_its_own(checkout: Path, tmp_path: Path) -> Non
         flake.check(checkout, tmp_path)
 
 
+def test_scenarios_use_the_exported_module_with_read_only_packages(checkout, tmp_path):
+    (checkout / "tests/vm/scenarios").mkdir()
+    (checkout / "tests/vm/scenarios/one.py").write_text("machine.start()\n")
+    edit("modules/with-overlay.nix", '== "listOf"', '!= ""')(checkout)
+    wanted = "path:.#checks.x86_64-linux.vm-one.drvPath"
+    with pytest.raises(nix.NixError, match="overlays is set to read-only"):
+        flake.run(checkout, tmp_path, wanted, *flake.WITH_SHIM, command="eval")
+
+
 def test_a_folder_of_hosts_is_several_machines(checkout: Path, tmp_path: Path) -> None:
     scenarios = checkout / "tests" / "vm" / "scenarios"
     scenarios.mkdir(parents=True, exist_ok=True)
@@ -99,6 +108,41 @@ def test_a_folder_of_hosts_is_several_machines(checkout: Path, tmp_path: Path) -
     (folder / "two.nix").write_text('{ assertions = [ { assertion = false; message = "2"; } ]; }\n')
     with pytest.raises(nix.NixError, match=r"Failed assertions:\n\s*- 2"):
         flake.check(checkout, tmp_path)
+
+
+SOPS_STUB = """{ outputs = _: { nixosModules.sops = { lib, ... }: {
+  options.sops = lib.mkOption { type = lib.types.anything; };
+  config.sops.secrets.anthropic-key.path = "/run/secrets/anthropic-key";
+}; }; }"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("template", ["default", "hosted-model"])
+def test_a_template_gives_a_host_with_encryption_and_the_overlay(pristine, tmp_path, template):
+    new, sops, store = (tmp_path / name for name in ("new", "sops", "store"))
+    new.mkdir()
+    sops.mkdir()
+    (sops / "flake.nix").write_text(SOPS_STUB)
+    # `nix flake init` cannot read a template from a relocated store.
+    output = f"(import {pristine}/flake.nix).outputs {{ self = toString {pristine}; nixpkgs = 0; }}"
+    path = nix.evaluate(f"toString ({output}).templates.{template}.path", readable=[pristine])
+    shutil.copytree(path, new, dirs_exist_ok=True)
+    found = flake.run(
+        *(new, store, "--json", "path:.#nixosConfigurations.corral", *flake.WITH_SHIM),
+        *("--override-input", "corral", f"path:{pristine}"),
+        *("--override-input", "sops-nix", f"path:{sops}"),
+        "--apply",
+        """host: builtins.seq host.config.system.build.toplevel.drvPath
+          [ host.config.services.a2a-bridge.encryption.enable (host.pkgs ? tamq) ]""",
+        command="eval",
+    )
+    assert json.loads(found) == [True, True]
+
+
+def test_packaged_wheels_are_the_pinned_ones():
+    pins = (nix.ROOT / "python" / "requirements" / "runtime.txt").read_text()
+    texts = "".join(file.read_text() for file in (nix.ROOT / "services" / "python").iterdir())
+    assert [digest in pins for digest in re.findall(r"[0-9a-f]{64}", texts)] == [True] * 3
 
 
 def test_the_apps_evaluate(pristine: Path, tmp_path: Path) -> None:
@@ -130,7 +174,7 @@ def test_the_documentation_is_built_from_all_that_it_links_to() -> None:
 
 
 def test_every_example_host_is_in_the_list() -> None:
-    there = set(nix.EXAMPLES.rglob("*.nix"))
+    there = set(nix.EXAMPLES.rglob("*.nix")) - set(nix.EXAMPLES.glob("templates/*/*"))
     others = {nix.EXAMPLES / name for name in ("demo.nix", "hosts.nix", "two-hosts/both.nix")}
     assert set(rendered_hosts.examples()) == there - others
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from corral.core.redis_settings import RedisSettings
 from corral.gateway.settings import AgentEntry, GatewaySettings
 from tests.nix import nix, options_page, refused_gateway, render, rendered_hosts, verify
 from tests.nix.render.outputs import BuildError
@@ -60,6 +61,7 @@ def test_settings_name_the_credentials_and_hold_none() -> None:
         "scout": {
             "source": "a2a",
             "description": "Says it louder.",
+            "turn_timeout_s": 600,
             "password_file": f"{place}/redis-source.scout.a2a",
         }
     }
@@ -158,11 +160,14 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     ours = {
         *("socket", "socket_mode", "state_dir", "redis_url", "metrics_dir"),
         *("agents", "clients"),
+        *RedisSettings.model_fields,
     }
     assert typed | ours == set(GatewaySettings.model_fields)
     assert not typed & ours
     agent = {one.removeprefix("agents.<name>.") for one in names if one.startswith("agents.<name>")}
-    assert agent | {"password_file"} == set(AgentEntry.model_fields)
+    assert {one for one in agent if "." not in one} | {"password_file", "turn_timeout_s"} == set(
+        AgentEntry.model_fields
+    )
 
 
 def test_settings_that_the_program_refuses_fail_the_build(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from corral.cowboy.config import (
+    AcpRunner,
     AgentLimits,
     EchoRunner,
     ExecRunner,
@@ -83,9 +84,7 @@ def _sources(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def test_the_page_says_that_a_change_is_a_restart() -> None:
-    assert "**A change of the ACL is a restart of Redis.**" in golden.PAGE.read_text(
-        encoding="utf-8"
-    )
+    assert "**An ACL change restarts the local Redis**" in golden.PAGE.read_text(encoding="utf-8")
 
 
 def test_the_daemon_accepts_every_sources_json(demo: dict[str, Any]) -> None:
@@ -125,10 +124,15 @@ FULL = """{
           environment.K = "v"; turn_timeout_s = 30; reply_max_bytes = 100;
         };
         client = { user = "gateway"; units = [ "a2a-gateway.service" ]; };
-        ack = "reply"; on_interrupt = "hold";
+        ack = "reply"; on_interrupt = "hold"; progress = true; attachments_max_bytes = 0;
         %s
       };
       f.runner = { kind = "echo"; reply_max_bytes = 5; };
+      h.runner = {
+        kind = "acp"; command = [ "x" ]; environment.K = "v"; permissions = "deny"; mode = "plan";
+        turn_timeout_s = 1; reply_max_bytes = 2; approval_timeout_s = 3; processes_max = 4;
+        idle_timeout_s = 5; working_directory = "/srv";
+      };
       g.runner = {
         kind = "tamq"; repo = "shop"; socket = "/t/tamq.sock";
         turn_timeout_s = 40; reply_max_bytes = 200;
@@ -191,6 +195,7 @@ def test_the_options_are_those_of_the_daemon(full: dict[str, Any]) -> None:
     assert file["sources"]["e"]["runner"].keys() == ExecRunner.model_fields.keys()
     assert file["sources"]["f"]["runner"].keys() == EchoRunner.model_fields.keys()
     assert file["sources"]["g"]["runner"].keys() == TamqRunner.model_fields.keys()
+    assert file["sources"]["h"]["runner"].keys() == AcpRunner.model_fields.keys()
 
 
 def test_the_tables_of_a_whole_topology(full: dict[str, Any]) -> None:
@@ -217,6 +222,7 @@ def test_the_tables_of_a_whole_topology(full: dict[str, Any]) -> None:
         "redis-source.a.e": {"owner": "gateway", "units": ["a2a-gateway.service"]},
         "redis-source.a.f": {"owner": "root", "units": []},
         "redis-source.a.g": {"owner": "root", "units": []},
+        "redis-source.a.h": {"owner": "root", "units": []},
         "redis-operator": {"owner": "root", "units": ["operator-env.service"]},
         "redis-metrics": {"owner": "exporter", "units": ["exporter.service"]},
     }

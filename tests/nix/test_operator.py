@@ -141,7 +141,7 @@ def test_others_and_a_second_bridge_are_refused_with_the_reason(tmp_path: Path) 
         parent.chmod(parent.stat().st_mode | 0o011)
     done = run(tmp_path, "doctor", user=65534)
     assert (done.returncode, done.stdout) == (77, "")
-    assert "no permission: only root can ask" in done.stderr
+    assert "no permission: only root can use" in done.stderr
     asked = run(tmp_path, "doctor", "--json", user=65534)
     error = json.loads(asked.stdout)["error"]
     assert (asked.returncode, error["code"]) == (77, "no_permission")

@@ -79,13 +79,13 @@ HOSTS = {
 }
 REFUSED = {
     "no homeserver": [
-        f"services.a2a-bridge.homeserver.{option}: is needed, because there is no Synapse on this "
-        "host; services.corral.enable has switched the bridge on, and "
-        "services.a2a-bridge.enable = false does without"
+        f"services.a2a-bridge.homeserver.{option}: is required, because there is no Synapse on "
+        "this host; services.corral.enable enables the bridge, and "
+        "services.a2a-bridge.enable = false disables it"
         for option in ("domain", "url")
     ],
     "no agent": [
-        f"services.a2a-{service}.agents: at least one agent is needed"
+        f"services.a2a-{service}.agents: at least one agent is required"
         for service in ("bridge", "gateway")
     ],
     "no runner for rooms": [

@@ -100,7 +100,7 @@ def test_derived_names_that_would_meet_are_named_with_both_options() -> None:
     """No topology can produce this: names are derived. The check is there for a change of them."""
     entries = '[ { option = "agents.a"; value = "k"; } { option = "agents.b"; value = "k"; } ]'
     found = nix.evaluate(nix.with_lib(f'corral.checks.repeated "key" {entries}'))
-    assert found == ['agents.b: key "k" is already that of agents.a']
+    assert found == ['agents.b: key "k" is already used by agents.a']
     alone = '[ { option = "agents.a"; value = "k"; } { option = "agents.b"; value = "l"; } ]'
     assert nix.evaluate(nix.with_lib(f'corral.checks.repeated "key" {alone}')) == []
 

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from corral.core.files import read_secret
+from corral.overview.host import stale_passwords
 from tests.nix import nix
 
 SCRIPT = nix.ROOT / "modules" / "secrets" / "secrets.sh"
@@ -49,6 +51,7 @@ class Place:
         for name in ("secrets", "run", "bin", "given"):
             (self.root / name).mkdir()
         self.file("acl.in").write_text(ACL)
+        self.file("operator.in").write_text("export REDIS_URL=redis://127.0.0.1:6379\n")
         self.listed("redis-agent-a made", "redis-operator made")
         self.restarted = self.file("restarted")
         self.restarted.touch()
@@ -78,8 +81,8 @@ class Place:
             "ACL_OWNER": owner,
             "OPERATOR_FILE": f"{self.root}/run/operator-redis.env",
             "OPERATOR_OWNER": owner,
-            "REDIS_URL": "redis://127.0.0.1:6379",
-            "REDIS_NETNS": "cowboy-ns",
+            "OPERATOR_TEMPLATE": f"{self.root}/operator.in",
+            "BASH_ENV": str(nix.ROOT / "modules" / "common" / "read-secret.sh"),
             "HELD": f"{self.root}/run/held",
             "PAUSE_S": "0",
         }
@@ -143,7 +146,6 @@ def test_first_boot_makes_secrets_that_differ_and_joins_their_hashes(place: Plac
     )
     assert place.file("run/operator-redis.env").read_text() == (
         f"export REDIS_URL=redis://127.0.0.1:6379\nexport REDISCLI_AUTH={operator}\n"
-        "export COWBOY_REDIS_NETNS=cowboy-ns\n"
     )
 
 
@@ -204,16 +206,42 @@ def test_a_given_secret_at_the_limits(place: Place, text: str, taken: bool) -> N
     if not taken:
         assert done.stderr == (
             f"{place.root}/given/redis-agent-a: must hold 16 to 512 of "
-            "A-Z a-z 0-9 . _ ~ + / = - in one line\n"
+            "A-Z a-z 0-9 . _ ~ + / = - in one line of UTF-8\n"
         )
         assert not place.file("run/redis.acl").exists()
+
+
+@pytest.mark.parametrize("form", ["{}\r\n", "\ufeff{}", "\n {}\t \n\n", "\ufeff\r\n{}\r"])
+def test_the_script_and_python_read_the_same_secret(place, form):
+    place.listed("redis-agent-a given", "redis-operator made")
+    given = place.file("given/redis-agent-a")
+    given.write_bytes(form.format(GOOD).encode())
+    place.good()
+    assert read_secret(given) == GOOD
+    assert sha256(GOOD) in place.acl
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le"])
+def test_utf_16_is_refused(place, encoding):
+    place.listed("redis-agent-a given", "redis-operator made")
+    place.file("given/redis-agent-a").write_text(GOOD, encoding=encoding)
+    done = place.run()
+    assert (done.returncode, "UTF-8" in done.stderr) == (1, True)
+
+
+def test_doctor_reports_a_password_that_is_not_in_the_acl(place):
+    files = place.file("list"), place.file("run/redis.acl")
+    place.good()
+    assert list(stale_passwords(*files)) == []
+    place.replaced("redis-agent-a")
+    assert [(one.what, one.level) for one in stale_passwords(*files)] == [("redis-agent-a", "bad")]
 
 
 def test_a_given_secret_that_is_missing_is_named_and_never_made(place: Place) -> None:
     place.listed("redis-agent-a given", "redis-operator made")
     done = place.run()
     assert done.returncode == 1
-    assert done.stderr.startswith(f"{place.root}/given/redis-agent-a: there is no such secret")
+    assert done.stderr.startswith(f"{place.root}/given/redis-agent-a: the secret file is missing")
     assert not place.file("given/redis-agent-a").exists()
 
 

@@ -1,5 +1,4 @@
 # What the machines with rooms have in common: Synapse on SQLite, and a bridge on a slow machine.
-{ ... }:
 {
   imports = [ ./slow-bridge.nix ];
 

@@ -10,6 +10,8 @@ let
   postgresql = config.services.postgresql;
   synapse = config.services.matrix-synapse;
 
+  url = (import ../../modules/bridge/derived.nix { inherit lib config; }).synapseUrl;
+
   cluster = "/var/lib/postgresql/main";
 
   database = name: ''
@@ -156,7 +158,7 @@ in
       environment.systemPackages = [
         (pkgs.writeShellScriptBin "matrix-synapse-register_new_matrix_user" ''
           exec /opt/synapse/bin/python -I -m synapse._scripts.register_new_matrix_user \
-            "$@" -c /etc/matrix-synapse/homeserver.json http://127.0.0.1:8008
+            "$@" -c /etc/matrix-synapse/homeserver.json '${url}'
         '')
       ];
 

@@ -1,5 +1,4 @@
 # A bridge on a slow machine, whose people say much at once.
-{ ... }:
 {
   services.a2a-bridge.settings = {
     # An emulated machine pauses for seconds; a killed database's jobs go on after as long.

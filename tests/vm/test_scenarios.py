@@ -21,6 +21,7 @@ SIDE_BY_SIDE = 2
 # Longest first, so that none is left alone at the end.
 IN_MACHINES = (
     *("chain_clock", "power", "first_boot", "network", "operator", "denials", "full_disk"),
+    "limits",
 )
 NAMES = [*IN_MACHINES, *(name for name in scenario.names() if name not in IN_MACHINES)]
 

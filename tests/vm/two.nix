@@ -1,6 +1,5 @@
 # What two machines have in common: the bridge's settings, and their secrets as files. On one of
 # them the bridge is with its rooms, on the other with its agents.
-{ ... }:
 {
   imports = [ ./slow-bridge.nix ];
 
@@ -34,7 +33,7 @@
       "a2a-bridge-registration.service"
       "a2a-bridge.service"
     ];
-    before = requiredBy;
+    before = requiredBy ++ [ "corral-rotate.service" ];
     serviceConfig = {
       Type = "oneshot";
       RemainAfterExit = true;

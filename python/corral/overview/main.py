@@ -171,7 +171,7 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
     import asyncio
 
     from corral import programs
-    from corral.overview import units
+    from corral.overview import host, units
     from corral.overview.lines import Line, lines_of
 
     here, variables, of_modules = _here(chosen)
@@ -189,8 +189,9 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
             for line in lines_of(one.name, said)
         ]
 
-    of_units = units.examine(variables, within_s) if of_modules and command == "doctor" else []
-    return of_units + asyncio.run(ask_all())
+    checks = (units.examine, host.examine) if of_modules and command == "doctor" else ()
+    of_host = [line for check in checks for line in check(variables, within_s)]
+    return of_host + asyncio.run(ask_all())
 
 
 def _show(output: Output, lines: Sequence[Any], *, every: bool) -> int:

@@ -9,7 +9,7 @@ from typing import Final
 
 from corral.overview.lines import Line
 
-OURS: Final = ("cowboy-*", "redis-cowboy.*", "tamq-*", "a2a-bridge*", "a2a-gateway*")
+OURS: Final = ("corral-*", "cowboy-*", "redis-cowboy.*", "tamq-*", "a2a-bridge*", "a2a-gateway*")
 LIST: Final = ("systemctl", "list-units", "--state=failed,auto-restart", "--plain", "--no-legend")
 MEANINGS: Final = {
     "cowboy-rotate.service": "a secret is malformed or missing: the former ones still hold, "

@@ -21,14 +21,14 @@ in
   };
   "sets" = {
     is =
-      [ (lib.filterAttrs (n: v: v > 1) { a = 1; b = 2; })
+      [ (lib.filterAttrs (_n: v: v > 1) { a = 1; b = 2; })
       (lib.mapAttrs' (n: v: lib.nameValuePair "x${n}" v) { a = 1; })
-      (lib.mapAttrsToList (n: v: n) { b = 1; a = 2; }) (lib.genAttrs [ "a" ] (n: n))
+      (lib.mapAttrsToList (n: _v: n) { b = 1; a = 2; }) (lib.genAttrs [ "a" ] (n: n))
       (lib.recursiveUpdate { a.b = 1; a.c = 2; } { a.b = 3; })
       (lib.concatMapAttrs (n: v: { ${n + n} = v; }) { a = 1; })
-      (lib.foldlAttrs (acc: n: v: acc + v) 0 { a = 1; b = 2; })
+      (lib.foldlAttrs (acc: _n: v: acc + v) 0 { a = 1; b = 2; })
       (lib.attrsToList { a = 1; }) (lib.collect builtins.isInt { a.b = 1; c = 2; })
-      (lib.mapAttrsRecursive (p: v: lib.concatStringsSep "." p) { a.b = 1; }) ];
+      (lib.mapAttrsRecursive (p: _v: lib.concatStringsSep "." p) { a.b = 1; }) ];
     wants = [
       {
         b = 2;

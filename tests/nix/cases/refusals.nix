@@ -126,6 +126,7 @@ in
   "an argument that a package lacks" = {
     why = "called without required argument \\\"absent\\\"";
     is =
+      # deadnix: skip
       lib.callPackageWith { } ({ absent }: { }) { };
   };
 }

@@ -53,7 +53,7 @@ in
   "a module may be a condition" = {
     is =
       (eval [ { options.x = mkOption { type = types.int; default = 0; }; }
-      ({ ... }: mkIf true { x = 1; }) ]).x;
+      (_: mkIf true { x = 1; }) ]).x;
     wants = 1;
   };
   "a list keeps no element under a false condition" = {

@@ -19,6 +19,7 @@ _SBIN = frozenset(
 _PROGRAMS = {
     "acl": "getfacl setfacl",
     "bash": "bash sh",
+    "caddy": "caddy",
     "coreutils": (
         "[ arch b2sum base32 base64 basename basenc cat chgrp chmod chown cksum comm cp csplit cut"
         " date dd df dir dircolors dirname du echo env expand expr factor false fmt fold groups"
@@ -47,6 +48,7 @@ _PROGRAMS = {
     "redis": "redis-cli redis-server",
     "shadow": "nologin useradd usermod",
     "systemd": "busctl journalctl systemctl systemd-analyze systemd-notify systemd-run",
+    "tinyproxy": "tinyproxy",
     "tmux": "tmux",
     "util-linux": (
         "findmnt flock getopt ionice ipcs logger lsblk lscpu lsns mcookie mount mountpoint namei"
@@ -72,7 +74,7 @@ _ELSEWHERE = {
     ("matrix-synapse", "bin/synapse_homeserver"): "/opt/synapse/bin/synapse_homeserver",
     **{
         ("postgresql", f"bin/{name}"): f"/usr/local/lib/postgresql/bin/{name}"
-        for name in ("initdb", "postgres", "psql")
+        for name in ("initdb", "pg_dump", "pg_isready", "pg_restore", "postgres", "psql")
     },
     ("systemd", PROXY): f"/usr/{PROXY}",
     ("tzdata", "share/zoneinfo"): "/usr/share/zoneinfo",

@@ -1,7 +1,6 @@
 # A bridge with all that it needs on one machine: Synapse on SQLite, PostgreSQL for the ledger, and
 # an agent that answers with what it is told, and notes each call. Both tokens are made here; the
 # agent's is given as a file.
-{ ... }:
 {
   imports = [ ../rooms.nix ];
 
@@ -24,6 +23,7 @@
       "echo-agent.service"
     ];
     before = [
+      "corral-rotate.service"
       "a2a-bridge.service"
       "echo-agent.service"
     ];

@@ -26,6 +26,10 @@ in
           address = "169.254.77.1";
           port = 443;
         }
+        {
+          address = "10.9.1.2";
+          port = 80;
+        }
       ];
     };
     metrics.directory = "/var/lib/metrics";
@@ -84,7 +88,10 @@ in
   ];
 
   # What the scenario itself runs.
-  environment.systemPackages = [ pkgs.python3 ];
+  environment.systemPackages = [
+    pkgs.nftables
+    pkgs.python3
+  ];
   networking.hostName = "machine";
   system.stateVersion = "26.05";
 }

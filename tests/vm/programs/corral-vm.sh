@@ -5,6 +5,8 @@
 #   kill [--all] UNIT…   waits until they run, then SIGKILLs the main process, or every process,
 #                        notes when, and waits until the main process is gone
 #   note                 notes that all services are about to lose their power
+#   send AGENT TEXT      adds an entry to the agent's a2a inbox and prints its id
+#   reply AGENT ID       prints the outbox entry for that id as JSON, or fails if there is none
 set -euo pipefail
 
 python=${CORRAL_VM_PYTHON:-/opt/corral/bin/python}
@@ -40,6 +42,15 @@ main_process() { # UNIT
 }
 
 case ${1-} in
+    send | reply)
+        # shellcheck source=/dev/null
+        . /run/cowboy/operator-redis.env
+        redis=(ip netns exec "$COWBOY_REDIS_NETNS" redis-cli -u "$REDIS_URL")
+        [ "$1" = reply ] || exec "${redis[@]}" XADD "$2:a2a:inbox" '*' channel test content "$3"
+        "${redis[@]}" --json XRANGE "$2:a2a:outbox" - + | jq -e --arg id "$3" \
+            '.[][1] | [range(0; length; 2) as $i | {(.[$i]): .[$i + 1]}] | add
+            | select(.in_reply_to == $id)'
+        ;;
     kill)
         shift
         whom=main

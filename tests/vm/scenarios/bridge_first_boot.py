@@ -79,7 +79,7 @@ with subtest("root's commands are those of the service, and say what is"):
 
 with subtest("other users are told why not"):
     for command in ("doctor", "jobs list"):
-        refused(as_user("alice", f"a2a-bridge {command}"), "only root can ask with the secrets")
+        refused(as_user("alice", f"a2a-bridge {command}"), "only root can use the secrets")
     refused("a2a-bridge run", "systemctl start a2a-bridge")
 
 with subtest("both units are exposed to little"):

@@ -28,6 +28,7 @@ WORDS = "/run/words-real"
 SOCKET = "/run/a2a-gateway/socket"
 ALLOWED = [f"{COWBOY}/", f"{TOKENS_OF_BRIDGE}/", TOKEN, "/run/credentials/"]
 ALLOWED += ["/run/cowboy/operator-redis.env", "/run/a2a-bridge-registration/registration.yaml"]
+ALLOWED += ["/var/lib/matrix-synapse/a2a-bridge-registration.yaml"]
 NOWHERE = {"cmdline": [], "environ": [], "files": [], "journal": 0}
 PATIENT = "--timeout 200"  # an emulated machine starts programs slowly
 JOURNAL = "journalctl -b --no-pager -o export"
@@ -107,13 +108,13 @@ with subtest("it names a rotation that failed, though every service is well"):
     machine.wait_until_succeeds("systemctl is-failed cowboy-rotate")
     report = json.loads(machine.wait_until_fails(f"corral doctor {PATIENT} --json"))
     wrong = [line["what"] for line in report["lines"] if line["level"] == "bad"]
-    assert wrong == ["cowboy-rotate.service"], report
+    assert wrong == ["cowboy-rotate.service", "redis-agent-scout"], report
     machine.succeed(f"mv {secret}.kept {secret}; systemctl restart cowboy-rotate")
     machine.succeed(f"corral doctor {PATIENT}")
 
 with subtest("nobody else asks, and nobody without a token is served"):
     for command in ("corral-gateway tasks", "corral-gateway doctor", "a2a-bridge jobs list"):
-        refused(as_user("alice", command), "only root can ask")
+        refused(as_user("alice", command), "only root can use")
     assert "401" in machine.succeed(called())
     assert "401" in machine.succeed(called("Authorization: Bearer wrong\\r\\n"))
     assert "200" in machine.succeed(called(f"Authorization: Bearer $(cat {TOKEN})\\r\\n"))

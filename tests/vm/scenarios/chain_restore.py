@@ -69,7 +69,7 @@ with subtest("a backup, while one mention is worked on, and one waits behind it"
     assert made["one_moment"], made
     assert machine.succeed(f"find {KEPT} -perm /077") == ""
     refused(f"corral backup {KEPT}", "is not empty")
-    refused(f"corral restore {KEPT}", "cowboy-scout a2a-gateway a2a-bridge: still there")
+    refused(f"corral restore {KEPT}", "cowboy-scout a2a-gateway a2a-bridge: still running")
 
 with subtest("what waited is answered, and one that is said after the backup"):
     machine.succeed(f"pkill -CONT {RUN}; corral-vm mention --work 0.1")
@@ -99,7 +99,7 @@ with subtest("everything is put back, and started as the program says"):
     machine.succeed("systemctl start postgresql; systemctl restart postgresql-setup", timeout=300)
     said(f"corral restore {KEPT}")
     # As whoever was interrupted in the middle does it again.
-    refused(f"corral restore {KEPT}", "there is something already")
+    refused(f"corral restore {KEPT}", "state already exists")
     following = said(f"corral restore --replace {KEPT}")["next"]
     machine.succeed(f"cmp {KEPT}/{secret} /var/lib/cowboy/{secret}")
     for command in following[:-1]:

@@ -35,6 +35,24 @@ with subtest("a run has what is the agent's, and reaches what it may"):
     assert "key=planted-in-a-variable file=planted-in-a-file user=scout" in said, said
     assert "services=0 allowed=yes other=no" in said, said
 
+with subtest("the host forwards for the namespace, and not between two other networks"):
+    machine.succeed("echo 1 >/proc/sys/net/ipv4/ip_forward")  # as networking.nat does on NixOS
+    for n in (1, 2):
+        machine.succeed(
+            f"ip netns add n{n}; ip link add n{n} up type veth peer name uplink netns n{n}",
+            f"ip address add 10.9.{n}.1/24 dev n{n}",
+            f"ip -n n{n} address add 10.9.{n}.2/24 dev uplink; ip -n n{n} link set uplink up",
+            f"ip -n n{n} route add default via 10.9.{n}.1",
+        )
+    machine.succeed("systemd-run -p NetworkNamespacePath=/run/netns/n1 nc -lkn 80")
+    connect = "timeout 3 bash -c '</dev/tcp/10.9.1.2/80'"
+    machine.wait_until_succeeds(f"ip netns exec {NS} {connect}", timeout=60)
+    assert machine.execute(f"ip netns exec n2 {connect}")[0] == 124
+    machine.succeed("nft delete table ip cowboy")
+    machine.wait_until_succeeds(f"ip netns exec n2 {connect}", timeout=60)
+    link = machine.succeed(f"cat /sys/class/net/{NS}/ifindex")
+    machine.succeed("systemctl reload cowboy-ns; nft list table ip cowboy")
+    assert machine.succeed(f"cat /sys/class/net/{NS}/ifindex") == link
 
 with subtest("the Nix daemon, which would fetch anything for it, is out of its reach"):
     machine.succeed(

@@ -73,8 +73,8 @@ def join(folder: Path) -> tuple[list[str], dict[str, str]]:
         "ACL_OWNER": owner,
         "OPERATOR_FILE": str(folder / "operator.env"),
         "OPERATOR_OWNER": owner,
-        "REDIS_URL": "redis://127.0.0.1:6379",
-        "REDIS_NETNS": "cowboy-ns",
+        "OPERATOR_TEMPLATE": os.devnull,
+        "BASH_ENV": str(ROOT / "modules" / "common" / "read-secret.sh"),
     }
     subprocess.run(["bash", str(SCRIPT)], env=environment, check=True, timeout=60)
     secrets = {name: (folder / name).read_text().rstrip("\n") for name in credentials}

@@ -9,7 +9,6 @@ let
     showOption
     types
     ;
-  inherit (lib.options) showDefs;
   inherit (types) defaultFunctor mkOptionType;
   inherit (lib.modules) evalModules pushDownProperties;
 
@@ -19,7 +18,7 @@ let
   elements = name: make: extra: elem: {
     functor = defaultFunctor name // {
       payload = extra // { inherit elem; };
-      type = payload: make payload;
+      type = make;
       binOp =
         a: b:
         let

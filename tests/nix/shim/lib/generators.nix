@@ -74,6 +74,7 @@ lib: rec {
     {
       multiline ? true,
       indent ? "",
+      # deadnix: skip
       allowPrettyValues ? false,
     }@options:
     value:

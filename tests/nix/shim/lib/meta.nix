@@ -3,9 +3,9 @@ lib: rec {
     package:
     getExe' package (
       package.meta.mainProgram or (
-        lib.warn (
+        lib.warn
           "getExe: Package ${lib.getName package} does not have the meta.mainProgram attribute."
-        ) (lib.getName package)
+          (lib.getName package)
       )
     );
   getExe' =

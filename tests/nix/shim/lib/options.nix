@@ -87,9 +87,8 @@ rec {
   showDefs = lib.concatMapStrings (
     def:
     "\n- In `${def.file}'"
-    + lib.optionalString (
-      (builtins.tryEval (builtins.deepSeq def.value true)).success
-    ) ": ${brief (lib.generators.toPretty { } def.value)}"
+    + lib.optionalString (builtins.tryEval (builtins.deepSeq def.value true)).success
+      ": ${brief (lib.generators.toPretty { } def.value)}"
   );
   getValues = map (def: def.value);
   getFiles = map (def: def.file);
@@ -131,7 +130,7 @@ rec {
   # Every option with what a reference page needs, submodules under `<name>` and `*`.
   optionAttrSetToDocList = optionAttrSetToDocList' [ ];
   optionAttrSetToDocList' =
-    prefix: options:
+    _prefix: options:
     lib.concatMap (
       option:
       let

@@ -1,4 +1,4 @@
-lib: rec {
+_lib: rec {
   inherit (builtins)
     add
     bitAnd

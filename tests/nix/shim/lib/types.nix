@@ -3,7 +3,6 @@
 lib:
 let
   inherit (lib)
-    concatMap
     getValues
     mergeEqualOption
     mergeOneOption
@@ -248,9 +247,8 @@ let
           let
             bounds = "${toString lowest} and ${toString highest}";
           in
-          assert lib.assertMsg (lowest <= highest) (
-            "ints.between: lowest must be smaller than highest"
-          );
+          assert lib.assertMsg (lowest <= highest)
+            "ints.between: lowest must be smaller than highest";
           named "intBetween" "integer between ${bounds} (both inclusive)" (
             x: x >= lowest && x <= highest
           );

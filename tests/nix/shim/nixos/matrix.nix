@@ -12,6 +12,7 @@ in
 {
   options.services.matrix-synapse = {
     enable = lib.mkEnableOption "matrix.org synapse, the reference homeserver";
+    dataDir = option types.str "/var/lib/matrix-synapse";
     settings = option (types.submodule {
       freeformType = (pkgs.formats.yaml { }).type;
       options = {
@@ -33,8 +34,15 @@ in
     }) { };
   };
 
+  config.services.postgresql = {
+    package = lib.mkDefault pkgs.postgresql;
+    dataDir = lib.mkDefault "/var/lib/postgresql";
+  };
+
   options.services.postgresql = {
     enable = lib.mkEnableOption "PostgreSQL Server";
+    package = mkOption { type = types.package; };
+    dataDir = mkOption { type = types.path; };
     enableTCPIP = option types.bool false;
     authentication = option types.lines "";
     settings = option (types.submodule {

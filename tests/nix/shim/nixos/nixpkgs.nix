@@ -1,7 +1,10 @@
-{ config, lib, ... }:
+{ config, lib, ... }@args:
 let
   inherit (lib) mkOption types;
   cfg = config.nixpkgs;
+  # As in the nodes of runNixOSTest.
+  readOnly = types.unique { message = "nixpkgs.overlays is set to read-only"; };
+  listOf = type: (if args ? readOnlyPkgs then readOnly else lib.id) (types.listOf type);
 in
 {
   options.nixpkgs = {
@@ -18,7 +21,7 @@ in
       default = { };
     };
     overlays = mkOption {
-      type = types.listOf (
+      type = listOf (
         types.mkOptionType {
           name = "nixpkgs-overlay";
           description = "nixpkgs overlay";
@@ -37,5 +40,5 @@ in
       };
     };
   };
-  config._module.args.pkgs = cfg.pkgs;
+  config._module.args.pkgs = builtins.seq cfg.overlays cfg.pkgs;
 }

@@ -75,7 +75,7 @@ let
           supervised = "systemd";
           loglevel = config.logLevel;
           syslog-enabled = config.syslog;
-          save = if config.save == [ ] then "\"\"" else map (pair: toString pair) config.save;
+          save = if config.save == [ ] then "\"\"" else map toString config.save;
           dbfilename = "dump.rdb";
           dir = "/var/lib/${full name}";
           appendfsync = config.appendFsync;
@@ -203,7 +203,7 @@ in
     ) (builtins.attrValues servers);
     environment.systemPackages = [ cfg.package ];
     users.users = each (
-      name: server: {
+      name: _server: {
         description = "System user for the redis-server instance ${name}";
         isSystemUser = true;
         group = full name;

@@ -107,6 +107,11 @@ in
 
     time.timeZone = option (types.nullOr (types.strMatching "[^ ]*")) null;
     i18n.defaultLocale = option types.str "en_US.UTF-8";
+    services.ollama = {
+      enable = flag false;
+      port = option types.port 11434;
+      loadModels = option (types.listOf types.str) [ ];
+    };
     services.openssh.enable = flag false;
   };
 

@@ -13,8 +13,6 @@ let
           name = lib.mkOption { type = lib.types.str; };
           nodes = lib.mkOption { type = lib.types.lazyAttrsOf lib.types.deferredModule; };
           testScript = lib.mkOption { type = lib.types.either lib.types.str lib.types.raw; };
-          skipLint = lib.mkEnableOption "no lint";
-          skipTypeCheck = lib.mkEnableOption "no type check";
         };
       }
     ];
@@ -23,10 +21,14 @@ let
   machine =
     name: module:
     import ./eval-config.nix { inherit lib; } {
+      specialArgs.readOnlyPkgs = true;
       modules = [
         module
         {
-          nixpkgs = { inherit pkgs; };
+          nixpkgs = {
+            inherit pkgs;
+            inherit (pkgs) overlays;
+          };
           networking.hostName = lib.mkDefault name;
         }
       ];

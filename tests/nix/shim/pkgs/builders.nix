@@ -86,7 +86,9 @@ rec {
       checkPhase ? "",
       meta ? { },
       passthru ? { },
+      # deadnix: skip
       preferLocalBuild ? true,
+      # deadnix: skip
       allowSubstitutes ? false,
     }:
     derive name {

@@ -63,6 +63,7 @@ in
   keyValue =
     {
       listsAsDuplicateKeys ? false,
+      # deadnix: skip
       mkKeyValue ? lib.generators.mkKeyValueDefault { } "=",
     }@args:
     {

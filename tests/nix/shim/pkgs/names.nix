@@ -5,11 +5,15 @@ let
 in
 {
   acl = package "2.3";
+  autoPatchelfHook = package "1";
   bash = program "5.3" "bash" // {
     shellPath = "/bin/bash";
   };
+  caddy = program "2.10" "caddy";
+  claude-agent-acp = program "0.49" "claude-agent-acp";
   coreutils = package "9.8";
   curl = program "8.17" "curl";
+  deadnix = program "1.3" "deadnix";
   diffutils = package "3.12";
   findutils = package "4.10";
   gawk = program "5.3" "awk";
@@ -21,6 +25,8 @@ in
   iptables = program "1.8" "iptables";
   iputils = package "20250605";
   jq = program "1.8" "jq";
+  libgcc = package "15.2";
+  matrix-synapse-unwrapped = package "1.163";
   matrix-synapse = program "1.163" "synapse_homeserver";
   netcat = program "4.2" "nc";
   nftables = program "1.1" "nft";
@@ -37,6 +43,7 @@ in
   nixfmt = program "1.1" "nixfmt";
   nixfmt-tree = program "2.3" "treefmt";
   systemd = package "258";
+  tinyproxy = program "1.11" "tinyproxy";
   tmux = program "3.5" "tmux";
   tzdata = package "2025b";
   util-linux = package "2.41";

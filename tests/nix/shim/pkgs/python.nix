@@ -29,9 +29,12 @@ let
     "hypothesis"
     "markdown-it-py"
     "mautrix"
+    "mcp"
     "mkdocs-material"
     "mypy"
     "prometheus-client"
+    "psycopg2"
+    "pycryptodome"
     "pydantic"
     "pydantic-settings"
     "pyte"
@@ -46,6 +49,7 @@ let
   // {
     inherit python;
     callPackage = lib.callPackageWith (pkgs // packages);
+    fetchPypi = args: builders.package args.pname { inherit (args) version; };
     toPythonModule = lib.id;
     buildPythonPackage = built;
     buildPythonApplication = built;

@@ -1,7 +1,6 @@
 # One of two machines: Synapse, PostgreSQL, the bridge. The agent and a second process of the bridge
 # are on the other, as in examples/two-hosts. The network is that of the NixOS test driver: agents
 # is 192.168.1.1, rooms is 192.168.1.2.
-{ ... }:
 {
   imports = [
     ../../rooms.nix

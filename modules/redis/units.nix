@@ -1,8 +1,8 @@
-# The server: nixpkgs' own module, in the namespace, durable, and with an ACL for everybody.
+# The local Redis: nixpkgs' module, in the namespace, with durable writes and an ACL.
 { config, lib, ... }:
 let
   cfg = config.services.cowboy;
-  derived = import ./cowboy/derived.nix { inherit lib cfg; };
+  derived = import ../cowboy/derived.nix { inherit lib cfg; };
   settings = derived.topology.redis.settings;
 
   # Options of nixpkgs' module; the other settings are written as they are.
@@ -13,7 +13,7 @@ let
   ];
 in
 {
-  config = lib.mkIf cfg.enable {
+  config = lib.mkIf (cfg.enable && derived.localRedis) {
     services.redis.servers.cowboy = {
       enable = true;
       bind = lib.mkDefault "127.0.0.1";

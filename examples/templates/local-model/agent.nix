@@ -1,0 +1,30 @@
+# A chat agent on a local model. It can reach Ollama and nothing else.
+{ config, ... }:
+let
+  model = "llama3.2:3b";
+  inherit (config.services.ollama) port;
+in
+{
+  services.ollama = {
+    enable = true;
+    loadModels = [ model ];
+  };
+
+  services.cowboy = {
+    hostServices.ollama = { inherit port; };
+
+    agents.chat = {
+      runner = {
+        kind = "exec";
+        command = [
+          "corral-chat"
+          "--url=http://127.0.0.1:${toString port}/v1"
+          "--model=${model}"
+        ];
+      };
+      path = [ config.services.cowboy.package ];
+      hostServices = [ "ollama" ];
+      resources.memoryMax = "512M";
+    };
+  };
+}

@@ -1,0 +1,20 @@
+# shellcheck shell=bash
+# Writes a backup into DIRECTORY, verifies it, and deletes all but the newest KEEP backups.
+# A failed or killed run deletes no backup. Folders with other names are left alone.
+set -euo pipefail
+shopt -s nullglob
+
+cd "$DIRECTORY"
+rm -rf .partial .expired
+corral backup .partial
+corral restore --check .partial
+
+# Listed before the rename, so that the new backup stays even if the clock was set back.
+older=([0-9][0-9][0-9][0-9]-??-??T??-??-??.???Z)
+mv -T .partial "$(date -u +%Y-%m-%dT%H-%M-%S.%3NZ)"
+sync .
+
+for ((index = 0; index <= ${#older[@]} - KEEP; index++)); do
+  mv -T "${older[index]}" .expired
+  rm -rf .expired
+done

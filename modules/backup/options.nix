@@ -1,0 +1,70 @@
+# Options of the backup timer, and the list of directories that hold state.
+{ config, lib, ... }:
+let
+  inherit (lib) mkOption optional types;
+  inherit (config) services;
+  inherit (services) cowboy;
+  optionTypes = import ../common/option-types.nix { inherit lib; };
+  bridge = import ../bridge/derived.nix { inherit lib config; };
+  gateway = import ../gateway/derived.nix { inherit lib config; };
+
+  ofCowboy = [
+    "/var/lib/cowboy"
+    "/var/lib/cowboy-agents"
+  ]
+  ++ optional (!lib.hasPrefix "/var/lib/cowboy/" cowboy.secrets.directory) cowboy.secrets.directory
+  ++ optional (cowboy.redis.external.url == null) "/var/lib/redis-cowboy";
+
+  ofBridge = [
+    bridge.state
+  ]
+  ++ optional services.a2a-bridge.database.createLocally services.postgresql.dataDir
+  ++ optional services.matrix-synapse.enable services.matrix-synapse.dataDir;
+in
+{
+  options.services.corral = {
+    backup = {
+      enable = lib.mkEnableOption "a timer that runs `corral backup`";
+      directory = mkOption {
+        type = optionTypes.secretPath;
+        default = "/var/backup/corral";
+        example = "/srv/backup/corral";
+        description = ''
+          Directory with one folder per backup, named by its UTC time. Backups contain messages and
+          secrets, so only root can read it.
+        '';
+      };
+      startAt = mkOption {
+        type = types.str;
+        default = "daily";
+        example = "*-*-* 03:30";
+        description = "Schedule, as a systemd calendar event. A missed backup runs after boot.";
+      };
+      keep = mkOption {
+        type = types.ints.positive;
+        default = 7;
+        example = 30;
+        description = "Number of backups to keep. Older ones are deleted after a verified backup.";
+      };
+    };
+
+    persistentDirectories = mkOption {
+      type = types.listOf types.str;
+      readOnly = true;
+      # /var/lib/nixos records the uids that own the other directories.
+      default = [
+        "/var/lib/nixos"
+      ]
+      ++ lib.optionals cowboy.enable ofCowboy
+      ++ lib.optionals services.a2a-bridge.enable ofBridge
+      ++ lib.optionals services.a2a-gateway.enable [
+        gateway.state
+        gateway.tokens
+      ]
+      ++ optional (services.tamq.users != { }) "/var/lib/tamq"
+      ++ optional services.corral.backup.enable services.corral.backup.directory;
+      defaultText = lib.literalMD "the state directories of the enabled services";
+      description = "Directories that must survive a reboot, for hosts with an ephemeral root.";
+    };
+  };
+}

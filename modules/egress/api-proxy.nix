@@ -1,0 +1,137 @@
+# API keys that the agent never holds: one Caddy per agent and API adds the key to each request.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  cfg = config.services.cowboy;
+  derived = import ./derived.nix { inherit lib cfg; };
+  inherit (import ../common/option-types.nix { inherit lib; }) urlParts;
+
+  forward =
+    { api, unit, ... }:
+    let
+      url = urlParts api.url;
+      scheme = lib.optionalString (lib.toLower api.header == "authorization") "Bearer ";
+    in
+    {
+      match = lib.singleton {
+        path = [ "${url.path}/*" ] ++ lib.optional (url.path != "") url.path;
+        # Not TRACE, which echoes the request and the key in it.
+        method = lib.splitString " " "GET HEAD POST PUT PATCH DELETE";
+      };
+      handle = lib.singleton {
+        handler = "reverse_proxy";
+        upstreams = [ { dial = "${url.host}:${url.port}"; } ];
+        flush_interval = "10ms";
+        headers.request.set = {
+          Host = [ url.authority ];
+          ${api.header} = [ "${scheme}@KEY@" ];
+        };
+        transport = {
+          protocol = "http";
+          tls = lib.optionalAttrs (api.caFile != null) {
+            root_ca_pem_files = [ "/run/credentials/${unit}.service/ca" ];
+          };
+        };
+      };
+    };
+
+  refuse.handle = lib.singleton {
+    handler = "static_response";
+    status_code = 403;
+    body = "The API proxy does not forward this method or path.\n";
+  };
+
+  settings = proxy: {
+    admin = {
+      disabled = true;
+      config.persist = false;
+    };
+    logging.logs.default = {
+      level = "ERROR";
+      # This logger prints outgoing headers, which include the key.
+      exclude = [ "http.handlers.reverse_proxy" ];
+      encoder = {
+        format = "filter";
+        wrap.format = "json";
+        fields.request.filter = "delete";
+      };
+    };
+    apps.http = {
+      grace_period = "20s";
+      servers.api = {
+        listen = [ "unix/${proxy.target}" ];
+        automatic_https.disable = true;
+        routes = [
+          (forward proxy)
+          refuse
+        ];
+      };
+    };
+  };
+
+  # codex-acp has no variable for the base URL alone.
+  codexConfig =
+    api:
+    builtins.toJSON {
+      model_provider = "proxy";
+      model_providers.proxy = {
+        name = "proxy";
+        base_url = api.baseUrl;
+        env_key = api.keyVariable;
+      };
+    };
+
+  units =
+    { api, unit, ... }@proxy:
+    {
+      "cowboy-runner-${proxy.agent}".environment = {
+        # Nix omits an attribute whose name is null.
+        ${api.baseUrlVariable} = api.baseUrl;
+        ${api.keyVariable} = "corral-dummy-key";
+      }
+      // lib.optionalAttrs (api.name == "openai") { CODEX_CONFIG = codexConfig api; };
+      ${unit} = {
+        description = "API proxy ${api.name} of agent ${proxy.agent}";
+        wantedBy = [ "multi-user.target" ];
+        after = [ "network.target" ];
+        startLimitIntervalSec = 0;
+        path = [ cfg.apiProxy.package ];
+        environment = {
+          HOME = "/tmp";
+          KEY_FILE = api.keyFile;
+          SETTINGS = "${pkgs.writeText "${unit}.json" (builtins.toJSON (settings proxy))}";
+        };
+        script = builtins.readFile ../common/read-secret.sh + builtins.readFile ./api-proxy.sh;
+        serviceConfig = import ./hardening.nix // {
+          Type = "notify";
+          # The socket's default mode differs between Caddy versions.
+          ExecStartPost = "${pkgs.coreutils}/bin/chmod 0660 ${proxy.target}";
+          Group = "corral-api";
+          LoadCredential = [
+            "key:${api.keyFile}"
+          ]
+          ++ lib.optional (api.caFile != null) "ca:${api.caFile}";
+          RuntimeDirectory = unit;
+          RuntimeDirectoryMode = "0750";
+          Restart = "always";
+          RestartSec = "1s";
+        };
+      };
+    };
+
+  # assertions.nix reports a missing URL.
+  proxies = lib.filter (proxy: proxy.api.url != null) derived.apis;
+in
+{
+  config = lib.mkIf (cfg.enable && proxies != [ ]) {
+    users.groups.corral-api = { };
+    systemd.services = lib.mkMerge (map units proxies);
+    services.corral.watchedSecrets = lib.listToAttrs (
+      map (proxy: lib.nameValuePair proxy.unit [ proxy.api.keyFile ]) proxies
+    );
+  };
+}

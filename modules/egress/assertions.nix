@@ -1,0 +1,47 @@
+# Assertions on agents' network access. Each message starts with the option to change.
+{ config, lib, ... }:
+let
+  cfg = config.services.cowboy;
+  cowboy = import ../cowboy/derived.nix { inherit lib cfg; };
+  derived = import ./derived.nix { inherit lib cfg; };
+
+  ports = cowboy.corral.checks.repeated "port" (
+    lib.optional cowboy.localRedis {
+      option = "services.cowboy.redis.port";
+      value = cfg.redis.port;
+    }
+    ++ map (relay: {
+      option = "${relay.option}.port";
+      value = relay.port;
+    }) derived.relays
+  );
+
+  unknownServices = lib.concatMap (
+    agent:
+    map (
+      name:
+      "services.cowboy.agents.${agent.name}.hostServices: unknown service ${name}; "
+      + "set services.cowboy.hostServices.${name}.port"
+    ) (lib.filter (name: !cfg.hostServices ? ${name}) agent.hostServices)
+  ) (lib.attrValues cowboy.agents);
+
+  givenToRuns = lib.concatMap (agent: agent.environmentFiles ++ lib.attrValues agent.credentials) (
+    lib.attrValues cowboy.agents
+  );
+  apis = lib.concatMap (
+    { api, option, ... }:
+    lib.optional (api.url == null) "${option}.url: is required; ${api.name} is not a known provider"
+    ++ lib.optional (lib.elem api.keyFile givenToRuns) (
+      "${option}.keyFile: runs could read this key; "
+      + "remove the file from the agents' credentials and environmentFiles"
+    )
+  ) derived.apis;
+in
+{
+  config.assertions = lib.mkIf cfg.enable (
+    map (message: {
+      assertion = false;
+      inherit message;
+    }) (ports ++ unknownServices ++ apis)
+  );
+}

@@ -1,0 +1,11 @@
+# Sandbox of the proxies and relays. See docs/explanation/hardening.md.
+import ../common/strict.nix
+// {
+  DynamicUser = true;
+  ProcSubset = "pid";
+  RestrictAddressFamilies = [
+    "AF_INET"
+    "AF_INET6"
+    "AF_UNIX"
+  ];
+}

@@ -1,0 +1,20 @@
+# Defaults of services.cowboy.agents.<agent>.apis.<name>, by name.
+{
+  anthropic = {
+    url = "https://api.anthropic.com";
+    header = "X-Api-Key";
+    baseUrlVariable = "ANTHROPIC_BASE_URL";
+    keyVariable = "ANTHROPIC_API_KEY";
+  };
+  gemini = {
+    url = "https://generativelanguage.googleapis.com";
+    header = "X-Goog-Api-Key";
+    baseUrlVariable = "GOOGLE_GEMINI_BASE_URL";
+    keyVariable = "GEMINI_API_KEY";
+  };
+  openai = {
+    url = "https://api.openai.com/v1";
+    baseUrlVariable = "OPENAI_BASE_URL";
+    keyVariable = "OPENAI_API_KEY";
+  };
+}

@@ -1,0 +1,36 @@
+"""The backup timer's retention. The `routine` scenario runs it with the real `corral`."""
+
+import os
+import subprocess
+
+import pytest
+
+from tests.nix import nix
+
+OLD = ["2020-01-01T00-00-00.000Z", "2021-01-01T00-00-00.000Z", "2999-01-01T00-00-00.000Z"]
+
+
+def back_up(tmp_path, keep, trouble=""):
+    directory, program = tmp_path / "backups", tmp_path / "corral"
+    for name in [*OLD, "mine", ".partial"]:
+        (directory / name).mkdir(parents=True)
+    program.write_text(f'#!/bin/sh\n{trouble}\n[ "$1" = restore ] || mkdir "$2"\n')
+    program.chmod(0o755)
+    env = {"PATH": f"{tmp_path}:{os.defpath}", "DIRECTORY": directory, "KEEP": str(keep)}
+    done = subprocess.run(["bash", nix.ROOT / "modules/backup/backup.sh"], env=env, check=False)
+    return done.returncode, {path.name for path in directory.glob("[!.]*")}
+
+
+@pytest.mark.parametrize(("keep", "kept"), [(1, []), (3, OLD[1:]), (4, OLD), (5, OLD)])
+def test_the_new_backup_and_the_newest_old_ones_stay(tmp_path, keep, kept):
+    status, names = back_up(tmp_path, keep)
+    assert status == 0
+    assert sorted(names & {*OLD, "mine"}) == [*kept, "mine"]
+    assert len(names) == len(kept) + 2
+
+
+@pytest.mark.parametrize("trouble", ["exit 69", '[ "$1" = backup ] || exit 74', "kill -9 $PPID"])
+def test_a_failed_or_killed_backup_deletes_nothing(tmp_path, trouble):
+    status, names = back_up(tmp_path, 1, trouble)
+    assert status != 0
+    assert names == {*OLD, "mine"}

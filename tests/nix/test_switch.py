@@ -1,0 +1,69 @@
+"""A changed option restarts or reloads only the units that it affects."""
+
+import pytest
+
+from tests.nix import hosts
+
+BASE = """{
+  services.corral.enable = true;
+  services.matrix-synapse = { enable = true; settings.server_name = "m.test"; };
+  services.cowboy.hostServices.model.port = 11434;
+  services.cowboy.agents.b.runner.kind = "echo";
+  services.cowboy.agents.a = {
+    runner = { kind = "exec"; command = [ "cat" ]; };
+    egress.allowedHosts = [ "a.test" ];
+    hostServices = [ "model" ];
+    apis.openai.keyFile = "/run/secrets/key";
+  };
+}"""
+UNITS = """lib.mapAttrs (name: unit: {
+  inherit (config.systemd.units."${name}.service") text;
+  follows = unit.requires ++ unit.bindsTo ++ unit.partOf;
+}) (lib.filterAttrs (name: _: builtins.match "(a2a|corral|cowboy|matrix|redis)-.*" name != null)
+  config.systemd.services)"""
+BRIDGE = "a2a-bridge a2a-bridge-registration"
+# Option -> restarted units, reloaded units.
+CHANGES = {
+    "a2a-bridge.settings.sender_rate_per_min = 5": (BRIDGE, ""),
+    'a2a-bridge.agents.a.display_name = "A"': (BRIDGE, ""),
+    "a2a-gateway.settings.open_tasks_max = 5": ("a2a-gateway", ""),
+    "cowboy.agents.a.sources.a2a.retention_h = 48": ("cowboy-a", ""),
+    "cowboy.agents.a.limits.turns_concurrent_max = 2": ("cowboy-a", ""),
+    "cowboy.agents.a.settings.redis_protocol = 2": ("cowboy-a", ""),
+    'cowboy.agents.a.runner.environment.X = "y"': ("cowboy-a cowboy-runner-a", ""),
+    'cowboy.agents.a.resources.memoryMax = "1G"': ("cowboy-runner-a", ""),
+    'cowboy.agents.a.egress.allowedHosts = [ "b.test" ]': ("", "corral-egress-a"),
+    'cowboy.agents.a.apis.openai.url = "https://b.test/v1"': ("corral-api-a_openai", ""),
+    'cowboy.agents.b.hostServices = [ "model" ]': ("", "cowboy-ns"),
+    'cowboy.namespace.egress = [ { address = "203.0.113.7"; port = 443; } ]': ("", "cowboy-ns"),
+    'cowboy.redis.maxmemory = "1gb"': ("redis-cowboy", ""),
+    'cowboy.agents.c.runner.kind = "echo"': (
+        f"{BRIDGE} a2a-gateway cowboy-a cowboy-b cowboy-secrets redis-cowboy",
+        "",
+    ),
+}
+
+
+@pytest.fixture(scope="module")
+def before():
+    return hosts.one(f"[ {BASE} ]", UNITS)
+
+
+def switch(before, after):
+    """Apply NixOS's rule for changed units, then systemd's propagation of restarts."""
+
+    def essential(unit):
+        return [line for line in unit["text"].splitlines() if "X-Reload-Triggers" not in line]
+
+    changed = {name for name in before if before[name] != after[name]}
+    restarted = {name for name in changed if essential(before[name]) != essential(after[name])}
+    for _ in before:
+        units = {f"{name}.service" for name in restarted}
+        restarted |= {name for name, unit in before.items() if units & set(unit["follows"])}
+    return restarted, changed - restarted
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_only_affected_units_restart(before, change):
+    after = hosts.one(f"[ {BASE} {{ services.{change}; }} ]", UNITS)
+    assert switch(before, after) == tuple(set(names.split()) for names in CHANGES[change])
