@@ -203,6 +203,8 @@ async def killed(chain: ChainStack, kill: Kill) -> None:
         await judge_the_trace(talk, kill.stands, told, began)
         for process in filter(None, (kill.down, kill.victim)):
             await chain.start(process)
+        if kill.point == bridge.CONTROL_PREPARED:  # the question is repeated after this timeout
+            await chain.restart_bridge(reconcile_timeout_s=2)
         await talk.over()
         await quiet(talk)
     assert chain.kills().count(kill.point) > before
