@@ -139,3 +139,21 @@ async def test_a_pending_answer_follows_a_room_upgrade(bridge, alice, preset):
     assert (content["body"], content.get("m.relates_to")) == ("the result", None)
     await bridge.settled(await alice.say(new, "go on"))
     assert bridge.received[0].context == bridge.received[1].context
+
+
+async def test_partial_output_is_replaced_by_a_long_answer_with_whole_fences(bridge, alice, direct):
+    await alice.say(direct, "slow 999 code")
+    await alice.sees(direct, ECHO, PLACEHOLDER)
+    task = bridge.agent._tasks[bridge.received[0].task]
+    working = task.view() | {"artifacts": [{"artifactId": "a", "parts": [{"text": "so far"}]}]}
+    task.view = lambda: working
+    partial = (await alice.sees(direct, ECHO, "so far"))["content"]
+    assert (partial["m.relates_to"]["rel_type"], partial["m.mentions"]) == ("m.replace", {})
+    del task.view
+    task.text = "```py\n" + "print(1 < 2)\n" * 3_000 + "```\nThe end."
+    bridge.finish()
+    await alice.sees(direct, ECHO, "The end.")
+    parts = [shown(one) for one in alice.messages(direct, ECHO) if "print" in shown(one)["body"]]
+    assert len(parts) > 1
+    assert all(part["body"].count("```") == 2 for part in parts)
+    assert sum(part["formatted_body"].count("print(1 &lt; 2)") for part in parts) == 3_000

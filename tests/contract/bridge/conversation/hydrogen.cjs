@@ -1,0 +1,82 @@
+// Drive the Hydrogen web client through a direct chat, and print what the page shows as JSON.
+const fs = require("node:fs");
+const http = require("node:http");
+const path = require("node:path");
+const esbuild = require("esbuild");
+const { chromium } = require("playwright-core");
+
+const given = JSON.parse(fs.readFileSync(0, "utf8"));
+const modules = process.env.NODE_PATH;
+const FOLDERS = ["hydrogen-view-sdk/asset-build/assets", "hydrogen-view-sdk/lib-build", "@matrix-org/olm"];
+const TYPES = { "": "text/html", ".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml", ".wasm": "application/wasm" };
+const PAGE = `<!doctype html><meta charset="utf-8"><link rel="stylesheet" href="/theme-element-light.css">
+<body class="hydrogen"><script type="module" src="/app.js"></script>`;
+const APP = `
+import { FeatureSet, Platform, RootViewModel, createNavigation, createRouter } from "hydrogen-view-sdk";
+const platform = new Platform({
+  container: document.body,
+  assetPaths: { serviceWorker: "/sw.js", olm: { wasm: "/olm.wasm", wasmBundle: "/olm.js" } },
+  config: { defaultHomeServer: ${JSON.stringify(given.homeserver)} },
+});
+await platform.init();
+const navigation = createNavigation();
+platform.setNavigation(navigation);
+const urlRouter = createRouter({ navigation, history: platform.history });
+urlRouter.attach();
+const root = new RootViewModel({ platform, navigation, urlRouter, features: new FeatureSet() });
+await root.load();
+platform.createAndMountRootView(root);`;
+
+function serve() {
+  const bundle = esbuild.buildSync({
+    stdin: { contents: APP, resolveDir: modules },
+    bundle: true, write: false, format: "esm", external: ["fs", "path", "crypto"], logLevel: "error",
+  });
+  const made = new Map([["", PAGE], ["index.html", PAGE], ["app.js", bundle.outputFiles[0].text]]);
+  const server = http.createServer((request, response) => {
+    const name = path.basename(request.url.split("?")[0]);
+    const file = FOLDERS.map((folder) => path.join(modules, folder, name)).find(fs.existsSync);
+    const body = made.get(name) ?? (file && fs.readFileSync(file));
+    response.writeHead(body ? 200 : 404, { "Content-Type": TYPES[path.extname(name)] ?? "text/html" });
+    response.end(body);
+  });
+  return new Promise((resolve) => server.listen(0, "127.0.0.1", () => resolve(server)));
+}
+
+async function converse(page) {
+  await page.fill("#username", given.user);
+  await page.fill("#password", given.password);
+  await page.press("#password", "Enter");
+  await page.click(".RoomList li a");
+  const replies = page.locator(".Timeline_message:not(.own)");
+  for (const [message, expected] of given.steps) {
+    await page.fill("textarea", message);
+    await page.press("textarea", "Enter");
+    await replies.filter({ hasText: expected }).first().waitFor();
+  }
+  return {
+    code: await replies.locator("pre").allInnerTexts(),
+    bold: await replies.locator("strong").allInnerTexts(),
+  };
+}
+
+async function main() {
+  const server = await serve();
+  const browser = await chromium.launch({
+    executablePath: given.chromium,
+    args: ["--disable-gpu", "--disable-quic", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
+  });
+  const page = await browser.newPage({ viewport: { width: 790, height: 1116 }, deviceScaleFactor: 1.5 });
+  page.setDefaultTimeout(60_000);
+  page.on("pageerror", (error) => console.error(error));
+  try {
+    await page.goto(`http://127.0.0.1:${server.address().port}/`);
+    console.log(JSON.stringify(await converse(page)));
+  } finally {
+    await page.screenshot({ path: given.screenshot });
+    await browser.close();
+    server.close();
+  }
+}
+
+main();

@@ -1,0 +1,70 @@
+"""Hydrogen in Chromium: a direct message, a code answer and a question. The agent is scripted.
+
+`CORRAL_SCREENSHOT=docs/images/conversation.png` renews the picture in the manual.
+"""
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.contract.bridge.conversation.deployment import ECHO
+from tests.harness import npm
+from tests.harness.nio_person import PASSWORD, ok
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+PACKAGES = (
+    "hydrogen-view-sdk@0.3.1",
+    "esbuild@0.25.0",
+    "playwright-core@1.64.1",
+    "@matrix-org/olm@3.2.15",
+)
+CODE = "du -ah /var/log | sort -rh | head -n 3"
+TURNS = [  # the message, the task's state, its reply, and the text to wait for
+    (
+        "How do I find the largest logs?",
+        "COMPLETED",
+        f"Sort by **size**:\n```sh\n{CODE}\n```",
+        CODE,
+    ),
+    ("Clean them up, please.", "INPUT_REQUIRED", "How many days should I keep?", "How many days"),
+    ("Seven.", "COMPLETED", "Done. I kept the last **7 days** in `/var/log`.", "I kept the last"),
+]
+
+
+@pytest.mark.timeout(900)
+async def test_a_conversation_in_a_web_client(bridge, alice, tmp_path):
+    chromium = shutil.which("chromium") or shutil.which("chromium-browser")
+    assert chromium, "Chromium is missing: apt-get install chromium"
+    prefix = await asyncio.to_thread(npm.prefix, "hydrogen", *PACKAGES)
+    ok(await alice.client.set_displayname("you"))
+    await alice.sees(await alice.room(ECHO, is_direct=True), ECHO, "Hi, I am Echo")
+    bridge.script |= {message: (f"TASK_STATE_{state}", reply) for message, state, reply, _ in TURNS}
+    given = {
+        "chromium": chromium,
+        "homeserver": bridge.url,
+        "user": alice.name,
+        "password": PASSWORD,
+        "steps": [(message, expected) for message, _, _, expected in TURNS],
+        "screenshot": os.environ.get("CORRAL_SCREENSHOT", str(tmp_path / "conversation.png")),
+    }
+    done = await asyncio.to_thread(
+        subprocess.run,
+        ["node", Path(__file__).with_name("hydrogen.cjs")],
+        env=os.environ | {"NODE_PATH": str(prefix / "node_modules")},
+        input=json.dumps(given),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    page = json.loads(done.stdout)
+    assert [block.strip() for block in page["code"]] == [CODE]
+    assert page["bold"] == ["size", "7 days"]
+    assert bridge.prompts() == [turn[0] for turn in TURNS]
+    assert bridge.received[1].task == bridge.received[2].task
