@@ -80,7 +80,7 @@ PROGRAMS: Final = (
 class Answer:
     """What a program said to a question: `data` when it was an answer, else `trouble`.
 
-    `code` is that of a refusal in the program's own words; empty when it could not be asked.
+    `code` is that of a refusal in the program's own words; empty when it is unreachable.
     """
 
     key: str
@@ -101,12 +101,12 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
             lines = file.read_text(encoding="utf-8").splitlines()
         except OSError as error:
             raise ConfigError(
-                f"{file}: {error.strerror}", hint="the directory of a ./corral up is wanted"
+                f"{file}: {error.strerror}", hint="pass the directory of a `corral up`"
             ) from error
         for number, line in enumerate(lines, 1):
             said = EXPORT.fullmatch(line)
             if said is None:
-                raise ConfigError(f"{file}: line {number} is no `export NAME=value`")
+                raise ConfigError(f"{file}: line {number} is not `export NAME=value`")
             found[said[1]] = "".join(shlex.split(said[2]))
     return found
 

@@ -86,7 +86,7 @@ KILLS = (
     Kill(bridge.INTAKE, QUEUED),
     Kill(bridge.CLAIMING, QUEUED),
     Kill(bridge.CLAIMED, QUEUED),
-    Kill(bridge.PREPARED, Stands("message", "nothing here says whether it arrived")),
+    Kill(bridge.PREPARED, Stands("message", "its outcome is unknown")),
     Kill(bridge.CALLED, TAKEN),
     Kill(bridge.NEVER_LEFT, Stands("message", NOT_RUN), down=GATEWAY),
     Kill(bridge.TASK, TAKEN),

@@ -53,8 +53,8 @@ async def test_an_event_that_was_not_handed_over(world: World) -> None:
     await chain.kill(BRIDGE)
     async with world.talk() as talk:
         told = await chain.run("corral", "trace", talk.asked, status=64)
-        assert told["error"]["message"].startswith("no service that answers here knows")
-        assert "has not handed over yet" in told["error"]["hint"]
+        assert told["error"]["message"].startswith("no reachable service knows")
+        assert "has not delivered the event yet" in told["error"]["hint"]
         await chain.start(BRIDGE)
         await world.answers()
         await talk.over()
@@ -106,7 +106,7 @@ async def test_a_database_that_is_away(world: World) -> None:
     await chain.kill(POSTGRES)
     turn = next(hop["id"] for hop in whole["hops"] if hop["kind"] == "turn")
     told = await chain.trace(turn)
-    assert told["gap"].startswith("a2a-bridge could not be asked: ")
+    assert told["gap"].startswith("a2a-bridge is unreachable: ")
     assert (told["complete"], told["next"], told["starts"]) == (False, "corral doctor", 1)
     await chain.start(POSTGRES)
     assert ids(await chain.trace(turn)) == ids(whole)
@@ -120,13 +120,13 @@ async def test_a_task_that_was_removed(world: World) -> None:
         await chain.kill(BRIDGE)
         world.forget_tasks()
         told = await chain.trace(talk.asked)
-        assert told["gap"] == "the agent has the task, and no gateway here knows it"
+        assert told["gap"] == "the task is with an agent outside this host's gateway"
         assert told["hops"][-1]["service"] == "agent"
         assert told["starts"] is None
         await chain.start(BRIDGE)
         await talk.over()
         after = await chain.trace(turn)
-        assert after["gap"] == "the room was told the end, and its turn is dispatched still"
+        assert after["gap"] == "the job has ended, but its turn is still dispatched"
         assert [hop["kind"] for hop in after["hops"]] == list(KINDS[:8] + KINDS[9:])
         await world.answer(turn)
 
@@ -135,14 +135,14 @@ async def test_an_entry_that_was_removed(world: World) -> None:
     chain = world.chain
     await chain.stop(DAEMON)
     async with world.talk() as talk:
-        silent = await world.until(talk, "cowboy could not be asked: ")
+        silent = await world.until(talk, "cowboy is unreachable: ")
         assert silent["hops"][-1]["kind"] == "task"
         assert silent["starts"] is None
         assert any("the agent's inbox got its message" in text for text in silent["certain"])
         (entry, _), *_ = await chain.deployment.ask("XREVRANGE", INBOX, "+", "-", "COUNT", "1")
         await chain.deployment.ask("XDEL", INBOX, entry)
         await chain.start(DAEMON)
-        told = await world.until(talk, "the agent's inbox got it, and its ledger does not know it")
+        told = await world.until(talk, "the entry reached the inbox, but is not in the ledger")
         assert told["next"] == f"cowboy doctor {AGENT}"
         await world.cancel(talk)
 
@@ -151,7 +151,7 @@ async def test_a_wake_that_cannot_be_sent(world: World) -> None:
     live = world.live
     await asyncio.to_thread(live.tamq.kill)
     async with world.talk() as talk:
-        told = await world.until(talk, "tamq could not be asked: ")
+        told = await world.until(talk, "tamq is unreachable: ")
         assert told["hops"][-1]["kind"] == "turn"
         await asyncio.to_thread(live.tamq.start)
         turn = await world.shown()
@@ -168,7 +168,7 @@ async def test_an_answer_that_was_removed(world: World) -> None:
         turn = await world.shown()
         await chain.kill(GATEWAY)
         await world.answer(turn)
-        waits = await world.until(talk, "the gateway has not made its task's end of the answer")
+        waits = await world.until(talk, "the gateway has not applied the reply to its task")
         outbox_id = waits["hops"][-1]["id"]
         assert waits["hops"][-1]["state"] == "completed, unread"
         await chain.deployment.ask("XDEL", OUTBOX, outbox_id)
@@ -185,7 +185,7 @@ async def test_a_reply_that_cannot_be_posted(world: World) -> None:
         turn = await world.shown()
         await chain.kill(SYNAPSE)
         await world.answer(turn)
-        told = await world.until(talk, "its end is decided, and no event of it is recorded")
+        told = await world.until(talk, "the reply is stored, but not recorded as posted")
         assert told["hops"][-1]["kind"] == "answer"
         assert told["next"].startswith("a2a-bridge jobs explain ")
         await chain.start(SYNAPSE)

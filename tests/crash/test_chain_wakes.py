@@ -29,14 +29,14 @@ from tests.harness.chain_judge import (
 from tests.harness.chain_live import KINDS, World
 
 TAMQ = "tamq"
-UNWOKEN = Stands("turn", "tamq could not be asked: ")
+UNWOKEN = Stands("turn", "tamq is unreachable: ")
 POINTS: dict[str, Stands | None] = {
     tamq.ADMITTED: UNWOKEN,
     tamq.LEASED: UNWOKEN,
     tamq.INJECTED: UNWOKEN,
     tamq.RECORDED: UNWOKEN,
     tamq.ACKED: COMPLETE,  # cowboy withdraws the wake when the turn has its answer
-    "runner.wake.sending": Stands("turn", "TAMQ has no message of it"),
+    "runner.wake.sending": Stands("turn", "TAMQ has no wake for it"),
     "runner.wake.sent": Stands("wake", "the session "),
     "runner.wake.withdrawn": None,
     cowboy.ANSWER: UNASKED,
@@ -55,8 +55,8 @@ ELSEWHERE = {
     terminal.TYPING: "of `tamq run`, which is the session: test_tamq_sessions.py",
     terminal.PASTED: "of `tamq run`, which is the session: test_tamq_sessions.py",
     terminal.SUBMITTED: "of `tamq run`, which is the session: test_tamq_sessions.py",
-    "core.sqlite.commit.before": "beside the points of each commit: test_core_sqlite_kill.py",
-    "core.sqlite.commit.after": "beside the points of each commit: test_core_sqlite_kill.py",
+    "core.sqlite.commit.before": "beside the points of each commit: test_sqlite_kill.py",
+    "core.sqlite.commit.after": "beside the points of each commit: test_sqlite_kill.py",
 }
 
 

@@ -40,14 +40,14 @@ class Stands:
 
 
 QUEUED = Stands("job", NOT_RUN)
-TAKEN = Stands("answer", "the bridge has not recorded what became of the task")
+TAKEN = Stands("answer", "the bridge has not recorded the task's result")
 DECIDED = Stands("answer", "the room may have it")
-ASKED = Stands("answer", "whoever asked was asked for more, and no answer is recorded")
+ASKED = Stands("answer", "the agent's question is waiting for an answer")
 SHOWN = Stands("reply", "its job has not ended")
 COMPLETE = Stands("reply", None, ends=True)
-UNASKED = Stands("task", "cowboy could not be asked")
+UNASKED = Stands("task", "cowboy is unreachable")
 DISPATCHED = Stands("turn", "its turn is dispatched")
-UNTOLD = Stands("answer", "the gateway has not made its task's end of the answer")
+UNTOLD = Stands("answer", "the gateway has not applied the reply to its task")
 
 
 async def quiet(talk: Talk) -> None:

@@ -11,12 +11,11 @@ from corral.overview.hops import Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Found, whose
 
 WAKE_WORDS: Final = {
-    "pending": "no session was shown it with evidence so far",
-    "awaiting_ack": "a session was shown it, and has not acknowledged it",
-    "injected": "a session was shown it; that is no proof of work",
-    "acknowledged": "it is shown to nobody any more: a session, or cowboy at the turn's end, "
-    "acknowledged it",
-    "failed": "its attempts are used up",
+    "pending": "no delivery is confirmed yet",
+    "awaiting_ack": "delivered, but not acknowledged",
+    "injected": "delivered, which does not prove that the agent acted",
+    "acknowledged": "acknowledged by the session, or by cowboy when the turn ended",
+    "failed": "the retry limit was reached",
 }
 
 
@@ -24,7 +23,7 @@ WAKE_WORDS: Final = {
 class Chain:
     """`gap`: what should follow the last hop and does not; None at the end. `certain` is what the
     services say; `todo` the next step, empty when there is nothing to do. `starts`: how many starts
-    of the agent are committed; None when the one who knows could not be asked."""
+    of the agent are committed; None when the one who knows is unreachable."""
 
     hops: tuple[Hop, ...]
     gap: str | None
@@ -52,7 +51,7 @@ class Chain:
         if self.gap is not None:
             yield f"gap: {self.gap}"
         yield from (f"certain: {text}" for text in self.certain)
-        yield f"next: {self.todo or 'nothing: its way is complete'}"
+        yield f"next: {self.todo or 'nothing to do; the message is complete'}"
 
 
 def of(found: Found) -> Chain:
@@ -84,14 +83,14 @@ def _certain(found: Found) -> Iterator[str]:
         for stream, tail in (case["turn"] or {}).get("output", {}).items():
             yield from (f"{COWBOY}: {stream}: {printable(line)}" for line in tail.splitlines())
         if case.get("daemon"):
-            yield f"{COWBOY}: its daemon could not be asked: {case['daemon']}"
+            yield f"{COWBOY}: its daemon is unreachable: {case['daemon']}"
     for wake in found.wakes.values():
         yield f"{TAMQ}: {WAKE_WORDS.get(wake['state'], wake['state'])}"
 
 
 def _of_task(task: Data) -> str:
     if untaken(task):
-        return "the agent's inbox does not have its message: nothing of it was executed"
+        return "the agent's inbox does not have its message: nothing was executed"
     if any(one["kind"] == "message" for one in task["deliveries"]):
         return "the agent's inbox may have its message: that is not recorded yet"
     if task["state"] in ENDED_TASKS:

@@ -22,8 +22,8 @@ def after(found: Found, last: Hop) -> tuple[str | None, str]:
     if job is not None and job.get("terminal_at"):
         if last.kind == "reply":
             return _still(found) or (None, "")
-        told = "not told yet" if job.get("notice_pending") else "told nothing"
-        return f"the job ended, and the room was {told}", _explain_job(job)
+        told = "has no notice yet" if job.get("notice_pending") else "got no notice"
+        return f"the job ended, and the room {told}", _explain_job(job)
     step = _step(found, last)
     if step is not None:
         return step
@@ -38,7 +38,7 @@ def _still(found: Found) -> Gap | None:
     for entry, case in sorted(found.turns.items()):
         turn = case["turn"]
         if turn is not None and turn["state"] not in OVER_TURNS:
-            why = f"the room was told the end, and its turn is {turn['state']} still"
+            why = f"the job has ended, but its turn is still {turn['state']}"
             return why, f"cowboy explain {case['agent']} {entry}"
     return None
 
@@ -48,17 +48,15 @@ def _unseen(found: Found, last: Hop) -> Gap | None:
     task = _newest_task(found)
     if task is not None:
         if BRIDGE in found.troubles:
-            return f"{BRIDGE} could not be asked: {found.troubles[BRIDGE]}", "corral doctor"
+            return f"{BRIDGE} is unreachable: {found.troubles[BRIDGE]}", "corral doctor"
         if task["read_at_ms"] is None:
-            why = f"its client {task['client']} has not asked for the end of the task"
+            why = f"its client {task['client']} has not fetched the result"
             return why, f"corral-gateway tasks {task['task_id']}"
         return None
     for case in found.turns.values():
         for one in case["redis"]["outbox"]:
             if one["outbox_id"] == last.id and one["delivery"] in WAITS_FOR_READER:
-                why = (
-                    f"the outbox has the answer, and nobody has acknowledged it: {one['delivery']}"
-                )
+                why = f"no reader has acknowledged the reply in the outbox: {one['delivery']}"
                 return why, f"cowboy status {case['agent']}"
     return None
 
@@ -70,19 +68,19 @@ def _explain_job(job: Data) -> str:
 def _at_bridge(job: Data, last: Hop) -> str:
     """What the bridge has still to do, when whoever it asked has done what was asked."""
     if last.kind == "reply":
-        return "the room has the answer, and its job has not ended"
+        return "the reply is posted, but its job has not ended"
     if last.service == AS_SAID:
-        return "the agent has the task, and no gateway here knows it"
+        return "the task is with an agent outside this host's gateway"
     match job["state"]:
         case "reply_pending":
-            return "its end is decided, and no event of it is recorded: the room may have it"
+            return "the reply is stored, but not recorded as posted: the room may have it"
         case "awaiting_input":
             return _asked(job)
         case "a2a_prepared" if last.kind == "message":
             if job["attempts"] == job["never_left"]:
-                return "no call to the agent has left: nothing was executed"
-            return "a call to the agent was prepared: nothing here says whether it arrived"
-    return f"the bridge has not recorded what became of the task: its job is {job['state']}"
+                return "the request was not sent: nothing was executed"
+            return "a call to the agent was prepared: its outcome is unknown"
+    return f"the bridge has not recorded the task's result: its job is {job['state']}"
 
 
 def _asked(job: Data) -> str:
@@ -91,10 +89,10 @@ def _asked(job: Data) -> str:
     states = [one["state"] for one in job["controls"] if one["kind"] == kind]
     match [state for state in states if state in open_]:
         case []:
-            return "whoever asked was asked for more, and no answer is recorded"
+            return "the agent's question is waiting for an answer"
         case ["pending", *_]:
-            return "the answer of whoever asked is recorded, and was not passed on yet"
-    return "the answer of whoever asked may have been passed on: that is not recorded"
+            return "the sender's answer is recorded, and was not passed on yet"
+    return "the sender's answer may have been passed on: that is not recorded"
 
 
 def _step(found: Found, last: Hop) -> Gap | None:
@@ -109,7 +107,7 @@ def _step(found: Found, last: Hop) -> Gap | None:
     newest = _newest_task(found)
     if last.kind == "answer" and newest is not None and not _rests(newest):
         return (
-            f"the gateway has not made its task's end of the answer: it is {newest['state']}",
+            f"the gateway has not applied the reply to its task: it is {newest['state']}",
             f"corral-gateway doctor; corral-gateway tasks {newest['task_id']}",
         )
     return None
@@ -136,7 +134,7 @@ def _after_task(found: Found) -> Gap | None:
             f"{ask}; corral-gateway doctor",
         )
     return (
-        "the agent's inbox got it, and its ledger does not know it",
+        "the entry reached the inbox, but is not in the ledger",
         f"cowboy doctor {task['agent']}",
     )
 
@@ -166,12 +164,12 @@ def _after_wake(found: Found, turn: Data, agent: str) -> Gap:
     """Of a turn that a live session answers."""
     wakes = [w for w in found.wakes.values() if w.get("correlation_id") == turn["turn_id"]]
     if not wakes:
-        waits = "its session was not woken: TAMQ has no message of it"
+        waits = "its session was not woken: TAMQ has no wake for it"
         return _silent(found, TAMQ) or (waits, f"cowboy doctor {agent}; tamq doctor")
     newest = max(wakes, key=lambda one: str(one["admitted_at"]))
     if newest["state"] == "pending":
-        why = newest.get("waiting_reason") or "it is its turn"
-        return f"the session was not shown it yet: {why}", f"tamq message {newest['message_id']}"
+        why = newest.get("waiting_reason") or "next in the queue"
+        return f"the wake is not delivered yet: {why}", f"tamq message {newest['message_id']}"
     ask = f"cowboy explain {agent} {turn['turn_id']}"
     return f"the session has it ({newest['state']}), and has not answered", ask
 
@@ -180,9 +178,9 @@ def _silent(found: Found, service: str, agent: str = "") -> Gap | None:
     """A service that had to be asked and did not answer, or is not here."""
     why = found.troubles.get(whose(agent) if agent else service)
     if why is not None:
-        return f"{service} could not be asked: {why}", "corral doctor"
+        return f"{service} is unreachable: {why}", "corral doctor"
     if service not in found.here:
-        return f"{service} is not known here", f"run this where {service} is, or set its settings"
+        return f"{service} is not configured here", f"run this on the host of {service}"
     return None
 
 

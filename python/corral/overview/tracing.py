@@ -26,8 +26,8 @@ UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usa
 ENCRYPTED: Final = "encrypted_event"  # the bridge has the event, but no job for it
 SEVERAL: Final = "invalid_state"
 UNKNOWN_HINT: Final = (
-    "is it whole, and of this host? ended ones go in time; an event that the homeserver has not "
-    "handed over yet is known to nobody here: a2a-bridge doctor"
+    "check that the id is complete and has not expired. If the homeserver has not "
+    "delivered the event yet, run a2a-bridge doctor"
 )
 
 Data = Mapping[str, Any]
@@ -72,7 +72,9 @@ async def gather(
     tracer = _Tracer(here, variables, agents, within_s)
     await tracer.begin(any_id)
     if tracer.found.several:
-        raise UsageError(f"{any_id!r} is of several messages", hint="; ".join(tracer.found.several))
+        raise UsageError(
+            f"{any_id!r} matches several messages", hint="; ".join(tracer.found.several)
+        )
     for _ in range(ROUNDS_MAX):
         if not await tracer.go_on():
             break
@@ -82,7 +84,7 @@ async def gather(
             raise UsageError(tracer.encrypted)
         silent = [f"{name}: {trouble}" for name, trouble in found.troubles.items()]
         raise UsageError(
-            f"no service that answers here knows {any_id!r}",
+            f"no reachable service knows {any_id!r}",
             hint="; ".join(silent) or UNKNOWN_HINT,
         )
     return found

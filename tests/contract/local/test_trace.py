@@ -71,10 +71,7 @@ async def test_a_live_sessions_message_by_each_of_its_ids(live: Live, one_backen
             whole = await traced(house, live, any_id)
             assert [hop["id"] for hop in whole["hops"]] == ids, any_id
             # A queued answer is not a delivered one: nobody reads this outbox.
-            assert (
-                whole["gap"]
-                == "the outbox has the answer, and nobody has acknowledged it: no_reader"
-            )
+            assert whole["gap"] == "no reader has acknowledged the reply in the outbox: no_reader"
             assert (whole["complete"], whole["starts"]) == (False, 1)
             assert "secret" not in json.dumps(whole)
         nobody = await traced(house, live, "m-2", 64)
@@ -84,6 +81,6 @@ async def test_a_live_sessions_message_by_each_of_its_ids(live: Live, one_backen
         assert "cowboy scout: " in lost["error"]["hint"]  # it alone knows whose answer that is
         silent = await traced(house, live, wake)
         assert [hop["id"] for hop in silent["hops"]] == [entry, wake, answer.outbox_id]
-        assert any("its daemon could not be asked" in text for text in silent["certain"])
+        assert any("its daemon is unreachable" in text for text in silent["certain"])
         assert silent["starts"] is None
         live.end(session)

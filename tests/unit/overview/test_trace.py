@@ -137,7 +137,7 @@ async def test_each_id_leads_to_the_whole_chain(host: Host, any_id: str) -> None
     assert (found.gap, found.todo, found.starts) == (None, "", 1)
     assert found.as_dict(any_id)["complete"] is True
     assert "cowboy: It was answered." in found.certain
-    assert list(found.lines())[-1] == "next: nothing: its way is complete"
+    assert list(found.lines())[-1] == "next: nothing to do; the message is complete"
 
 
 async def test_the_output_of_a_failed_run_is_shown_escaped(host):
@@ -147,7 +147,7 @@ async def test_the_output_of_a_failed_run_is_shown_escaped(host):
 
 
 async def test_an_id_that_nobody_knows_is_refused(host: Host) -> None:
-    with pytest.raises(UsageError, match=r"no service that answers here knows '\$other'"):
+    with pytest.raises(UsageError, match=r"no reachable service knows '\$other'"):
         await host.trace("$other")
 
 
@@ -186,7 +186,7 @@ def open_until(host: Host, kind: str) -> None:
         ("job", "nothing was executed", "a2a-bridge jobs explain job-1"),
         ("task", "the agent's inbox does not have it yet", f"corral-gateway tasks {TASK}"),
         ("turn", "its session was not woken", "tamq doctor"),
-        ("wake", "not shown it yet: draft", f"tamq message {WAKE}"),
+        ("wake", "not delivered yet: draft", f"tamq message {WAKE}"),
         ("answer", "it is working", "corral-gateway doctor"),
     ],
 )
@@ -213,7 +213,7 @@ async def test_a_service_that_does_not_answer_is_named(host: Host) -> None:
     host.task["deliveries"] = []
     host.away = {"cowboy"}
     found = await host.trace("$event")
-    assert (found.gap or "").startswith("cowboy could not be asked: ")
+    assert (found.gap or "").startswith("cowboy is unreachable: ")
     assert found.todo == "corral doctor"
 
 
@@ -227,17 +227,17 @@ async def test_a_message_put_into_an_inbox_has_no_task(host: Host) -> None:
 
 
 OF_BRIDGE: list[tuple[dict[str, Any], str]] = [
-    ({"state": "reply_pending"}, "its end is decided, and no event of it is recorded"),
-    ({"state": "reply_pending", "primary_event_id": "$reply"}, "the room has the answer, and its"),
+    ({"state": "reply_pending"}, "the reply is stored, but not recorded as posted"),
+    ({"state": "reply_pending", "primary_event_id": "$reply"}, "the reply is posted, but its"),
     ({"state": "reply_pending", "primary_event_id": "$reply", "placeholder": True}, "may have it"),
-    ({"state": "a2a_prepared"}, "recorded what became of the task: its job is a2a_prepared"),
-    ({"state": "awaiting_input"}, "was asked for more, and no answer is recorded"),
+    ({"state": "a2a_prepared"}, "recorded the task's result: its job is a2a_prepared"),
+    ({"state": "awaiting_input"}, "question is waiting for an answer"),
     ({"state": "awaiting_input", "controls": [{"kind": "continuation", "state": "pending"}]},
      "was not passed on yet"),
     ({"state": "awaiting_input", "controls": [{"kind": "continuation", "state": "prepared"}]},
      "may have been passed on"),
-    ({"state": "dead", "terminal_at": "then"}, "the room was told nothing"),
-    ({"state": "denied", "terminal_at": "then", "notice_pending": "x"}, "was not told yet"),
+    ({"state": "dead", "terminal_at": "then"}, "the room got no notice"),
+    ({"state": "denied", "terminal_at": "then", "notice_pending": "x"}, "has no notice yet"),
 ]  # fmt: skip
 
 
@@ -255,12 +255,12 @@ async def test_a_call_of_which_nothing_is_known_is_not_said_to_be_sent(host: Hos
     host.task = host.case = host.wake = None
     found = await host.trace("$event")
     assert (found.hops[-1].kind, found.hops[-1].state) == ("message", "may have been sent")
-    assert found.gap == "a call to the agent was prepared: nothing here says whether it arrived"
+    assert found.gap == "a call to the agent was prepared: its outcome is unknown"
     assert found.starts is None
     host.job |= {"attempts": 2, "never_left": 2}
     found = await host.trace("$event")
     assert (found.hops[-1].state, found.starts) == ("never left", 0)
-    assert found.gap == "no call to the agent has left: nothing was executed"
+    assert found.gap == "the request was not sent: nothing was executed"
 
 
 async def test_a_task_that_no_gateway_knows_is_the_agents_word(host: Host) -> None:
@@ -268,13 +268,13 @@ async def test_a_task_that_no_gateway_knows_is_the_agents_word(host: Host) -> No
     host.task = host.case = host.wake = None
     found = await host.trace("$event")
     assert (found.hops[-1].service, found.hops[-1].id) == ("agent", TASK)
-    assert found.gap == "the agent has the task, and no gateway here knows it"
+    assert found.gap == "the task is with an agent outside this host's gateway"
 
 
 async def test_a_turn_that_goes_on_after_the_end_is_named(host: Host) -> None:
     host.case = {**CASE, "turn": RUNS, "redis": NO_ANSWER}
     found = await host.trace("$event")
-    assert found.gap == "the room was told the end, and its turn is dispatched still"
+    assert found.gap == "the job has ended, but its turn is still dispatched"
 
 
 @pytest.mark.parametrize("read", [None, 1_767_225_608_000])
@@ -283,7 +283,7 @@ async def test_without_a_job_the_end_is_that_its_client_asked(host: Host, read: 
     host.job, host.task = None, {**host.task, "read_at_ms": read}
     found = await host.trace(TASK)
     assert found.hops[-1].kind == "answer"
-    waits = "its client bridge has not asked for the end of the task"
+    waits = "its client bridge has not fetched the result"
     assert found.gap == (waits if read is None else None)
 
 
@@ -291,7 +291,7 @@ async def test_what_the_daemon_does_not_say_is_not_known(host: Host) -> None:
     host.job = host.task = host.wake = None
     host.case = {**CASE, "turn": None, "daemon": "nobody answers", "redis": NO_ANSWER}
     found = await host.trace(ENTRY)
-    assert found.gap == "cowboy could not be asked: nobody answers"
+    assert found.gap == "cowboy is unreachable: nobody answers"
     assert found.starts is None
 
 
@@ -310,6 +310,6 @@ async def test_an_id_of_several_messages_names_them(host: Host) -> None:
         "cowboy": {"explain scout 4": {"explanations": [CASE]}},
     }
     for any_id, hint in (("5", "choose one: a, b"), ("c-1", "task t-2"), ("4", ENTRY)):
-        with pytest.raises(UsageError, match="is of several messages") as refused:
+        with pytest.raises(UsageError, match="matches several messages") as refused:
             await host.trace(any_id)
         assert hint in refused.value.hint
