@@ -1,4 +1,4 @@
-"""`./corral vm`: the machines of the tests, by hand."""
+"""`./corral vm`: run VM scenarios, or boot a host and open a shell."""
 
 import argparse
 import os
@@ -33,30 +33,30 @@ REMEMBER = (
 def parser() -> argparse.ArgumentParser:
     top = argparse.ArgumentParser(prog="./corral vm", description=__doc__, allow_abbrev=False)
     commands = top.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    commands.add_parser("list", help="the scenarios, each with what it shows")
-    build = commands.add_parser("image", help="build the machine's image if there is none")
-    build.add_argument("--rebuild", action="store_true", help="even if there is one")
+    commands.add_parser("list", help="list the scenarios")
+    build = commands.add_parser("image", help="build the guest image if it is missing")
+    build.add_argument("--rebuild", action="store_true", help="rebuild an existing image")
     contained = argparse.ArgumentParser(add_help=False)
     contained.add_argument(
-        "--container", action="store_true", help="in containers: much faster, without a kernel"
+        "--container", action="store_true", help="use containers, which are faster than VMs"
     )
     run = commands.add_parser("run", help="run scenarios", parents=[contained])
     run.add_argument("scenario", nargs="+", choices=scenario.names(), metavar="SCENARIO")
-    run.add_argument("--seed", type=int, help="repeat a run (default: chance, printed)")
+    run.add_argument("--seed", type=int, help="repeat a run (default: random)")
     run.add_argument("--driver", metavar="PROGRAM", help="a NixOS test driver to run them under")
     prove = commands.add_parser(
-        "prove", help="break guarantees on purpose: their scenarios fail", parents=[contained]
+        "prove", help="check that the scenarios detect mutations", parents=[contained]
     )
-    prove.add_argument("guarantee", nargs="*", metavar="G1…G7", help="which (default: each)")
-    prove.add_argument("--seed", type=int, help="as for run")
-    prove.add_argument("--side-by-side", type=int, default=1, metavar="N", help="machines at once")
+    prove.add_argument("guarantee", nargs="*", metavar="G1…G7", help="default: all")
+    prove.add_argument("--seed", type=int, help="random seed")
+    prove.add_argument("--side-by-side", type=int, default=1, metavar="N", help="parallel runs")
     debug = commands.add_parser(
-        "debug", help="boot a scenario's machines and give a root shell", parents=[contained]
+        "debug", help="open a root shell on a scenario's host", parents=[contained]
     )
     debug.add_argument("scenario", choices=scenario.names(), metavar="SCENARIO")
-    debug.add_argument("--seed", type=int, help="as for run")
+    debug.add_argument("--seed", type=int, help="random seed")
     host = commands.add_parser(
-        "host", help="boot a host of yours and give a root shell", parents=[contained]
+        "host", help="boot your own host and open a root shell", parents=[contained]
     )
     host.add_argument("file", type=Path, help="its NixOS module, such as examples/single-host.nix")
     return top
