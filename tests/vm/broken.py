@@ -122,7 +122,7 @@ FAULTS = {
             ),
             Edit(
                 "python/corral/bridge/worker/submit.py",
-                "    crashpoint(points.CALLED)\n",
+                "    crashpoint(crashpoints.CALLED)\n",
                 f"    {LATER}\n",
             ),
         ),

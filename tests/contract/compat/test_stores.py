@@ -9,12 +9,12 @@ from pathlib import Path
 import asyncpg
 import pytest
 
+from corral import programs
 from corral.cowboy.config import load_sources
 from corral.cowboy.domain import NOTICES, Outcome
 from corral.local.servers import wait
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
-from corral.overview import programs
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.crash.tamq_kit import Armed, Pane
 from tests.harness.homeserver import ready_to_start
@@ -134,6 +134,8 @@ def test_open_work_finishes_and_finished_work_stays(release, reachable, from_bac
     for file in base.glob("agents/config/*/sources.json"):
         assert set(load_sources(file).sources) == {"a2a", "chat", "echo"}
     if from_backup:
+        killed = Path("/proc", (base / "pg/data/postmaster.pid").read_text().split()[0])
+        wait.until(lambda: not killed.exists(), WAIT_S, "PostgreSQL to be reaped")
         postgres = PostgresServer(base / "pg", choose_postgres())
         postgres.start()
         try:
