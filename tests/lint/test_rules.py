@@ -9,8 +9,8 @@ import corral
 from corral.core import crashpoints
 from tests.lint import links, repository, rules
 
-# Tests wait for a condition. Nobody is excepted today; a new exception says why.
-MAY_SLEEP: frozenset[str] = frozenset()
+# Tests wait for a condition. These files are no tests but agents that are scripted to be slow.
+MAY_SLEEP = frozenset({"tests/harness/a2a_fasta2a.py", "tests/harness/a2a_sdk.py"})
 
 # The modules that set up connections, and begin and end transactions.
 OWN_TRANSACTIONS = {

@@ -1,8 +1,9 @@
-"""Back up or restore the directory of a `corral up --bridge`, using the release's Python API.
+"""Back up the stores of a `corral up --bridge`, or erase and restore them, with the old API.
 
 Usage: local_backup.py make|restore DIRECTORY BACKUP
 """
 
+import subprocess
 import sys
 from pathlib import Path
 
@@ -34,4 +35,9 @@ host = LocalHost(etc=BASE / "etc", bridge_user="root")
 if sys.argv[1] == "make":
     making.make(host, BACKUP, print)
 else:
-    restoring.restore(host, BACKUP, print, replace=True)
+    for place in host.places().values():
+        for file in place.folder.glob(f"{place.database}*"):
+            file.unlink()
+    empty = "DROP SCHEMA public CASCADE; CREATE SCHEMA public"
+    subprocess.run(["psql", host.ledger, "-qc", empty], check=True)
+    restoring.restore(host, BACKUP, print)
