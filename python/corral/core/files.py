@@ -48,7 +48,7 @@ class FileError(ConfigError):
 def decode(data: bytes, errors: str = "strict") -> str:
     """Decode text, drop its byte order mark and convert line endings to LF."""
     marked = (name for mark, name in _WIDE_MARKS if data.startswith(mark) and data != mark)
-    text = data.decode(next(marked, "utf-8-sig"), errors)
+    text = data.decode(next(marked, "utf-8"), errors).removeprefix("\ufeff")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 

@@ -7,7 +7,7 @@ several entries. The `CLIENT` commands of its handshake are not in any identity'
 import asyncio
 import socket
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
@@ -93,12 +93,15 @@ def connection_to(endpoint: RedisEndpoint, timeout_s: float) -> Connection:
 
 def client_for(endpoint: RedisEndpoint, timeout_s: float) -> Redis:
     """Return a client with one connection, which opens on first use. Close it with `aclose`."""
+    return _client_on(lambda: connection_to(endpoint, timeout_s), endpoint.protocol)
 
+
+def _client_on(make: Callable[[], Connection], protocol: int) -> Redis:
     class Pool(ConnectionPool):
         def make_connection(self) -> Connection:
-            return connection_to(endpoint, timeout_s)
+            return make()
 
-    client = Redis(connection_pool=Pool(protocol=endpoint.protocol), single_connection_client=True)
+    client = Redis(connection_pool=Pool(protocol=protocol), single_connection_client=True)
     client.auto_close_connection_pool = True
     return client
 
@@ -131,7 +134,7 @@ def require_primary(hello: Any) -> None:
         )
     if facts.get(b"role") == b"replica":
         raise ReadOnlyError(
-            "this server is a read-only replica; point redis_url at the primary or the Sentinels"
+            "this server is a read only replica; point redis_url at the primary or the Sentinels"
         )
 
 
@@ -171,7 +174,8 @@ async def _ask_sentinel(
         endpoint, host=host, port=port, sentinels=(), database=0, protocol=2,
         username=endpoint.sentinel_username or "", password=endpoint.sentinel_password,
     )  # fmt: skip
-    client: Any = client_for(sentinel, SENTINEL_TIMEOUT_S)
+    connection = connection_to(sentinel, SENTINEL_TIMEOUT_S)
+    client: Any = _client_on(lambda: connection, sentinel.protocol)
     try:
         state = (await client.sentinel_masters()).get(endpoint.service)
     except (AuthenticationError, NoPermissionError):
@@ -179,6 +183,8 @@ async def _ask_sentinel(
     except (RedisError, OSError) as error:
         return str(error)
     finally:
+        # Close the socket without suspending: a cancellation inside `aclose` would leak it.
+        await connection.disconnect(nowait=True)
         await client.aclose()
     if state is None:
         return "it monitors no primary of that name"

@@ -342,7 +342,7 @@ async def test_a_failover_while_blocked(backend: Backend) -> None:
         await house.until_answered("echo", [first])
         await house.until_quiet("echo")
         await house.until_async(house.blocked_clients, "the read to block")
-        tried, began_s = await house.calls("evalsha"), time.monotonic()
+        tried, began_s = await house.calls("hello"), time.monotonic()
         await house.admin("REPLICAOF", "127.0.0.1", "1")  # a replica of nobody: it may not write
 
         async def read_only() -> bool:
@@ -353,7 +353,8 @@ async def test_a_failover_while_blocked(backend: Backend) -> None:
         assert await house.errors("UNBLOCKED") == 1
 
         async def tries() -> bool:
-            return await house.calls("evalsha") >= tried + 5
+            # Each try asks for the role. RESP3 also logs in with HELLO.
+            return await house.calls("hello") >= tried + 5 * (house.backend.protocol - 1)
 
         await house.until_async(tries, "five tries")
         assert time.monotonic() - began_s > 0.5  # with back-off, and not 600 a second

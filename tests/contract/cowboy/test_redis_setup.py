@@ -92,7 +92,7 @@ async def test_a_replica_is_not_mistaken_for_a_wrong_credential(backend):
         await house.until_status("echo", error_code="redis_not_now")
         _, found = await doctor(house)
         assert "read-only replica" in found["redis replication"]["text"]
-        assert "read-only replica" in found["poll echo"]["text"]
+        assert "read only replica" in found["poll echo"]["text"]
         assert "credential" not in str(found)
         await house.admin("REPLICAOF", "NO", "ONE")
         await house.until_answered("echo", [await house.send("echo", "again")])

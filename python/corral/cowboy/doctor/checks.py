@@ -322,7 +322,10 @@ def redis(facts: Examined) -> Iterator[Finding]:
     if facts.redis.info_error:
         text = f"persistence, eviction and memory were not checked: {facts.redis.info_error}"
         fix = "set COWBOY_REDIS_METRICS_PASSWORD_FILE to the password of the user 'metrics'"
-        yield Finding("redis storage", Result.WARNING, text, fix)
+        if facts.redis.info_error_code == "redis_refused":  # only the operator's login is set up
+            yield Finding("redis storage", Result.WARNING, text, fix)
+        else:
+            yield _unknown("redis storage", facts.redis.info_error, fix)
     elif facts.redis.info:
         found = storage.check(facts.redis.info, facts.message_max_bytes, facts.min_replicas)
         yield from map(Finding.of, found)

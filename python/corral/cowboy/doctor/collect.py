@@ -115,7 +115,7 @@ def _redis(
     try:
         found["info"] = asyncio.run(_info(info_endpoint(settings, endpoint)))
     except CorralError as error:
-        found["info_error"] = error.message
+        found |= {"info_error": error.message, "info_error_code": error.code}
     return replace(facts, **found), marks, endpoint
 
 

@@ -118,6 +118,7 @@ class RedisFacts:
     info: Mapping[str, str] = field(default_factory=dict)
     info_error: str = ""
     error_code: str = ""
+    info_error_code: str = ""
 
 
 @dataclass(frozen=True, slots=True)

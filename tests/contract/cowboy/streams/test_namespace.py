@@ -67,7 +67,8 @@ JOIN = "nsenter --net=/run/netns/corral-test"
 # Another user, who may not even read where this program lies: so it is loaded before.
 AS_NOBODY = """
 import asyncio, os, sys, uuid
-from corral.cowboy import access, main, redisops
+from corral.cowboy import main
+from corral.cowboy.streams import admin, admin_access
 os.setgroups([]); os.setgid(65534); os.setuid(65534)
 main.cli(sys.argv[1:])
 """
