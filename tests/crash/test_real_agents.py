@@ -59,6 +59,7 @@ def runner_for(lab, agent, **variables):
 
 def share_channels(deployment, lab):
     service = deployment.supervisor.services[RUNNER]
+    service.directory = lab.work  # the lab cannot see the deployment's own directory
     service.environment = {**service.environment, "COWBOY_CHANNELS_DIR": str(lab.root / "channels")}
 
 
