@@ -5,6 +5,8 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import pytest
 
@@ -37,14 +39,22 @@ def install(package, folder):
             (folder / name).symlink_to(found)
 
 
+@pytest.fixture
+def store():
+    """A world-readable folder, like the Nix store: under root, PostgreSQL runs as another user."""
+    with tempfile.TemporaryDirectory() as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
 @pytest.mark.full
 @pytest.mark.timeout(600)
-def test_the_demo_app_runs(tmp_path):
+def test_the_demo_app_runs(store, tmp_path):
     store_path = re.compile(r"/nix/store/\w{32}-([a-z-]+[a-z])[-0-9.]*")
     text = hosts.one("[ ]", SCRIPT)
     for package in set(store_path.findall(text)):
-        install(package, tmp_path / package / "bin")
-    script = store_path.sub(rf"{tmp_path}/\1", text)
+        install(package, store / package / "bin")
+    script = store_path.sub(rf"{store}/\1", text)
 
     def run(text, *arguments):
         argv = [shutil.which("bash"), "-c", text, "corral-demo", *arguments]
@@ -53,5 +63,5 @@ def test_the_demo_app_runs(tmp_path):
 
     # The demo would also find these two servers in places that NixOS lacks.
     declared = run(script.partition("exec ")[0] + "type -p postgres; echo $CORRAL_SYNAPSE_PYTHON")
-    assert [line.startswith(str(tmp_path)) for line in declared.splitlines()] == [True, True]
+    assert [line.startswith(str(store)) for line in declared.splitlines()] == [True, True]
     assert "PASS: the guarantees hold" in run(script, "--seed=1")
