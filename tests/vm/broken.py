@@ -90,7 +90,7 @@ FAULTS = {
             ),
             Edit(
                 "python/corral/cowboy/engine/session.py",
-                "        if packet.effects:\n            crashpoint(points.OUTBOX)\n",
+                "        if packet.effects:\n            crashpoint(crashpoints.OUTBOX)\n",
                 f"        if packet.effects:\n            {LATER}\n",
             ),
         ),

@@ -119,8 +119,10 @@ def test_what_is_derived() -> None:
 
 def test_the_settings_of_the_how_to_are_right() -> None:
     page = (Path(__file__).parents[3] / "docs/how-to/bridge.md").read_text()
-    [example] = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
+    [example, access] = re.findall(r"```toml\n(.*?)```", page, re.DOTALL)
     text = "\n".join(line.removeprefix("   ") for line in example.splitlines())
     secret = {key: GOOD[key] for key in ("as_token", "hs_token", "database")}
     settings = load(BridgeSettings, **tomllib.loads(text), **secret)
     assert settings.agents["scout"].display_name == "Scout"
+    settings = load(BridgeSettings, **tomllib.loads(text) | tomllib.loads(access), **secret)
+    assert not settings.intake_policy().agent_senders["deployer"].allows("@guest:example.org")

@@ -26,6 +26,7 @@ from corral.tamq.errors import TamqError
 from corral.tamq.protocol.requests import MessageId, Retry
 from corral.tamq.storage import admission, messages
 from corral.tamq.terminal.base import Injection, Outcome, Readiness, Ready
+from tests import suites
 from tests.unit.tamq import queue as queues
 from tests.unit.tamq.model import Model, Refused, Session
 from tests.unit.tamq.queue import DONE, PEER, READY, Queue, anything, send
@@ -277,9 +278,12 @@ class Machine(RuleBasedStateMachine):
             assert writes == model.written, key
 
 
+EXAMPLES = 10 if suites.current() == "quick" else 60
+
+
 def test_deliverer_and_model_agree() -> None:
     run_state_machine_as_test(
-        Machine, settings=settings(max_examples=60, stateful_step_count=30, deadline=None)
+        Machine, settings=settings(max_examples=EXAMPLES, stateful_step_count=30, deadline=None)
     )
 
 
