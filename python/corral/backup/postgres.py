@@ -33,7 +33,7 @@ def dump(address: str, user: str, file: BinaryIO) -> None:
     with _popen(argv, subprocess.DEVNULL, file, user=user) as done:
         done.wait(TIMEOUT_S)
     if done.returncode:
-        raise UnavailableError(f"pg_dump ended with {done.returncode}", hint=THERE)
+        raise UnavailableError(f"pg_dump exited with {done.returncode}", hint=THERE)
 
 
 def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
@@ -59,7 +59,7 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
             hint="use --replace to overwrite it; its contents will be lost",
         )
     if server.returncode or script.returncode:
-        ended = f"psql ended with {server.returncode}, pg_restore with {script.returncode}"
+        ended = f"psql exited with {server.returncode}, pg_restore with {script.returncode}"
         raise UnavailableError(ended, hint=THERE)
 
 

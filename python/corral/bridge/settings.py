@@ -78,7 +78,7 @@ class BridgeSettings(ServiceSettings):
 
     homeserver_url: str = Field(description="The base address of the homeserver's client API.")
     server_name: str = Field(
-        min_length=1, max_length=230, description="What follows the colon in user ids."
+        min_length=1, max_length=230, description="The domain part of Matrix user ids."
     )
     appservice_id: str = Field(default="corral-bridge", pattern=r"^[A-Za-z0-9._-]{1,100}$")
     sender_localpart: str = Field(

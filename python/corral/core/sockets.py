@@ -34,7 +34,7 @@ def credentials(connection: socket.socket) -> Credentials:
     """Who is at the other end. `OSError` when the kernel does not say."""
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     if len(raw) != _CREDENTIALS.size:
-        raise OSError("the kernel does not say who connects")
+        raise OSError("peer credentials are unavailable")
     return Credentials._make(_CREDENTIALS.unpack(raw))
 
 
@@ -44,7 +44,7 @@ def check_path(path: Path, setting: str) -> None:
     if length > PATH_MAX_BYTES:
         raise ConfigError(
             f"{setting}: the socket {path} has a path of {length} bytes, "
-            f"the system takes {PATH_MAX_BYTES}",
+            f"the limit is {PATH_MAX_BYTES}",
             hint="use a shorter directory",
         )
 
@@ -111,7 +111,8 @@ def listen(
         listener.close()
         if isinstance(error, OSError):
             raise ConfigError(
-                f"{setting}: cannot listen at {path}: {error.strerror}", hint="is its folder there?"
+                f"{setting}: cannot listen at {path}: {error.strerror}",
+                hint="does its folder exist?",
             ) from error
         raise
     return listener, inode
@@ -131,7 +132,7 @@ def _clear(path: Path, setting: str) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise ConfigError(f"{setting}: {path} is there and is no socket", hint="remove it")
+        raise ConfigError(f"{setting}: {path} exists and is not a socket", hint="remove it")
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:

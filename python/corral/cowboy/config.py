@@ -200,7 +200,7 @@ class TamqRunner(_Model):
         json_schema_extra={"pattern": r"^/[^\u0000]*$"},
     )
     turn_timeout_s: int = Field(
-        default=3600, ge=1, le=604_800, description="How long the session has for its answer."
+        default=3600, ge=1, le=604_800, description="Timeout for the session's reply."
     )
     reply_max_bytes: int = Field(
         default=65_536, ge=1, le=SESSION_REPLY_MAX_BYTES, description="Longest answer."
@@ -214,7 +214,7 @@ class AgentLimits(_Model):
     """Limits over all sources of the agent together."""
 
     turns_concurrent_max: int = Field(
-        default=16, ge=1, le=1024, description="Runs at one time, over all sources."
+        default=16, ge=1, le=1024, description="Concurrent runs across all sources."
     )
 
 
@@ -226,7 +226,7 @@ class SourceConfig(_Model):
         json_schema_extra={"pattern": f"^{_NAME_PART}:{_NAME_PART}:inbox$"},
     )
     outbox: str = Field(
-        description="Where answers go: `<agent>:<source>:outbox`.",
+        description="The reply stream: `<agent>:<source>:outbox`.",
         json_schema_extra={"pattern": f"^{_NAME_PART}:{_NAME_PART}:outbox$"},
     )
     group: Literal["cowboy"] = Field(description="Consumer group of the inbox.")
@@ -237,7 +237,7 @@ class SourceConfig(_Model):
     reclaim_idle_ms: int = Field(
         ge=100, le=86_400_000, description="An entry pending for longer is claimed again."
     )
-    read_count: int = Field(ge=1, le=1000, description="Most entries taken by one read.")
+    read_count: int = Field(ge=1, le=1000, description="Maximum entries per read.")
     ack: AckPolicy = Field(description="Acknowledge at dispatch, or with the reply.")
     on_interrupt: OnInterrupt = Field(
         description="For a turn whose run is over with unknown outcome: tell the sender, "
@@ -256,13 +256,13 @@ class SourceConfig(_Model):
         default=100, ge=1, le=100_000, description="Open turns per channel; more are parked."
     )
     turns_concurrent_max: int = Field(
-        default=4, ge=1, le=256, description="Runs at one time; one per channel."
+        default=4, ge=1, le=256, description="Concurrent runs; one per channel."
     )
     dispatch_attempts_max: int = Field(
         default=3, ge=1, le=100, description="Starts of one turn before it is dead-lettered."
     )
     ack_attempts_max: int = Field(
-        default=5, ge=1, le=1000, description="Failed acknowledgements before one is forgotten."
+        default=5, ge=1, le=1000, description="Attempts to acknowledge an entry."
     )
     outbox_attempts_max: int = Field(
         default=10, ge=1, le=1000, description="Refusals by the outbox before a reply is dead."
@@ -393,7 +393,7 @@ def load_sources(path: Path, *, agent: str | None = None) -> SourcesFile:
     with the file's path when it cannot be read at all.
     """
     text = read_text(path, max_bytes=FILE_MAX_BYTES)
-    hint = f"in {path}; 'cowboy check-config {path}' lists every fault"
+    hint = f"in {path}; 'cowboy check-config {path}' lists every error"
     try:
         sources = parse_sources(text)
     except RefusedError as error:

@@ -169,7 +169,7 @@ class ControlServer:
         if uid != self._also and not peer_allowed(uid, os.getuid()):
             self._log.warning("control peer denied", uid=uid)
             raise PeerDeniedError(
-                f"user {uid} may not command this daemon", hint="run it as root or as its user"
+                f"user {uid} may not control this daemon", hint="run it as root or as its user"
             )
         if len(self._connections) > self._connections_max:
             raise UnavailableError(

@@ -221,7 +221,7 @@ def _socket(path: Path, setting: str) -> Path:
     if length > SOCKET_PATH_MAX_BYTES:
         raise ConfigError(
             f"{setting}: the socket {path} has a path of {length} bytes, "
-            f"the system takes {SOCKET_PATH_MAX_BYTES}",
+            f"the limit is {SOCKET_PATH_MAX_BYTES}",
             hint=f"set COWBOY_{setting.upper()} to a shorter path",
         )
     return path

@@ -169,7 +169,7 @@ def _leads(path: Sequence[str | int], union: KeyPath) -> bool:
 
 def _unknown_key(key: str, known: set[str]) -> str:
     if key in known:
-        return "is not a key of this part"
+        return "is not a valid key here"
     near = difflib.get_close_matches(key, known, n=1)
     return f"unknown key; did you mean {near[0]!r}?" if near else "unknown key"
 

@@ -219,7 +219,7 @@ def published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None
     """Record that a delivery is in the inbox. `GuardError` if that was already recorded."""
     gone = conn.execute(_SQL["delete_delivery"], {"delivery": delivery.key}).rowcount
     if gone != 1:
-        raise GuardError("the delivery is not there any more", ids=_ids_of(delivery.task))
+        raise GuardError("the delivery no longer exists", ids=_ids_of(delivery.task))
     row = row_of(conn, delivery.task.task_id)
     if delivery.kind == "message" and row["state"] == State.SUBMITTED:
         _move(conn, row, State.WORKING, "", now_ms)

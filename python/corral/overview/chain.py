@@ -51,7 +51,7 @@ class Chain:
         if self.gap is not None:
             yield f"gap: {self.gap}"
         yield from (f"certain: {text}" for text in self.certain)
-        yield f"next: {self.todo or 'nothing to do; the message is complete'}"
+        yield f"next: {self.todo or 'nothing is in transit; see the outcome above'}"
 
 
 def of(found: Found) -> Chain:
@@ -79,7 +79,7 @@ def _certain(found: Found) -> Iterator[str]:
         if task["late"]:
             yield f"{GATEWAY}: {len(task['late'])} answers came after the end of {task['task_id']}"
     for _, case in sorted(found.turns.items()):
-        yield f"{COWBOY}: {case['sentence']}"
+        yield f"{COWBOY}: {case['sentence'].removeprefix('Certain: ')}"
         for stream, tail in (case["turn"] or {}).get("output", {}).items():
             yield from (f"{COWBOY}: {stream}: {printable(line)}" for line in tail.splitlines())
         if case.get("daemon"):

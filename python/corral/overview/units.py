@@ -12,7 +12,7 @@ from corral.overview.lines import Line
 OURS: Final = ("corral-*", "cowboy-*", "redis-cowboy.*", "tamq-*", "a2a-bridge*", "a2a-gateway*")
 LIST: Final = ("systemctl", "list-units", "--state=failed,auto-restart", "--plain", "--no-legend")
 MEANINGS: Final = {
-    "cowboy-rotate.service": "a secret is malformed or missing: the former ones still hold, "
+    "cowboy-rotate.service": "a secret is malformed or missing: the previous ones still apply, "
     "and Redis would not start after a boot",
     "cowboy-rotate.path": "a secret that is replaced does not take effect",
 }
@@ -25,7 +25,7 @@ def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
             [*LIST, *OURS], env=variables, stderr=subprocess.DEVNULL, text=True, timeout=within_s
         )
     except (OSError, subprocess.SubprocessError):
-        text = "could not be checked: systemctl does not answer"
+        text = "could not be checked: systemctl is not responding"
         return [Line("systemd", "units", "bad", text, "systemctl --failed")]
     found = [_line(row) for row in listed.splitlines()]
     return found or [Line("systemd", "units", "ok", "none has failed")]
@@ -35,6 +35,6 @@ def _line(row: str) -> Line:
     unit, _, state, *_ = row.split()
     why = f"'journalctl -eu {unit}' says why"
     if state != "failed":
-        return Line("systemd", unit, "bad", "ended, and waits for its next start", why)
+        return Line("systemd", unit, "bad", "exited, and is waiting to restart", why)
     text = f"failed: {MEANINGS[unit]}" if unit in MEANINGS else "failed"
     return Line("systemd", unit, "bad", text, f"{why}; then 'systemctl restart {unit}'")

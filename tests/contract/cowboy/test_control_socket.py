@@ -292,7 +292,7 @@ class TestSocketFile:
 
     async def test_what_is_no_socket_is_left_alone(self, path: Path) -> None:
         path.write_text("precious")
-        with pytest.raises(ConfigError, match=r"^runtime_dir: .* is no socket"):
+        with pytest.raises(ConfigError, match=r"^runtime_dir: .* is not a socket"):
             await ControlServer(path, HANDLERS).start()
         assert path.read_text() == "precious"
 
@@ -335,7 +335,7 @@ class TestPeers:
             path.chmod(0o666)
             denied = await self.ask_as(NOBODY, path)
             assert denied["code"] == "peer_denied"
-            assert denied["message"] == "user 65534 may not command this daemon"
+            assert denied["message"] == "user 65534 may not control this daemon"
             assert await self.ask_as(0, path) == {"echo": 7}
 
     async def ask_as(self, uid: int, path: Path) -> dict[str, Any]:

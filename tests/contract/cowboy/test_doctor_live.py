@@ -137,7 +137,7 @@ async def test_marks_of_another_ledger_of_a_newer_copy_and_of_none(one_backend: 
 @pytest.mark.parametrize(
     ("pragma", "says"),
     [
-        ("user_version = 99", "schema 99, this program knows"),
+        ("user_version = 99", "schema 99, this program supports"),
         ("user_version = 1", "schema 1 is older than"),
         ("application_id = 7", "the file is another program's"),
     ],

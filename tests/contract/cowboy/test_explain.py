@@ -51,7 +51,7 @@ async def test_a_healthy_entry(backend: Backend) -> None:
             found = await explained(house, name)
             assert (found["source"], found["verdict"]) == ("echo", "answered")
             assert "the agent answered (completed)" in found["certain"]
-            assert "nobody reads yet" in found["certain"]  # no group 'source' so far
+            assert "has no reader yet" in found["certain"]  # no group 'source' so far
             assert SECRET not in str(found)
         outbox = "scout:echo:outbox"
         await house.admin("XGROUP", "CREATE", outbox, "source", "0")
@@ -147,7 +147,7 @@ async def test_acknowledged_and_unanswered(one_backend: Backend) -> None:
         await house.until_async(acked, "the acknowledgement")
         found = await explained(house, entry)
         assert found["verdict"] == "acknowledged_unanswered"
-        assert "Redis will not offer it again" in found["certain"]
+        assert "Redis will not redeliver it" in found["certain"]
         assert "whether its run has begun, and what it has done" in found["uncertain"]
         refused = await resubmitted(house, entry)
         assert "may still be in progress" in refused.json()["error"]["message"]
@@ -157,9 +157,9 @@ async def test_acknowledged_and_unanswered(one_backend: Backend) -> None:
         assert "no answer was found in the outbox" in found["certain"]
         assert found["daemon"].startswith("no daemon listens")
         refused = await resubmitted(house, entry)
-        assert "daemon cannot be asked" in refused.json()["error"]["message"]
+        assert "daemon is unreachable" in refused.json()["error"]["message"]
         unknown = await house.cowboy("explain", AGENT, "m-1", identity=OPERATOR)
-        assert (unknown.status, "only the daemon knows message ids" in unknown.err) == (69, True)
+        assert (unknown.status, "a message id needs the daemon" in unknown.err) == (69, True)
         await house.slay(RUNNER)
 
 
@@ -222,7 +222,7 @@ async def test_never_read_with_a_full_backlog(one_backend: Backend) -> None:
         await house.until_async(taken, "the backlog to be full")
         found = await explained(house, entry)
         assert (found["verdict"], "nothing ran" in found["certain"]) == ("never_read", True)
-        assert "the runner does not answer" in found["do"]
+        assert "the runner is unreachable" in found["do"]
 
 
 async def test_trimmed_and_unknown(one_backend: Backend) -> None:

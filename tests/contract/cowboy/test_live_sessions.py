@@ -218,7 +218,7 @@ async def test_what_is_no_answer_is_refused_and_changes_nothing(
         for arguments, stdin, why in (
             ((turn, "01234567890"), b"", "at most 10 are taken"),
             ((turn, "--file", "-"), b"\xff", "UTF-8"),
-            ((turn,), b"", "give the answer as TEXT"),
+            ((turn,), b"", "give the reply as TEXT"),
             ((turn, "--file", "/nowhere"), b"", "cannot be read"),
             (("nonsense", "x"), b"", "not a turn id"),
             ((f"{AGENT}.a2a.1.1-1", "x"), b"", "no turn"),

@@ -228,7 +228,7 @@ async def test_killed_after_the_acknowledgement(backend: Backend) -> None:
         state = await house.until_state("a2a", "running")
         assert state["acknowledged_unanswered"] == 1
         assert state["oldest_unanswered"]["turn_id"] == f"{AGENT}.a2a.1.{hanging}"
-        assert "the runner does not answer" in state["reason"]
+        assert "the runner is unreachable" in state["reason"]
         assert await house.outbox("a2a") == []
 
         await house.start(RUNNER)  # which proves the run over first

@@ -75,7 +75,7 @@ def test_a_path_at_the_limit_and_one_past_it(process: Process) -> None:
         if status:
             done = process.run("serve")
             assert done.returncode == status
-            assert b"has a path of 108 bytes, the system takes 107" in done.stderr
+            assert b"has a path of 108 bytes, the limit is 107" in done.stderr
         else:
             process.socket, process.client.path = path, path
             process.start()
@@ -147,7 +147,7 @@ def test_what_is_no_socket_is_never_removed(process: Process, kind: str) -> None
             process.socket.symlink_to(other)
     done = process.run("serve")
     assert done.returncode == 78
-    assert b"is there and is no socket" in done.stderr
+    assert b"exists and is not a socket" in done.stderr
     assert process.socket.exists()
     assert other.read_text() == "precious"
 

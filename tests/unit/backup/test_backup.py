@@ -199,7 +199,7 @@ def test_a_ledger_that_is_not_empty_is_told_from_a_database_that_is_away(house: 
     with pytest.raises(StorageError, match="ledger is not empty"):
         house.restore()
     house.program("psql", "#!/bin/sh\necho 'secret words' >&2; exit 2\n")
-    with pytest.raises(UnavailableError, match=r"^psql ended with 2.*systemctl start") as raised:
+    with pytest.raises(UnavailableError, match=r"^psql exited with 2.*systemctl start") as raised:
         house.restore()
     assert "secret words" not in str(raised.value)
     assert not house.lib.exists()

@@ -60,7 +60,7 @@ def test_what_is_no_socket_is_never_removed(tmp_path: Path, path: Path, kind: st
             path.mkdir()
         case "link":
             path.symlink_to(precious)
-    with pytest.raises(ConfigError, match=r"^socket: .* is no socket"):
+    with pytest.raises(ConfigError, match=r"^socket: .* is not a socket"):
         sockets.listen(path, "socket")
     assert os.path.lexists(path)
     assert precious.read_text() == "precious"

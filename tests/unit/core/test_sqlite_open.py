@@ -112,7 +112,7 @@ async def test_a_used_database_without_an_application_id_is_refused(
 async def test_a_newer_schema_is_refused_with_what_to_do(path: Path) -> None:
     await opened_and_closed(path, MIGRATION, MORE)
     error = await foreign(path, MIGRATION)
-    assert "the schema is version 2, this program knows 1" in error.message
+    assert "the schema is version 2, this program supports 1" in error.message
     assert "newer release" in error.hint
 
 
@@ -135,13 +135,13 @@ async def test_of_several_newer_ones_each_must_leave_the_schema_usable(
 ) -> None:
     third = f"-- oldest: {oldest}\n{MORE.replace('note', 'more')}"
     await opened_and_closed(path, MIGRATION, f"-- oldest: 1\n{MORE}", third)
-    assert "version 3, this program knows 1" in (await foreign(path, MIGRATION)).message
+    assert "version 3, this program supports 1" in (await foreign(path, MIGRATION)).message
 
 
 async def test_a_usable_schema_whose_known_part_was_edited_is_refused(path: Path) -> None:
     await opened_and_closed(path, MIGRATION, f"-- oldest: 1\n{MORE}")
     error = await foreign(path, f"{MIGRATION}-- edited")
-    assert "migration 1 was applied with another text" in error.message
+    assert "migration 1 changed after it was applied" in error.message
 
 
 async def test_a_history_of_before_there_was_a_way_back_is_taken_over(path: Path) -> None:
@@ -157,7 +157,7 @@ async def test_a_history_of_before_there_was_a_way_back_is_taken_over(path: Path
 async def test_an_edited_migration_is_refused(path: Path) -> None:
     await opened_and_closed(path, MIGRATION, MORE)
     error = await foreign(path, MIGRATION, MORE + "-- edited")
-    assert "migration 2 was applied with another text" in error.message
+    assert "migration 2 changed after it was applied" in error.message
     assert "append-only" in error.hint
 
 

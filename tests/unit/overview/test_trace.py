@@ -137,7 +137,7 @@ async def test_each_id_leads_to_the_whole_chain(host: Host, any_id: str) -> None
     assert (found.gap, found.todo, found.starts) == (None, "", 1)
     assert found.as_dict(any_id)["complete"] is True
     assert "cowboy: It was answered." in found.certain
-    assert list(found.lines())[-1] == "next: nothing to do; the message is complete"
+    assert list(found.lines())[-1] == "next: nothing is in transit; see the outcome above"
 
 
 async def test_the_output_of_a_failed_run_is_shown_escaped(host):

@@ -15,11 +15,11 @@ tamq-alice.service          loaded failed     failed       TAMQ"""
     ("script", "found"),
     [
         ("", [("units", "ok", "none has failed")]),
-        ("exit 1", [("units", "bad", "could not be checked: systemctl does not answer")]),
+        ("exit 1", [("units", "bad", "could not be checked: systemctl is not responding")]),
         (
             f"echo '{LISTED}'",
             [
-                ("cowboy-runner-scout.service", "bad", "ended, and waits for its next start"),
+                ("cowboy-runner-scout.service", "bad", "exited, and is waiting to restart"),
                 ("tamq-alice.service", "bad", "failed"),
             ],
         ),

@@ -105,7 +105,7 @@ def test_check_config_reads_what_the_service_would(etc: Path) -> None:
     [
         ({"sockett": "/x"}, "sockett: there is no such setting"),
         ({"lease_ms": 1}, "lease_ms: Input should be greater than or equal to 100"),
-        ({"socket": f"/{'s' * 107}"}, "has a path of 108 bytes, the system takes 107"),
+        ({"socket": f"/{'s' * 107}"}, "has a path of 108 bytes, the limit is 107"),
     ],
 )
 def test_check_config_names_the_key(etc: Path, change: dict[str, object], said: str) -> None:

@@ -56,7 +56,7 @@ _FETCH_HINTS: Final = {
     "a2a_connect": "is the agent running, and may the bridge reach its address or socket?",
     "a2a_connect_timeout": "is there a firewall between the bridge and the agent?",
     "a2a_dns": "is the name in the agent's URL right, and can this host resolve it?",
-    "a2a_tls": "does the certificate fit the name, and is its issuer trusted on this host?",
+    "a2a_tls": "does the certificate match the name, and is its issuer trusted on this host?",
     "a2a_token_unreadable": "does the token file exist, hold one line, and belong to the bridge?",
     "a2a_card_missing": "set the full URL of the card, ending in .json",
     "a2a_answer_too_large": "is that the URL of an agent card?",
@@ -132,7 +132,7 @@ def of_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Find
             "card_version_mismatch",
             Severity.WARNING,
             f"the card says {said} and the agent speaks {said.other}",
-            "the bridge copes unless the version is set; have the card corrected",
+            "correct the card; the bridge adapts unless the version is set",
         )
     else:
         text = f"the agent does not understand {said}, which its card says it speaks"

@@ -96,7 +96,7 @@ def _check(registration: Registration) -> None:
     if registration.as_token == registration.hs_token:
         raise ConfigError(
             "registration: as_token and hs_token are the same",
-            hint="each side proves itself with its own",
+            hint="generate two different tokens",
         )
 
 

@@ -95,7 +95,7 @@ class Counts:
         self.events = metrics.counter("events", "Events by classification", ["meaning"])
         self.seconds = metrics.histogram("intake_seconds", "Time to respond to a transaction")
         self.age = metrics.gauge(
-            "last_transaction_age_seconds", "Since the last transaction that was answered 200"
+            "last_transaction_age_seconds", "Seconds since the last accepted transaction"
         )
 
 

@@ -213,7 +213,7 @@ def _ping(code: str) -> Iterator[Finding]:
 _ROOMS: Final = {
     "not_in_room": ("is not in the room", "invite it, after lifting any ban"),
     "may_not_speak": (
-        "may not speak there",
+        "may not post there",
         "raise its power level, or lower the room's level for messages",
     ),
 }
@@ -228,7 +228,7 @@ def _rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
             name = f"ghost_{code}" if code in _ROOMS else "room_unknown"
             yield fault("rooms", name, f"the user of {agent} {said}: {room_id}", hint)
     if rooms and not any(code for _, _, code in rooms):
-        yield ok("rooms", f"in {len(rooms)} rooms with open jobs the agents may speak")
+        yield ok("rooms", f"in {len(rooms)} rooms with open jobs the agents may post")
 
 
 # ---- the agents -----------------------------------------------------------------------------

@@ -154,12 +154,12 @@ def _of_work(row: Row) -> list[str]:
 
 def _of_lease(row: Row) -> str:
     if not row["lease_valid"]:
-        return "had it; its lease is over"
+        return "had it; its lease has expired"
     if row["worker_seen"] is None:
-        return "has it in work, or has ended: behind a pooler that shows when the lease is over"
+        return "holds the lease; behind a pooler, a dead worker shows only when it expires"
     if not row["worker_seen"]:
-        return "holds it, and has no session in the database: it has ended, or is cut off"
-    return "has it in work"
+        return "holds it, and has no session in the database: it is dead or disconnected"
+    return "is processing it"
 
 
 def _of_end(row: Row) -> list[str]:
@@ -170,11 +170,11 @@ def _of_end(row: Row) -> list[str]:
         lines.append(f"It was canceled by {row['canceled_by']}, before the agent was called.")
     shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
     if shown_as:
-        lines.append(f"The room was told in {shown_as}.")
+        lines.append(f"The result was posted as {shown_as}.")
     elif row["notice_pending"]:
-        lines.append("The room was not told yet; that is tried again.")
+        lines.append("The result is not posted yet; the bridge will retry.")
     else:
-        lines.append("The room was not told.")
+        lines.append("The result was not posted.")
     if row["resolved_at"]:
         who = row["resolved_by"] or OPERATOR
         lines.append(f"Resolved {row['resolved_at']} by {who}: {row['resolved_note']}")

@@ -47,7 +47,7 @@ _CONNECTION_FAULTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where the ledger is. `pooled`: behind a pooler of transactions, which keeps no sessions."""
+    """Where the ledger is. `pooled`: behind a transaction pooler, which keeps no sessions."""
 
     dsn: str
     pooled: bool = False
@@ -56,8 +56,8 @@ class Target:
 
 def _pooled(why: str) -> PooledError:
     return PooledError(
-        f"database: it is reached through a pooler of transactions: {why}",
-        hint="set database_pooled, or name PostgreSQL itself, or a pooler of sessions that passes"
+        f"database: it is reached through a transaction pooler: {why}",
+        hint="set database_pooled, or name PostgreSQL itself, or a session pooler that passes"
         " on the settings of a connection",
     )
 
@@ -73,7 +73,7 @@ def faults_named() -> Iterator[None]:
         text = getattr(error, "sqlstate", None) or type(error).__name__
         raise LedgerError(
             f"a request to the ledger's database failed ({text})",
-            hint="check that PostgreSQL runs, takes writes and has space: a2a-bridge doctor",
+            hint="check that PostgreSQL runs, is writable and has space: a2a-bridge doctor",
         ) from error
 
 
@@ -110,7 +110,7 @@ async def check_sessions(target: Target) -> None:
             async with other.transaction():
                 second = await other.fetchval(SQL["backend"])
                 if second == first or await one.fetchval(SQL["backend"]) != first:
-                    raise _pooled("its sessions are not ours alone")
+                    raise _pooled("its sessions are shared")
 
 
 class Ledger:
@@ -240,7 +240,7 @@ async def _applied(
     for row, text in zip(rows, known, strict=False):
         if row["digest"] != digest(MIGRATION_TAG, text):
             raise ForeignDatabaseError(
-                f"migration {row['number']} of the ledger is not the one of this release",
+                f"migration {row['number']} of the ledger differs from this release's",
                 hint="give the bridge a database of its own, or the release that made this one",
             )
     if len(rows) > len(known) and max(row["oldest"] for row in rows) > len(known):

@@ -17,22 +17,26 @@ class Counts:
     """Metrics of the ledger's side, named `bridge_…`."""
 
     def __init__(self, metrics: Metrics) -> None:
-        self._open = metrics.gauge("jobs", "Jobs that have not ended, by state", ["state"])
+        self._open = metrics.gauge("jobs", "Open jobs, by state", ["state"])
         self._oldest = metrics.gauge(
-            "oldest_job_age_seconds", "Of the oldest job that has not ended, by state", ["state"]
+            "oldest_job_age_seconds", "Age of the oldest open job, by state", ["state"]
         )
         self._unresolved = metrics.gauge(
-            "jobs_unresolved", "Jobs that ended uncertain or dead and nobody resolved", ["state"]
+            "jobs_unresolved", "Unresolved ambiguous or dead jobs", ["state"]
         )
         self._conflicts = metrics.gauge(
-            "transaction_conflicts", "Transactions that came with other events than before"
+            "transaction_conflicts", "Transaction ids reused for different events"
         )
         self._transitions = metrics.counter("transitions", "Changes of state", ["state"])
-        self._ended = metrics.counter("jobs_ended", "Jobs that ended here", ["state", "reason"])
-        self._recoveries = metrics.counter(
-            "recoveries", "Jobs taken over after their lease had run out or ended"
+        self._ended = metrics.counter(
+            "jobs_ended", "Jobs finished by this process", ["state", "reason"]
         )
-        self._denied = metrics.counter("queue_full", "Mentions denied for want of room", ["reason"])
+        self._recoveries = metrics.counter(
+            "recoveries", "Jobs taken over after their lease expired or was revoked"
+        )
+        self._denied = metrics.counter(
+            "queue_full", "Mentions rejected by a full queue", ["reason"]
+        )
         for reason in FULL:  # from the start, or a first one could not be seen to rise
             self._denied.labels(reason.value)
 

@@ -137,7 +137,7 @@ class Session:
                 return
             with faults_named():
                 if not await connection.fetchval(SQL["lives"], self.worker_id, self._lock_id):
-                    raise LedgerError("the session is not ours any more")
+                    raise LedgerError("the database session was lost")
 
     def _notified(self, _connection: Any, _pid: int, _channel: str, payload: object) -> None:
         self._heard(str(payload))

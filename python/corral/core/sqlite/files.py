@@ -298,7 +298,7 @@ def _recognise(connection: sqlite3.Connection, path: Path, schema: Schema) -> No
     known = len(schema.migrations)
     if version > known and not _usable(connection, known):
         raise ForeignDatabaseError(
-            f"{path}: the schema is version {version}, this program knows {known}",
+            f"{path}: the schema is version {version}, this program supports {known}",
             hint="written by a newer release: run that one, or restore a backup made before it",
             ids=ids,
         )
@@ -387,7 +387,7 @@ def _compare_history(connection: sqlite3.Connection, path: Path, digests: Sequen
     edited = [n for n, expected in enumerate(digests, 1) if applied.get(n) != expected]
     if edited or len(applied) != max(len(digests), _version(connection)):
         raise ForeignDatabaseError(
-            f"{path}: migration {(edited or [len(digests) + 1])[0]} was applied with another text",
+            f"{path}: migration {(edited or [len(digests) + 1])[0]} changed after it was applied",
             hint="migrations are append-only: run the release that wrote the file",
             ids={"path": str(path)},
         )

@@ -41,7 +41,7 @@ class Callback(Generic[T]):
         try:
             self._call(value, error)
         except Exception as fault:  # the others of the group must still be answered
-            context = {"message": "an answer could not be taken", "exception": fault}
+            context = {"message": "a result callback failed", "exception": fault}
             asyncio.get_running_loop().call_exception_handler(context)
 
 

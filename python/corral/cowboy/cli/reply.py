@@ -73,7 +73,7 @@ def reply(
 
 def _body(text: tuple[str, ...], file: Path | None) -> bytes:
     if bool(text) == (file is not None):
-        raise UsageError("give the answer as TEXT, or by --file", hint='"--file -" reads it')
+        raise UsageError("give the reply as TEXT or with --file", hint='"--file -" reads it')
     if file is None:
         return " ".join(text).encode(errors="surrogateescape")
     limit = 1024 * 1024

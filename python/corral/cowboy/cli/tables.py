@@ -51,7 +51,7 @@ def agent_status(report: Fields) -> str:
         if error["hint"]:
             parts.append(f"hint: {printable(error['hint'])}")
     if report.get("redis") is not None:
-        parts.append("what Redis knows (lag: not read yet; pending: read, not acknowledged):")
+        parts.append("Redis streams (lag: not read yet; pending: read, not acknowledged):")
         parts.append(table(_REDIS_HEADINGS, [_redis_row(of) for of in report["redis"]]))
         parts += [f"{printable(of['source'])}: {printable(text)}"
                   for of in report["redis"] for text in of["refused"]]  # fmt: skip

@@ -147,7 +147,7 @@ class Operations:
     def _why_no_start(self, engine: Engine) -> str:
         runner = self._daemon.runner
         if engine.needs_runner and (runner is None or not runner.connected):
-            return "the runner does not answer: no turn can start"
+            return "the runner is unreachable: no turn can start"
         refusals = list(engine.machine.book.refusals.values())
         return f"the runner cannot start a turn, and tries again: {refusals[0]}" if refusals else ""
 

@@ -16,8 +16,8 @@ SOURCE: Final = {
     "open_turns": "Turns that are not closed, parked ones among them.",
     "parked_turns": "Turns whose content still waits in Redis.",
     "backlog_max": "Open turns at which reading stops.",
-    "unanswered_turns": "Turns whose entry is acknowledged and that have no answer yet.",
-    "oldest_unanswered_seconds": "Age of the oldest message without an answer.",
+    "unanswered_turns": "Acknowledged turns that have no reply yet.",
+    "oldest_unanswered_seconds": "Age of the oldest message without a reply.",
 }
 STATE: Final = {"turns": "Open turns by state."}
 KIND: Final = {"events": "Events since the ledger was created, by kind."}
@@ -32,8 +32,8 @@ STATES: Final = tuple(state for state in State if state not in TERMINAL)
 KINDS: Final = {
     "entries": "entries that became turns",
     "starts": "starts of runs",
-    "done": "turns that ended with an answer or a notice",
-    "dead": "turns that were given up, with a dead letter",
+    "done": "turns that ended with a reply or a notice",
+    "dead": "turns that were dead-lettered",
     "cancelled": "turns that were cancelled",
     "empty": "entries without usable content",
     "duplicate": "entries that repeat an earlier message",

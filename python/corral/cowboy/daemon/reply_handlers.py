@@ -48,7 +48,7 @@ class Replying:
         if not isinstance(runner, TamqRunner):
             raise UsageError(
                 f"turns of {engine.name} are answered by their own program",
-                hint='only those of a source whose runner is "tamq" are by a session',
+                hint='this command needs a source whose runner is "tamq"',
             )
         outcome, body = _answer(request, runner.reply_max_bytes)
         mark = f"reply {hex_id('cowboy/reply/1', turn_id, outcome, body, length=MARK_HEX)}"
@@ -86,7 +86,7 @@ def _answer(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]
         body = base64.b64decode(request.get("body", ""), validate=True)
         body.decode()
     except (binascii.Error, TypeError, ValueError):
-        raise UsageError("an answer is text in UTF-8") from None
+        raise UsageError("a reply must be UTF-8 text") from None
     if len(body) > max_bytes:
         raise UsageError(
             f"the answer has {len(body)} bytes, at most {max_bytes} are taken",
@@ -101,7 +101,7 @@ def _over(turn: Turn) -> TurnOverError:
     elif turn.state is State.HELD or turn.intent is State.HELD:
         text, hint = "is held: its session had ended", "an operator decides: cowboy turns release"
     else:
-        text, hint = f"is over ({turn.outcome})", "its sender was told; say more in a new message"
+        text, hint = f"is over ({turn.outcome})", "its sender was notified; send a new message"
     return TurnOverError(
-        f"{turn.id} {text}; this answer was not taken", hint=hint, ids={"turn_id": turn.id}
+        f"{turn.id} {text}; this reply was rejected", hint=hint, ids={"turn_id": turn.id}
     )

@@ -194,7 +194,7 @@ class _Connection(asyncio.Protocol):
                 if protocol != domain.PROTOCOL_VERSION:
                     raise FrameError(f"the runner speaks protocol {protocol}")
                 if self.runner_id is not None:
-                    raise FrameError("a second answer to the hello")
+                    raise FrameError("a second hello response")
                 self.runner_id = runner
                 self.answered.set()
                 self._on_welcome(self)
@@ -204,4 +204,4 @@ class _Connection(asyncio.Protocol):
             case _ if self.runner_id is not None:
                 self._on_event(event)
             case _:
-                raise FrameError("an event before the answer to the hello")
+                raise FrameError("an event before the hello response")

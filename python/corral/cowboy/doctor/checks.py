@@ -28,7 +28,7 @@ ANOMALIES: Final = {
     "notice_undelivered": "a notice was not delivered: inform the sender, and repair the outbox",
     "poisoned": "'cowboy turns list' and the dead-letter stream name them; find why runs die",
     "start_failed": "the agent cannot be started: is its program on the runner's PATH (NixOS: the "
-    "agent's option 'path')? The sender's notice says why; the next answer ends this finding",
+    "agent's option 'path')? The sender's notice says why; the next reply clears this finding",
     "conflict": "a producer reuses message ids for different content: fix the producer",
     "trimmed": "entries were removed unread: find the client that trims the inbox",
     "deleted": "pending entries were deleted: find the client that uses XDEL",
@@ -161,7 +161,7 @@ def runner(facts: Examined) -> Iterator[Finding]:
     elif not found.get("connected"):
         unit = f"cowboy-runner-{facts.agent}"
         fix = f"start 'cowboy runner {facts.agent}'; 'journalctl -u {unit}' says why it ended"
-        yield _failed("runner", "the runner does not answer: no turn can start", fix)
+        yield _failed("runner", "the runner is unreachable: no turn can start", fix)
     else:
         yield _ok("runner", "connected")
 
@@ -176,7 +176,7 @@ def session(facts: Examined) -> Iterator[Finding]:
             yield _failed(check, f"{one.error} {where}", fix)
         elif one.foreign:
             fix = "run the runner as the user whose sessions it is to wake"
-            yield _failed(check, f"the TAMQ {where} is another user's than the runner", fix)
+            yield _failed(check, f"the TAMQ {where} does not belong to the runner's user", fix)
         elif one.live == 0:
             fix = f"start one: tamq run --repo {one.repo} -- COMMAND; until then turns wait"
             yield _failed(check, f"no live session serves {one.repo}", fix)
@@ -215,7 +215,7 @@ def ledger_schema(facts: Examined) -> Iterator[Finding]:
     elif usable:
         yield _ok(check, f"schema {found}, of a newer version, which leaves it usable for this one")
     elif found > want:
-        text = f"schema {found}, this program knows {want}"
+        text = f"schema {found}, this program supports {want}"
         hint = "start the daemon: it says whether it can use it; else run the version that wrote it"
         yield _failed(check, text, hint)
     elif found < want:
@@ -336,10 +336,10 @@ def anonymous(facts: Examined) -> Iterator[Finding]:
         yield _ok("anonymous access", "refused")
     elif facts.redis.anonymous == "admitted":
         fix = "add the generated line 'user default off …' to the ACL file and restart Redis"
-        text = "Redis answers who has not said who it is: its user 'default' is on"
+        text = "Redis accepts unauthenticated clients: its user 'default' is on"
         yield _failed("anonymous access", text, fix)
     else:
-        why = facts.redis.anonymous_error or facts.redis.error or "Redis was not asked"
+        why = facts.redis.anonymous_error or facts.redis.error or "Redis was not queried"
         yield _unknown("anonymous access", why, _REACH)
 
 

@@ -205,7 +205,7 @@ def namespace(
 
 def _same(wanted: tuple[int, int], pid: int | None) -> tuple[bool | None, str]:
     if pid is None:
-        return None, "the daemon cannot be asked"
+        return None, "the daemon is unreachable"
     try:
         return netns.of_process(pid) == wanted, ""
     except OSError as error:

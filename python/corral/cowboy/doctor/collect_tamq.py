@@ -32,7 +32,7 @@ async def _asked(source: str, runner: TamqRunner, user: int | None) -> TamqFacts
             return facts._replace(foreign=None not in (owner, user) and owner != user)
         if isinstance(error.__cause__, PermissionError):
             return facts._replace(hidden=True)
-        return facts._replace(error="no TAMQ answers" if error.retryable else error.code)
+        return facts._replace(error="TAMQ is unreachable" if error.retryable else error.code)
     return facts._replace(live=len(page["endpoints"]))
 
 

@@ -141,7 +141,7 @@ class TamqFacts(NamedTuple):
     repo: str
     error: str = ""
     hidden: bool = False  # this user may not ask
-    foreign: bool = False  # it is another user's than the runner's, and will not serve that
+    foreign: bool = False  # it does not belong to the runner's user's, and will not serve that
     live: int | None = None  # sessions that serve the repository; None: only its user may see
 
 

@@ -404,7 +404,7 @@ class Engine:
         """The turn when it is held. Raises when it is not: release and abandon need that."""
         if turn is not None and turn.state is State.REPLYING and turn.intent is State.HELD:
             raise UnavailableError(
-                "this turn is about to be held: its notice is on the way", hint="try again"
+                "this turn is about to be held: its notice is being sent", hint="try again"
             )
         if turn is None or turn.state is not State.HELD:
             raise UsageError(

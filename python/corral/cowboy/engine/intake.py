@@ -127,7 +127,7 @@ class Intake:
                 book.loose[entry] = None
                 return
             if other:
-                book.batch.note("conflict", entry, "message_id known with other content")
+                book.batch.note("conflict", entry, "message_id reused with different content")
         turn = self._new(entry, said, lookup.next_row())
         book.create(turn)
         book.batch.count("entries")

@@ -95,7 +95,7 @@ class SourceLedger:
     @property
     def conn(self) -> sqlite3.Connection:
         if self._conn is None:
-            raise GuardError(f"source {self.name}: the ledger was asked outside a transaction")
+            raise GuardError(f"source {self.name}: the ledger was queried outside a transaction")
         return self._conn
 
     # ------------------------------------------------------------ reading
@@ -240,7 +240,7 @@ class SourceLedger:
         if changed != len(rows):
             raise GuardError(
                 f"source {self.name}: {name} touched {changed} rows of {len(rows)}",
-                hint="another writer has this ledger open, or this is a fault in cowboy",
+                hint="another writer has this ledger open, or this is an internal error",
             )
 
     def raise_sequence(self, at_least: int = 0) -> int:
@@ -256,7 +256,7 @@ class SourceLedger:
         """Record the position; `before` is the incarnation that it replaces."""
         values = (incarnation, watermark, last_taken, self.source_id, before)
         if self.conn.execute(SQL["move_source"], values).rowcount != 1:
-            raise GuardError(f"source {self.name}: its incarnation is not {before} any more")
+            raise GuardError(f"source {self.name}: its stream epoch is not {before} any more")
 
     def purge(self, position: Position, first: int, last: int, before_ms: int) -> int:
         """Delete old tombstones with row numbers in (first, last]; how many went."""

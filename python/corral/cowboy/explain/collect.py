@@ -73,7 +73,7 @@ def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None
 def _turns_of_answer(
     settings: CowboySettings, agent: str, name: str, source: str | None
 ) -> list[str]:
-    """The turns whose answer is that entry of an outbox; none when the daemon cannot be asked."""
+    """The turns whose answer is that entry of an outbox; none when the daemon is unreachable."""
     request = {"op": "find", "id": name, "source": source, "answer": True}
     try:
         told = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
@@ -139,7 +139,7 @@ def _turns_of_message(
     told = _ask_daemon(settings, agent, name, source)
     if told.why_not:
         raise UnavailableError(
-            f"only the daemon knows message ids, and it cannot be asked: {told.why_not}",
+            f"looking up a message id needs the daemon: {told.why_not}",
             hint="start it, or give the entry id",
         )
     turns = [str(turn["turn_id"]) for part in told.found.values() for turn in part["turns"]]

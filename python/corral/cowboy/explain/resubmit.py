@@ -17,7 +17,7 @@ _STILL: Final[Mapping[str, str]] = {
     "received": "it has not run yet and will: it waits in its channel",
     "dispatched": "its run may still be in progress",
     "interrupted": "the policy of its source has not decided yet",
-    "replying": "its answer is on the way to the outbox",
+    "replying": "its reply is being written to the outbox",
 }
 _KEPT: Final = ("sender", "channel", "thread", "traceparent", attachments.FIELD)
 
@@ -88,7 +88,10 @@ def check_note(note: str) -> str:
 def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
     """Return the reason to refuse and a hint, or two empty strings."""
     if known.why_not:
-        return f"the daemon cannot be asked whether it runs ({known.why_not})", "start it first"
+        return (
+            f"the daemon is unreachable, so it may be running ({known.why_not})",
+            "start it first",
+        )
     if not known.verified:
         why = known.unhealthy or "its source is not ready yet"
         return f"this may not be the right ledger ({why})", "'cowboy doctor' has details"
@@ -138,7 +141,7 @@ def _without_turn(known: Known, evidence: Evidence) -> tuple[str, str]:
             "'cowboy explain' says which; 'cowboy send' adds an unrelated message",
         )
     return (
-        "neither the ledger nor Redis knows of it",
+        "it is in neither the ledger nor Redis",
         "use 'cowboy send' with --sender and --channel, once the sender has repeated the message",
     )
 

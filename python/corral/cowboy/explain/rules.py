@@ -21,7 +21,7 @@ SIDE_EFFECTS: Final = (
 NOTHING: Final = "nothing"
 
 _DELIVERY: Final[Mapping[Delivery, str]] = {
-    Delivery.NO_READER: "which nobody reads yet (the outbox has no group 'source')",
+    Delivery.NO_READER: "which has no reader yet (the outbox has no group 'source')",
     Delivery.UNREAD: "which its reader has not read yet",
     Delivery.READ: "which its reader has read and not acknowledged",
     Delivery.ACKNOWLEDGED: "which its reader has acknowledged",
@@ -84,7 +84,7 @@ def _received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     return Explanation(
         "waiting",
         f"it is in the ledger and {where}; nothing has run",
-        "when its turn comes",
+        "when it will start",
         f"fix the source: {known.unhealthy}" if known.unhealthy
         else "wait, or look at the turns before it with 'cowboy turns list'",
     )  # fmt: skip
@@ -96,11 +96,11 @@ def _dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanatio
         return Explanation(
             "starting",
             "it is dispatched and has certainly not started",
-            "when the runner takes it",
+            "when the runner will start it",
             f"repair the runner: {known.unhealthy}" if known.unhealthy else "wait a moment",
         )
     acked = turn["ack"] == "acked"
-    again = "Redis will not offer it again, " if acked else ""
+    again = "Redis will not redeliver it, " if acked else ""
     return Explanation(
         "acknowledged_unanswered" if acked else "running",
         f"its start is committed, {again}and no answer is recorded: the ledger keeps it until "
@@ -203,8 +203,8 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
         return Explanation(
             "answered",
             f"the agent answered ({outcome}){told}",
-            "whether the platform behind the reader showed it" if queued is None
-            or queued.delivery is not Delivery.UNREAD else "when its reader takes it",
+            "whether it reached the sender" if queued is None
+            or queued.delivery is not Delivery.UNREAD else "when it will be read",
             _follow(queued),
         )  # fmt: skip
     words = _WORDS.get(outcome, f"it ended without a run ({outcome}); the sender was notified")
@@ -223,7 +223,7 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
         verdict,
         f"{words}{told}{dead}",
         "what its run did before it ended" if turn["starts"] else "nothing: it never ran",
-        "find out what was done; if nothing was, 'cowboy resubmit' sends it again",
+        "check for side effects; if there are none, retry with 'cowboy resubmit'",
         SIDE_EFFECTS if turn["starts"] else (),
     )
 
@@ -260,10 +260,10 @@ def _told(queued: Queued | None, turn: Mapping[str, Any]) -> str:
 
 def _follow(queued: Queued | None) -> str:
     if queued is None or queued.delivery in (Delivery.ACKNOWLEDGED, Delivery.TRIMMED):
-        return "look at the destination; here nothing is left to do"
+        return "check the destination; cowboy has finished"
     if queued.delivery is Delivery.NO_READER:
         return "start the reader of the outbox"
-    return "look at the reader of the outbox: a queued answer is not a delivered one"
+    return "check the reader of the outbox: the reply is queued, not delivered"
 
 
 # ---------------------------------------------------------------- no turn
@@ -348,7 +348,7 @@ def _gone(entry: str, seen: Seen) -> Explanation:
             "answered",
             f"the outbox has {last.outbox_id} ({last.outcome}) for it, {_DELIVERY[last.delivery]}, "
             "and the turn was purged from the ledger",
-            "whether the platform behind the reader showed it",
+            "whether it reached the sender",
             _follow(last),
         )
     if _above(entry, seen.last_id):
@@ -377,7 +377,7 @@ def _above(entry: str, other: str | None) -> bool:
     return other is None or pack_id(entry.encode()) > pack_id(other.encode())
 
 
-# ---------------------------------------------------------------- the daemon cannot be asked
+# ---------------------------------------------------------------- the daemon is unreachable
 
 
 def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
@@ -392,7 +392,7 @@ def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> 
         return Explanation(
             "answered" if last.slot == "reply" else "noticed",
             f"the outbox has {last.outbox_id} ({last.outcome}) for it, {_DELIVERY[last.delivery]}",
-            f"whether the platform showed it, and {ledger}",
+            f"whether it reached the sender, and {ledger}",
             start,
             () if last.slot == "reply" else SIDE_EFFECTS,
         )
@@ -420,7 +420,7 @@ def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> 
         )
     return Explanation(
         "acknowledged_unanswered",
-        "it was read and acknowledged, Redis will not offer it again, and no answer was found in "
+        "it was read and acknowledged, Redis will not redeliver it, and no answer was found in "
         "the outbox" + ("" if seen.searched_all else " as far as it was searched"),
         f"{ledger}, and what its run did",
         start,

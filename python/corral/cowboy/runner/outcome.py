@@ -51,7 +51,7 @@ def classify(rules: OutputRules, end: End, output: bytes) -> RunResult:
     A kill or timeout that came when the leader had already ended by itself changes nothing.
     """
     if not end.went:
-        why = end.note or end.start_error or "ended before it was told to go"
+        why = end.note or end.start_error or "exited before the start signal"
         return _without_reply(RunOutcome.KILLED, why, end)
     if end.start_error is not None:
         return _without_reply(RunOutcome.START_FAILED, end.start_error, end)

@@ -88,7 +88,7 @@ class RunnerServer:
     def greeted(self, connection: "_Connection", ledger: str) -> None:
         former, self._live = self._live, connection
         if former is not None and former is not connection:
-            _log.warning("connection_fenced", why="a daemon said hello on a new one")
+            _log.warning("connection_fenced", why="a daemon opened a new connection")
             former.abort()
         _log.info("daemon_connected", ledger=ledger)
         connection.send(self.welcome)

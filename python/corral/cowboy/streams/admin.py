@@ -135,7 +135,7 @@ def uncertain(message_id: str, repeat: str = "") -> UncertainSendError:
 
 
 async def look(endpoint: RedisEndpoint, sources: Iterable[SourceConfig]) -> list[dict[str, Any]]:
-    """What Redis knows of each source, for when the daemon cannot be asked.
+    """What Redis knows of each source, for when the daemon is unreachable.
 
     A value that could not be read is None, and `refused` says why. `lag` counts entries that were
     not read yet, `pending` those read and not acknowledged; `length` includes all that was kept.

@@ -101,7 +101,7 @@ def fault_of(text: str) -> RedisFault:
             hint="raise maxmemory, or wait for the trim: docs/runbooks/source-unhealthy.md",
         )
     if text.startswith(_LATER):
-        return NotNow(f"Redis cannot serve now: {text[:120]}")
+        return NotNow(f"Redis is unavailable: {text[:120]}")
     if text.startswith(("NOAUTH", "WRONGPASS")):
         return Denied("Redis refused the credential", hint="check the identity and its secret")
     if text.startswith("NOGROUP"):
@@ -121,7 +121,7 @@ def as_fault(error: BaseException) -> RedisFault:
     if isinstance(error, OutOfMemoryError):
         return fault_of("OOM")
     if isinstance(error, BusyLoadingError | MasterDownError | ReadOnlyError):
-        return NotNow(f"Redis cannot serve now: {text[:120]}")
+        return NotNow(f"Redis is unavailable: {text[:120]}")
     if isinstance(error, NoScriptError):
         return fault_of("NOSCRIPT")
     if isinstance(error, NoPermissionError):
@@ -129,7 +129,7 @@ def as_fault(error: BaseException) -> RedisFault:
     if isinstance(error, AuthenticationError):
         return fault_of("WRONGPASS")
     if isinstance(error, RedisTimeoutError | TimeoutError):
-        return Unreachable("Redis did not answer in time")
+        return Unreachable("Redis timed out")
     if isinstance(error, RedisConnectionError | OSError | EOFError):
         tls = any(word in text for word in ("SSL", "TLS"))
         return Unreachable(f"no connection to Redis: {text[:300]}", hint=TLS_HINT if tls else "")

@@ -247,7 +247,7 @@ def _strangers(case: Case) -> Iterator[Violation]:
     known = {asked.event_id for asked in case.evidence.asked}
     for reply_to in case.told:
         if reply_to not in known:
-            yield Violation("mention_stranger", (reply_to,), "a reply to what nobody asked")
+            yield Violation("mention_stranger", (reply_to,), "a reply without a request")
 
 
 def _it_shows_what_it_is_for(case: Case) -> Iterator[Violation]:

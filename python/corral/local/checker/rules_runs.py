@@ -144,7 +144,7 @@ def nothing_left(case: Case) -> Iterator[Violation]:
     """After the faults everything comes to rest, and leaves nothing behind."""
     left = case.evidence.leftovers
     if not case.evidence.quiet:
-        yield Violation("not_quiet", (), "did not come to rest within the bound")
+        yield Violation("not_quiet", (), "did not become idle before the timeout")
     for what, counts in (
         ("pending", left.pending),
         ("undelivered", left.undelivered),

@@ -120,7 +120,7 @@ def message_of(row: Row) -> Message:
         if body is not None and row["digest"] != digest_of(
             row["sender_repo"], row["target_repo"], body
         ):
-            raise ValueError("its digest is another")
+            raise ValueError("its digest does not match")
         waits = row["waiting_reason"], row["waiting_since_ms"]
         if row["gone_at_ms"] is not None and row["state"] == State.PENDING.value:
             waits = ENDPOINT_GONE, row["gone_at_ms"]

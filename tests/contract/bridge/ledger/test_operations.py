@@ -76,9 +76,9 @@ async def test_a_worker_that_is_gone_is_not_said_to_work(one_target: Target) -> 
         await bridge.reaches("awaiting_task")
         job_id = await admin.find(bridge.pool, "$a")
         shown = await admin.shown(bridge.pool, job_id)
-        assert f"{shown['lease_owner']} has it in work." in "\n".join(admin.explained(shown))
+        assert f"{shown['lease_owner']} is processing it." in "\n".join(admin.explained(shown))
         gone = {**shown, "worker_seen": False}
-        assert "has ended, or is cut off" in "\n".join(admin.explained(gone))
+        assert "is dead or disconnected" in "\n".join(admin.explained(gone))
         await bridge.pool.execute(
             "UPDATE bridge_workers SET lock_id = DEFAULT WHERE worker_id = $1",
             shown["lease_owner"],

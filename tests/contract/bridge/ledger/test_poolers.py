@@ -1,4 +1,4 @@
-"""Behind a pooler of transactions no lock is left behind; where none was declared it is refused."""
+"""Behind a transaction pooler no lock is left behind; where none was declared it is refused."""
 
 import asyncio
 from collections.abc import AsyncIterator

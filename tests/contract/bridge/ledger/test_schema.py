@@ -60,7 +60,7 @@ async def test_an_edited_migration_and_foreign_tables_are_refused(fresh: Any) ->
     await fresh.execute("DROP TABLE bridge_delegations")
     await migrate(fresh)
     await fresh.execute("UPDATE bridge_migrations SET digest = '\\x00'")
-    with pytest.raises(ForeignDatabaseError, match="is not the one"):
+    with pytest.raises(ForeignDatabaseError, match="differs from this release"):
         await migrate(fresh)
 
 

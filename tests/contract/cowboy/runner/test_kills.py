@@ -132,7 +132,7 @@ def test_a_child_that_somebody_else_killed_at_the_barrier_never_went(world: Worl
     daemon = world.up()
     os.kill(daemon.prepare("t").run.pid, signal.SIGKILL)
     result = daemon.expect(Finished).result
-    assert result == RunResult("killed", b"", "ended before it was told to go", False)
+    assert result == RunResult("killed", b"", "exited before the start signal", False)
     assert daemon.phase("t") is RunPhase.FINISHED
 
 

@@ -326,7 +326,7 @@ def test_the_longest_socket_path(
             assert world.up().phase(TURN) is RunPhase.UNKNOWN
         else:
             assert world.start().wait(WAIT_S) == status
-            assert f"has a path of {length} bytes, the system takes 107" in world.log
+            assert f"has a path of {length} bytes, the limit is 107" in world.log
 
 
 def test_connections_max(world: World) -> None:

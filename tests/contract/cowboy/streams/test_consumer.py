@@ -325,7 +325,7 @@ async def test_a_late_answer_is_not_the_next_ones(backend: Backend) -> None:
     async with House(backend, only=("echo",)) as house, house.wire() as wire:
         assert await wire.call("PING") == b"PONG"
         house.supervisor.pause(REDIS)
-        with pytest.raises(Unreachable, match="in time"):
+        with pytest.raises(Unreachable, match="timed out"):
             await wire.call("SET", "scout:echo:x", "1")
         house.supervisor.resume(REDIS)
         await house.until_async(lambda: house.admin("EXISTS", "scout:echo:x"), "the late SET")

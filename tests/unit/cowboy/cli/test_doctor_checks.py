@@ -81,7 +81,7 @@ HEALTHY = Examined(
     sessions=(SESSION,),
 )
 DOWN = DaemonFacts(error="no daemon listens")
-UNREAD = replace(REDIS, error="Redis did not answer in time", down=True, sources={})
+UNREAD = replace(REDIS, error="Redis timed out", down=True, sources={})
 
 Change = Callable[[Examined], Examined]
 
@@ -128,14 +128,14 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
     "no namespace": (space(missing=True), "namespace", "no network namespace cowboy-ns"),
     "wrong namespace": (space(same=False), "namespace", "not in cowboy-ns"),
     "egress": (space(egress=(("h:443/tcp", "Network is unreachable"),)), "egress", "unreachable"),
-    "redis down": (of(redis=UNREAD), "redis", "did not answer"),
+    "redis down": (of(redis=UNREAD), "redis", "timed out"),
     "redis too old": (of(redis=replace(REDIS, version="6.2.14")), "redis", "too old"),
     "anonymous": (of(redis=replace(REDIS, anonymous="admitted")), "anonymous access", "is on"),
     "daemon down": (of(daemon=DOWN), "daemon", "no daemon listens"),
     "old daemon": (told({"version": "0.9"}), "daemon", "the daemon is 0.9"),
     "runner": (told({"runner": {"connected": False}}), "runner", "no turn can start"),
-    "no tamq": (session(error="no TAMQ answers"), "session chat", "answers at /t/tamq.sock"),
-    "a foreign tamq": (session(foreign=True), "session chat", "another user's"),
+    "no tamq": (session(error="TAMQ is unreachable"), "session chat", "unreachable at /t/tamq.sock"),
+    "a foreign tamq": (session(foreign=True), "session chat", "does not belong"),
     "no session": (session(live=0), "session chat", "no live session serves shop"),
     "two sessions": (session(live=2), "session chat", "2 live sessions serve shop"),
     "stale poll": (
@@ -167,12 +167,12 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
     "newer schema": (
         of(daemon=DOWN, ledger=LedgerFile(True, APPLICATION_ID, 2)),
         "ledger schema",
-        "this program knows 1",
+        "this program supports 1",
     ),
     "a newer schema under a daemon that found another": (
         of(ledger=LedgerFile(True, APPLICATION_ID, 2)),
         "ledger schema",
-        "schema 2, this program knows 1",
+        "schema 2, this program supports 1",
     ),
     "older schema": (
         of(daemon=DOWN, ledger=LedgerFile(True, APPLICATION_ID, 0)),

@@ -179,7 +179,7 @@ class TestNamespace:
         assert collect_host.namespace(settings, "elsewhere", os.getpid(), tmp_path).same is False
         assert collect_host.namespace(settings, "gone", os.getpid(), tmp_path).missing
         unasked = collect_host.namespace(settings, "here", None, tmp_path)
-        assert (unasked.same, unasked.error) == (None, "the daemon cannot be asked")
+        assert (unasked.same, unasked.error) == (None, "the daemon is unreachable")
         nobody = collect_host.namespace(settings, "here", 2**22 + 1, tmp_path)
         assert (nobody.same, "No such file" in nobody.error) == (None, True)
 

@@ -33,7 +33,7 @@ SITUATIONS = {
     ),
     "acknowledged, unanswered": (
         (PRESENT, known("dispatched")),
-        ("acknowledged_unanswered", "Redis will not offer it again", "its run has begun", "cancel"),
+        ("acknowledged_unanswered", "Redis will not redeliver it", "its run has begun", "cancel"),
     ),
     "running, not acknowledged": (
         (PENDING, known("dispatched", ack="unacked")),
@@ -60,8 +60,8 @@ SITUATIONS = {
         ("never_read", "it has not been read, so nothing ran", "when it will be read", "wait"),
     ),
     "never read, and its source does not work": (
-        (UNREAD, Known(unhealthy="Redis did not answer in time")),
-        ("never_read", "nothing ran", "when", "Redis did not answer in time"),
+        (UNREAD, Known(unhealthy="Redis timed out")),
+        ("never_read", "nothing ran", "when", "Redis timed out"),
     ),
     "no group at all": (
         (replace(PRESENT, last_delivered=None), Known()),
@@ -77,31 +77,31 @@ SITUATIONS = {
     ),
     "gone, but the outbox has an answer": (
         (answered(), Known()),
-        ("answered", OUTBOX, "whether the platform", "destination"),
+        ("answered", OUTBOX, "reached", "destination"),
     ),
     "healthy": (
         (answered(), known("done", "completed")),
-        ("answered", f"{OUTBOX}, which its reader has acknowledged", "platform", "nothing is left"),
+        ("answered", f"{OUTBOX}, which its reader has acknowledged", "reached", "has finished"),
     ),
     "healthy, not read by its reader": (
         (answered(delivery=Delivery.UNREAD), known("done", "completed")),
-        ("answered", "has not read yet", "when its reader takes it", "not a delivered one"),
+        ("answered", "has not read yet", "when it will be read", "not delivered"),
     ),
     "healthy, read but not acknowledged by its reader": (
         (answered(delivery=Delivery.READ), known("done", "completed")),
-        ("answered", "read and not acknowledged", "platform", "not a delivered one"),
+        ("answered", "read and not acknowledged", "reached", "not delivered"),
     ),
     "healthy, without a reader": (
         (answered(delivery=Delivery.NO_READER), known("done", "completed")),
-        ("answered", "nobody reads yet", "platform", "start the reader"),
+        ("answered", "has no reader yet", "reached", "start the reader"),
     ),
     "healthy, trimmed from the outbox": (
         (ABSENT, known("done", "completed")),
-        ("answered", "trimmed since", "platform", "nothing is left"),
+        ("answered", "trimmed since", "reached", "has finished"),
     ),
     "waiting": (
         (PENDING, known("received", starts=0, started_at_ms=None, ack="unacked")),
-        ("waiting", "nothing has run", "when its turn comes", "turns list"),
+        ("waiting", "nothing has run", "when it will start", "turns list"),
     ),
     "parked": (
         (PENDING, known("received", parked=True)),
@@ -169,7 +169,7 @@ SITUATIONS = {
     ),
     "Redis cannot be read, the ledger knows": (
         (NO_REDIS, known("done", "completed")),
-        ("answered", f"its place in the outbox, {OUTBOX}", "platform", "destination"),
+        ("answered", f"its place in the outbox, {OUTBOX}", "reached", "destination"),
     ),
     "Redis cannot be read, the ledger knows nothing": (
         (NO_REDIS, Known()),

@@ -28,7 +28,7 @@ NOTE = "nothing was written"
 INTERRUPTED = known("done", "interrupted")
 
 REFUSED = {
-    "the daemon is down": (Known(why_not="no daemon listens"), evidence(), "cannot be asked"),
+    "the daemon is down": (Known(why_not="no daemon listens"), evidence(), "is unreachable"),
     "Redis is down": (INTERRUPTED, evidence(Seen(refused=("gone",))), "could not be read"),
     "another ledger's": (
         replace(INTERRUPTED, verified=False, unhealthy="served by ledger b"),
@@ -38,7 +38,7 @@ REFUSED = {
     "waiting": (known("received"), evidence(), "has not run yet"),
     "running": (known("dispatched"), evidence(), "may still be in progress"),
     "interrupted, undecided": (known("interrupted"), evidence(), "not decided yet"),
-    "replying": (known("replying", "completed"), evidence(), "on the way to the outbox"),
+    "replying": (known("replying", "completed"), evidence(), "being written to the outbox"),
     "held": (known("held", "held"), evidence(), "held and could still run"),
     "released": (known("held", "held", released=True), evidence(), "released"),
     "completed": (known("done", "completed"), evidence(), "has a reply (completed)"),

@@ -191,7 +191,7 @@ def test_the_first_open_turn_of_an_incarnation(ledger: SourceLedger) -> None:
 
 def test_a_position_moves_from_the_incarnation_it_was_in_only(ledger: SourceLedger) -> None:
     ledger.move(1, entry_id(1), entry_id(5), 0)
-    with pytest.raises(GuardError, match="incarnation is not 0 any more"):
+    with pytest.raises(GuardError, match="stream epoch is not 0 any more"):
         ledger.move(2, entry_id(0), entry_id(0), 0)
     position = ledger.attach()
     expected = (1, entry_id(1), entry_id(5))

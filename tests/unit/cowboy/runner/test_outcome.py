@@ -60,7 +60,7 @@ def test_every_end_has_its_outcome(
     ("end", "detail"),
     [
         (End(signal=9, cause=Cause.KILL, note="cancel", went=False), "cancel"),
-        (End(signal=9, went=False), "ended before it was told to go"),
+        (End(signal=9, went=False), "exited before the start signal"),
         (End(exit_status=127, start_error="Permission denied", went=False), "Permission denied"),
     ],
 )
