@@ -134,7 +134,11 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
     "daemon down": (of(daemon=DOWN), "daemon", "no daemon listens"),
     "old daemon": (told({"version": "0.9"}), "daemon", "the daemon is 0.9"),
     "runner": (told({"runner": {"connected": False}}), "runner", "no turn can start"),
-    "no tamq": (session(error="TAMQ is unreachable"), "session chat", "unreachable at /t/tamq.sock"),
+    "no tamq": (
+        session(error="TAMQ is unreachable"),
+        "session chat",
+        "unreachable at /t/tamq.sock",
+    ),
     "a foreign tamq": (session(foreign=True), "session chat", "does not belong"),
     "no session": (session(live=0), "session chat", "no live session serves shop"),
     "two sessions": (session(live=2), "session chat", "2 live sessions serve shop"),
