@@ -46,6 +46,7 @@ POLL_MS: Final = 50
 SEEN_MAX_MS: Final = 4_000  # from the paste until the composer shows it
 IDLE_MAX_MS: Final = 4_000  # from the paste until a turn that started meanwhile ends
 DRAINED_MAX_MS: Final = 2_500  # from an Enter until the composer is empty
+LATE_PASTE_MAX_MS: Final = 30_000  # a starting agent may read a paste long before it draws it
 TURN_START_MAX_MS: Final = 1_500  # from a submission until the agent shows that it works
 READ_MAX_MS: Final = 5_000  # from an Enter until the program has read a line that was echoed
 UNREAD_MAX: Final = 64  # attempts that are remembered for a daemon that did not record them
@@ -107,6 +108,7 @@ class Injector:
         self._clock = clock or SystemClock()
         self._unread: deque[tuple[str, int]] = deque(maxlen=UNREAD_MAX)
         self._turn_by_s = 0.0
+        self._paste_by_s = 0.0
 
     async def readiness(self, wake: Wake | None) -> Readiness:
         try:
@@ -116,9 +118,13 @@ class Injector:
             return Readiness(Ready.UNREACHABLE, "look_timeout")
 
     async def _settled(self, wake: Wake | None) -> Readiness:
-        """Distrust `ready` just after Enter: an agent shows its new turn a moment later."""
+        """Distrust an empty composer while the agent may yet draw our last paste or its turn."""
         while True:
             readiness = self._judge(await self._port.sight(), wake)[0]
+            if readiness.pasted or readiness.state is Ready.DRAFT:
+                self._paste_by_s = 0.0
+            if readiness.reason == "ready" and self._clock.mono_s() < self._paste_by_s:
+                return Readiness(Ready.BUSY, "unread_input")
             if readiness.reason == "working":
                 self._turn_by_s = 0.0
             if not wake or readiness.reason != "ready" or self._clock.mono_s() >= self._turn_by_s:
@@ -146,7 +152,10 @@ class Injector:
     async def inject(self, wake: Wake) -> Injection:
         attempt = _Attempt(self._port, self._profile, self._clock, self._judge)
         injection = await self._bounded(attempt, wake)
-        if injection.enters and (self._profile.title_busy or self._profile.busy_footer):
+        is_agent = self._profile.title_busy or self._profile.busy_footer
+        if is_agent and injection.reason == "paste_not_seen":
+            self._paste_by_s = self._clock.mono_s() + LATE_PASTE_MAX_MS / 1000
+        if is_agent and injection.enters:
             self._turn_by_s = self._clock.mono_s() + TURN_START_MAX_MS / 1000
         if injection.reason == "not_read":
             self._unread += (

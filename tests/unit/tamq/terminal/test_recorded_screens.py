@@ -151,6 +151,24 @@ async def test_the_next_wake_waits_for_the_turn_that_the_last_one_started(monkey
     assert (await injector.readiness(wake_of("paste-short"))).reason == "working"
 
 
+class StillStarting(TurnStartsAfterPaste):
+    async def paste(self, paste, *, bracketed):
+        """Read the paste without drawing it."""
+
+
+async def test_nothing_is_pasted_onto_a_paste_that_is_drawn_late(monkeypatch):
+    monkeypatch.setattr("corral.tamq.terminal.injector.SEEN_MAX_MS", 0)
+    port, wake = StillStarting(), wake_of("paste-501")
+    injector = Injector(port, port.profile)
+    assert (await injector.inject(wake)).reason == "paste_not_seen"
+    assert (await injector.readiness(wake_of("paste-short"))).reason == "unread_input"
+    port.screen = recorded("codex:paste-501")[0]
+    again = replace(wake, attempt=2, earlier_attempts=(1,))
+    assert (await injector.readiness(again)).reason == "pasted"
+    port.screen = recorded("codex:idle")[0]
+    assert (await injector.readiness(wake_of("paste-short"))).reason == "ready"
+
+
 async def test_enter_is_withheld_if_a_turn_starts_after_the_paste(monkeypatch):
     monkeypatch.setattr("corral.tamq.terminal.injector.IDLE_MAX_MS", 0)
     port = TurnStartsAfterPaste()
