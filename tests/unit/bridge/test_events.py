@@ -161,6 +161,25 @@ def test_quoted_fallback_mentions_nobody() -> None:
     assert mentioned(answered) == [("scout", "look")]
 
 
+def anchor(label, user=SCOUT):
+    return f'<a href="https://matrix.to/#/{user}">{label}</a>'
+
+
+@pytest.mark.parametrize(("content", "prompt"), [
+    (html("@scout ask Al", f"@scout ask {anchor('Al', ALICE)}"), "ask Al"),
+    (html("why, @Scout?", f"why, {anchor('@Scout')}?", mention=[ALICE], **reply("$x")),
+     "why, @Scout?"),
+    (html(f"{SCOUT}? hello", f"{anchor('@Scout')}? hello"), f"{SCOUT}? hello"),
+    (html(f"> <{ALICE}> one\ntwo\n\nthree\n\nScout: why?",
+          f"<mx-reply>one two three</mx-reply>{anchor('Scout')}: why?", **reply("$x")), "why?"),
+    (html(f"> <{ALICE}> one\n\n@scout a\n\nb",
+          "<mx-reply>one</mx-reply><p>@scout a</p><p>b</p>", **reply("$x")), "a\n\nb"),
+    (text(f"> <{ALICE}> one\n\n@scout why?", **in_thread("$root", "$x")), "why?"),
+], ids=["no list", "FluffyChat", "Cinny", "NeoChat", "paragraphs", "thread fallback"])  # fmt: skip
+def test_client_specific_forms(content, prompt):
+    assert mentioned(content) == [("scout", prompt)]
+
+
 def test_a_quotation_that_is_no_fallback_is_kept() -> None:
     assert mentioned(text("> as I said\n@scout look", mention=[SCOUT])) == [
         ("scout", "> as I said\n@scout look")

@@ -200,7 +200,7 @@ def message_of(event: Mapping[str, Any], position: int) -> Message:
     if thread_root is not None and relation.get("is_falling_back") is True:
         reply_to = None  # for clients without threads: not what the person replied to
     body = storable(str(content["body"]))
-    body = mentions.without_fallback(body) if reply_to is not None else body
+    body = mentions.reply_text(content, body) if "m.in_reply_to" in relation else body
     source = event["event_id"], event["room_id"], event["sender"]
     return Message(*source, position, content, body, reply_to, thread_root)
 

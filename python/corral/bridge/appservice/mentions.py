@@ -71,8 +71,13 @@ def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
         # A reply lists the quoted author, whoever it is meant for.
         if not named or ("m.relates_to" in content and not pills):
             named = _in_text(body, ghosts, typed_only=True) or named
-        elif body.startswith("@") and ghosts.by_user.keys().isdisjoint(named):
-            named = _in_text(body.split(maxsplit=1)[0], ghosts)
+        elif ghosts.by_user.keys().isdisjoint(named):
+            # FluffyChat makes a pill of `@name?`, but lists a name only if no punctuation follows.
+            named += [user for user, label in pills if label.startswith("@") and label != user]
+    if named and body.startswith("@") and ghosts.by_user.keys().isdisjoint(named):
+        word = body.split(maxsplit=1)[0]
+        if not pills or word in content["formatted_body"]:  # the room sees only the HTML
+            named = _in_text(word, ghosts)
     users = tuple(dict.fromkeys([user for user in named if user in ghosts.by_user]))
     if not users:
         return Mentioned((), body.strip())
@@ -109,6 +114,15 @@ def without_fallback(body: str) -> str:
         return body
     lines = itertools.dropwhile(lambda line: line.startswith(_FALLBACK_LINE), body.split("\n"))
     return "\n".join(lines).lstrip("\n")
+
+
+def reply_text(content: Mapping[str, Any], body: str) -> str:
+    """Like `without_fallback`. Older NeoChat marks only the first line; its HTML shows the end."""
+    text, formatted = without_fallback(body), content.get("formatted_body")
+    if text == body or not isinstance(formatted, str):
+        return text
+    own = _unescaped(_TAG.sub("", formatted.rpartition("</mx-reply>")[2])).strip()
+    return own if own and text.rstrip().endswith(f"\n\n{own}") else text
 
 
 def _authoritative(mentions: object) -> list[str]:
@@ -239,8 +253,9 @@ def _address_patterns(
     bare = {user[1:].partition(":")[0] for user in users} | set(filter(None, labels + names))
     typed = _any_of({*users, *(f"@{name}" for name in bare), *(f"@[{name}]" for name in bare)})
     certain = f"{typed}|{_any_of(labels)}"
+    server = _any_of({user.partition(":")[2] for user in users})
     # A bare name needs its colon: `scout ahead` may be the request itself.
-    punctuated = rf"(?:{typed}|{_any_of(bare)})(?:\s*+[:,]\s*|$)"
+    punctuated = rf"(?:{typed}|{_any_of(bare)})(?!:(?:{server}))(?:\s*+[:,]\s*|$)"
     further = certain if len(users) > 1 else typed
     patterns = (
         *(rf"(?:{one})\s++(?![:,]\s)|{punctuated}" for one in (certain, further)),
