@@ -93,7 +93,7 @@ class _Batch:
     def __init__(self, addressing: Addressing, received: Sequence[Any], now_s: float) -> None:
         self._ghosts, self._policy = addressing.users.ghosts, addressing.policy
         self._rules, self._store = addressing.rules, addressing.store
-        self._lookups = addressing.lookups
+        self._lookups = addressing.lookups.for_transaction()
         self._received, self._now_s = received, now_s
         self._results: list[Classified] = []
         self._stored: list[Link] | None = None
@@ -196,7 +196,7 @@ class _Batch:
         original_id = as_id(as_dict(event, "content", "m.relates_to").get("event_id"))
         if original_id is None or events.why_ignored(event, new):
             return []
-        found = mentions.find(new, storable(new["body"]), self._ghosts)
+        found = mentions.find(new, mentions.reply_text(new, storable(new["body"])), self._ghosts)
         if not found.users:
             return []
         ghosts = [self._ghosts.by_user[user] for user in found.users]

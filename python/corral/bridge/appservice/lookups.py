@@ -5,8 +5,9 @@ room that keeps failing must not block all others: after a few attempts, intake 
 """
 
 import asyncio
+import copy
 from collections import Counter
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from corral.bridge.ledger.conversations import Conversations
@@ -32,21 +33,30 @@ class Lookups:
         self._client = client
         self._store = store
         self._failures: Counter[tuple[str, str]] = Counter()
+        self._skipped: set[tuple[str, str]] = set()
+
+    def for_transaction(self) -> "Lookups":
+        """Return lookups that share the failure counts, and have not given up on any room."""
+        scoped = copy.copy(self)
+        scoped._skipped = set()
+        return scoped
 
     async def room(self, room_id: str) -> Room:
-        return await self._result(room_id, "state", self.directory.get(room_id)) or Room(
+        return await self._result(room_id, "state", lambda: self.directory.get(room_id)) or Room(
             known=False
         )
 
     async def predecessor(self, ghost: str, room_id: str) -> str | None:
         return await self._result(
-            room_id, "predecessor", self.directory.predecessor(ghost, room_id)
+            room_id, "predecessor", lambda: self.directory.predecessor(ghost, room_id)
         )
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any]:
         """Return an event; empty if the ghost cannot read it."""
         return (
-            await self._result(room_id, event_id, self._client.event(ghost, room_id, event_id))
+            await self._result(
+                room_id, "event", lambda: self._client.event(ghost, room_id, event_id), event_id
+            )
             or {}
         )
 
@@ -60,8 +70,13 @@ class Lookups:
                 return as_dict(edit, "content", "m.new_content")
         return as_dict(event, "content")
 
-    async def _result(self, room_id: str, what: str, request: Awaitable[T | Problem]) -> T | None:
-        result = await _in_time(request)
+    async def _result(
+        self, room_id: str, kind: str, request: Callable[[], Awaitable[T | Problem]], key: str = ""
+    ) -> T | None:
+        # One timeout for each event would outlast the homeserver's own timeout on every delivery.
+        if (room_id, kind) in self._skipped:
+            return None
+        what, result = kind + key, await _in_time(request())
         if not isinstance(result, Unreachable | Limited | AuthFailed):
             self._failures.pop((room_id, what), None)
             return None if isinstance(result, Forbidden | TooLarge) else result
@@ -74,6 +89,7 @@ class Lookups:
                     hint="run a2a-bridge doctor",
                     ids={"room_id": room_id},
                 )
+        self._skipped.add((room_id, kind))
         _log.warning("could not read the room; only mentions reach agents", room_id=room_id)
         return None
 
@@ -84,3 +100,6 @@ async def _in_time(request: Awaitable[T]) -> T | Unreachable:
             return await request
     except TimeoutError:
         return Unreachable("timeout")
+    except Exception as error:  # counts as a failed attempt, so that the retries end
+        _log.error("fault", **logs.fault(error))
+        return Unreachable("fault")

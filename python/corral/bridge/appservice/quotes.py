@@ -13,6 +13,7 @@ FILE_TYPES: Final = ("m.file", "m.image", "m.audio", "m.video")
 NAME_MAX_CHARS: Final = 200
 QUOTE_MAX_CHARS: Final = 24_000
 UNREADABLE: Final = "[This is a reply to a message that could not be read.]"
+_FILE_DEPTH: Final = 3  # an encrypted file's deepest field is the list `key.key_ops`
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 
 
@@ -27,9 +28,18 @@ def attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
         name=name[:NAME_MAX_CHARS],
         media_type=declared[0].lower() if declared else "application/octet-stream",
         size=max(0, as_int(info.get("size")) or 0),
-        encrypted=encrypted or None,
+        encrypted=_pruned(encrypted, _FILE_DEPTH) or None,
     )
     return (file,)
+
+
+def _pruned(value: Any, depth: int) -> Any:
+    """Drop deeper levels: a value that cannot be serialised would fail its whole transaction."""
+    if isinstance(value, dict):
+        return {key: _pruned(one, depth - 1) for key, one in value.items()} if depth else None
+    if isinstance(value, list):
+        return [_pruned(one, depth - 1) for one in value] if depth else None
+    return value
 
 
 def quote(author: object, content: Mapping[str, Any]) -> str:
