@@ -51,7 +51,7 @@ class Program:
     doctor: tuple[Question, ...] = (DOCTOR,)
 
     def argv(self, path: str | None = None) -> list[str]:
-        """How it is started."""
+        """The command line that starts the program."""
         found = shutil.which(self.name, path=path)
         return [found] if found else [sys.executable, "-P", "-m", self.module]
 
@@ -112,7 +112,7 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
 
 
 def of_host(etc: Path = Path("/etc")) -> dict[str, str]:
-    """What leads to the services that the NixOS modules set up; of TAMQ, to this user's own."""
+    """Locate the services that the NixOS modules set up, and this user's TAMQ."""
     from corral.tamq import host_config
 
     found = {
@@ -170,7 +170,7 @@ async def _one(
 
 
 def answer_of(program: Program, question: Question, printed: bytes, status: int | None) -> Answer:
-    """What was printed, as an answer. Pure."""
+    """Parse a program's output. No I/O."""
     try:
         data = json.loads(printed)
     except ValueError:

@@ -211,7 +211,7 @@ class Limits:
 
 
 class Queue:
-    """How full the queue is while the mentions of one transaction are admitted, in order."""
+    """Queue occupancy while one transaction's mentions are admitted, in order."""
 
     def __init__(self, limits: Limits, rooms: Mapping[str, int], total: int) -> None:
         self._limits = limits
@@ -241,13 +241,13 @@ def may(state: State, target: State) -> bool:
 
 
 def poll_pause_s(elapsed_s: float, rng: random.Random) -> float:
-    """The pause before the next `GetTask`, `elapsed_s` after the agent took the task."""
+    """The delay before the next `GetTask`, `elapsed_s` after the agent accepted the task."""
     pause_s = min(max(POLL_FIRST_S, elapsed_s * POLL_SHARE), POLL_MAX_S)
     return pause_s * (1 - POLL_JITTER * rng.random())
 
 
 def retry_pause_s(failures: int, initial_s: float, max_s: float, rng: random.Random) -> float:
-    """The pause after the `failures`-th failure in a row (from 1): doubled each time, capped."""
+    """The capped exponential backoff after `failures` consecutive failures (from 1)."""
     doubled = initial_s * 2.0 ** min(failures - 1, 62)
     return min(doubled, max_s) * (1 - POLL_JITTER * rng.random())
 

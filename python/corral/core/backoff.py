@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Backoff:
-    """Pauses that grow by `factor` from `initial_s` up to `max_s` seconds.
+    """Delays that grow by `factor` from `initial_s` up to `max_s` seconds.
 
-    `jitter` is the share of a pause that chance may take away: 0.1 gives 90 to 100 % of it. No
-    pause is longer than `max_s`. `ValueError` for values that would not back off.
+    `jitter` shortens each delay at random: 0.1 gives 90 to 100 % of it. Raises `ValueError` for
+    values that would not back off.
     """
 
     initial_s: float
@@ -28,7 +28,7 @@ class Backoff:
         self._pause_s = self.initial_s
 
     def next_s(self) -> float:
-        """The next pause in seconds."""
+        """The next delay in seconds."""
         pause_s = self._pause_s
         self._pause_s = min(self.max_s, pause_s * self.factor)
         return pause_s * (1 - self.jitter * self.rng.random())

@@ -20,7 +20,7 @@ def mono_s() -> float:
 
 
 class Clock(Protocol):
-    """What the services ask for the time."""
+    """The services' time source."""
 
     def wall_ms(self) -> int: ...
     def mono_s(self) -> float: ...
@@ -43,7 +43,7 @@ class SystemClock:
 
 
 class ManualClock:
-    """Stands still until `advance`, which also wakes those whose time has come."""
+    """A clock that moves only on `advance`, which also wakes the sleepers that are due."""
 
     def __init__(self, *, wall_ms: int = 1_700_000_000_000, mono_s: float = 1_000.0) -> None:
         self._wall_ms = wall_ms
@@ -53,7 +53,7 @@ class ManualClock:
 
     @property
     def sleepers(self) -> int:
-        """How many calls of `sleep` wait: a test waits for this before it advances."""
+        """The number of waiting `sleep` calls. A test waits for this before it advances."""
         return sum(not future.done() for _, _, future in self._sleepers)
 
     def wall_ms(self) -> int:

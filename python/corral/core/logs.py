@@ -90,9 +90,9 @@ def info_each(log: FilteringBoundLogger, event: str, rows: Sequence[Mapping[str,
 
 
 def fault(error: BaseException) -> dict[str, str]:
-    """What may be told of an unforeseen exception: its kind, and where it was (innermost first).
+    """Return the loggable parts of an exception: its type and frames, innermost first.
 
-    Its text may quote content: a database's, for one, has the row that it refused.
+    Its text may quote content. A database error, for example, includes the rejected row.
     """
     places = [f"{Path(file).name}:{line} {name}" for file, line, name in _frames(error)]
     return {"kind": type(error).__name__, "at": " < ".join(places[: -FRAMES_MAX - 1 : -1])}

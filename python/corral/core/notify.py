@@ -39,7 +39,7 @@ class Notifier:
 
     @property
     def watchdog_interval_s(self) -> float | None:
-        """How often to call `watchdog`: half of systemd's limit; `None` if it asks not."""
+        """Half of systemd's watchdog timeout, or `None` if there is no watchdog."""
         return self._watchdog_interval_s
 
     def ready(self, status: str = "") -> bool:

@@ -31,7 +31,7 @@ class Credentials(NamedTuple):
 
 
 def credentials(connection: socket.socket) -> Credentials:
-    """Who is at the other end. `OSError` when the kernel does not say."""
+    """Return the peer's credentials. Raises `OSError` if they are unavailable."""
     raw = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     if len(raw) != _CREDENTIALS.size:
         raise OSError("peer credentials are unavailable")
@@ -70,7 +70,7 @@ def lock(path: Path, *, wait_s: float = 0.0) -> int | None:
 
 
 def private_folder(folder: Path, setting: str) -> None:
-    """Make it, or see that it is the user's own and nobody else enters. `ConfigError`."""
+    """Create the folder, or check that it is private to this user. Raises `ConfigError`."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         found = folder.stat()

@@ -1,1 +1,1 @@
-"""cowboy: carries an agent's inbox to the agent and its answers back."""
+"""cowboy: delivers inbox entries to an agent and adds its replies to the outbox."""

@@ -323,7 +323,7 @@ class SourceConfig(_Model):
 
     @property
     def sent_key(self) -> str:
-        """Hash of the producer's markers."""
+        """The Redis hash of the producer's deduplication keys."""
         return self._beside("sent")
 
     @property

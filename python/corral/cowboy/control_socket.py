@@ -1,4 +1,4 @@
-"""The control socket: one JSON line asks, one JSON line answers, then the connection closes.
+"""The control socket: one JSON request line and one response line per connection.
 
     {"op": "status"}  ->  {"ok": true, …}  |  {"ok": false, "error": {"code", "message", "hint"}}
 

@@ -310,12 +310,12 @@ def _with_extras(parsed: Parsed, fields: Mapping[bytes, bytes], limits: Limits) 
 
 
 def turn_id(agent: str, source: str, incarnation: int, entry: bytes) -> str:
-    """`<agent>.<source>.<incarnation>.<entry id>`: deterministic, and readable to an operator."""
+    """Return `<agent>.<source>.<stream epoch>.<entry id>`."""
     return f"{agent}.{source}.{incarnation}.{unpack_id(entry).decode()}"
 
 
 def parse_turn_id(text: str) -> tuple[str, str, int, bytes]:
-    """Agent, source, incarnation and packed entry id; ValueError when it is not a turn id."""
+    """Return the agent, source, stream epoch and packed entry id. Raises ValueError."""
     agent, source, incarnation, entry = text.split(".")
     return agent, source, int(incarnation), pack_id(entry.encode())
 

@@ -1,4 +1,4 @@
-"""Strict reading of a JSON file into a model; every fault is named by the path of its key.
+"""Parse a JSON file strictly into a model, naming each error by its key path.
 
 Refused beyond what the model refuses: repeated keys (validators keep the last one, which would
 hide the first), lone surrogates, NaN and Infinity, text that is not UTF-8, and files over a size.
@@ -39,7 +39,7 @@ _OWN_WORDS = {
 
 @dataclass(frozen=True)
 class Problem:
-    """One fault of a file: the path of its key ("" for the whole file), and what is wrong."""
+    """One validation error and its key path ("" for the whole file)."""
 
     path: str
     message: str

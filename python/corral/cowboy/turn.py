@@ -83,7 +83,7 @@ class Turn:
 
     @property
     def effect_field(self) -> str:
-        """The outbox marker of the current effect: the key of its idempotency."""
+        """The deduplication key of the turn's current outbox entry."""
         return f"{self.id}{_SLOT_PARTS[self.slot]}{self.effect}"
 
     @property

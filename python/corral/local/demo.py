@@ -1,11 +1,9 @@
-"""`./corral demo [--seed N] [--messages N] [--report FILE]`: messages flow, all is killed.
+"""`corral demo`: kill every service under load, then account for every message.
 
-Three people mention two agents in six rooms of a real Synapse: bridge, gateway and cowboy carry
-each mention to `scout`, a program that starts children, takes its time and writes an effect log, or
-through TAMQ to `pilot`, a live session in a terminal, and the answers back. Others write to scout's
-inbox directly, and TAMQ wakes two more sessions, one in tmux and one on a pty. Every process is
-killed with SIGKILL by a seeded schedule. Then models reconcile what people saw with the ledgers and
-the effect logs. Exit status 0 only if the guarantees hold.
+The load is Matrix mentions to `scout` (a program) and `pilot` (a live session), direct inbox
+entries, and TAMQ wakes for a tmux pane and a pty. SIGKILLs follow a seeded schedule. Checkers then
+compare the senders' records with the ledgers and the agents' effect logs. The exit status is 0 only
+if the guarantees hold.
 """
 
 import argparse
@@ -70,7 +68,7 @@ SEED_MAX = 2**31
 
 @dataclass(frozen=True)
 class Settings:
-    """What the command line asks for."""
+    """The command-line options."""
 
     seed: int
     messages: int = MESSAGES
@@ -200,7 +198,7 @@ class Reports:
 
 @dataclass
 class Found:
-    """What each part of a run left."""
+    """The results of each part of a run."""
 
     inbound: Evidence
     wakes: WakeEvidence

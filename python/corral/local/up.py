@@ -23,7 +23,7 @@ from corral.local.up_options import PROCESSES
 
 @dataclass(frozen=True)
 class Settings:
-    """What the command line asks for; Redis is always among the processes."""
+    """The command-line options. Redis is always among the processes."""
 
     processes: tuple[str, ...]
     directory: Path

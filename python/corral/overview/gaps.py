@@ -17,7 +17,7 @@ Gap = tuple[str, str]  # what should follow and does not; the next step
 
 
 def after(found: Found, last: Hop) -> tuple[str | None, str]:
-    """What should follow the last hop, and what to do; None at the end of the way."""
+    """Return the step missing after the last hop (None if there is none) and the next action."""
     job = found.job
     if job is not None and job.get("terminal_at"):
         if last.kind == "reply":

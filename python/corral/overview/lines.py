@@ -109,7 +109,7 @@ def jobs(data: Data) -> Iterator[Line]:
 
 
 def checks(service: str, data: Data) -> Iterator[Line]:
-    """What a `doctor` found; of several agents each by its name."""
+    """Format a doctor's findings, naming each agent if there are several."""
     for agent in data.get("agents", [data]):
         prefix = f"{agent['agent']}: " if "agent" in agent else ""
         for check in agent["checks"]:

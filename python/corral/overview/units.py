@@ -1,6 +1,6 @@
-"""What systemd knows and no service can say: a unit of the modules that failed, or does not start.
+"""Report Corral's systemd units that have failed or are in a restart loop.
 
-After a rotation that failed, every service is well, with the secret that was to be replaced.
+The services cannot detect this: after a failed rotation they stay healthy on the old secret.
 """
 
 import subprocess

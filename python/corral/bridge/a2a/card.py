@@ -45,7 +45,7 @@ class Interface:
 
 @dataclass(frozen=True, slots=True)
 class AgentCard:
-    """What of a card matters to the bridge. `required` are URIs of extensions that callers need."""
+    """The card fields that the bridge uses. `required` lists mandatory extension URIs."""
 
     name: str
     interfaces: tuple[Interface, ...]

@@ -38,7 +38,7 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Examination:
-    """What was found out about one agent; `card` is None when there is none to read."""
+    """The findings for one agent. `card` is None if it could not be read."""
 
     agent: str
     findings: tuple[Finding, ...]

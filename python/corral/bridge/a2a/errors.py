@@ -11,7 +11,7 @@ from typing import Final
 
 
 class Kind(Enum):
-    """What a call came to when it gave no result."""
+    """The class of a failed call."""
 
     NEVER_LEFT = auto()  # no byte of the request was written, or the agent had no room for it
     AMBIGUOUS = auto()

@@ -46,10 +46,10 @@ async def find(ledger: Ledger, any_id: str) -> str:
 
 
 async def shown(ledger: Ledger, job_id: str) -> Row:
-    """Everything but content, with its `controls`. `NoSuchJobError`.
+    """Return a job and its `controls`, without content. Raises `NoSuchJobError`.
 
-    `worker_seen`: whether who holds it has a session in the database; None behind a pooler of
-    transactions, where nobody has one.
+    `worker_seen` is whether the lease holder has a database session, or None behind a transaction
+    pooler.
     """
     row = await ledger.fetchrow(SQL["show"], job_id)
     if row is None:

@@ -14,7 +14,7 @@ _log = logs.get("bridge.audit")
 
 
 def decided(txn_id: str, plan: Plan) -> None:
-    """What a transaction came to."""
+    """Log a transaction's outcome."""
     admitted, denied = [], []
     for job in plan.jobs:
         mention = job.mention

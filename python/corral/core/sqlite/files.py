@@ -24,7 +24,7 @@ _OLDEST: Final = re.compile(r"-- oldest: ([1-9][0-9]*)\n")
 
 @dataclass(frozen=True)
 class Schema:
-    """What makes a database ours: `application_id` (32 bits) and the migrations, in order.
+    """A database's `application_id` (32 bits) and its migrations, in order.
 
     A migration that leaves earlier releases able to work begins with `-- oldest: N`: the number of
     migrations that a release must know of at least. Without it a release must know this one.
@@ -128,7 +128,7 @@ def open_database(
 
 
 def truncate_wal(connection: sqlite3.Connection, *, busy_timeout_ms: int) -> bool:
-    """Move the write-ahead log into the database and empty it; `False` if a reader is in the way.
+    """Checkpoint and truncate the write-ahead log. Return `False` if a reader blocks that.
 
     Never waits and never raises: the log is as good a place as the database.
     """
@@ -144,7 +144,7 @@ def truncate_wal(connection: sqlite3.Connection, *, busy_timeout_ms: int) -> boo
 
 
 def check_database(path: Path) -> list[str]:
-    """What is wrong with the file, one line each; empty when nothing is."""
+    """Return the file's integrity errors, one line each."""
     try:
         with contextlib.closing(_read_only(path)) as connection:
             found = [str(row[0]) for row in connection.execute("PRAGMA integrity_check")]

@@ -46,7 +46,7 @@ class Callback(Generic[T]):
 
 
 class Request(Generic[T]):
-    """What `submit()` was given, and later the value or the exception that it answers."""
+    """The arguments of `submit()`, and later its result or exception."""
 
     __slots__ = ("error", "fn", "future", "value")
 

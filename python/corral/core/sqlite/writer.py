@@ -1,16 +1,12 @@
-"""SQLite as the services use it: one writer with group commit, readers beside it.
+"""A single SQLite writer with group commit.
 
-`SqliteWriter` runs one thread with one connection. The thread takes all requests that wait,
-up to `group_max`, as one transaction with one COMMIT, that is one flush of the disk, and answers
-none of them before. So sixty-four callers cost about as many flushes as one.
+`SqliteWriter` runs one thread with one connection. It runs up to `group_max` waiting requests in
+one transaction and completes them after the COMMIT, so they share one disk flush.
 
-What a caller can rely on:
-
-- An answer, value or exception of its own function, means that the COMMIT of its group is on the
-  disk, or that the request changed nothing.
-- `StorageError` means that nobody may count on the request. It is not in the database, except that
-  after a COMMIT that failed in the middle of its flush a crash may bring it back.
-- A caller that is cancelled withdraws nothing: its request is still done.
+A result, or an exception from the request's own function, means that its group is durable or that
+the request changed nothing. After `StorageError` the request is not in the database, although a
+crash may bring it back if the COMMIT failed during its flush. Cancelling the caller does not cancel
+the request.
 """
 
 import asyncio
@@ -167,7 +163,7 @@ class SqliteWriter:
         return self._wal_bytes
 
     async def integrity(self) -> list[str]:
-        """What SQLite finds wrong with the file, one line each; reads all of it meanwhile."""
+        """Return SQLite's integrity errors, one line each. Reads the whole file."""
         if not self._accepting:
             raise self._error("is not open")
         return await asyncio.to_thread(check_database, self.path)

@@ -25,7 +25,7 @@ def table(headings: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
 
 
 def duration(seconds: object) -> str:
-    """`0.2 s`, `3 min`, `5 h`, `2 d`: enough to judge an age."""
+    """Format an approximate age: `0.2 s`, `3 min`, `5 h`, `2 d`."""
     if not isinstance(seconds, int | float):
         return "-"
     for size, unit in ((86_400, "d"), (3600, "h"), (60, "min")):

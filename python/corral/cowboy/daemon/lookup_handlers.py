@@ -48,7 +48,7 @@ class Inquiry:
     # ------------------------------------------------------------ find
 
     async def find(self, request: Request) -> dict[str, object]:
-        """What the ledger knows of an entry id, a turn id or a producer's message id.
+        """Look up an entry id, a turn id or a producer's message id in the ledger.
 
         One part for each source of the agent (or for `source` alone), found or not. With `answer`
         an entry id is one of an outbox.
@@ -110,7 +110,7 @@ class Inquiry:
         return {"integrity": str(row[0])}
 
     async def anomalies(self, request: Request) -> dict[str, object]:
-        """What was noted since `since_ms`, for each source: kind, how often, when last.
+        """List each source's anomalies since `since_ms`: kind, count and latest time.
 
         Turns that could not be started count, too, until a later one was completed.
         """

@@ -1,8 +1,7 @@
-"""The daemon's side of the runner protocol: one connection, made again whenever it is lost.
+"""The daemon's side of the runner protocol: one connection that reconnects automatically.
 
-Requests are handed to the kernel at once and never kept for a later connection: what was sent on
-a lost connection may or may not have arrived, so after ``on_connected`` the daemon queries all its
-open turns and goes on from the answers.
+Requests are never queued for a later connection. Those sent on a lost connection may or may not
+have arrived, so after ``on_connected`` the daemon queries all its open turns.
 """
 
 import asyncio

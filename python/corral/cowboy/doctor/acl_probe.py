@@ -28,7 +28,7 @@ Words = tuple[str, ...]
 
 @dataclass(frozen=True)
 class Probe:
-    """What an identity must be able to do, and what must be refused with NOPERM."""
+    """The commands that an identity must be allowed, and those that must get NOPERM."""
 
     identity: str
     allowed: Sequence[Words]

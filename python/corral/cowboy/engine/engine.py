@@ -378,7 +378,7 @@ class Engine:
         self.post(drained)
 
     def fetched(self, lane: bytes, contents: dict[bytes, bytes | None] | RedisFault) -> None:
-        """The contents of parked turns (or not): the lane may be asked for again."""
+        """Accept fetched content for parked turns, and allow the channel's next fetch."""
         self.out.fetching.discard(lane)
         if isinstance(contents, RedisFault):
             self.poke()

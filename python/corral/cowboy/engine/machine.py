@@ -453,7 +453,7 @@ class Machine:
         self.book.enqueue(turn, front=True)
 
     def cancel_by_operator(self, turn: Turn) -> None:
-        """End a turn, now or once its run is over; nobody but its own sender is told.
+        """Cancel a turn, now or once its run has ended. Only its sender is notified.
 
         One that is answered stays as it is. Raises UsageError for a turn that is a cancellation.
         """

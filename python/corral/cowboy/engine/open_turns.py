@@ -14,7 +14,7 @@ FORGOTTEN_RETRY_MS = 60_000
 
 
 def retry_delay_ms(attempts: int) -> int:
-    """How long a refused acknowledgement or outbox entry waits before the next attempt."""
+    """The backoff before retrying a refused acknowledgement or outbox entry."""
     return RETRY_MS[min(max(attempts - 1, 0), len(RETRY_MS) - 1)]
 
 
@@ -128,7 +128,7 @@ class Book:
     # ------------------------------------------------------------ lanes
 
     def lane_size(self, lane: bytes) -> int:
-        """Turns of a lane that wait or run, parked ones aside."""
+        """Count a channel's waiting and running turns, excluding parked ones."""
         queue = self.queues.get(lane)
         return (len(queue) if queue else 0) + (lane in self.busy)
 
@@ -145,7 +145,7 @@ class Book:
             self.ready.append(lane)
 
     def unqueue(self, turn: Turn) -> None:
-        """Take a waiting turn out of its lane (cancelled before it started)."""
+        """Remove a turn that was cancelled before it started from its channel's queue."""
         queue = self.queues.get(turn.lane)
         if queue is None or turn not in queue:
             return
@@ -157,7 +157,7 @@ class Book:
         self.busy[turn.lane] = turn
 
     def vacate(self, turn: Turn) -> None:
-        """The lane's turn is no longer with the runner; the next one may go."""
+        """Mark the channel idle, so that its next turn can start."""
         if self.busy.get(turn.lane) is turn:
             del self.busy[turn.lane]
             self.refusals.pop(turn.row, None)
@@ -165,7 +165,7 @@ class Book:
                 self.ready.append(turn.lane)
 
     def next_waiting(self) -> Turn | None:
-        """The first turn of the next idle lane, taken from its queue; None when none can go."""
+        """Dequeue the first turn of the next idle channel, or return None."""
         while self.ready:
             turn = self._take(self.ready.popleft())
             if turn is not None:

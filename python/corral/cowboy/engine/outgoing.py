@@ -134,7 +134,7 @@ class Outgoing:
     # ------------------------------------------------------------ session
 
     def open(self, markers: Iterable[str]) -> None:
-        """A session has attached: everything unconfirmed goes out, stale markers are swept."""
+        """After a reconnect, resend everything unconfirmed and delete stale deduplication keys."""
         self.packets.clear()
         self.fetches.clear()
         self.attached = True

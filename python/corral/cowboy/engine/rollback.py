@@ -28,7 +28,7 @@ def newest_outbox_id(ledger: SourceLedger) -> bytes:
 
 
 def newest_entry(ledger: SourceLedger, incarnation: int) -> bytes:
-    """Return the highest inbox id with a turn, in this incarnation or an earlier one."""
+    """Return the highest inbox id with a turn, in this stream epoch or an earlier one."""
     ids: list[bytes] = [
         ledger.conn.execute(SQL["newest_entry"], (ledger.source_id, each)).fetchone()[0]
         for each in range(1, incarnation + 1)
@@ -37,7 +37,7 @@ def newest_entry(ledger: SourceLedger, incarnation: int) -> bytes:
 
 
 def has_turn(ledger: SourceLedger, incarnation: int, entry: bytes) -> bool:
-    """Whether a Redis-generated id has a turn in this incarnation or an earlier one."""
+    """Whether a Redis-generated id has a turn in this stream epoch or an earlier one."""
     return entry >= _FIRST_GENERATED_ID and any(
         ledger.by_entries(each, [entry]) for each in range(incarnation, 0, -1)
     )

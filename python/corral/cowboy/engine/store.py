@@ -130,7 +130,7 @@ class SourceLedger:
         return turns_of(found)
 
     def parked_elsewhere(self, incarnation: int) -> list[Turn]:
-        """Parked turns of earlier incarnations: their content went with their stream."""
+        """Parked turns of earlier stream epochs, whose content was lost with the stream."""
         found = self.conn.execute(
             SQL["parked_of_other_incarnations"], (self.source_id, incarnation)
         )
@@ -253,7 +253,7 @@ class SourceLedger:
         return row[0] if row is not None else None
 
     def move(self, incarnation: int, watermark: bytes, last_taken: bytes, before: int) -> None:
-        """Record the position; `before` is the incarnation that it replaces."""
+        """Record the position. `before` is the stream epoch that it replaces."""
         values = (incarnation, watermark, last_taken, self.source_id, before)
         if self.conn.execute(SQL["move_source"], values).rowcount != 1:
             raise GuardError(f"source {self.name}: its stream epoch is not {before} any more")

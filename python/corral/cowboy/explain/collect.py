@@ -41,9 +41,9 @@ class Case:
 
 
 def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None) -> list[Case]:
-    """The entries that an id stands for: of one source if it is given, else where it is found.
+    """Find the entries for an id, in the given source or in all of them.
 
-    When nobody knows the id, one case for each source says so. Raises UsageError, ConfigError.
+    An unknown id gives one case per source. Raises UsageError or ConfigError.
     """
     sources = settings.load_sources(agent).sources
     if source is not None and source not in sources:

@@ -1,1 +1,1 @@
-"""The runner: a process of its own that starts an agent's runs and proves when each is over."""
+"""The runner: a separate process that starts an agent's runs and verifies their exit."""

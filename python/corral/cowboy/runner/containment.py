@@ -132,7 +132,7 @@ def kill_leader(leader: int) -> None:
 
 
 def kill_group(leader: int) -> None:
-    """All of the leader's process group in one instant; nobody can fork out of that."""
+    """Kill the leader's process group atomically, so that no fork escapes."""
     # ESRCH: the leader was killed before it called setsid.
     with _refusals_logged(leader), contextlib.suppress(ProcessLookupError):
         os.killpg(leader, signal.SIGKILL)

@@ -54,9 +54,9 @@ class EchoPlan:
 
 @dataclass(frozen=True, slots=True)
 class TamqPlan:
-    """A live session that serves ``repo``, woken through the TAMQ that listens at ``socket``.
+    """A live session that serves ``repo``, woken through the TAMQ at ``socket``.
 
-    ``watch_s`` is the pause between two looks at what became of the wake.
+    ``watch_s`` is the interval for polling the wake's state.
     """
 
     repo: str

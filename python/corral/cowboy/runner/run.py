@@ -78,7 +78,7 @@ class ExecRun:
 
     @property
     def stopped(self) -> bool:
-        """Whether the runner's own stop ended it, so that nobody knows its outcome."""
+        """Whether the runner's shutdown ended the run, leaving its outcome unknown."""
         own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
         return self._cause is Cause.STOP and not own_end
 

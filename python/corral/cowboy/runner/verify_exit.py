@@ -30,7 +30,7 @@ _log = logs.get("cowboy.runner")
 
 @dataclass(frozen=True, slots=True)
 class Marks:
-    """What names a run: its token, and its leader, whose pid is the run's session and group."""
+    """A run's identifiers: its token, and its leader, whose pid is the session and group id."""
 
     token: str
     leader: int
@@ -126,7 +126,7 @@ class Scanner:
         self._live[marks.token] = marks
 
     def discard(self, marks: Marks) -> None:
-        """The leader is about to be reaped: its numbers may be given away."""
+        """Drop a leader that is about to be reaped, because its pid may be reused."""
         self._live.pop(marks.token, None)
 
     async def prove_gone(self, marks: Marks) -> None:

@@ -1,19 +1,15 @@
-"""A run without a process: a live session is woken through TAMQ, and answers by `cowboy reply`.
+"""A run that wakes a live session through TAMQ instead of starting a process.
 
-The answer comes by way of the daemon, which then ends the run. So this run ends by itself only
-without one. What is certain of each end:
+The session sends its reply to the daemon with `cowboy reply`. The run's outcomes are:
 
-================  ==============================================================================
-``killed``        the daemon ended it: answered, or cancelled
-``timeout``       no answer in time; ``detail`` says whether a session was shown the wake
-``start_failed``  no session was shown the wake: TAMQ refused it, or gave it up unshown
-``session_ended`` the session that was shown the wake, or may have been, is gone; nobody knows what
-                  it did. To the daemon that is an interruption
-================  ==============================================================================
+- ``killed``: the daemon ended it after a reply or a cancellation.
+- ``timeout``: no reply in time; ``detail`` says whether a session was shown the wake.
+- ``start_failed``: TAMQ refused or failed the wake before any session was shown it.
+- ``session_ended``: a session that may have seen the wake is gone, which interrupts the turn.
 
-The wake's key is made of turn and attempt. So it is repeated without harm whenever its fate is
-unknown: after a lost answer, by the next runner, when its session has ended unwoken. An end
-withdraws the wake, which is an acknowledgement in TAMQ: what was not shown yet never is.
+The idempotency key is the turn and attempt, so the wake is safe to resend after a lost response, a
+runner restart, or the exit of a session that never saw it. Ending the run acknowledges the wake in
+TAMQ, which prevents further delivery.
 """
 
 import asyncio

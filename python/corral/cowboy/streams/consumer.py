@@ -41,7 +41,7 @@ SCRIPTS = {
 
 @dataclass(frozen=True, slots=True)
 class Attachment:
-    """What the source's keys said when this connection attached."""
+    """The values of the source's keys when this connection attached."""
 
     fence: bytes
     uuid: str
@@ -282,7 +282,10 @@ class Settler:
         await self._wire.replicated()
 
     async def settle(self, uuid: str, work: Settlement) -> Settled:
-        """Send one settlement. Raises `Fenced`, `LedgerGone` or another `RedisFault`."""
+        """Send one batch of replies and acknowledgements.
+
+        Raises `Fenced`, `LedgerGone` or another `RedisFault`.
+        """
         config = self._config
         keys = (config.fence_key, config.ledger_key, config.stream, config.replies_key,
                 config.outbox, config.dead_stream)  # fmt: skip

@@ -18,7 +18,7 @@ class NamespaceError(UnavailableError):
 
 
 def identity_of(path: Path) -> tuple[int, int]:
-    """What tells a namespace from every other: device and inode of its file. Raises OSError."""
+    """Return the device and inode that identify a namespace. Raises OSError."""
     found = path.stat()
     return found.st_dev, found.st_ino
 

@@ -41,7 +41,7 @@ FILE: Final = b"a file, made up"
 
 @dataclass(frozen=True)
 class Order:
-    """What a message asks for: a word of the table, its numbers, and the rest."""
+    """A parsed instruction: its keyword, its numbers and the remaining text."""
 
     word: str
     numbers: tuple[float, ...]

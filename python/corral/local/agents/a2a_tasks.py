@@ -145,7 +145,7 @@ def read_log(path: Path) -> list[dict[str, Any]]:
 
 
 def starts(path: Path) -> dict[str, int]:
-    """How often each message id has begun something, by an effect log."""
+    """Count the starts of each message id in an effect log."""
     found: dict[str, int] = {}
     for line in read_log(path):
         if line["did"] in {"started", "continued"}:

@@ -1,10 +1,8 @@
-"""A live session of the demo: reads what is typed into its terminal, and confirms TAMQ's messages.
+"""A demo session that reads its terminal and acknowledges TAMQ's messages.
 
-`session.py LOG SOCKET CONFIRM_FROM`: every message that it is shown is appended to LOG, one JSON
-object a line; from attempt CONFIRM_FROM on it is confirmed, again and again until TAMQ answers. It
-speaks to TAMQ as any language can: a line to a socket, a line back. It uses the standard library
-alone and is run with `python -S -E -I`. It prints nothing: its terminal shows what was typed, and
-in tmux nobody can see a line any more that a program has printed over.
+Usage: `python -S -E -I ack_session.py LOG SOCKET CONFIRM_FROM`. Each message is appended to LOG as
+a JSON line, and from attempt CONFIRM_FROM on it is acknowledged, with retries. It uses only the
+standard library. It prints nothing, because output would hide typed text in tmux.
 """
 
 import json

@@ -1,12 +1,11 @@
-"""The session of the demo's agent `pilot`, as an agent's author would write it.
+"""The live session of the demo's agent `pilot`.
 
-It sits in a terminal, is woken with turns, works on one after the other, and answers each with
-`cowboy reply`. It reads on while it works: what it is shown it confirms at once. `PILOT_JOURNAL`
-is the file of what it did, one JSON object a line: `shown` for each wake, `start` and `end` around
-the work, then `taken` or `refused`. That is its memory, too: a turn that it is woken with again, by
-TAMQ or because the session before it was killed, is neither done nor answered a second time.
+It acknowledges each wake at once, works on turns in order and replies with `cowboy reply`.
+`PILOT_JOURNAL` names a file of JSON lines: `shown` for each wake, `start` and `end` around the
+work, then `taken` or `refused`. The journal prevents repeating a turn after a redelivery or a
+restart.
 
-It prints nothing: a line that a program has printed over, nobody can see any more.
+It prints nothing, because output would hide typed text.
 """
 
 import json
@@ -30,7 +29,7 @@ REPLY_WAIT_S = 60
 
 
 class Journal:
-    """What this session and those before it did; opened once, written with one append a line."""
+    """The append-only record of this session and its predecessors."""
 
     def __init__(self, path: Path) -> None:
         lines = path.read_bytes().splitlines() if path.exists() else []
@@ -49,7 +48,7 @@ class Journal:
 
 
 def content(body: str) -> bytes:
-    """What the sender said, from the body of a wake as it is shown."""
+    """Extract the sender's text from a displayed wake."""
     return body.partition(EMPTY_LINE)[2].replace(LINE_END, "\n").encode()
 
 
@@ -65,7 +64,7 @@ def work(journal: Journal, turn: str, prompt: bytes) -> None:
 
 
 def reply(turn: str, words: bytes) -> bool:
-    """Whether the answer is committed. The command itself tries again while nobody listens."""
+    """Return whether the reply is committed. The command retries while the daemon is down."""
     command = [sys.executable, "-P", "-m", "corral.cowboy.main", "reply", turn]
     more = ["--wait", str(REPLY_WAIT_S), "--file", "-"]
     done = subprocess.run([*command, *more], input=words, capture_output=True, check=False)

@@ -10,7 +10,7 @@ SLOW_MAX_S = 3_600.0
 
 
 def plan(prompt: str) -> tuple[float, str]:
-    """How long it works, and what it answers."""
+    """Return the work time and the reply."""
     word, _, rest = prompt.strip().partition(" ")
     if word.lower() == "slow":
         seconds, _, said = rest.partition(" ")

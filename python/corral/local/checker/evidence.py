@@ -34,7 +34,7 @@ def sha(value: bytes) -> str:
 
 @dataclass(frozen=True)
 class Binding:
-    """The fields that an answer gives back."""
+    """The request fields that a reply echoes."""
 
     sender: str | None = None
     channel: str | None = None
@@ -130,7 +130,7 @@ class Note:
 
 @dataclass(frozen=True)
 class Policy:
-    """What the operator chose for a source."""
+    """A source's configured policies."""
 
     ack: str = "dispatch"
     on_interrupt: str = "notify"
@@ -140,7 +140,7 @@ class Policy:
 
 @dataclass(frozen=True)
 class Leftovers:
-    """What is still in Redis and on the machine after everything came to rest."""
+    """State left in Redis and on the host after the work has drained."""
 
     pending: dict[str, int] = field(default_factory=dict)  # source -> pending inbox entries
     undelivered: dict[str, int] = field(default_factory=dict)  # source -> never read

@@ -1,6 +1,6 @@
 """Compare sent messages, replies, agent effects and the ledger. Pure.
 
-`python -m corral.local.checker.inbound EVIDENCE.json` judges the evidence of a kept run again.
+`python -m corral.local.checker.inbound EVIDENCE.json` checks the saved evidence of a run again.
 """
 
 import json
@@ -48,7 +48,7 @@ class Summary:
 
 
 def reconcile(evidence: Evidence) -> Report[Summary]:
-    """Judges a run by every rule."""
+    """Check a run against every rule."""
     case = Case(evidence)
     violations = [violation for rule in RULES for violation in rule(case)]
     return Report(violations, _summary(case, violations))
@@ -107,7 +107,7 @@ def recovery_times_ms(evidence: Evidence) -> list[int]:
 
 
 def main(argv: list[str]) -> int:
-    """Judges a kept evidence file; prints the report as JSON."""
+    """Check a saved evidence file and print the report as JSON."""
     report = reconcile(Evidence.load(Path(argv[1])))
     print(json.dumps(report.as_dict(), indent=2))
     return 0 if report.ok else 1

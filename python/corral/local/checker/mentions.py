@@ -1,4 +1,4 @@
-"""Judges the mentions of a run: what people said, what rooms show, what was started. Pure."""
+"""Check a run's mentions against the rooms' events and the agents' starts. No I/O."""
 
 import json
 import re
@@ -26,8 +26,11 @@ ROOM_KIND: Final = "m.room.message"
 
 @dataclass(frozen=True)
 class Asked:
-    """A mention whose sending was answered. `place` is its place among those that the bridge took:
-    the homeserver's times (in ms) do not say what it was told first. Below 0: it took none."""
+    """A mention that the homeserver accepted.
+
+    `place` is its admission order at the bridge, or negative if it was not admitted. The
+    homeserver's timestamps do not give that order.
+    """
 
     key: int
     agent: str
@@ -41,7 +44,7 @@ class Asked:
 
 @dataclass(frozen=True)
 class Told:
-    """What an agent's user said in reply to a mention, as it stands in the end.
+    """A ghost's reply to a mention, after all edits.
 
     `final`: whether an edit, or no placeholder, stands there.
     """
@@ -114,7 +117,7 @@ class MentionSummary:
 
 
 class Case:
-    """The evidence, indexed the way the rules look at it."""
+    """The evidence, indexed for the rules."""
 
     def __init__(self, evidence: MentionEvidence) -> None:
         self.evidence = evidence
@@ -273,7 +276,7 @@ RULES: Final = (
 
 
 def told_in(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> list[Told]:
-    """What agents' users said in reply to others, with their edits. `ghosts`: of each agent."""
+    """Collect the ghosts' replies, with edits applied. `ghosts` maps agents to user ids."""
     kind = [one for one in events if one["type"] == ROOM_KIND]
     return [
         told
@@ -306,7 +309,7 @@ def _told_by(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Told]:
 
 
 def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> None:
-    """What the bridge itself says of all its jobs, the newest first."""
+    """Add the bridge's job records, newest first."""
     places = {one["event_id"]: place for place, one in enumerate(reversed(jobs))}
     evidence.asked = [
         replace(asked, place=places.get(asked.event_id, -1)) for asked in evidence.asked

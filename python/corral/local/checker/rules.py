@@ -1,7 +1,7 @@
-"""The rules that a run must have kept. Pure: each looks at the case and yields violations.
+"""The invariants of a run, as pure functions that yield violations.
 
-Safety is judged always. Liveness (`quiet`, `leftover`) is judged after the faults have stopped and
-a bound has passed.
+Safety is always checked. Liveness (`quiet`, `leftover`) is checked after the faults have stopped
+and a timeout has passed.
 """
 
 from collections import defaultdict
@@ -66,7 +66,7 @@ class Violation:
 
 @dataclass(frozen=True)
 class Report(Generic[SummaryT]):
-    """What a model found, with its own summary (a dataclass of numbers)."""
+    """A checker's findings and its summary, a dataclass of counts."""
 
     violations: list[Violation]
     summary: SummaryT
@@ -104,7 +104,7 @@ class Group:
 
 
 class Case:
-    """The evidence, indexed the way the rules look at it."""
+    """The evidence, indexed for the rules."""
 
     def __init__(self, evidence: Evidence) -> None:
         self.evidence = evidence
@@ -244,7 +244,7 @@ def one_answer(case: Case) -> Iterator[Violation]:
 
 
 def nothing_invented(case: Case) -> Iterator[Violation]:
-    """Each outbox entry answers an entry that was sent, and gives back what was sent with it."""
+    """Each outbox entry replies to an entry that was sent, and echoes its fields."""
     for turn_id, entries in case.seen.items():
         group = case.group_of.get(turn_id)
         row = case.by_turn.get(turn_id)

@@ -72,7 +72,7 @@ def starts_bounded(case: Case) -> Iterator[Violation]:
 
 
 def resumed_flag(case: Case) -> Iterator[Violation]:
-    """A run after the first is told that it is resumed; each run is told what was sent."""
+    """Each run receives the message's fields, and each rerun is marked as resumed."""
     for row in case.evidence.rows:
         starts = case.starts(row.turn_id)
         group = case.group_of.get(row.turn_id)
@@ -112,7 +112,7 @@ def in_order(case: Case) -> Iterator[Violation]:
 
 
 def over_when_told(case: Case) -> Iterator[Violation]:
-    """When the sender is told how a turn ended, its run is over, children included."""
+    """A run and its children have exited before the sender gets the outcome."""
     last: dict[str, float] = {}
     for effect in case.evidence.effects:
         last[effect.turn] = max(last.get(effect.turn, 0.0), effect.at_ms)

@@ -17,7 +17,7 @@ class Message:
 
 @dataclass(frozen=True)
 class Hop:
-    """A part of the way, and how long each message took for it, in milliseconds."""
+    """One step of the path, with each message's latency in milliseconds."""
 
     name: str
     took_ms: Sequence[float]

@@ -32,7 +32,7 @@ class Shown:
 
 @dataclass(frozen=True)
 class Receipt:
-    """What TAMQ says of a message in the end. `attempts` are the numbers of those it recorded."""
+    """A message's final state in TAMQ, with the recorded attempt numbers."""
 
     message_id: str
     key: str
@@ -70,7 +70,7 @@ class WakeSummary:
     sessions_alive: int
 
     def rows(self) -> list[tuple[str, str]]:
-        """What is counted, and how many."""
+        """The summary's labels and counts."""
         return [
             ("wakes sent to live sessions (tmux, pty)", str(self.sent)),
             ("wakes acknowledged", str(self.acknowledged)),
@@ -84,7 +84,7 @@ class WakeSummary:
 
 
 def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
-    """Judges a run by every rule, and by what it was meant to show."""
+    """Check a run against every rule, and check that it exercised its scenario."""
     violations = [violation for rule in RULES for violation in rule(evidence)]
     seen = _shown(evidence)
     summary = WakeSummary(

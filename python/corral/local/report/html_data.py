@@ -46,7 +46,7 @@ def lanes(timelines: Iterable[Sequence[Event]]) -> list[Lane]:
 
 
 def messages(evidence: Evidence) -> list[Message]:
-    """What senders put into inboxes, by source and channel."""
+    """The inbox messages, by source and channel."""
     finals = _finals(evidence)
     found = []
     for sent in evidence.sent:

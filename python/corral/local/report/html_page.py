@@ -31,7 +31,7 @@ class Lane:
 
 @dataclass(frozen=True)
 class Page:
-    """What is shown. `rows` is the run's table, `command` repeats the run."""
+    """The report's content. `rows` is the summary table, and `command` repeats the run."""
 
     title: str
     ok: bool

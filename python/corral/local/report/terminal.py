@@ -132,7 +132,7 @@ class Progress:
 
 
 def worth_telling(event: Event) -> bool:
-    """Faults and unexpected ends; not every start, nor an end that was asked for."""
+    """Whether to print an event: only faults and unexpected exits."""
     return event.what != "started" and not (event.what == "ended" and event.code == 0)
 
 

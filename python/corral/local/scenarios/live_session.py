@@ -40,7 +40,7 @@ END_S: Final = 30.0
 
 
 def woken_in(folder: str) -> Callable[[Path, dict[str, Any]], None]:
-    """What a deployment changes of the agent's sources: the TAMQ in that folder wakes."""
+    """Point the agent's sources at the TAMQ in this folder."""
 
     def edit(base: Path, sources: dict[str, Any]) -> None:
         sources["sources"][SOURCE]["runner"]["socket"] = str(socket_in(base / folder))
@@ -50,7 +50,7 @@ def woken_in(folder: str) -> Callable[[Path, dict[str, Any]], None]:
 
 @dataclass(frozen=True)
 class Left:
-    """What it left: its ledger's turns, what its sessions did, what is wrong."""
+    """The scenario's evidence: turns, session journals and problems."""
 
     turns: list[TurnRow]
     effects: list[Effect]
@@ -109,7 +109,7 @@ class Pilot:
         return False
 
     def at_work(self) -> bool:
-        """Whether a session has begun a turn, and was not told yet that its answer is taken."""
+        """Whether a session has started a turn whose reply is not confirmed yet."""
         effects = read_effects(self.journal)
         begun, over = (
             {one.turn for one in effects if one.ev in events}

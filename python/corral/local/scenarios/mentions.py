@@ -67,7 +67,7 @@ class Planned:
 
 
 def plan(rng: random.Random, count: int = MENTIONS) -> list[Planned]:
-    """Who says what in which room, and when. Pure."""
+    """Plan each mention's sender, text, room and time. No I/O."""
     times = sorted(rng.uniform(0.0, SENDING_S) for _ in range(count))
     planned = []
     for key, at_s in enumerate(times):
@@ -279,7 +279,7 @@ class Mentions:
 
 
 def add_turns(mentions: MentionEvidence, inbound: Evidence) -> None:
-    """Moves what the deployment knows of the gateway's source to where it is judged."""
+    """Move the records of the gateway's source into the mention checker's evidence."""
     turns = [row for row in inbound.rows if row.source == SOURCE]
     ours = {row.turn_id for row in turns}
     mentions.turns += turns

@@ -301,7 +301,7 @@ class Wakes:
         return [Shown(repo=repo, **json.loads(line)) for line in lines]
 
     def keep(self, evidence: WakeEvidence, folder: Path) -> None:
-        """What explains a failure: the logs, and what everybody saw. Blocks."""
+        """Save the logs and evidence of a failed run. Blocks."""
         shutil.copytree(self.folder / "logs", folder, dirs_exist_ok=True)
         told = json.dumps(asdict(evidence), indent=2)
         (folder / "evidence.json").write_text(told, encoding="utf-8")

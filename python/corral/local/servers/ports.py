@@ -1,8 +1,7 @@
-"""Loopback ports for servers that are killed and come back.
+"""Loopback ports that stay free while a killed server restarts.
 
-A port that the kernel picks is anybody's again while its server is down. These are from below the
-range that it picks from, in blocks: a process has a block for as long as it holds the first port
-of it, so two deployments that start side by side never choose the same port.
+Ports come in blocks from below the kernel's ephemeral range. A process reserves a block by holding
+its first port, so concurrent deployments never collide.
 """
 
 import contextlib
@@ -35,7 +34,7 @@ _ports = _unused()
 
 
 def free_port() -> int:
-    """A port that nobody listens on, and that is given to nobody else while this process lives.
+    """Return an unused port, reserved until this process exits.
 
     For one thread at a time. Raises UnavailableError when none is left.
     """

@@ -1,4 +1,4 @@
-"""The life of a real server that a deployment or a test starts: one process, private files."""
+"""Start, kill and stop a server process that has a private directory."""
 
 import os
 import signal
@@ -12,7 +12,7 @@ from corral.core.errors import UnavailableError
 
 
 class ServerProcess:
-    """What every server has: subclasses bring `start`, which ends in `_spawn` and a wait.
+    """Base class of servers. A subclass's `start` calls `_spawn` and waits for readiness.
 
     Data survive `kill` and `stop`; `start` continues with them.
     """

@@ -287,7 +287,7 @@ class Supervisor:
                 await service.keeper
 
     async def abandon(self) -> None:
-        """Kills everything at once: the way out of a failed or interrupted run."""
+        """Kill all processes at once, after a failed or interrupted run."""
         for service in self.services.values():
             service.wanted = False
             self._kill_quietly(service)

@@ -1,7 +1,7 @@
-"""A real Synapse, from its wheel in an environment of its own, with a private directory.
+"""Run Synapse in a private directory.
 
-It listens on loopback, takes registrations without verification, limits nobody, and knows no other
-server. For tests and for trying out; never for anything that others can reach.
+It listens on loopback, with open registration, no rate limits and no federation. Use it only for
+tests and local trials.
 """
 
 import base64
@@ -156,7 +156,7 @@ class Synapse(ServerProcess):
         ]  # fmt: skip
 
     def environment(self) -> dict[str, str]:
-        """What the process gets: our module on its path, and nothing else of ours."""
+        """Synapse's environment, with our module on its path."""
         kept = {name: os.environ[name] for name in ("PATH", "HOME", "TMPDIR") if name in os.environ}
         module_dir = self.directory / "modules"
         module_dir.mkdir(exist_ok=True, mode=0o700)

@@ -12,7 +12,7 @@ from typing import Any
 
 
 class QuickRetries:
-    """`config`: `first_ms` and `max_ms`, the shortest and the longest pause in milliseconds."""
+    """Shorten the appservice backoff to between `first_ms` and `max_ms` of `config`."""
 
     def __init__(self, config: dict[str, int], _api: object) -> None:
         from synapse.appservice.scheduler import _Recoverer

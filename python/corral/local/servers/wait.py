@@ -61,9 +61,9 @@ async def until_async(
 
 
 def sparing_pause_s(waited_s: float, question_s: float) -> float:
-    """The pause after a question that takes the processor from what is waited for.
+    """The delay after a poll that competes for CPU with the awaited work.
 
-    Questions get a tenth of the time, as far as that does not make the wait a quarter longer.
+    Polling gets a tenth of the time, unless that would lengthen the wait by over a quarter.
     """
     return max(SPARING_MIN_S, min(9 * question_s, waited_s / 4, SPARING_MAX_S))
 

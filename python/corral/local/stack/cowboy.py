@@ -283,7 +283,7 @@ class Deployment:
     async def control(
         self, request: Mapping[str, object], agent: str | None = None
     ) -> dict[str, Any]:
-        """One request on a daemon's control socket. Raises OSError when nobody answers."""
+        """Send one request to a daemon's control socket. Raises OSError if it does not respond."""
         socket = self.topology.control_socket(agent or self.agent)
         async with asyncio.timeout(CONTROL_TIMEOUT_S):
             reader, writer = await asyncio.open_unix_connection(
@@ -357,7 +357,7 @@ class Deployment:
             return False
 
     async def no_open_turns(self, agent: str) -> bool:
-        """What its daemon says; a turn that is held may stay. False when nobody says it."""
+        """Whether the daemon reports no open turns but held ones. False if it is down."""
         try:
             answer = await self.control({"op": "status"}, agent)
         except (OSError, ValueError, TimeoutError, UnavailableError):
@@ -367,7 +367,7 @@ class Deployment:
         )
 
     async def state_of(self, source: str, agent: str | None = None) -> tuple[int, int, int]:
-        """Of a source in Redis: pending entries, entries never read, outbox markers."""
+        """A source's pending entries, unread entries and deduplication keys in Redis."""
         keys = f"{agent or self.agent}:{source}"
         inbox = f"{keys}:inbox"
         pending = lag = 0

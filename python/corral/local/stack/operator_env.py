@@ -13,7 +13,7 @@ OPERATOR = "operator"
 
 
 def operator_variables(deployment: Deployment) -> dict[str, str]:
-    """What `cowboy` needs to ask as the operator; no secret is in it."""
+    """The environment for `cowboy`'s operator commands. It holds no secret."""
     topology = deployment.topology
     credential = topology.rendered["identities"][OPERATOR]["credential"]
     return {
@@ -36,8 +36,7 @@ def write_environment(deployment: Deployment) -> Path:
 
 
 def leave_only(agent: str, topology: Topology) -> None:
-    """Takes the configuration of the other agents away: as they do not run here, `cowboy status`
-    and `cowboy doctor` of this host would find them down."""
+    """Delete other agents' configuration, so that status and doctor do not report them down."""
     for other in topology.agents:
         if other != agent and not config_files.edited(topology.config_dir / other / "sources.json"):
             shutil.rmtree(topology.config_dir / other)

@@ -38,7 +38,7 @@ class Planned:
         )
 
     def said(self, cancels: bytes) -> str:
-        """What makes two sends the same message, as `inbound.md` has it."""
+        """The fields that decide whether two sends are duplicates."""
         names = (b"kind", b"content", b"sender", b"channel", b"thread")
         values = [self.fields.get(name, b"") for name in names]
         return sha(b"\0".join(b"%d:%s" % (len(v), v) for v in [*values, cancels]))

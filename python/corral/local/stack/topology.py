@@ -218,7 +218,7 @@ def _kept(credential: Path) -> str:
 
 
 def base_environment() -> dict[str, str]:
-    """What every process of a local deployment gets: a PATH, a locale, where Python finds us."""
+    """The environment of every local process: PATH, locale and the import path."""
     roots = [str(IMPORT_ROOT), str(IMPORT_ROOT.parent)]
     return {
         "PATH": os.environ.get("PATH", os.defpath),

@@ -43,7 +43,7 @@ class Place(Protocol):
 
 @dataclass
 class Board:
-    """What is known so far, shared by senders, readers and the supervisor."""
+    """The records shared by senders, readers and the supervisor."""
 
     sent: list[Sent] = field(default_factory=list)
     seen: dict[tuple[str, str], Seen] = field(default_factory=dict)  # source, outbox id

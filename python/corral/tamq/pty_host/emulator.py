@@ -72,7 +72,7 @@ class Emulator:
         self._screen.resize(rows, columns)
 
     def screen(self) -> Screen:
-        """What is visible now."""
+        """The visible screen."""
         screen = self._screen
         rows = tuple(_row(screen.buffer[row], screen.columns) for row in range(screen.lines))
         column = min(screen.cursor.x, screen.columns - 1)

@@ -36,7 +36,7 @@ class Outlet:
 
     @property
     def pending(self) -> int:
-        """How many bytes were not taken yet."""
+        """The number of bytes not written yet."""
         return len(self._pending)
 
     @property
@@ -52,7 +52,7 @@ class Outlet:
             self._flush()
 
     async def drained(self) -> None:
-        """Until everything was taken, or nobody takes it any more."""
+        """Wait until everything is written or the reader has closed."""
         await self._idle.wait()
 
     def close(self) -> None:

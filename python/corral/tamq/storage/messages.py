@@ -145,7 +145,7 @@ def attempt_failed(
 
 
 def ack_timed_out(conn: sqlite3.Connection, ident: MessageId, serial: int, now_ms: int) -> Message:
-    """Nobody acknowledged in time. `StaleError` when somebody did, or that attempt is over."""
+    """Record an acknowledgement timeout. `StaleError` if the attempt has already ended."""
     message = get(conn, ident)
     now = domain.ack_timed_out(message.progress, serial, now_ms)
     params = {"id": ident.row, "serial": serial, "reason": domain.ACK_TIMEOUT}

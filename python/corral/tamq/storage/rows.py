@@ -148,7 +148,7 @@ def endpoint_of(row: Row) -> Endpoint:
 
 
 def progress_values(progress: Progress) -> dict[str, object]:
-    """What a guarded update sets."""
+    """The column values of a guarded update."""
     return {
         "state": progress.state.value,
         "generation": progress.generation,

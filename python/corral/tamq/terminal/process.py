@@ -32,7 +32,7 @@ class Stat(NamedTuple):
 
 
 class LineMode(NamedTuple):
-    """How the kernel treats what is typed: line by line, and shown or not."""
+    """The terminal's canonical mode and echo flags."""
 
     canonical: bool
     echo: bool
