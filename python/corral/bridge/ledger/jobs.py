@@ -140,6 +140,7 @@ class Control:
     message_id: str | None
     event_id: str | None
     attachments: str | None = None
+    source_event: str | None = None
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Control":
@@ -155,6 +156,7 @@ class Control:
             message_id=row["message_id"],
             event_id=row["event_id"],
             attachments=row.get("attachments"),
+            source_event=row.get("source_event"),
         )
 
     @property

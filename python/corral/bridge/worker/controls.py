@@ -5,14 +5,18 @@ and progress are resent under their transaction ids. A failed pin never fails th
 """
 
 from datetime import timedelta
+from typing import Any
 
 from corral.bridge import crashpoints, domain, ids
 from corral.bridge.domain import OPTIONAL, ControlKind, ControlState, State
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Control
+from corral.bridge.matrix.fields import as_dict, as_id, as_int
+from corral.bridge.matrix.messages import HOW_TO_ANSWER
 from corral.bridge.ports import (
     AuthFailed,
     Canceled,
+    Forbidden,
     Found,
     MayHaveLeft,
     NeverLeft,
@@ -24,6 +28,7 @@ from corral.bridge.ports import (
     Sent,
     Task,
     TaskGone,
+    TooLarge,
 )
 from corral.bridge.worker import preflight, send_event, submit
 from corral.bridge.worker.context import Machine, Released, unpack
@@ -139,7 +144,7 @@ async def _cancel(machine: Machine, control: Control) -> None:
 
 async def _continue(machine: Machine, control: Control) -> None:
     job = machine.job
-    if not _is_current(machine, control):
+    if not _is_current(machine, control) or await _misdirected(machine, control):
         await end(machine, control, ControlState.DENIED, "stale")
         return
     if refusal := await preflight.load_files(machine, control.attachments):
@@ -170,6 +175,40 @@ async def _continue(machine: Machine, control: Control) -> None:
         case NeverLeft() | AuthFailed():
             await _again(machine, control, answer)
             await _answered(machine, control, ControlState.DEAD, answer.code)
+
+
+async def _misdirected(machine: Machine, control: Control) -> bool:
+    """Whether an answer precedes the open question in the room, or replies to another question.
+
+    The ledger knows only when the bridge first tried to post, which may be before an outage.
+    """
+    asked = [one for one in await machine.held.controls() if one.kind is ControlKind.QUESTION]
+    question = await _event(machine, asked[-1].event_id if asked else None)
+    answer = await _event(machine, control.source_event)
+    asked_ms, answered_ms = (as_int(one.get("origin_server_ts")) for one in (question, answer))
+    if asked_ms is None or answered_ms is None:
+        return False
+    if answered_ms < asked_ms:
+        return True
+    target = as_id(as_dict(answer, "content", "m.relates_to", "m.in_reply_to").get("event_id"))
+    if target == asked[-1].event_id:
+        return False
+    quoted = await _event(machine, target)
+    is_question = str(as_dict(quoted, "content").get("body")).endswith(HOW_TO_ANSWER)
+    return is_question and quoted.get("sender") == question.get("sender")
+
+
+async def _event(machine: Machine, event_id: str | None) -> dict[str, Any]:
+    """Fetch an event of the job's room. The result is empty if the ghost cannot read it."""
+    job, homeserver = machine.job, machine.homeserver
+    if homeserver is None or not event_id:
+        return {}
+
+    async def fetch() -> dict[str, Any] | send_event.Problem:
+        event = await homeserver.client.event(job.ghost, job.room_id, event_id)
+        return {} if isinstance(event, Forbidden | TooLarge) else event
+
+    return await send_event.insist(machine, fetch)
 
 
 async def _again(machine: Machine, control: Control, answer: NeverLeft | AuthFailed) -> None:

@@ -126,6 +126,39 @@ async def test_a_late_answer_does_not_approve_the_next_question(bridge, alice, d
     await alice.sees(direct, ECHO, "You said: no")
 
 
+async def test_a_delayed_yes_does_not_approve_a_question_posted_after_it(bridge, alice, direct):
+    bridge.script["allow"] = "TASK_STATE_INPUT_REQUIRED", "Delete it too?"
+    await alice.say(direct, "ask Read the file?")
+    await alice.sees(direct, ECHO, "Read the file?")
+    bridge.failing["/send/"] = 502, "M_UNKNOWN"
+    await alice.say(direct, "allow")
+    await bridge.until(
+        "SELECT true FROM bridge_delegation_controls "
+        "WHERE state = 'prepared' AND payload = 'Delete it too?'"
+    )
+    async with bridge.sql.transaction():  # holds up the intake
+        await bridge.sql.execute("SELECT FROM bridge_intake FOR UPDATE")
+        await alice.say(direct, "yes")
+        bridge.failing.clear()
+        await alice.sees(direct, ECHO, "Delete it too?")
+    await alice.sees(direct, ECHO, NOTICES["answer_not_delivered"])
+    await alice.say(direct, "no")
+    await alice.sees(direct, ECHO, "You said: no")
+
+
+async def test_a_yes_to_a_finished_request_does_not_approve_the_next(bridge, alice, direct):
+    await alice.say(direct, "ask Read the file?")
+    first = await alice.sees(direct, ECHO, "Read the file?")
+    root = first["content"]["m.relates_to"]["event_id"]
+    await bridge.settled(await alice.say(direct, "later", thread=root))
+    await alice.say(direct, "ask Delete the file?", thread=root)
+    second = await alice.sees(direct, ECHO, "Delete the file?")
+    await alice.say(direct, "yes", thread=root, reply_to=first["event_id"])
+    await alice.sees(direct, ECHO, NOTICES["answer_not_delivered"])
+    await alice.say(direct, "no", thread=root, reply_to=second["event_id"])
+    await alice.sees(direct, ECHO, "You said: no")
+
+
 async def test_a_direct_message_outlasts_a_failing_client_api(bridge, alice, direct):
     bridge.failing["/_matrix/"] = 502, "M_UNKNOWN"
     member = {"membership": "join", "displayname": "Al"}  # invalidates the cached room
