@@ -17,10 +17,11 @@ import aiohttp
 import redis
 import redis.asyncio
 
-from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
+from corral.bridge.matrix.messages import CONTINUED, HOW_TO_ANSWER, PARTIAL, PLACEHOLDER
 from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.text import has_control, printable
+from corral.cowboy import attachments
 from corral.local import hints
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, Person, replies_to, shown
@@ -71,7 +72,7 @@ class Conversation:
                     return body
                 root = event["content"]["m.relates_to"]["event_id"]
                 await self.person.say(self.room_id, answer, thread=root)
-            elif label(event) != "thread" and not event["content"].get("corral.partial"):
+            elif label(event) != "thread" and not event["content"].keys() & {PARTIAL, CONTINUED}:
                 return body
 
     async def _next(self, ours: set[str], told: set[str]) -> Event:
@@ -79,7 +80,7 @@ class Conversation:
 
         def wanted(event: Event) -> bool:
             fresh = event["sender"] == self.ghost and event["event_id"] not in told
-            return fresh and bool(related(event) & ours)
+            return fresh and event["type"] != "m.reaction" and bool(related(event) & ours)
 
         return await self.person.until(self.room_id, wanted, "an answer", self.timeout_s)
 
@@ -173,6 +174,8 @@ async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) 
             find = partial(_find_reply, server, source["outbox"], entry)
             reply = await wait.until_async(find, given.timeout_s, "a reply (--timeout-s)")
             _print(reply[b"slot"].decode(), reply[b"content"].decode(errors="replace"))
+            for file in attachments.decode(reply.get(attachments.FIELD.encode())):
+                _print("attachment", file.name if file.kind == "base64" else file.body.decode())
             if reply[b"slot"] == b"notice":
                 _print_trace_command(directory, reply[b"turn_id"].decode())
             if approval and approval == reply.get(b"corral_approval"):

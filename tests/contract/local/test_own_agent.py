@@ -72,6 +72,7 @@ def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
     with shell.up("--acp", "--", sys.executable, str(agent), str(reachable)):
         assert "denied purge" in shell.say("run purge", "--answer", "no")
         assert "ran build" in shell.say("run build", "--answer", "yes")
+        assert shell.say("picture") == "image.png"
     assert (reachable / "ran").read_text().split() == ["build"]
 
 

@@ -16,6 +16,7 @@ from corral.bridge.ports import Artifact, Content, Place
 OUR_ID: Final = "corral.id"
 AUTOMATED: Final = "org.matrix.msc1767.automated"
 PARTIAL: Final = "corral.partial"  # marks an event that is not the final reply
+CONTINUED: Final = "corral.continued"  # marks a reply's event that another part or a file follows
 # An event may have 65,536 bytes. Encryption adds a third, and relations and ids need some.
 TEXTS_MAX_BYTES: Final = 42_000  # all plain and HTML bodies of one event
 FALLBACK_CHARS: Final = 150  # of an edit that is too large to hold its text twice

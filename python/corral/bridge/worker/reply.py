@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from corral.bridge import crashpoints, domain
 from corral.bridge.domain import ENDS, Reason
 from corral.bridge.ids import Stage
+from corral.bridge.matrix.messages import CONTINUED
 from corral.bridge.ports import Content, Place
 from corral.bridge.worker import controls
 from corral.bridge.worker.context import Machine, intended, unpack
@@ -63,13 +64,13 @@ async def _tell(machine: Machine) -> None:
     if machine.job.placeholder and machine.job.primary_event_id is None:
         # It may be in the room: this finds out which event it is, or makes it.
         await controls.placeholder(machine)
-    if machine.job.placeholder:
-        rest = await _edit(machine)
-    else:
-        rest = await _reply(machine)
     artifacts = unpack(machine.job.artifacts)
-    done = len(machine.job.part_event_ids)
-    for slot in range(done, len(rest) + len(artifacts)):
+    if machine.job.placeholder:
+        rest = await _edit(machine, len(artifacts))
+    else:
+        rest = await _reply(machine, len(artifacts))
+    done, total = len(machine.job.part_event_ids), len(rest) + len(artifacts)
+    for slot in range(done, total):
         if slot < len(rest):
             txn_id, content = our_id(machine, Stage.PART, slot), rest[slot]
         else:
@@ -77,28 +78,33 @@ async def _tell(machine: Machine) -> None:
             content = await artifact_content(
                 machine, place(machine), artifacts[slot - len(rest)], txn_id
             )
-        event_id = await post(machine, txn_id, content)
+        event_id = await post(machine, txn_id, _marked(content, total - slot - 1))
         crashpoint(crashpoints.PART_SENT)
         await machine.held.change("part_sent", event_id, slot)
         crashpoint(crashpoints.PART)
 
 
-async def _reply(machine: Machine) -> Sequence[Content]:
+def _marked(content: Content, following: int) -> Content:
+    """Let a program that reads the room tell when it has the whole reply."""
+    return {**content, CONTINUED: True} if following else content
+
+
+async def _reply(machine: Machine, files: int) -> Sequence[Content]:
     txn_id = our_id(machine, Stage.PRIMARY)
     first, *rest = _contents(machine, txn_id)
     if machine.job.primary_event_id is None:
-        event_id = await post(machine, txn_id, first)
+        event_id = await post(machine, txn_id, _marked(first, len(rest) + files))
         crashpoint(crashpoints.REPLY_SENT)
         await machine.held.change("primary_sent", event_id)
         crashpoint(crashpoints.REPLY)
     return rest
 
 
-async def _edit(machine: Machine) -> Sequence[Content]:
+async def _edit(machine: Machine, files: int) -> Sequence[Content]:
     txn_id = our_id(machine, Stage.EDIT)
     first, *rest = _edits(machine, txn_id)
     if machine.job.edit_event_id is None:
-        event_id = await post(machine, txn_id, first)
+        event_id = await post(machine, txn_id, _marked(first, len(rest) + files))
         crashpoint(crashpoints.EDIT_SENT)
         await machine.held.change("edit_sent", event_id)
         crashpoint(crashpoints.REPLY)

@@ -1,15 +1,19 @@
 """What a person sees: formatting, signs of activity, notifications, commands and upgrades."""
 
+import asyncio
+
 import nio
 import pytest
 
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER, WAITING_SIGN
+from corral.local.say import Conversation
+from corral.local.servers.matrix_client import Person
 from tests.contract.bridge.conversation.deployment import (
     ECHO,
     VAULT,
     avatar,
 )
-from tests.harness.nio_person import ok, shown
+from tests.harness.nio_person import TIMEOUT_S, ok, shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -21,6 +25,21 @@ async def call(bridge, person, method, path, body=None):
     ) as response:
         assert response.status == 200
         return await response.json()
+
+
+@pytest.mark.parametrize("prefix", ["", "slow 0.5 "], ids=["reply", "edit"])
+async def test_corral_say_prints_a_queued_long_reply_whole(bridge, alice, direct, capsys, prefix):
+    await alice.say(direct, "slow 999 ahead")
+    await alice.sees(direct, ECHO, PLACEHOLDER)
+    async with Person(bridge.url, alice.name, token=alice.client.access_token) as person:
+        talk = Conversation(person, direct, None, False, TIMEOUT_S)
+        said = asyncio.create_task(talk.hold(prefix + "word " * 11_000))
+        await alice.until(lambda: WAITING_SIGN in str(alice.timeline[direct]), "the waiting sign")
+        bridge.finish()
+        await said
+    printed = capsys.readouterr().out
+    assert printed.count("word") == 11_000
+    assert "reply: \n" not in printed
 
 
 async def test_markdown_is_rendered_and_html_stays_text(alice, direct):
