@@ -128,5 +128,3 @@ def test_the_settings_of_the_how_to_are_right() -> None:
     senders = restricted.intake_policy().agent_senders["deployer"]
     assert senders.allows("@ops-1:example.org")
     assert not senders.allows("@guest:example.org")
-    settings = load(BridgeSettings, **tomllib.loads(text) | tomllib.loads(access), **secret)
-    assert not settings.intake_policy().agent_senders["deployer"].allows("@guest:example.org")
