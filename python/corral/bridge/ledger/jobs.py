@@ -68,6 +68,7 @@ class Job:
     attachments: str | None = None
     expires: bool = False
     took_s: float = 0.0  # from admission to the result
+    partial_txn_id: str | None = None  # of a partial edit whose outcome is unknown
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
@@ -108,6 +109,7 @@ class Job:
             attachments=row.get("attachments"),
             expires=row.get("expires", False),
             took_s=(ended - row["created_at"]).total_seconds() if ended else 0.0,
+            partial_txn_id=row.get("partial_txn_id"),
         )
 
     @property

@@ -201,6 +201,14 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND primary_event_id IS NULL
 RETURNING *;
 
+-- name: partial_edit
+-- $4: the edit's transaction id before it is sent, and NULL after the homeserver has confirmed it.
+UPDATE bridge_delegations
+   SET generation = generation + 1, partial_txn_id = $4
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+   AND state IN ('awaiting_task', 'reply_pending')
+RETURNING *;
+
 -- name: edit_sent
 UPDATE bridge_delegations
    SET generation = generation + 1, edit_event_id = $4, faults = 0

@@ -1,15 +1,18 @@
 """Show a running task: status messages in the thread, partial output in the placeholder.
 
-Partial output is best effort and is not stored. The final reply replaces it.
+Partial output is best effort and is not stored. The final reply replaces it. Clients show the
+newest edit, so each edit is confirmed before the next one is sent.
 """
 
 import asyncio
+import contextlib
 import math
 from typing import Final
 
 from corral.bridge import crashpoints
 from corral.bridge.a2a import content
 from corral.bridge.ids import Stage
+from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.ports import TaskView
 from corral.bridge.worker import controls, send_event
 from corral.bridge.worker.context import Machine
@@ -31,7 +34,7 @@ class Progress:
         self._next_edit = -math.inf
 
     async def show(self, view: TaskView, age_s: float) -> None:
-        """Call right after a fenced write: it proves the lease and gives the edit a new id."""
+        """Post the task's new status and output, once it has a placeholder."""
         machine = self._machine
         if machine.job.primary_event_id is None:
             return
@@ -50,15 +53,31 @@ class Progress:
         interval_s, primary = machine.policy.partial_output_interval_s, machine.job.primary_event_id
         if not interval_s or primary is None or text in {"", self._shown} or now < self._next_edit:
             return
-        txn_id = send_event.our_id(machine, Stage.PARTIAL, machine.job.generation)
+        unconfirmed = machine.job.partial_txn_id
+        txn_id = unconfirmed or send_event.our_id(machine, Stage.PARTIAL, machine.job.generation)
         more = "\n…" if text.endswith(("```", "~~~")) else " …"
-        edit = machine.contents.edit(
-            send_event.place(machine), primary, text + more, failed=False, our_id=txn_id
-        )[0]
+        await machine.held.change("partial_edit", txn_id)
         try:
-            await send_event.post(machine, txn_id, {**edit, PARTIAL_KEY: True}, give_back=False)
+            await _post(machine, txn_id, text + more, give_back=False)
         except send_event.Undeliverable:
             self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
             return
         crashpoint(crashpoints.PARTIAL_SENT)
-        self._shown, self._next_edit = text, now + max(interval_s, age_s * INTERVAL_SHARE)
+        await machine.held.change("partial_edit", None)
+        self._shown = "" if unconfirmed else text  # a reused id may have kept its first text
+        self._next_edit = now + max(interval_s, age_s * INTERVAL_SHARE)
+
+
+async def confirm_last_edit(machine: Machine) -> None:
+    """Use up an unconfirmed edit's transaction id, so that a delayed request adds no event."""
+    txn_id = machine.job.partial_txn_id
+    if txn_id is not None:
+        with contextlib.suppress(send_event.Undeliverable):
+            await _post(machine, txn_id, PLACEHOLDER, give_back=True)
+        await machine.held.change("partial_edit", None)
+
+
+async def _post(machine: Machine, txn_id: str, text: str, *, give_back: bool) -> None:
+    where, primary = send_event.place(machine), machine.job.primary_event_id or ""
+    edit = machine.contents.edit(where, primary, text, failed=False, our_id=txn_id)[0]
+    await send_event.post(machine, txn_id, {**edit, PARTIAL_KEY: True}, give_back=give_back)

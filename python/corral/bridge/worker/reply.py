@@ -9,7 +9,7 @@ from corral.bridge.domain import ENDS, Reason
 from corral.bridge.ids import Stage
 from corral.bridge.matrix.messages import CONTINUED
 from corral.bridge.ports import Content, Place
-from corral.bridge.worker import controls
+from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import Machine, intended, unpack
 from corral.bridge.worker.send_event import (
     Undeliverable,
@@ -104,6 +104,7 @@ async def _edit(machine: Machine, files: int) -> Sequence[Content]:
     txn_id = our_id(machine, Stage.EDIT)
     first, *rest = _edits(machine, txn_id)
     if machine.job.edit_event_id is None:
+        await progress.confirm_last_edit(machine)
         event_id = await post(machine, txn_id, _marked(first, len(rest) + files))
         crashpoint(crashpoints.EDIT_SENT)
         await machine.held.change("edit_sent", event_id)

@@ -186,3 +186,27 @@ async def test_partial_output_is_a_rate_limited_edit(one_target, interval_s, edi
         rooms = bridge.world.rooms
         assert [one.text for one in rooms.events if one.content.get("corral.partial")] == edits
         assert rooms.said() == ["done"]
+
+
+@pytest.mark.parametrize("killed", [False, True])
+async def test_a_delayed_partial_edit_cannot_hide_the_reply(one_target, killed):
+    async with Bridge(one_target, placeholder_after_s=0.0, lease_s=3.0) as bridge:
+        rooms, delayed = bridge.world.rooms, []
+        send = rooms.send
+
+        async def delaying(*request):
+            if delayed or not request[-1].get("corral.partial"):
+                return await send(*request)
+            delayed.append(request)
+            bridge.world.agent.finish()
+            return await asyncio.Future() if killed else Unreachable("http_504")
+
+        rooms.send = delaying
+        await bridge.receive(mention("a", text="stream inf done"))
+        await until_true(lambda: delayed, PATIENCE_S, "a partial edit")
+        if killed:
+            await bridge.stop()
+        async with Bridge(one_target, bridge.world) as other:
+            assert await other.quiet() == [ANSWERED]
+        await send(*delayed[0])
+        assert rooms.events[-1].text == "done"
