@@ -23,6 +23,7 @@ STATUS: Final = "status"  # id prefix of the artifacts that were parts of the st
 NO_QUESTION: Final = "The agent needs more input."
 
 _QUOTATION_MIN_CHARS: Final = 40  # a shorter text may occur inside another by chance
+_TOKEN_MAX_CHARS: Final = 4
 _SEARCH_MAX_CHARS: Final = 16_000  # keeps a result with thousands of artifacts cheap
 _GENERATED_NAME: Final = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
 
@@ -31,6 +32,12 @@ def are_chunks(pieces: Sequence[str]) -> bool:
     """Whether separate messages or artifacts look like one text that was cut at any position."""
     seams = [(left, right) for left, right in itertools.pairwise(pieces) if left and right]
     if any(left[-1] == " " or right[0] in " ,;!?" or right == "." for left, right in seams):
+        return True
+    # The tokens of one word or number.
+    if len(seams) > 1 and all(
+        max(len(left), len(right)) <= _TOKEN_MAX_CHARS and not right[0].isupper()
+        for left, right in seams
+    ):
         return True
     # Chinese, Japanese and Thai have no spaces to go by.
     uncased = [{unicodedata.category(c) for c in (a[-1], b[0])} == {"Lo"} for a, b in seams]
