@@ -70,7 +70,7 @@ print(Lanes(Path(sys.argv[1]), os.environ).run(jobs))
 def test_a_wish_to_stop_is_passed_on_and_nothing_else_begins(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-P", "-c", STOPPED, str(tmp_path)],
-        env=os.environ | {"PYTHONPATH": str(ROOT)},
+        env=os.environ | {"PYTHONPATH": f"{ROOT / 'python'}:{ROOT}"},
         stdout=subprocess.PIPE,
         text=True,
     ) as process:

@@ -198,7 +198,7 @@ def main(argv: Sequence[str]) -> int:
         description="Send a message to the agent of a running `corral up` and print the reply.",
         allow_abbrev=False,
     )
-    parser.add_argument("text", help="the message")
+    parser.add_argument("text", nargs="+", help="the message")
     parser.add_argument("--dir", type=Path, help="default: the deployment running under .corral")
     parser.add_argument("--agent", help="default: your own agent, or the demo's")
     parser.add_argument("--answer", help="answer the agent's questions with this text")
@@ -206,6 +206,7 @@ def main(argv: Sequence[str]) -> int:
     parser.add_argument("--timeout-s", type=float, default=600.0, help="default: %(default)g")
     try:
         given = parser.parse_args(argv)
+        given.text = " ".join(given.text)
         if not given.text.strip():
             parser.error("the message is empty")
     except SystemExit as error:
