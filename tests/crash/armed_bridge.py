@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Any, cast
 
 from corral.bridge.a2a import target as a2a
-from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.admission import LedgerAdmission
@@ -34,6 +33,8 @@ def agents_of(config: dict[str, Any]) -> Agents:
     http = config.get("http")
     if http is None:
         return cast(Agents, Remote(Path(config["world"]), "agent"))
+    from corral.bridge.a2a.agents import HttpAgents  # slow to import
+
     token = http.pop("token_file", None)
     return HttpAgents({"scout": a2a.Target("scout", token_file=token and Path(token), **http)})
 

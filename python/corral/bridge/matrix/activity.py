@@ -3,9 +3,10 @@
 import asyncio
 import contextlib
 from collections.abc import Coroutine, Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from corral.bridge.matrix.client import MatrixRooms
+if TYPE_CHECKING:  # mautrix is slow to import
+    from corral.bridge.matrix.client import MatrixRooms
 
 DELAY_S: Final = 0.3  # an instant reply goes out first and needs no typing indicator
 TYPING_TIMEOUT_S: Final = 30  # after a kill, the homeserver clears the indicator this late
@@ -15,7 +16,7 @@ TYPING_REFRESH_S: Final = 20
 class Activity:
     """Sends in background tasks; `close` cancels them."""
 
-    def __init__(self, client: MatrixRooms) -> None:
+    def __init__(self, client: "MatrixRooms") -> None:
         self._client = client
         self._tasks: set[asyncio.Task[None]] = set()
         self._unread: dict[tuple[str, str], str] = {}

@@ -8,7 +8,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from corral.bridge import crashpoints, domain, ids
 from corral.bridge.a2a import content
@@ -16,7 +16,6 @@ from corral.bridge.domain import ENDS, Limits, Reason, State, storable
 from corral.bridge.ledger.jobs import Change, Held, Job
 from corral.bridge.limits import RoomRules
 from corral.bridge.matrix.activity import Activity
-from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.ports import (
     Agents,
@@ -31,6 +30,9 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.core.crashpoints import crashpoint
+
+if TYPE_CHECKING:  # mautrix is slow to import
+    from corral.bridge.matrix.client import MatrixRooms
 
 SERVES_S: Final = 60.0  # for so long an answer shows that the other side is there
 REFUSAL_FORGOTTEN_S: Final = 60.0  # after its pause, if nobody has asked since
@@ -110,7 +112,7 @@ class Pauses:
 class Homeserver:
     """Room state, downloads and typing. A worker without it only sends events."""
 
-    client: MatrixRooms
+    client: "MatrixRooms"
     directory: RoomDirectory
     activity: Activity
     rules: RoomRules
