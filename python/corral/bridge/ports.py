@@ -263,12 +263,12 @@ class Found:
     event_id: str | None
 
 
-_Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
-PostAnswer = Sent | _Problem
-JoinAnswer = Joined | _Problem
-FindEventAnswer = Found | _Problem
-PinsAnswer = Pins | _Problem
-UploadAnswer = Uploaded | _Problem
+Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
+PostAnswer = Sent | Problem
+JoinAnswer = Joined | Problem
+FindEventAnswer = Found | Problem
+PinsAnswer = Pins | Problem
+UploadAnswer = Uploaded | Problem
 
 Content = Mapping[str, Any]
 

@@ -12,9 +12,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from corral.bridge.appservice.events import Invite
-from corral.bridge.matrix.client import Problem
 from corral.bridge.matrix.sync import News
-from corral.bridge.ports import Forbidden
+from corral.bridge.ports import Forbidden, Problem
 from corral.core import logs
 from corral.core.errors import CorralError
 

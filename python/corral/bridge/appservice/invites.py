@@ -15,6 +15,7 @@ from corral.bridge.ports import (
     JoinAnswer,
     Joined,
     Limited,
+    Problem,
     TooLarge,
     Unreachable,
 )
@@ -28,7 +29,6 @@ PAUSE_MAX_S: Final = 30.0
 DECLINED: Final = "You are not allowed to invite this agent here. Ask the operator for access."
 
 _log = logs.get("bridge.joining")
-_Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
 AnswerT = TypeVar("AnswerT")
 
 
@@ -37,7 +37,7 @@ class Host(Protocol):
 
     async def join(self, ghost: str, room_id: str) -> JoinAnswer: ...
 
-    async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | _Problem: ...
+    async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | Problem: ...
 
 
 class Joining:
@@ -53,7 +53,7 @@ class Joining:
         ghosts: Mapping[str, str],
         *,
         accept: Callable[[str, str], Awaitable[JoinAnswer]] | None = None,
-        decline: Callable[[str, str, str], Awaitable[_Problem | None]] | None = None,
+        decline: Callable[[str, str, str], Awaitable[Problem | None]] | None = None,
     ) -> None:
         self._accept = accept or host.join
         self._decline = decline

@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from corral.bridge.ledger.conversations import Conversations
-from corral.bridge.matrix.client import MatrixRooms, Problem
+from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.fields import as_dict, as_id
-from corral.bridge.ports import AuthFailed, Forbidden, Limited, TooLarge, Unreachable
+from corral.bridge.ports import AuthFailed, Forbidden, Limited, Problem, TooLarge, Unreachable
 from corral.core import logs
 from corral.core.errors import UnavailableError
 

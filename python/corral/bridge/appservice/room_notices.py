@@ -20,10 +20,19 @@ from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.limits import Policy
 from corral.bridge.matrix import command_replies, messages
-from corral.bridge.matrix.client import MatrixRooms, Problem
+from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import Room, RoomDirectory
-from corral.bridge.ports import AuthFailed, Found, Joined, Limited, Place, Sent, Unreachable
+from corral.bridge.ports import (
+    AuthFailed,
+    Found,
+    Joined,
+    Limited,
+    Place,
+    Problem,
+    Sent,
+    Unreachable,
+)
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 

@@ -19,8 +19,8 @@ from corral.bridge.doctor.checks import (
 )
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import Target, check, check_sessions, connection, faults_named
-from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged, Problem
-from corral.bridge.ports import Forbidden, Limited
+from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
+from corral.bridge.ports import Forbidden, Limited, Problem
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
 from corral.core.findings import Finding

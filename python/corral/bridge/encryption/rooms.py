@@ -9,8 +9,16 @@ from corral.bridge.encryption import attachments
 from corral.bridge.encryption.inbound import Failure
 from corral.bridge.encryption.protocol import ENCRYPTED
 from corral.bridge.encryption.service import Encryption, Ghost
-from corral.bridge.matrix.client import MatrixRooms, Options, Problem
-from corral.bridge.ports import Content, JoinAnswer, PostAnswer, Unreachable, UploadAnswer, Uploaded
+from corral.bridge.matrix.client import MatrixRooms, Options
+from corral.bridge.ports import (
+    Content,
+    JoinAnswer,
+    PostAnswer,
+    Problem,
+    Unreachable,
+    UploadAnswer,
+    Uploaded,
+)
 from corral.core.errors import CorralError
 
 T = TypeVar("T")

@@ -46,6 +46,7 @@ from corral.bridge.ports import (
     Pins,
     PinsAnswer,
     PostAnswer,
+    Problem,
     Sent,
     TooLarge,
     Unreachable,
@@ -76,7 +77,6 @@ _AUTH_ERRCODES: Final = frozenset({"M_UNKNOWN_TOKEN", "M_MISSING_TOKEN"})
 _FLUSHING: Final = ("AlreadyCalled:", "AlreadyCancelled:")
 
 _log = logs.get(__name__)
-Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
 AnswerT = TypeVar("AnswerT")
 
 

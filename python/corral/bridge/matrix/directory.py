@@ -7,11 +7,13 @@ so ordinary messages cause no request.
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from corral.bridge.matrix.client import MatrixRooms, Problem
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
-from corral.bridge.ports import Forbidden
+from corral.bridge.ports import Forbidden, Problem
+
+if TYPE_CHECKING:  # mautrix is slow to import
+    from corral.bridge.matrix.client import MatrixRooms
 
 ROOMS_MAX: Final = 10_000
 MAX_AGE_S: Final = 600.0  # bounds the effect of a state event that was never delivered
@@ -39,7 +41,7 @@ class _Entry:
 class RoomDirectory:
     """Room state as the ghosts see it."""
 
-    def __init__(self, client: MatrixRooms) -> None:
+    def __init__(self, client: "MatrixRooms") -> None:
         self._client = client
         self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
         self._entries: dict[str, _Entry] = {}

@@ -23,6 +23,7 @@ from corral.bridge.ports import (
     NotCancelable,
     Pins,
     Place,
+    Problem,
     Refused,
     Reply,
     Sent,
@@ -62,7 +63,7 @@ async def _premature(machine: Machine, found: list[Control]) -> list[Control]:
     if asking.state is ControlState.PENDING:
         return answers
 
-    async def search() -> Found | send_event.Problem:
+    async def search() -> Found | Problem:
         return await machine.rooms.find(job.ghost, job.room_id, asking.message_id or "")
 
     return [] if (await send_event.insist(machine, search)).event_id else answers
@@ -204,7 +205,7 @@ async def _event(machine: Machine, event_id: str | None) -> dict[str, Any]:
     if homeserver is None or not event_id:
         return {}
 
-    async def fetch() -> dict[str, Any] | send_event.Problem:
+    async def fetch() -> dict[str, Any] | Problem:
         event = await homeserver.client.event(job.ghost, job.room_id, event_id)
         return {} if isinstance(event, Forbidden | TooLarge) else event
 

@@ -21,6 +21,7 @@ from corral.bridge.ports import (
     Joined,
     Limited,
     Place,
+    Problem,
     Sent,
     TooLarge,
     Unreachable,
@@ -37,7 +38,6 @@ UPGRADES_MAX: Final = 5  # successive room upgrades that a reply follows
 _log = logs.get("bridge.posting")
 
 T = TypeVar("T")
-Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
 
 
 class Undeliverable(Exception):
