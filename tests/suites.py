@@ -20,7 +20,7 @@ QUICK = (
     "contract/tamq/test_contract.py",
     "contract/tamq/terminal/test_injection.py::test_a_draft_defers",
     "contract/bridge/ledger/test_(admission|machine).py(?!.*pg15)",
-    "contract/gateway/test_stream.py(?!.*valkey)",
+    "contract/gateway/test_stream.py::test_(message_goes|lost_answer)(?!.*valkey)",
     # Each crash point, killing the process that owns it.
     r"crash/test_boundaries.py::test_kill\[((cowboy|core)\..*-daemon|runner\..*-runner)\]",
     r"crash/test_live_session_kills.py::test_killed\[.*-self\]",

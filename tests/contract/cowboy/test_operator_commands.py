@@ -238,7 +238,7 @@ def type_the_commands(host: Host) -> None:
     status = cowboy("status", AGENT)
     assert status.returncode == 1
     assert b"agent scout: NO STATUS: no daemon listens" in status.stdout
-    assert b"what Redis knows" in status.stdout
+    assert b"Redis streams (lag: not read yet" in status.stdout
     assert status.stderr == b""
 
 

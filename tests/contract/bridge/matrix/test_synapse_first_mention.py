@@ -170,7 +170,10 @@ def test_doctor_finds_nothing_wrong_and_then_what_is(work: Path) -> None:
 
     assert examined() == (0, {})
     status, found = examined(BRIDGE_HOMESERVER_URL="http://127.0.0.1:9")
-    assert (status, found) == (1, {"homeserver_unreachable": "homeserver"})
+    assert (status, found) == (
+        1,
+        {"homeserver_unreachable": "homeserver", "encryption_unchecked": "encryption"},
+    )
 
 
 @pytest.mark.parametrize("name", ["status", "doctor"])

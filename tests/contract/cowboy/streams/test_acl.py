@@ -216,6 +216,7 @@ def test_nobody_has_admin_and_only_metrics_has_one_dangerous_verb(deployment: De
 @pytest.mark.parametrize("identity", ["agent-scout", "source.scout.a2a", "operator", "metrics"])
 def test_each_verb_reaches_its_keys_and_no_other(deployment: Deployment, identity: str) -> None:
     assert policy.published(identity) - policy.USES.keys() - policy.HANDSHAKE <= {
+        "wait",
         *("script|load", "command", "dbsize", "scan", "info"),  # take no key
     }
     wrong, allowed = [], 0

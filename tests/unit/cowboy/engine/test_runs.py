@@ -91,12 +91,12 @@ def test_a_detail_has_a_bound() -> None:
     world.finish()
 
 
-def test_an_answer_may_be_empty_and_binary() -> None:
+def test_an_empty_reply_gets_a_notice_and_a_binary_one_is_kept() -> None:
     world = World()
     entry = stages.running(world)
     world.end_run(entry, reply=b"")
     world.finish()
-    assert world.answers(entry) == [(Outcome.COMPLETED, "")]
+    assert world.answers(entry) == [(Outcome.REPLY_BLANK, "The agent finished without a reply.")]
     other = stages.other(world)
     world.talk()
     world.end_run(other, reply=b"\0\xff")
