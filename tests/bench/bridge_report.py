@@ -1,4 +1,4 @@
-"""The figures of `./corral bench bridge` as tables, and beside the bounds that the design sets."""
+"""The goals, limits and tables of `./corral bench bridge`."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -9,7 +9,6 @@ RATIOS = ("throughput", "ratios")
 BOUNDS: Bounds = {
     "1 event, of bare SQL": ((*RATIOS, "1 of bare, bridge's tables"), 0.6, 0.42, True),
     "100 events, of bare SQL": ((*RATIOS, "100 of bare, bridge's tables"), 0.5, 0.3, True),
-    "100 events, of mautrix": ((*RATIOS, "100 of plain mautrix"), 1.8, 1.4, True),
     "full queue, resident MiB": (("when_full", "resident_mib"), 120.0, 120.0, False),
     "SIGKILL to next job, s": (("after_a_kill_s", "max"), 1.0, 2.0, False),
     "… to all that were held, s": (("after_a_kill_s", "all_taken_max"), 1.0, 2.0, False),

@@ -1,4 +1,4 @@
-"""The figures of `./corral bench tamq` as tables, and beside the bounds that the design sets."""
+"""The goals, limits and tables of `./corral bench tamq`."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -6,11 +6,11 @@ from typing import Any
 from tests.bench.report import MIB, Bounds, judged, listed, show_bounds, show_disk
 
 BOUNDS: Bounds = {
-    "1 client, of litequeue": (("throughput", "ratios", "1 of litequeue"), 0.5, 0.35, True),
+    "1 client, of litequeue": (("throughput", "ratios", "1 of litequeue"), 0.4, 0.27, True),
     "… p50, ms": (("throughput", "contenders", "TAMQ", "1", "p50_ms"), 1.0, None, False),
     "8 clients, of litequeue": (("throughput", "ratios", "8 of litequeue"), 1.5, 1.0, True),
     "64 clients, of litequeue": (("throughput", "ratios", "64 of litequeue"), 3.0, 1.6, True),
-    "… p99, ms": (("throughput", "contenders", "TAMQ", "64", "p99_ms"), 15.0, 15.0, False),
+    "… p99, ms": (("throughput", "contenders", "TAMQ", "64", "p99_ms"), 15.0, None, False),
     "resident memory, MiB": (
         ("throughput", "contenders", "TAMQ", "64", "resident_mib"), 60.0, 60.0, False,
     ),

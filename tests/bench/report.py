@@ -1,4 +1,4 @@
-"""The figures as tables, and beside the bounds that the design sets."""
+"""Print a benchmark's results and compare them with their goals and limits."""
 
 import argparse
 import json
@@ -7,13 +7,13 @@ from typing import Any
 
 MIB = 1024 * 1024
 
-# name: where the figure is, what is aimed at, what it must not be past, whether more is better
+# name: (path to the value, goal, limit for --check, whether higher is better)
 Bounds = Mapping[str, tuple[tuple[str, ...], float, float | None, bool]]
 
 BOUNDS: Bounds = {
-    "of the bare loop": (("throughput", "ratios", "of_bare"), 0.5, 0.35, True),
+    "of the bare loop": (("throughput", "ratios", "of_bare"), 0.9, 0.6, True),
     "the same by CPU time": (("throughput", "ratios", "of_bare_by_cpu"), 0.5, 0.35, True),
-    "of the best library": (("throughput", "ratios", "of_best_peer"), 5.0, 3.0, True),
+    "of the best library": (("throughput", "ratios", "of_best_peer"), 10.0, 6.0, True),
     "resident memory, MiB": (
         ("throughput", "contenders", "cowboy", "resident_mib"), 80.0, 80.0, False,
     ),
@@ -92,7 +92,7 @@ def show_bounds(bounds: Mapping[str, Mapping[str, Any]]) -> None:
     if bounds:
         print(f"\n{'figure':<28}{'value':>8}{'goal':>7}{'bound':>7}")
     for name, one in bounds.items():
-        word = "" if one["reached"] else "  below the goal" if one["kept"] else "  MISSED"
+        word = "" if one["reached"] else "  short of the goal" if one["kept"] else "  MISSED"
         bound = "" if one["bound"] is None else f"{one['bound']:.2f}"
         print(f"{name:<28}{one['value']:>8.2f}{one['goal']:>7.2f}{bound:>7}{word}")
 

@@ -5,7 +5,7 @@ from tests.bench.end_to_end import BOUNDS
 from tests.bench.report import judged
 
 
-def test_a_reply_is_known_by_what_itreplies_to() -> None:
+def test_a_reply_is_known_by_what_it_replies_to() -> None:
     assert replies_to({"content": {"m.relates_to": {"m.in_reply_to": {"event_id": "$a"}}}}) == "$a"
     assert replies_to({"content": {"m.relates_to": {"event_id": "$a"}}}) == ""
     assert replies_to({"content": {}}) == ""

@@ -22,7 +22,7 @@ def figures(**changes: Any) -> dict[str, Any]:
         "disk": {"append_and_fsync_per_s": 5000.0, "sqlite_full_commits_per_s": 2500.0},
         "throughput": {
             "contenders": {"cowboy": dict(vars_of(run(20_000)))},
-            "ratios": {"of_bare": 0.6, "of_bare_by_cpu": 0.55, "of_best_peer": 6.0},
+            "ratios": {"of_bare": 0.9, "of_bare_by_cpu": 0.55, "of_best_peer": 10.0},
         },
         "after_a_kill_s": {"median": 0.7, "max": 0.9},
         "growth": {
