@@ -25,7 +25,7 @@ in
         a2a = {
           client.units = gateway;
         };
-        # Acknowledged together with the answer; an interrupted turn is run again.
+        # Acknowledged together with the reply; an interrupted turn is run again.
         chat = {
           ack = "reply";
           on_interrupt = "resume";

@@ -24,7 +24,7 @@
       };
     };
 
-    # Acknowledged together with the answer; an interrupted turn is started again.
+    # Acknowledged together with the reply; an interrupted turn is started again.
     chat = {
       ack = "reply";
       on_interrupt = "resume";

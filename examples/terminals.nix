@@ -6,12 +6,12 @@
     alice = { };
 
     bob.settings = {
-      # Where bob told gita to keep its files.
+      # bob's gita uses a custom directory.
       gita_repos = "/srv/bob/gita/repos.csv";
       # Slow programs need longer to acknowledge.
       ack_deadline_ms = 120000;
       retention_days = 7;
-      # A program of bob's own beside the built-in ones.
+      # A custom screen profile.
       profiles = pkgs.writeText "profiles.toml" ''
         [helper]
         layout = "line"

@@ -24,7 +24,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: Redis has not answered a poll of {{ $labels.agent }}/{{ $labels.source }} for a minute.
+          summary: Redis has not responded to a poll of {{ $labels.agent }}/{{ $labels.source }} for a minute.
           runbook: docs/runbooks/stuck-stream.md
 
       - alert: CowboyRunnerDown
@@ -91,7 +91,7 @@ groups:
         expr: increase(cowboy_events{kind=~"trimmed|deleted|payload_lost|passed_over"}[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: Entries of {{ $labels.agent }}/{{ $labels.source }} are lost before cowboy has them ({{ $labels.kind }}).
+          summary: Entries of {{ $labels.agent }}/{{ $labels.source }} are lost before cowboy reads them ({{ $labels.kind }}).
           runbook: docs/runbooks/entry-lost.md
 
       - alert: CowboyRedisLostData
@@ -107,4 +107,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The ledger's write-ahead log of {{ $labels.agent }} has more than 256 MiB.
-          runbook: docs/runbooks/ledger-log-large.md
+          runbook: docs/runbooks/wal-large.md

@@ -17,7 +17,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The relay task {{ $labels.leg }} between the gateway and {{ $labels.agent }} is failing.
-          runbook: docs/runbooks/gateway-leg.md
+          runbook: docs/runbooks/gateway-redis.md
 
       - alert: GatewayDeliveryWaits
         expr: gateway_oldest_delivery_seconds > 60
@@ -25,7 +25,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A message for {{ $labels.agent }} has waited in the gateway for a minute.
-          runbook: docs/runbooks/gateway-leg.md
+          runbook: docs/runbooks/gateway-redis.md
 
       - alert: GatewayTaskUnanswered
         expr: gateway_oldest_task_seconds > 1800
@@ -79,4 +79,4 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: The write-ahead log of the gateway's tasks has more than 256 MiB.
-          runbook: docs/runbooks/gateway-log-large.md
+          runbook: docs/runbooks/wal-large.md

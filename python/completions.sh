@@ -1,4 +1,4 @@
-# Sourced by ./corral: prints what completes its command line.
+# Sourced by ./corral: prints the shell completion script.
 # shellcheck shell=bash disable=SC2154 # `commands`, `stages` and `exit_usage` are the entry's
 
 completions() {
@@ -18,7 +18,7 @@ completions() {
     case ${1-} in
         bash)
             cat <<BASH
-_corral_program() { # the program says itself what may follow
+_corral_program() { # delegate to the program's own completion
     local name=\${COMP_WORDS[1]//-/_}
     env "_\${name^^}_COMPLETE=bash_complete" "COMP_WORDS=\${COMP_WORDS[*]:1}" \\
         "COMP_CWORD=\$((COMP_CWORD - 1))" "\${COMP_WORDS[0]/#\~/\$HOME}" "\${COMP_WORDS[1]}" \\
@@ -39,7 +39,7 @@ BASH
         zsh)
             cat <<ZSH
 #compdef corral
-_corral_program() { # the program says itself what may follow
+_corral_program() { # delegate to the program's own completion
     local name=\${\${(U)words[2]}//-/_}
     env "_\${name}_COMPLETE=bash_complete" "COMP_WORDS=\${words[2,-1]}" \\
         "COMP_CWORD=\$((CURRENT - 2))" \${~words[1]} \$words[2] 2>/dev/null | sed -n 's/^plain,//p'

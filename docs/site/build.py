@@ -1,9 +1,8 @@
-"""Builds the site of the documentation: `./corral docs [--dir DIR]`, or shows it with `--serve`.
+"""Build the documentation site with `./corral docs [--dir DIR]`, or preview it with `--serve`.
 
-Any Python that has mkdocs-material and markdown-it will do. A warning is a failure: a link to
-nothing, a page that nobody would find. The site is built beside its place and put there when it is
-whole, so a failure leaves an earlier one as it was. Exit status: 0, 1 (the site was not built), 64
-(usage).
+It needs mkdocs-material and markdown-it. Any warning, such as a broken link or an unlisted page,
+fails the build. The site is built in a temporary folder, so a failure keeps the previous one.
+Exit status: 0, 1 (not built), 64 (usage).
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""What MkDocs calls while it builds the site: which files it has, and how they are ordered."""
+"""MkDocs hooks that supply the site's files and navigation."""
 
 import logging
 from pathlib import Path

@@ -1,8 +1,7 @@
-"""Markdown as GitHub reads it, for which the pages are written, in place of Python-Markdown's own.
+"""Parse the pages as GitHub does.
 
-Python-Markdown wants other indents in lists and blank lines before them. So its block parser is
-replaced: markdown-it reads the page, and what comes out is given to the steps that follow (MkDocs'
-checks of links and anchors, the table of contents) as the tree that they expect.
+Python-Markdown has different rules for lists, so markdown-it replaces its block parser. The result
+is converted to the tree that MkDocs' link checks and table of contents expect.
 """
 
 import html

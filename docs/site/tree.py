@@ -1,6 +1,6 @@
-"""What the site is made of: the pages, and every file and folder of the repository they link to.
+"""Collect the site's pages, and the repository files and folders that they link to.
 
-The site has the folders of the repository, so each link of a page is right as it stands.
+The site mirrors the repository's layout, so links need no rewriting.
 """
 
 import ast

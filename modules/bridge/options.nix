@@ -158,7 +158,7 @@ let
       catch_up_age_max_s = time 3600 "Maximum age of events found by catch-up.";
       pin_placeholders = flag "Whether to pin the placeholders of running jobs.";
       cancel_power_level = setting types.int 50 ''
-        Power level required to cancel another user's job. Unset: nobody may.
+        Power level required to cancel another user's job. Unset: only the asker can cancel.
       '';
       sender_rate_per_min = time 12 "Rate limit per sender. 0: no limit.";
       sender_burst = count 6 "Burst size of the corresponding rate limit.";

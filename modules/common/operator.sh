@@ -6,7 +6,7 @@
 # groups. NAMESPACE: the network namespace for `doctor`, if any.
 set -euo pipefail
 
-refuse() { # STATUS CODE MESSAGE HINT, as the program itself says it
+refuse() { # STATUS CODE MESSAGE HINT, in the program's own error format
   case " ${words[*]} " in
     *' --json '*)
       printf '{"ok": false, "error": {"code": "%s", "message": "%s", "hint": "%s", "ids": {}}}\n' \

@@ -16,7 +16,7 @@ let
 in
 {
   options.services.cowboy = {
-    enable = mkEnableOption "cowboy, which carries messages to AI agents and their answers back";
+    enable = mkEnableOption "cowboy, which carries messages to AI agents and their replies back";
 
     package = mkOption {
       type = types.package;

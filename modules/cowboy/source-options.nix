@@ -126,7 +126,7 @@ in
           ];
           default = "dispatch";
           example = "reply";
-          description = "Acknowledge an entry when it is handed to the runner, or with its answer.";
+          description = "Acknowledge an entry when it is handed to the runner, or with its reply.";
         };
         on_interrupt = mkOption {
           type = types.enum [
@@ -168,7 +168,7 @@ in
         dispatch_attempts_max = limit "Maximum attempts to start one turn." 3;
         metadata_max_bytes = limit "Longest value of any other field of an entry." 1024;
         outbox_attempts_max = limit "Maximum attempts to write one reply to the outbox." 10;
-        retention_h = limit "How long the row of a finished turn is kept." 24;
+        retention_h = limit "Retention period of finished turns." 24;
         trim_interval_ms = limit "Interval between trims of the inbox." 1000;
         turns_concurrent_max = limit "Maximum concurrent runs of this source." 4;
         client.units = mkOption {

@@ -29,7 +29,7 @@ let
   # A selector stands alone: its verbs reach its keys and no others.
   selector = rules: "(${words rules})";
 
-  # Off, so nobody can be it; but Redis 7.0 replays its append-only file as this user and checks
+  # No client can log in as it, but Redis 7.0 replays its append-only file as this user and checks
   # the commands of a transaction. Without the right to write, a restart drops every script's work.
   default = "user default off resetpass ~* resetchannels -@all +@write";
 

@@ -32,7 +32,7 @@ in
 
     external = {
       url = setting url "rediss+sentinel://s1:26379,s2:26379,s3:26379/corral" ''
-        URL of an external Redis or Valkey, andout credentials. If set, no local server runs, and
+        URL of an external Redis or Valkey, without credentials. If set, no local server runs, and
         the daemons and producers use the host's network. Runners stay in the namespace. Install the
         users from `/run/cowboy/redis.acl` on every server.
       '';

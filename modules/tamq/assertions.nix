@@ -92,7 +92,7 @@ let
       lib.optional (uid != null) (entry // { value = toString uid; })
     ) entries;
 
-  # The runner asks its own user's TAMQ, and nobody else's would answer.
+  # The runner can use only its own user's TAMQ.
   wakers = lib.optionals cowboy.enable (
     each agents.agents (
       agent: options:

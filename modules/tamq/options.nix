@@ -31,7 +31,7 @@ let
           A TOML file with profiles of programs beside the built-in ones.
         '';
         ack_deadline_ms = count 60000 ''
-          How long an acknowledgement may take before the message is written again.
+          Acknowledgement timeout, after which the message is delivered again.
         '';
         lease_ms = count 60000 "How long one attempt may take.";
         retry_delays_ms = setting (types.nonEmptyListOf types.ints.positive) [

@@ -160,7 +160,7 @@ async def _one(
         async with asyncio.timeout(within_s):
             printed, _ = await process.communicate()
     except TimeoutError:
-        return Answer(question.key, trouble=f"no answer within {within_s:g} s (see --timeout)")
+        return Answer(question.key, trouble=f"no response within {within_s:g} s (see --timeout)")
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):
@@ -178,7 +178,7 @@ def answer_of(program: Program, question: Question, printed: bytes, status: int 
     if not isinstance(data, dict):
         words = " ".join(question.words)
         return Answer(
-            question.key, trouble=f"`{program.name} {words}` ended with {status}, without an answer"
+            question.key, trouble=f"`{program.name} {words}` exited with {status} and no result"
         )
     error = data.get("error")
     if data.get("ok") is False and isinstance(error, dict):

@@ -79,7 +79,7 @@ python3Packages.callPackage (
 
     # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
     # operator's programs (operator.nix), and runs and sessions their own python3. So the
-    # programs are only told where their libraries are, and to leave the user's alone (-s).
+    # programs only get their library path, and ignore the user's site packages (-s).
     dontWrapPythonPrograms = true;
     postFixup = ''
       buildPythonPath "$out"
@@ -101,7 +101,7 @@ python3Packages.callPackage (
     ];
 
     meta = {
-      description = "Carries messages to AI agents and their answers back; loses none to a kill";
+      description = "Carries messages to AI agents and their replies back; loses none to a kill";
       license = lib.licenses.asl20;
       mainProgram = "cowboy";
       platforms = lib.platforms.linux;

@@ -53,7 +53,7 @@ async def test_an_event_that_was_not_handed_over(world: World) -> None:
     await chain.kill(BRIDGE)
     async with world.talk() as talk:
         told = await chain.run("corral", "trace", talk.asked, status=64)
-        assert told["error"]["message"].startswith("no reachable service knows")
+        assert told["error"]["message"].startswith("no reachable service has the id")
         assert "has not delivered the event yet" in told["error"]["hint"]
         await chain.start(BRIDGE)
         await world.answers()

@@ -177,17 +177,17 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="./corral chaos", allow_abbrev=False)
     parser.add_argument("part", choices=["inbound"])
     parser.add_argument("--seeds", type=int, default=20, metavar="N")
-    parser.add_argument("--seed", type=int, metavar="S", help="the first seed; default: by chance")
+    parser.add_argument("--seed", type=int, metavar="S", help="the first seed; default: random")
     parser.add_argument("--jobs", type=int, default=default_jobs(), metavar="J")
     parser.add_argument("--server", choices=["redis", "valkey"])
     parser.add_argument("--protocol", type=int, choices=[2, 3])
     parser.add_argument(
         "--from-nothing",
         action="store_true",
-        help="start each process from nothing, not from one that has imported its libraries",
+        help="start fresh interpreters instead of forking a preloaded one",
     )
     parser.add_argument("--json", action="store_true")
-    parser.add_argument("--report", type=Path, metavar="FILE", help="write a page (HTML), too")
+    parser.add_argument("--report", type=Path, metavar="FILE", help="also write an HTML report")
     parser.add_argument("--keep", type=Path, default=KEEP_IN, help="where failed seeds are kept")
     parser.add_argument("--topology", type=Path, help="a rendered topology; default: the demo's")
     options = parser.parse_args(argv)

@@ -24,7 +24,7 @@ SEED_MAX = 2**31
 def main(argv: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="./corral chaos tamq", allow_abbrev=False)
     parser.add_argument("--seeds", type=int, default=20, metavar="N")
-    parser.add_argument("--seed", type=int, metavar="S", help="the first seed; default: by chance")
+    parser.add_argument("--seed", type=int, metavar="S", help="the first seed; default: random")
     parser.add_argument("--jobs", type=int, default=default_jobs(), metavar="J")
     try:
         options = parser.parse_args(argv)

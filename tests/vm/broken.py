@@ -69,7 +69,7 @@ FAULTS = {
         ("every message is answered once",),
     ),
     "G2": Fault(
-        "cowboy starts an interrupted turn again, whatever its policy says",
+        "cowboy restarts an interrupted turn regardless of its policy",
         (
             Edit(
                 "python/corral/cowboy/engine/machine.py",
@@ -81,7 +81,7 @@ FAULTS = {
         ('"started_again"', '"start_not_recorded"'),
     ),
     "G3": Fault(
-        "cowboy adds a reply to the outbox without looking for its marker",
+        "cowboy adds a reply to the outbox without checking its deduplication key",
         (
             Edit(
                 "python/corral/cowboy/lua/settle.lua",
@@ -98,7 +98,7 @@ FAULTS = {
         ('"reply_twice"', '"answered_twice"'),
     ),
     "G4": Fault(
-        "TAMQ begins with an empty queue",
+        "TAMQ starts with an empty queue",
         (
             Edit(
                 "python/corral/tamq/storage/messages.py",
@@ -112,7 +112,7 @@ FAULTS = {
         ("killed with all that is in its cgroup",),
     ),
     "G5": Fault(
-        "the bridge makes a call again under another message id",
+        "the bridge retries a call with a new message id",
         (
             Edit(
                 "python/corral/bridge/worker/submit.py",
@@ -136,7 +136,7 @@ FAULTS = {
         ("`REDISCLI_AUTH=$(cat /var/lib/cowboy/secrets/redis-agent-scout)",),
     ),
     "G7": Fault(
-        "an answer that is sent again is another event of the room",
+        "a resent reply becomes a second event in the room",
         (
             Edit(
                 "python/corral/bridge/ids.py",

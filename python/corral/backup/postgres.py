@@ -19,7 +19,9 @@ TIMEOUT_S: Final = 3_600
 EXISTS: Final = b"already exists"
 EMPTY: Final = b"DROP OWNED BY CURRENT_USER CASCADE;\n"
 SAID_MAX_BYTES: Final = 65_536
-THERE: Final = "is PostgreSQL running, with the bridge's database? systemctl start postgresql"
+THERE: Final = (
+    "check that PostgreSQL is running and has the bridge's database: systemctl start postgresql"
+)
 
 
 def is_local(address: str) -> bool:

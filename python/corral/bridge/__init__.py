@@ -1,1 +1,1 @@
-"""The bridge: mentions in Matrix rooms become tasks of A2A agents, through a durable ledger."""
+"""The bridge: turns mentions in Matrix rooms into A2A tasks, through a durable ledger."""

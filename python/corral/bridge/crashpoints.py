@@ -1,18 +1,18 @@
-"""The crash points of the bridge: after each commit and around each effect outside it."""
+"""The bridge's crash points: after each commit and around each external effect."""
 
 from corral.core.crashpoints import register
 
-INTAKE = register("bridge.intake.committed", "a transaction is committed, it is not answered")
-DENIED = register("bridge.denied.committed", "a mention was denied, the room was not told")
-CONTROLLED = register("bridge.control.committed", "a control is committed, nobody has claimed it")
+INTAKE = register("bridge.intake.committed", "a transaction is committed; no response is sent")
+DENIED = register("bridge.denied.committed", "a mention is denied; no notice is sent")
+CONTROLLED = register("bridge.control.committed", "a control is committed, but not claimed")
 CLAIMING = register("bridge.claim.woken", "there is work, nothing is claimed yet")
 CLAIMED = register("bridge.claim.committed", "a job is claimed, nothing was done for it")
 PREPARED = register("bridge.prepared.committed", "a call is prepared, it was not made")
-CALLED = register("bridge.call.answered", "the agent answered, that is not recorded")
-NEVER_LEFT = register("bridge.never_left.committed", "a call never left, and that is recorded")
-TASK = register("bridge.task.committed", "the task's id is recorded, it was not asked for")
-POLLED = register("bridge.poll.answered", "the agent said how its task stands, not recorded")
-RESULT = register("bridge.result.committed", "the result is committed, the room was not told")
+CALLED = register("bridge.call.answered", "the agent responded; not recorded")
+NEVER_LEFT = register("bridge.never_left.committed", "a call is recorded as not sent")
+TASK = register("bridge.task.committed", "the task id is recorded, but not polled")
+POLLED = register("bridge.poll.answered", "the task was polled; not recorded")
+RESULT = register("bridge.result.committed", "the result is committed, but not posted")
 PLACEHOLDER_SENT = register("bridge.placeholder.sent", "the room has a placeholder, not recorded")
 PLACEHOLDER = register("bridge.placeholder.committed", "the placeholder is recorded, not edited")
 REPLY_SENT = register("bridge.reply.sent", "the room has the reply, its event is not recorded")
@@ -30,7 +30,7 @@ PROGRESS_SENT = register("bridge.progress.sent", "the room has progress, not rec
 PIN_SENT = register("bridge.pin.sent", "the placeholder is pinned, that is not recorded")
 UNPIN_SENT = register("bridge.unpin.sent", "the placeholder is unpinned, that is not recorded")
 CONTROL_PREPARED = register("bridge.control.prepared", "a control is prepared, its call not made")
-CANCEL_CALLED = register("bridge.cancel.answered", "the agent took a cancel, not recorded")
+CANCEL_CALLED = register("bridge.cancel.answered", "the agent accepted a cancel; not recorded")
 ANSWER_CALLED = register("bridge.continuation.answered", "the agent has the answer, not recorded")
 ROOM_NOTICE = register("rooms.notice.committed", "a room notice is committed, but not sent")
 ROOM_NOTICE_SENT = register("rooms.notice.sent", "a room notice is sent, but not recorded")

@@ -105,7 +105,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     """Diagnose problems.
 
     Checks the database, workers, queue, access, homeserver, rooms and agents. Exits with status
-    1 on a fault. Its only change is to create missing ghost accounts.
+    1 if a check fails. Its only change is to create missing ghost accounts.
 
     \b
     Example:

@@ -345,7 +345,7 @@ class Bridge:
             except OSError as error:
                 raise UnavailableError(
                     f"listen_port: cannot listen at {host}:{port}: {error.strerror}",
-                    hint="is another bridge running here?",
+                    hint="check for another bridge on this port",
                 ) from error
             yield
         finally:
@@ -365,7 +365,7 @@ class Bridge:
                 await check_sessions(self.target)
                 return
             except LedgerError as error:
-                _log.warning("waits for the database", code=error.code)
+                _log.warning("database unavailable; retrying", code=error.code)
                 await asyncio.sleep(backoff.next_s())
 
     async def _intake(self) -> None:
@@ -396,7 +396,7 @@ class Bridge:
                 return
             _log.warning("appservice ping failed; retrying", code=code)
             await asyncio.sleep(backoff.next_s())
-        _log.info("homeserver answers", duration_ms=response.duration_ms)
+        _log.info("appservice ping succeeded", duration_ms=response.duration_ms)
 
     async def _prepare_ghosts(self, rooms: MatrixRooms) -> None:
         """Create the ghosts before anyone invites them. A rejected ghost turns readiness off."""

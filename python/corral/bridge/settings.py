@@ -1,6 +1,6 @@
-"""Settings of the program `a2a-bridge`; they come from BRIDGE_… (see `corral.core.settings`).
+"""Settings of `a2a-bridge`, read from `BRIDGE_*` variables (see `corral.core.settings`).
 
-Times end in their unit. Secrets (`as_token`, `hs_token`, `database`) belong in files.
+Names of durations end in their unit. Pass secrets (`as_token`, `hs_token`, `database`) as files.
 """
 
 from pathlib import Path
@@ -103,8 +103,8 @@ class BridgeSettings(ServiceSettings):
     )
     txn_conflict: Literal["reject", "epoch"] = Field(
         default="reject",
-        description="When a transaction id comes with other events: refuse it (409), or admit them "
-        "by their own ids. `epoch` is for a Synapse on SQLite, which reuses ids after a restart.",
+        description="If a transaction id is reused for other events: reject it (409), or admit "
+        "them by event id. Use `epoch` for Synapse on SQLite, which reuses ids after a restart.",
     )
     agents: dict[str, AgentSettings] = Field(min_length=1, max_length=1_000)
 

@@ -1,11 +1,10 @@
 """Named places at which the crash tests kill the process.
 
-A module registers its points when it is imported and passes them with `crashpoint`, right
-after a commit and around each external effect. Nothing happens there unless the process was armed.
+A module registers its points at import, and calls `crashpoint` after each commit and around each
+external effect. The call does nothing unless the process is armed.
 
-Only the launcher of the crash tests arms, by calling `arm` before it starts a service. This
-module reads no environment variable, no file and no argument, so that a packaged service has no
-way to be armed (a test proves it).
+Only the crash tests' launcher calls `arm`. This module reads no environment variable, file or
+argument, so a packaged service cannot be armed.
 """
 
 import os

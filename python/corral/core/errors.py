@@ -1,8 +1,7 @@
-"""The base of every error that an operator may see.
+"""The base class of errors that an operator may see.
 
-`code` and `exit_code` are stable API: scripts match on them, so a code is never reused or
-renamed. A message says what happened and to which id, `hint` says what to do next. Neither ever
-holds message content or a secret.
+`code` and `exit_code` are stable API, so a code is never reused or renamed. The message names the
+failure and the id, and `hint` gives the next step. Neither contains message content or secrets.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
 """Structured logs to standard error: JSON under systemd, readable on a terminal.
 
-An event is a short constant text; what it is about follows as keys (`turn_id`, `source`). Logs
-carry ids, never content: keys that could hold any are withheld here, as the last line of defence.
+An event is a short constant text, followed by keys such as `turn_id` and `source`. Logs carry ids
+and no message content. As a safeguard, keys that could hold content are redacted here.
 """
 
 import contextlib

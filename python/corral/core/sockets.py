@@ -112,7 +112,7 @@ def listen(
         if isinstance(error, OSError):
             raise ConfigError(
                 f"{setting}: cannot listen at {path}: {error.strerror}",
-                hint="does its folder exist?",
+                hint="check that its folder exists",
             ) from error
         raise
     return listener, inode

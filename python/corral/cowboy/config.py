@@ -67,7 +67,7 @@ def _no_nul(value: str) -> str:
 
 def _environment_name(value: str) -> str:
     if re.fullmatch(_ENVIRONMENT_PATTERN, value) is None or value.endswith("\n"):
-        raise ValueError("not a name that a run's environment can have (the runner sets CORRAL_*)")
+        raise ValueError("invalid or reserved variable name (the runner sets CORRAL_*)")
     return value
 
 
@@ -196,14 +196,14 @@ class TamqRunner(_Model):
         min_length=1, description="The repository of the session, as the gita registry names it."
     )
     socket: Annotated[Text, AfterValidator(_socket_path)] = Field(
-        description="Where the TAMQ of the runner's user listens.",
+        description="TAMQ socket of the runner's user.",
         json_schema_extra={"pattern": r"^/[^\u0000]*$"},
     )
     turn_timeout_s: int = Field(
         default=3600, ge=1, le=604_800, description="Timeout for the session's reply."
     )
     reply_max_bytes: int = Field(
-        default=65_536, ge=1, le=SESSION_REPLY_MAX_BYTES, description="Longest answer."
+        default=65_536, ge=1, le=SESSION_REPLY_MAX_BYTES, description="Longest reply."
     )
 
 
@@ -240,8 +240,8 @@ class SourceConfig(_Model):
     read_count: int = Field(ge=1, le=1000, description="Maximum entries per read.")
     ack: AckPolicy = Field(description="Acknowledge at dispatch, or with the reply.")
     on_interrupt: OnInterrupt = Field(
-        description="For a turn whose run is over with unknown outcome: tell the sender, "
-        "run it again as a resumed turn, or hold it for the operator."
+        description="After a run with an unknown outcome: notify the sender, resume the turn, or "
+        "hold it for the operator."
     )
     runner: Annotated[Runner, Field(discriminator="kind")] = Field(
         description="The runner that handles the messages."
@@ -265,7 +265,10 @@ class SourceConfig(_Model):
         default=5, ge=1, le=1000, description="Attempts to acknowledge an entry."
     )
     outbox_attempts_max: int = Field(
-        default=10, ge=1, le=1000, description="Refusals by the outbox before a reply is dead."
+        default=10,
+        ge=1,
+        le=1000,
+        description="Failed outbox writes before a reply is dead-lettered.",
     )
     content_max_bytes: int = Field(
         default=1_048_576,
@@ -280,7 +283,7 @@ class SourceConfig(_Model):
         default=1000, ge=10, le=3_600_000, description="Interval between inbox trims."
     )
     retention_h: int = Field(
-        default=24, ge=24, le=8760, description="How long the row of a finished turn is kept."
+        default=24, ge=24, le=8760, description="Retention period of finished turns."
     )
     attachments_max_bytes: int = Field(
         default=attachments.FIELD_MAX_BYTES,
@@ -339,7 +342,7 @@ class SourceConfig(_Model):
         if self.content_limit_bytes < self.content_max_bytes and (
             "content_max_bytes" in self.model_fields_set
         ):
-            more = f"{self.content_max_bytes} is more than a wake carries"
+            more = f"{self.content_max_bytes} exceeds the size limit of a wake"
             raise KeyPathError(("content_max_bytes",), f"{more}, {self.content_limit_bytes}")
         for lower, upper in (
             ("read_count", "backlog_max"),

@@ -2,11 +2,9 @@
 
     {"op": "status"}  ->  {"ok": true, …}  |  {"ok": false, "error": {"code", "message", "hint"}}
 
-The socket has mode 0600 from its first instant, and the kernel says who connects: root and the
-server's own user are served. (The one that takes answers, `reply.sock`, serves the agent's user,
-too; it has no other command.) A connection that talks garbage, too much or too slowly is answered
-with an error and closed; it disturbs no other. A request that was read is carried out, even when
-its client is gone by then.
+The socket is created with mode 0600, and peer credentials admit only root and the server's user.
+`reply.sock` also admits the agent's user, and accepts only replies. An invalid, oversized or slow
+request gets an error. A complete request is executed even if its client has disconnected.
 """
 
 import asyncio
@@ -160,7 +158,8 @@ class ControlServer:
             raise CorralError(f"{op} failed: {type(error).__name__}", hint="see the log") from error
         if len(frame) > self._frame_max_bytes:
             raise FrameError(
-                f"the answer is longer than {self._frame_max_bytes} bytes", hint="ask for less"
+                f"the response is longer than {self._frame_max_bytes} bytes",
+                hint="request fewer rows",
             )
         return frame
 
@@ -181,7 +180,7 @@ class ControlServer:
             async with asyncio.timeout(self._read_timeout_s):
                 line = await reader.readuntil(b"\n")
         except TimeoutError:
-            raise FrameError(f"no whole line within {self._read_timeout_s:g} s") from None
+            raise FrameError(f"no complete line within {self._read_timeout_s:g} s") from None
         except asyncio.LimitOverrunError:
             raise FrameError(f"a line is at most {self._frame_max_bytes} bytes") from None
         except asyncio.IncompleteReadError:
@@ -215,10 +214,14 @@ def ask(path: Path, request: Request, timeout_s: float = 10.0) -> dict[str, Any]
             answer = _json_object(_read_line(connection, deadline))
         except (TimeoutError, OSError, FrameError) as error:
             late = isinstance(error, TimeoutError)
-            what = f"did not answer within {timeout_s:g} s" if late else "gave no answer"
+            what = (
+                f"did not respond within {timeout_s:g} s"
+                if late
+                else "closed the connection without a response"
+            )
             raise UnavailableError(
                 f"the daemon at {path} {what}",
-                hint="the request may have been done: check with 'cowboy status'",
+                hint="the request may have been executed: check with 'cowboy status'",
             ) from error
     if answer.pop("ok", False) is True:
         return answer
@@ -247,7 +250,7 @@ def _read_line(connection: socket.socket, deadline: float) -> bytes:
         connection.settimeout(left)
         chunk = connection.recv(65_536)
         if not chunk or len(data) > FRAME_MAX_BYTES:
-            raise FrameError("no whole line")
+            raise FrameError("incomplete line")
         data += chunk
     return bytes(data)
 

@@ -1,6 +1,6 @@
 """Turn states, transitions and outcomes, and the parsing of inbox entries.
 
-Pure: no I/O, no clock. `machine` moves turns by these rules, `store` writes what moved.
+No I/O and no clock. `machine` applies these rules, and `store` writes the changes.
 
 The state table (a test compares it with `TRANSITIONS`):
 
@@ -9,18 +9,18 @@ The state table (a test compares it with `TRANSITIONS`):
 | `received` | the row is committed, nothing has started | `dispatched`, `empty`, `replying` |
 | `dispatched` | committed before the hand-over to the runner | `replying`, `interrupted` |
 | `interrupted` | its run is certainly over, its outcome unknown | `dispatched`, `replying` |
-| `replying` | answer or notice persisted, not confirmed | `replying`, and the four intents below |
-| `held` | waits for the operator; the sender was told | `dispatched`, `replying` |
-| `done` | answered, or the sender was told why not | |
+| `replying` | reply or notice persisted, not confirmed | `replying`, and the four intents below |
+| `held` | waits for the operator; the sender was notified | `dispatched`, `replying` |
+| `done` | the sender got a reply or a notice | |
 | `empty` | no usable content: acknowledged, counted, nothing sent | |
 | `dead` | given up: a copy is in the dead-letter stream | |
-| `cancelled` | cancelled by its sender, who was told | |
+| `cancelled` | cancelled by its sender, who was notified | |
 
 A `replying` turn carries its intent, the state it enters once the outbox has confirmed: `done`,
-`held`, `dead` or `cancelled`. It may exchange one answer for another first (`replying` itself).
+`held`, `dead` or `cancelled`. A notice can replace its reply first (`replying` itself).
 
 One edge is not in the table because it leaves the state alone: a dispatched turn whose run
-provably never went is handed over again under the next attempt number.
+provably never started is dispatched again under the next attempt number.
 """
 
 import re
@@ -122,19 +122,18 @@ class Outcome(StrEnum):
 REPLY_OUTCOMES = frozenset({Outcome.COMPLETED, Outcome.INPUT_REQUIRED, Outcome.FAILED})
 
 NOTICES: Mapping[Outcome, str] = {
-    Outcome.INTERRUPTED: "The agent was interrupted while it worked on this; whether it took "
-    "effect is uncertain.",
+    Outcome.INTERRUPTED: "The agent was interrupted while working on this. The outcome is unknown.",
     Outcome.EXIT_NONZERO: "The agent ended with an error.",
     Outcome.TIMEOUT: "The agent ran out of time and was stopped.",
     Outcome.OUTPUT_INVALID: "The agent's output could not be used.",
-    Outcome.REPLY_TOO_LARGE: "The agent's answer was larger than allowed.",
+    Outcome.REPLY_TOO_LARGE: "The agent's reply was larger than allowed.",
     Outcome.START_FAILED: "The agent could not be started.",
     Outcome.CONTENT_TOO_LARGE: "The message is larger than this agent accepts.",
     Outcome.METADATA_INVALID: "A field of the message is too long or not valid text.",
-    Outcome.KIND_UNKNOWN: "This kind of message is not known here.",
+    Outcome.KIND_UNKNOWN: "This kind of message is not supported.",
     Outcome.CANCELLED: "Cancelled.",
-    Outcome.POISONED: "The agent was interrupted on every attempt; an operator was told.",
-    Outcome.OUTBOX_REFUSED: "The answer could not be delivered; an operator was told.",
+    Outcome.POISONED: "The agent was interrupted on every attempt. Ask the operator for help.",
+    Outcome.OUTBOX_REFUSED: "The reply could not be delivered. Ask the operator for it.",
     Outcome.HELD: "The agent was interrupted; an operator will decide whether to retry.",
     Outcome.ABANDONED: "An operator ended this request.",
     Outcome.PAYLOAD_LOST: "The message was removed before it was read.",

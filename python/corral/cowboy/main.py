@@ -1,8 +1,9 @@
-"""The program `cowboy`: one command per operator's task, and the two services.
+"""The `cowboy` command line: the daemon, the runner and the operator's commands.
 
-Commands ask the daemon's control socket; none opens its ledger. Exit codes: 0 done, 1 unhealthy,
-64 usage, 69 unavailable, 70 internal, 74 storage, 78 configuration, 130 interrupted.
-Each command imports what it needs when it runs, so that the services start fast and the runner
+Commands use the daemon's control socket and never open its ledger. Exit codes: 0 success, 1
+unhealthy, 64 usage, 69 unavailable, 70 internal, 74 storage, 78 configuration, 130 interrupted.
+
+Each command imports its dependencies when it runs, so that the services start fast and the runner
 loads no Redis client.
 """
 

@@ -99,7 +99,7 @@ class CowboySettings(RedisSettings):
         "when no `redis_url` is set.",
     )
     metrics_dir: Path | None = Field(
-        default=None, description="Where to write `cowboy-<agent>.prom`; unset: nowhere."
+        default=None, description="Directory for `cowboy-<agent>.prom`. Unset: no metrics."
     )
     channels_dir: Path | None = Field(
         default=None,

@@ -1,8 +1,7 @@
 """Parse a JSON file strictly into a model, naming each error by its key path.
 
-Refused beyond what the model refuses: repeated keys (validators keep the last one, which would
-hide the first), lone surrogates, NaN and Infinity, text that is not UTF-8, and files over a size.
-No value of the file is repeated in an error except where the model's own validators do so.
+It also rejects repeated keys, lone surrogates, NaN, Infinity, invalid UTF-8 and oversized files.
+Errors quote no value from the file, unless the model's own validators do.
 """
 
 import difflib
@@ -101,7 +100,7 @@ def _refuse_loose_json(text: str) -> None:
         problem = f"not JSON: {error.msg}, line {error.lineno} column {error.colno}"
         _refuse("", "; ".join(filter(None, [problem, files.syntax_hint(text)])))
     except RecursionError:
-        _refuse("", "not JSON that can be read: nested too deeply")
+        _refuse("", "not valid JSON: nested too deeply")
     except ValueError as error:
         _refuse("", f"not JSON: {error}")
     if not isinstance(document, _Pairs):
@@ -109,7 +108,7 @@ def _refuse_loose_json(text: str) -> None:
 
 
 def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no number")
+    raise ValueError(f"{name} is not a number")
 
 
 def _refuse_loose_parts(value: object, path: tuple[str | int, ...]) -> None:
@@ -117,7 +116,7 @@ def _refuse_loose_parts(value: object, path: tuple[str | int, ...]) -> None:
         seen: set[str] = set()
         for key, child in value:
             if key in seen:
-                _refuse(_dotted((*path, key)), "is there twice")
+                _refuse(_dotted((*path, key)), "appears twice")
             seen.add(key)
             _refuse_surrogates(key, (*path, key))
             _refuse_loose_parts(child, (*path, key))

@@ -1,4 +1,4 @@
-"""Settings of the gateway; they come from GATEWAY_… (see `corral.core.settings`)."""
+"""Settings of the gateway, read from `GATEWAY_*` variables (see `corral.core.settings`)."""
 
 from pathlib import Path
 from typing import Annotated, Final

@@ -1,8 +1,8 @@
 """A scriptable A2A agent over HTTP, 1.0 and 0.3: `python -m corral.local.a2a_agent LOG`.
 
-Does what a message says (`corral.local.agents.a2a_script`) and logs each call durably
-(`corral.local.agents.a2a_tasks`). Prints `listening on URL` once it does; for agents that are
-reached over a socket that URL is one of the bridge's own form, `unix:/path:/`.
+Messages are scripts (`corral.local.agents.a2a_script`), and each call is logged durably
+(`corral.local.agents.a2a_tasks`). At start it prints `listening on URL`. For a Unix socket the URL
+has the bridge's form, `unix:/path:/`.
 """
 
 import argparse
@@ -117,7 +117,7 @@ class Server:
                 await asyncio.Event().wait()
             case "block":
                 ended = lambda: made.state(wall_ms())[0] in script.ENDED  # noqa: E731
-                await until_true(ended, made.order.numbers[0] + BLOCK_GRACE_S, "the task's end")
+                await until_true(ended, made.order.numbers[0] + BLOCK_GRACE_S, "the task to finish")
             case "garbage":
                 shown = made.shown(wall_ms(), old=old)
                 body = script.garbage(made.order.rest, call["id"], shown, old=old)
@@ -140,7 +140,7 @@ def card(options: Options) -> dict[str, Any]:
         params = {RETENTION_PARAMETER: options.idempotent_s}
         extensions = [{"uri": IDEMPOTENT_URI, "params": params}]
     found: dict[str, Any] = {
-        "name": "scripted", "description": "does what it is told", "version": "1",
+        "name": "scripted", "description": "runs each message as a script", "version": "1",
         "capabilities": {"streaming": False, "extensions": extensions},
         "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],
         "skills": [],
@@ -202,15 +202,17 @@ async def _run(arguments: argparse.Namespace) -> None:
 
 def main() -> None:
     """Serves until SIGTERM."""
-    parser = argparse.ArgumentParser(description="An A2A agent that does what it is told.")
+    parser = argparse.ArgumentParser(description="A scriptable A2A agent for tests.")
     parser.add_argument("log", type=Path, help="the effect log; tasks are rebuilt from it")
-    parser.add_argument("--socket", type=Path, help="listen here; otherwise on loopback")
-    parser.add_argument("--port", type=int, default=0, help="on loopback; 0: any that is free")
+    parser.add_argument(
+        "--socket", type=Path, help="listen on this Unix socket instead of loopback"
+    )
+    parser.add_argument("--port", type=int, default=0, help="loopback port; 0: any free port")
     parser.add_argument("--card", default="1.0", help="the version that the card declares")
-    parser.add_argument("--wires", default="1.0,0.3", help="the versions that are spoken")
+    parser.add_argument("--wires", default="1.0,0.3", help="the supported protocol versions")
     parser.add_argument("--card-path", default=CARD_PATH)
-    parser.add_argument("--rpc-url", default="/rpc", help="as the card has it")
-    parser.add_argument("--token-file", type=Path, help="a bearer token is asked for")
+    parser.add_argument("--rpc-url", default="/rpc", help="the value in the card")
+    parser.add_argument("--token-file", type=Path, help="require the bearer token in this file")
     parser.add_argument("--idempotent", type=int, metavar="SECONDS", help="declare the extension")
     asyncio.run(_run(parser.parse_args()))
 

@@ -1,4 +1,4 @@
-"""Build a message's trace: its hops, its next step and the facts on record. Pure."""
+"""Build a message's trace: its hops, the next step and the recorded facts. No I/O."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -77,7 +77,10 @@ def _certain(found: Found) -> Iterator[str]:
     for task in found.tasks.values():
         yield f"{GATEWAY}: {_of_task(task)}"
         if task["late"]:
-            yield f"{GATEWAY}: {len(task['late'])} answers came after the end of {task['task_id']}"
+            yield (
+                f"{GATEWAY}: {len(task['late'])} replies arrived after task {task['task_id']} "
+                "had ended"
+            )
     for _, case in sorted(found.turns.items()):
         yield f"{COWBOY}: {case['sentence'].removeprefix('Certain: ')}"
         for stream, tail in (case["turn"] or {}).get("output", {}).items():

@@ -1,7 +1,7 @@
-"""Find where a message stopped, and suggest the next step. Pure.
+"""Find where a message stopped, and suggest the next step. No I/O.
 
-The gap is behind the last hop that there is, unless that is the end. It says what is not known as
-not known: a call that was prepared may have arrived, an answer that is not recorded may be shown.
+The gap is the step after the last recorded hop. Unknown outcomes are reported as unknown: a
+prepared call may have arrived, and an unrecorded reply may be in the room.
 """
 
 from typing import Final
@@ -171,7 +171,7 @@ def _after_wake(found: Found, turn: Data, agent: str) -> Gap:
         why = newest.get("waiting_reason") or "next in the queue"
         return f"the wake is not delivered yet: {why}", f"tamq message {newest['message_id']}"
     ask = f"cowboy explain {agent} {turn['turn_id']}"
-    return f"the session has it ({newest['state']}), and has not answered", ask
+    return f"the session has it ({newest['state']}), and has not replied", ask
 
 
 def _silent(found: Found, service: str, agent: str = "") -> Gap | None:

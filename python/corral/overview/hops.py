@@ -1,4 +1,4 @@
-"""List the hops of one message, in order. Pure.
+"""List the hops of one message, in order. No I/O.
 
 | hop | whose | id |
 | --- | --- | --- |
@@ -13,8 +13,7 @@
 | `answer` | cowboy | the entry of the outbox |
 | `reply` | bridge | the Matrix event of the answer |
 
-A chain begins with the first hop that this host has: a message that was put into an inbox by hand
-has no task.
+A trace starts at the first hop on this host. A message added directly to an inbox has no task.
 """
 
 from collections.abc import Iterator
@@ -62,15 +61,15 @@ def _bridge(found: Found) -> Iterator[Hop]:
         sent = _sent(found, job)
         yield Hop("message", BRIDGE, job["a2a_message_id"], sent, _short(job.get("prepared_at")))
     if job.get("task_id") and not found.tasks:
-        yield Hop("task", AS_SAID, job["task_id"], "as the agent said")
+        yield Hop("task", AS_SAID, job["task_id"], "reported by the agent")
 
 
 def _sent(found: Found, job: Data) -> str:
     """Of a call that was prepared nobody can say that it left, unless somebody has it."""
     if job["attempts"] == job["never_left"]:
-        return "never left"
+        return "not sent"
     uncertain = job["state"] == "a2a_prepared" or job.get("reason") == "call_uncertain"
-    return "may have been sent" if uncertain and not found.tasks else "sent"
+    return "possibly sent" if uncertain and not found.tasks else "sent"
 
 
 def _gateway(found: Found) -> Iterator[Hop]:

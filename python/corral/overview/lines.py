@@ -1,6 +1,6 @@
-"""Turn the services' status and doctor output into one table. Pure.
+"""Turn the services' status and doctor output into one table. No I/O.
 
-A line says of one thing how it is (`ok`, `warn`, `bad`), what waits there, and what to do about it.
+Each line has a subject, a level (`ok`, `warn`, `bad`), its backlog and a suggested action.
 """
 
 from collections import Counter
@@ -66,7 +66,7 @@ def _source(agent: str, source: Data, stream: Data | None) -> Line:
     if stream is not None:
         waits.append(f"{stream['inbox']['lag']} unread")
         unseen = sum(reader["lag"] or 0 for reader in stream["outbox"]["readers"].values())
-        waits.append(f"{unseen} answers unread")
+        waits.append(f"{unseen} replies unread")
         if stream["dead"]:
             waits.append(f"{stream['dead']} dead")
     if held := source["turns"].get("held", 0):

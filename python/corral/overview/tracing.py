@@ -1,8 +1,8 @@
 """Collect each service's records of one message, starting from any of its ids.
 
-The ids lead from one service to the next: a job knows its A2A message and task, a task the entries
-that carry its messages, an entry its turn, a turn its task again (as the thread), and the wakes of
-a turn name it. So asking goes on until nothing new is found.
+Each record holds ids that lead to another service: a job has its A2A message and task, a task its
+inbox entries, an entry its turn, and a turn its task and wakes. The services are queried until no
+new id appears.
 """
 
 import asyncio
@@ -84,7 +84,7 @@ async def gather(
             raise UsageError(tracer.encrypted)
         silent = [f"{name}: {trouble}" for name, trouble in found.troubles.items()]
         raise UsageError(
-            f"no reachable service knows {any_id!r}",
+            f"no reachable service has the id {any_id!r}",
             hint="; ".join(silent) or UNKNOWN_HINT,
         )
     return found

@@ -14,7 +14,7 @@ LIST: Final = ("systemctl", "list-units", "--state=failed,auto-restart", "--plai
 MEANINGS: Final = {
     "cowboy-rotate.service": "a secret is malformed or missing: the previous ones still apply, "
     "and Redis would not start after a boot",
-    "cowboy-rotate.path": "a secret that is replaced does not take effect",
+    "cowboy-rotate.path": "replaced secrets are not applied",
 }
 
 
@@ -33,7 +33,7 @@ def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
 
 def _line(row: str) -> Line:
     unit, _, state, *_ = row.split()
-    why = f"'journalctl -eu {unit}' says why"
+    why = f"see 'journalctl -eu {unit}'"
     if state != "failed":
         return Line("systemd", unit, "bad", "exited, and is waiting to restart", why)
     text = f"failed: {MEANINGS[unit]}" if unit in MEANINGS else "failed"

@@ -1,7 +1,7 @@
 """Synchronous and asynchronous TAMQ clients. Each request uses its own connection.
 
     client = Client(Path("/run/user/1000/tamq/tamq.sock"))
-    client.request({"op": "send", …})  ->  the fields of the answer, without `ok`
+    client.request({"op": "send", …})  ->  the response's fields, without `ok`
 
 `UnavailableTamqError` is raised if TAMQ is not listening or does not respond in time. After a
 timeout the outcome is unknown: repeat a send with the same key.

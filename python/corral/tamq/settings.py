@@ -1,7 +1,7 @@
-"""Settings of the program `tamq`; they come from TAMQ_… (see `corral.core.settings`).
+"""Settings of `tamq`, read from `TAMQ_*` variables (see `corral.core.settings`).
 
-Everything belongs to one Unix user: without settings the socket is in the user's runtime
-directory, and the queue in the user's state directory.
+Each Unix user has a separate queue. By default the socket is in the user's runtime directory, and
+the database in the user's state directory.
 """
 
 import os

@@ -165,14 +165,14 @@ async def test_an_answer_is_sent_at_the_limit_and_replaced_one_past(path: Path) 
     overhead = len(b'{"ok":true,"x":""}\n')
     async with ControlServer(path, {"long": long}, frame_max_bytes=1000):
         assert len((await asked(path, {"op": "long", "length": 1000 - overhead}))["x"]) == 981
-        with pytest.raises(RemoteError, match="the answer is longer than 1000 bytes"):
+        with pytest.raises(RemoteError, match="the response is longer than 1000 bytes"):
             await asked(path, {"op": "long", "length": 1001 - overhead})
 
 
 async def test_a_silent_client_is_told_so(path: Path) -> None:
     async with ControlServer(path, HANDLERS, read_timeout_s=0.05):
         answer = await raw(path, b'{"op":')
-        assert answer["error"]["message"] == "no whole line within 0.05 s"
+        assert answer["error"]["message"] == "no complete line within 0.05 s"
 
 
 async def test_a_client_that_does_not_read_is_dropped(path: Path) -> None:
@@ -379,14 +379,14 @@ class TestClient:
         with socket.socket(socket.AF_UNIX) as silent:
             silent.bind(str(path))
             silent.listen()
-            with pytest.raises(UnavailableError, match=r"did not answer within 0\.05 s"):
+            with pytest.raises(UnavailableError, match=r"did not respond within 0\.05 s"):
                 ask(path, {"op": "status"}, timeout_s=0.05)
 
     def test_a_daemon_that_takes_no_more(self, path: Path) -> None:
         with socket.socket(socket.AF_UNIX) as silent:
             silent.bind(str(path))
             silent.listen()
-            with pytest.raises(UnavailableError, match=r"did not answer within 0\.05 s"):
+            with pytest.raises(UnavailableError, match=r"did not respond within 0\.05 s"):
                 ask(path, {"op": "x", "value": "x" * 9_000_000}, timeout_s=0.05)
 
     @pytest.mark.parametrize("sent", [b"", b"{", b"garbage\n", b"[]\n"])
@@ -399,9 +399,9 @@ class TestClient:
 
         server = await asyncio.start_unix_server(answer, str(path))
         try:
-            with pytest.raises(UnavailableError, match="gave no answer") as caught:
+            with pytest.raises(UnavailableError, match="without a response") as caught:
                 await asked(path, {"op": "adopt"})
-            assert "may have been done" in caught.value.hint
+            assert "may have been executed" in caught.value.hint
         finally:
             server.close()
 

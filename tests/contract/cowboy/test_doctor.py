@@ -143,7 +143,7 @@ async def test_a_group_at_the_end_has_passed_over_entries(how: str, backend: Bac
         await house.until_async(on_record, "the daemon to see it")
         status, found = await doctor(house)
         assert (status, list(found)) == (1, ["group a2a", "anomalies a2a"])
-        assert f"1 entries were passed over, the first {passed}" in found["group a2a"]["text"]
+        assert f"1 entries were skipped, starting with {passed}" in found["group a2a"]["text"]
         assert "passed_over: 1 in 24 h" in found["anomalies a2a"]["text"]
         later = await house.send("a2a", "this one is read", channel="c")
         await house.until_answered("a2a", [later])
@@ -174,7 +174,7 @@ async def test_what_was_passed_over_is_on_record_when_it_is_trimmed(one_backend:
         told = await house.cowboy("explain", AGENT, passed, "--json", identity=OPERATOR)
         (case,) = told.json()["explanations"]
         assert case["verdict"] == "passed_over"
-        assert "trimmed since" in case["certain"]
+        assert "since been trimmed" in case["certain"]
         await house.slay(DAEMON)  # it is noted once, not at each start
         await house.start(DAEMON)
         await house.until_answered("echo", [await house.send("echo", "y", channel="c")])
@@ -226,7 +226,7 @@ async def test_an_acknowledgement_that_finds_nothing_is_named(
         await house.until_async(noticed, "the short count to be noticed")
         status, found = await doctor(house)
         assert (status, list(found)) == (1, ["anomalies echo"])
-        assert "compare the group of the stream" in found["anomalies echo"]["fix"]
+        assert "compare the stream's group" in found["anomalies echo"]["fix"]
 
 
 async def test_a_refused_acknowledgement_is_an_anomaly(one_backend: Backend) -> None:
@@ -303,7 +303,7 @@ async def test_what_stands_still(one_backend: Backend) -> None:
         assert set(found) == {"runner", "poll a2a"}
         house.supervisor.pause(DAEMON)
         _, found = await doctor(house)
-        assert "did not answer" in found["daemon"]["text"]
+        assert "did not respond" in found["daemon"]["text"]
         assert found["poll a2a"]["result"] == "unknown"
         house.supervisor.resume(DAEMON)
         await house.slay(DAEMON, "redis")

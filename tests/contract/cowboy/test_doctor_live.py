@@ -77,7 +77,7 @@ async def test_a_group_that_was_set_to_the_end_and_a_ghost(backend: Backend) -> 
         await house.admin("XGROUP", "SETID", INBOX, "cowboy", "$")
         (taken,) = await house.make_pending("a2a", 1, "impostor")
         house.supervisor.resume(DAEMON)
-        found = await until_found(house, "group a2a", "1 entries were passed over")
+        found = await until_found(house, "group a2a", "1 entries were skipped")
         assert passed in found["group a2a"]["text"]
         assert (
             found["consumers a2a"]["text"]
@@ -128,7 +128,7 @@ async def test_marks_of_another_ledger_of_a_newer_copy_and_of_none(one_backend: 
         await house.admin("DEL", MARK)
         status, found = await doctor(house)
         assert (status, found["ledger a2a"]["result"]) == (1, "unknown")
-        assert "lost its mark" in found["ledger a2a"]["text"]
+        assert "lost the source's ledger key" in found["ledger a2a"]["text"]
         await house.send("a2a", "more", channel="c")
         found = await until_found(house, "anomalies a2a", "incarnation_began")
         assert list(found) == ["anomalies a2a"]
@@ -139,7 +139,7 @@ async def test_marks_of_another_ledger_of_a_newer_copy_and_of_none(one_backend: 
     [
         ("user_version = 99", "schema 99, this program supports"),
         ("user_version = 1", "schema 1 is older than"),
-        ("application_id = 7", "the file is another program's"),
+        ("application_id = 7", "the file belongs to another program"),
     ],
 )
 async def test_a_schema_of_another_version(pragma: str, says: str, one_backend: Backend) -> None:

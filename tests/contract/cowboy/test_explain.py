@@ -50,7 +50,7 @@ async def test_a_healthy_entry(backend: Backend) -> None:
         for name in (entry, f"{AGENT}.echo.1.{entry}", "m-1"):
             found = await explained(house, name)
             assert (found["source"], found["verdict"]) == ("echo", "answered")
-            assert "the agent answered (completed)" in found["certain"]
+            assert "the agent replied (completed)" in found["certain"]
             assert "has no reader yet" in found["certain"]  # no group 'source' so far
             assert SECRET not in str(found)
         outbox = "scout:echo:outbox"
@@ -72,7 +72,7 @@ async def test_a_healthy_entry(backend: Backend) -> None:
 
         await house.until_async(trimmed, "the inbox to be trimmed")
         shown = await house.cowboy("explain", AGENT, entry, "--show-content", identity=OPERATOR)
-        assert shown.out.splitlines()[1].startswith("Certain: the agent answered")
+        assert shown.out.splitlines()[1].startswith("Certain: the agent replied")
         assert shown.out.splitlines()[-1].split() == ["content", "gone"]  # scrubbed and trimmed
         assert await house.denials() == []
         refused = await resubmitted(house, entry)
@@ -87,7 +87,7 @@ async def test_interrupted_then_sent_again(one_backend: Backend) -> None:
             entry = await interrupted(house)
             found = await explained(house, entry)
             assert found["verdict"] == "interrupted"
-            assert "what its run did" in found["uncertain"]
+            assert "the side effects of its run" in found["uncertain"]
             assert any("files" in each for each in found["check"])
             done = await resubmitted(house, entry)
             assert done.status == 0, done.out
@@ -148,13 +148,13 @@ async def test_acknowledged_and_unanswered(one_backend: Backend) -> None:
         found = await explained(house, entry)
         assert found["verdict"] == "acknowledged_unanswered"
         assert "Redis will not redeliver it" in found["certain"]
-        assert "whether its run has begun, and what it has done" in found["uncertain"]
+        assert "whether its run has started, and its side effects" in found["uncertain"]
         refused = await resubmitted(house, entry)
         assert "may still be in progress" in refused.json()["error"]["message"]
         await house.slay(DAEMON)  # now Redis is all there is to ask, and that is said
         found = await explained(house, entry)
         assert found["verdict"] == "acknowledged_unanswered"
-        assert "no answer was found in the outbox" in found["certain"]
+        assert "no reply was found in the outbox" in found["certain"]
         assert found["daemon"].startswith("no daemon listens")
         refused = await resubmitted(house, entry)
         assert "daemon is unreachable" in refused.json()["error"]["message"]
@@ -240,7 +240,7 @@ async def test_trimmed_and_unknown(one_backend: Backend) -> None:
             found = await explained(house, entry)
             assert found["verdict"] == "trimmed"
             assert "before it was read" in found["certain"]
-            assert "what it said" in found["uncertain"]
+            assert "its content" in found["uncertain"]
             unknown = await explained(house, "99999999999999-0")
             assert unknown["verdict"] == "unknown_id"
             nobody = await house.cowboy("explain", AGENT, "m-9", identity=OPERATOR)

@@ -127,7 +127,7 @@ async def test_a_daemon_killed_while_it_cancels_leaves_one_end_and_one_notice(
         turn = f"{AGENT}.a2a.1.{entry}"
         await house.until(lambda: len(house.starts()) == 1, "the agent to start")
         shown = await house.cowboy("turns", "cancel", AGENT, turn)
-        assert (shown.status, "gave no answer" in shown.err) == (69, True), shown.err
+        assert (shown.status, "without a response" in shown.err) == (69, True), shown.err
         assert crashpoints.CANCEL in house.kills()
         found = await house.until_answered("a2a", [entry])
         outcome = only_answer(found, entry).outcome

@@ -191,7 +191,7 @@ async def test_request_that_cannot_be_parsed_is_not_logged(
     assert b" 400 " in await reader.readline()
     writer.close()
     [record] = caplog.records
-    assert record.getMessage() == "a request was answered with an error BadHttpMessage"
+    assert record.getMessage() == "HTTP request failed BadHttpMessage"
     assert record.exc_info is None
     assert "secret" not in caplog.text
 

@@ -71,7 +71,7 @@ CASES = {
     ),
     "CowboyPollStale": Case(
         series("last_poll_age_seconds", SOURCE), "60x120 61x120", "critical",
-        "Redis has not answered a poll of scout/a2a for a minute.", "stuck-stream",
+        "Redis has not responded to a poll of scout/a2a for a minute.", "stuck-stream",
     ),
     "CowboyRunnerDown": Case(
         series("runner_connected", AGENT), "1x120 0x120", "critical",
@@ -107,7 +107,7 @@ CASES = {
         "acknowledgement-lost",
     ),
     "CowboyEntryLost": event(
-        "trimmed", "warning", "Entries of scout/a2a are lost before cowboy has them (trimmed).",
+        "trimmed", "warning", "Entries of scout/a2a are lost before cowboy reads them (trimmed).",
         "entry-lost",
     ),
     "CowboyRedisLostData": event(
@@ -116,7 +116,7 @@ CASES = {
     ),
     "CowboyLedgerLogLarge": Case(
         series("ledger_wal_bytes", AGENT), f"{WAL_LIMIT}x120 {WAL_LIMIT + 1}x120", "warning",
-        "The ledger's write-ahead log of scout has more than 256 MiB.", "ledger-log-large",
+        "The ledger's write-ahead log of scout has more than 256 MiB.", "wal-large",
         labels=AGENT,
     ),
 }  # fmt: skip

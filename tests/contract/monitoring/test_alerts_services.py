@@ -53,11 +53,12 @@ GATEWAY = Rules(
         ),
         "GatewayLegBroken": Case(
             WORKS, "1x120 0x120", "critical",
-            "The relay task publish between the gateway and scout is failing.", "gateway-leg", LEG,
+            "The relay task publish between the gateway and scout is failing.",
+            "gateway-redis", LEG,
         ),
         "GatewayDeliveryWaits": Case(
             DELIVERY, "60x120 61x120", "warning",
-            "A message for scout has waited in the gateway for a minute.", "gateway-leg", AGENT,
+            "A message for scout has waited in the gateway for a minute.", "gateway-redis", AGENT,
         ),
         "GatewayTaskUnanswered": Case(
             TASK, "1800x120 1801x120", "warning",
@@ -89,7 +90,7 @@ GATEWAY = Rules(
         "GatewayLogLarge": Case(
             WAL, f"{WAL_LIMIT}x120 {WAL_LIMIT + 1}x120", "warning",
             "The write-ahead log of the gateway's tasks has more than 256 MiB.",
-            "gateway-log-large",
+            "wal-large",
         ),
     },
 )  # fmt: skip

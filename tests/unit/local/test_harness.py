@@ -103,8 +103,8 @@ def test_boundary_trials_arm_known_points() -> None:
         for process, starts in trial.arms.items()
         for (text,) in starts.values()
     }
-    # Tests of the registry itself, in this very process, register points of their own.
+    # Other tests in this process register their own points, and the ACP runner's.
     others = boundaries.LIVE_SESSION
-    wanted = {p for p in POINTS if not p.startswith("test.") and p not in others}
+    wanted = {p for p in POINTS if not p.startswith(("test.", "runner.acp.")) and p not in others}
     assert {point for point, _ in armed} == wanted
     assert all(boundaries.owner(point) == process for point, process in armed)

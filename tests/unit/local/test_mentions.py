@@ -87,11 +87,11 @@ def test_nothing_is_found_in_a_clean_run() -> None:
         f"{way}: {name}": took_ms
         for way in ("room", "room, live session")
         for name, took_ms in (
-            ("mention to the agent's inbox", 0),
-            ("inbox to the agent's start", 10),
-            ("the agent at work", 40),
-            ("the agent's end to the room", 10),
-            ("mention to answer", 60),
+            ("mention to inbox", 0),
+            ("inbox to agent start", 10),
+            ("agent run", 40),
+            ("agent finish to room", 10),
+            ("end to end", 60),
         )
     }
 

@@ -63,10 +63,10 @@ def test_processes_kills_and_messages_are_drawn() -> None:
                 messages=[
                     Message("m-1", "chat ops", 100, 700.0, "answered"),
                     Message("m-2", "chat ops", 200, 800.0, "notice: interrupted"),
-                    Message("m-3", "chat lab", 300, None, "nothing came back"),
-                    Message("m-4", "chat lab", 300, 300, "empty: no answer is due"),
+                    Message("m-3", "chat lab", 300, None, "no reply"),
+                    Message("m-4", "chat lab", 300, 300, "empty: no reply expected"),
                 ],
-                hops=[Hop("sent to answered", [600.0, 10.0])],
+                hops=[Hop("end to end", [600.0, 10.0])],
             )
         )
     )
@@ -129,7 +129,7 @@ def test_a_simulated_run_is_shown_whole() -> None:
     shown = html_data.messages(evidence)
     assert len(shown) == len(evidence.sent)
     assert any(one.outcome == "answered" for one in shown)
-    assert all((one.end_ms is None) == (one.outcome == "nothing came back") for one in shown)
+    assert all((one.end_ms is None) == (one.outcome == "no reply") for one in shown)
     hops = html_data.hops(evidence)
     assert len({len(one.took_ms) for one in hops}) == 1
     assert min(ms for one in hops for ms in one.took_ms) >= 0

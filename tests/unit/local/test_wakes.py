@@ -54,7 +54,7 @@ SPOILS: dict[str, tuple[Spoil, set[str]]] = {
     "a row is lost": (lambda e: e.receipts.pop(), {"wake_lost"}),
     "another message has its id": (lambda e: change_receipt(e, key="c"), {"wake_lost"}),
     "never shown": (lambda e: e.shown.pop(0), {"wake_lost"}),
-    "never answered": (lambda e: setattr(e, "planned", 3), {"wake_unanswered"}),
+    "got no response": (lambda e: setattr(e, "planned", 3), {"wake_unanswered"}),
     "not acknowledged": (lambda e: change_receipt(e, state="failed"), {"wake_state"}),
     "two ids": (lambda e: change_wake(e, message_ids=("2-y", "3-z")), {"wake_key"}),
     "two rows": (

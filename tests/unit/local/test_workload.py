@@ -121,7 +121,8 @@ def test_demo_plan_has_senders_channels_and_kills() -> None:
     assert [kill.at_s for kill in kills] == sorted(kill.at_s for kill in kills)
 
 
-def test_demo_command_repeats_a_run() -> None:
+def test_demo_command_repeats_a_run(monkeypatch) -> None:
+    monkeypatch.setenv("CORRAL_ENTRY", "./corral")
     settings = parse_demo(["--seed", "7", "--messages", "20", "--server", "valkey"])
     assert settings.command == "./corral demo --seed 7 --messages 20 --server valkey"
     assert parse_demo([]).seed != parse_demo([]).seed

@@ -48,7 +48,7 @@ def test_cowboy_says_of_each_source_what_waits() -> None:
     scout, chat, smith = lines_of("cowboy", [Answer("agents", STATUS)])
     assert scout.level == "warn"
     assert scout.text == (
-        "running: 2 open, 3 unread, 4 answers unread, 5 dead, 1 held, the oldest for 61 s (t-1)"
+        "running: 2 open, 3 unread, 4 replies unread, 5 dead, 1 held, the oldest for 61 s (t-1)"
     )
     assert (chat.what, chat.level, chat.hint) == ("scout/chat", "bad", "no space")
     assert smith == Line("cowboy", "smith", "bad", "nobody listens")

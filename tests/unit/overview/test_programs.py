@@ -78,7 +78,7 @@ def test_a_directory_without_a_deployment_is_refused(tmp_path: Path) -> None:
 def test_what_is_no_answer_is_trouble(printed: bytes) -> None:
     found = answer_of(COWBOY, DOCTOR, printed, 70)
     assert found.data is None
-    assert "`cowboy doctor` ended with 70" in found.trouble
+    assert "`cowboy doctor` exited with 70" in found.trouble
 
 
 def test_a_refusal_keeps_its_words() -> None:
@@ -107,4 +107,4 @@ async def test_a_program_that_hangs_is_ended(tmp_path: Path) -> None:
     program.chmod(stat.S_IRWXU)
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
     (found,) = await ask(COWBOY, [DOCTOR], {"PATH": path}, 0.2)
-    assert found.trouble == "no answer within 0.2 s (see --timeout)"
+    assert found.trouble == "no response within 0.2 s (see --timeout)"

@@ -147,7 +147,7 @@ async def test_the_output_of_a_failed_run_is_shown_escaped(host):
 
 
 async def test_an_id_that_nobody_knows_is_refused(host: Host) -> None:
-    with pytest.raises(UsageError, match=r"no reachable service knows '\$other'"):
+    with pytest.raises(UsageError, match=r"no reachable service has the id '\$other'"):
         await host.trace("$other")
 
 
@@ -204,7 +204,7 @@ async def test_a_session_that_has_it_is_waited_for(host: Host) -> None:
     assert host.wake is not None
     host.wake |= {"state": "injected", "attempts_total": 1}
     found = await host.trace(TURN)
-    assert found.gap == "the session has it (injected), and has not answered"
+    assert found.gap == "the session has it (injected), and has not replied"
 
 
 async def test_a_service_that_does_not_answer_is_named(host: Host) -> None:
@@ -254,12 +254,12 @@ async def test_a_call_of_which_nothing_is_known_is_not_said_to_be_sent(host: Hos
     host.job = {**OPEN_JOB, "state": "a2a_prepared", "task_id": None}
     host.task = host.case = host.wake = None
     found = await host.trace("$event")
-    assert (found.hops[-1].kind, found.hops[-1].state) == ("message", "may have been sent")
+    assert (found.hops[-1].kind, found.hops[-1].state) == ("message", "possibly sent")
     assert found.gap == "a call to the agent was prepared: its outcome is unknown"
     assert found.starts is None
     host.job |= {"attempts": 2, "never_left": 2}
     found = await host.trace("$event")
-    assert (found.hops[-1].state, found.starts) == ("never left", 0)
+    assert (found.hops[-1].state, found.starts) == ("not sent", 0)
     assert found.gap == "the request was not sent: nothing was executed"
 
 

@@ -59,7 +59,7 @@ with subtest("faults that were planted are named, each by its check"):
     findings = doctor()
     for check, words in (
         ("files", "/var/lib/cowboy/scout/ledger.db has mode 0644"),
-        ("clock", "the clock was set by +3"),
+        ("clock", "the clock jumped by +3"),
     ):
         assert words in findings.get(check, ""), f"{check} is not found: {findings}"
 

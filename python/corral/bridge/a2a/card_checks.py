@@ -53,13 +53,13 @@ class Examination:
 
 
 _FETCH_HINTS: Final = {
-    "a2a_connect": "is the agent running, and may the bridge reach its address or socket?",
-    "a2a_connect_timeout": "is there a firewall between the bridge and the agent?",
-    "a2a_dns": "is the name in the agent's URL right, and can this host resolve it?",
-    "a2a_tls": "does the certificate match the name, and is its issuer trusted on this host?",
-    "a2a_token_unreadable": "does the token file exist, hold one line, and belong to the bridge?",
+    "a2a_connect": "check that the agent is running and its address or socket is reachable",
+    "a2a_connect_timeout": "check for a firewall between the bridge and the agent",
+    "a2a_dns": "check the name in the agent's URL, and that this host resolves it",
+    "a2a_tls": "check that the certificate matches the name and its issuer is trusted",
+    "a2a_token_unreadable": "check that the token file has one line and the bridge can read it",
     "a2a_card_missing": "set the full URL of the card, ending in .json",
-    "a2a_answer_too_large": "is that the URL of an agent card?",
+    "a2a_answer_too_large": "check that the URL points at an agent card",
 }
 
 
@@ -131,12 +131,12 @@ def of_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Find
         yield Finding(
             "card_version_mismatch",
             Severity.WARNING,
-            f"the card says {said} and the agent speaks {said.other}",
+            f"the card declares {said} and the agent speaks {said.other}",
             "correct the card; the bridge adapts unless the version is set",
         )
     else:
-        text = f"the agent does not understand {said}, which its card says it speaks"
-        yield Finding("card_version_mismatch", Severity.ERROR, text, "is the endpoint's URL right?")
+        text = f"the agent does not understand {said}, which its card declares"
+        yield Finding("card_version_mismatch", Severity.ERROR, text, "check the endpoint's URL")
 
 
 async def examine(target: Target) -> Examination:
@@ -181,7 +181,7 @@ def _no_interface(target: Target, card: AgentCard, offered: str) -> Iterator[Fin
         yield Finding(
             "card_version_unlike_setting",
             Severity.WARNING,
-            f"the setting says {target.version}, the card offers {offered}",
+            f"the setting is {target.version}, the card offers {offered}",
             "leave the version to the card, unless the card is known to be wrong",
         )
         return

@@ -95,7 +95,7 @@ class CatchUp:
             for start in range(0, len(left), AT_ONCE_MAX):
                 await self._admitted(left[start : start + AT_ONCE_MAX])
         except CorralError as error:
-            _log.warning("not caught up", code=error.code)
+            _log.warning("catch-up failed", code=error.code)
             return False
         return True
 

@@ -122,8 +122,10 @@ class Joining:
                 _log.info("joined", ghost=ghost, room_id=room_id)
                 return
             if isinstance(answer, Forbidden | TooLarge):
-                _log.info("not joined", ghost=ghost, room_id=room_id, code=answer.code)
+                _log.info("could not join the room", ghost=ghost, room_id=room_id, code=answer.code)
                 return
             pause_s = answer.retry_after_ms / 1000 if isinstance(answer, Limited) else 0.0
             await asyncio.sleep(max(pause_s, backoff.next_s()))
-        _log.warning("not joined", ghost=ghost, room_id=room_id, code="tries_exhausted")
+        _log.warning(
+            "could not join the room", ghost=ghost, room_id=room_id, code="tries_exhausted"
+        )

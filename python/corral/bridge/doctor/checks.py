@@ -86,7 +86,7 @@ def _clock(check: str, off_s: float, whose: str) -> Iterator[Finding]:
 def _workers(facts: LedgerFacts) -> Iterator[Finding]:
     if not facts.workers_alive and not facts.pooled:
         text = "no worker has a session with the database"
-        hint = "start it: a2a-bridge run; if it runs, see its log and GET /readyz"
+        hint = "start it with a2a-bridge run; if it is running, see its log and GET /readyz"
         yield fault("worker", "worker_dead", text, hint)
     elif facts.waiting:
         text = f"{facts.waiting} jobs have been due for over {WAITING_S:.0f} s, and are unclaimed"
@@ -153,7 +153,7 @@ def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[
         yield fault("homeserver", "as_token_wrong", text, hint)
         return
     if facts.sender != sender:
-        text = f"as_token belongs to {facts.sender}, but the settings say {sender}"
+        text = f"as_token belongs to {facts.sender}, but the settings name {sender}"
         hint = "make server_name and sender_localpart match the homeserver's registration"
         yield fault("homeserver", "registration_differs", text, hint)
     else:

@@ -134,7 +134,7 @@ def _of_call(row: Row) -> list[str]:
             f"Look for the message id {row['a2a_message_id']} in",
             "the agent's own log. It will not be sent again.",
         ]
-    return ["The agent answered the call."]
+    return ["The agent responded to the call."]
 
 
 def _of_work(row: Row) -> list[str]:

@@ -56,9 +56,9 @@ class Target:
 
 def _pooled(why: str) -> PooledError:
     return PooledError(
-        f"database: it is reached through a transaction pooler: {why}",
-        hint="set database_pooled, or name PostgreSQL itself, or a session pooler that passes"
-        " on the settings of a connection",
+        f"database: the URL points at a transaction pooler: {why}",
+        hint="set database_pooled, or connect to PostgreSQL directly or through a session pooler "
+        "that forwards connection settings",
     )
 
 
@@ -69,7 +69,7 @@ def faults_named() -> Iterator[None]:
         yield
     except _CONNECTION_FAULTS as error:
         if isinstance(error, asyncpg.ProtocolViolationError) and _REFUSED_SETTING in str(error):
-            raise _pooled("it refuses the settings of a session") from None
+            raise _pooled("it rejects session settings") from None
         text = getattr(error, "sqlstate", None) or type(error).__name__
         raise LedgerError(
             f"a request to the ledger's database failed ({text})",
@@ -218,7 +218,7 @@ async def check(connection: "asyncpg.Connection[asyncpg.Record]") -> None:
     if done < len(known):
         raise ForeignDatabaseError(
             f"the ledger has the schema {done}, this release needs {len(known)}",
-            hint="start the bridge once: it brings the schema up to date",
+            hint="start the bridge once to migrate the schema",
         )
 
 

@@ -39,7 +39,7 @@ class Replica:
                     async with connection(self._target) as made:
                         await self._hold(made)
                 except LedgerError as error:
-                    _log.debug("waits for the database", code=error.code)
+                    _log.debug("database unavailable; retrying", code=error.code)
                 self.active.clear()  # who has it now is not known yet
                 await asyncio.sleep(LOOK_S)
         finally:

@@ -41,11 +41,11 @@ NOTICES: Final[Mapping[Reason, str]] = {
     Reason.TASK_CANCELED: "The agent canceled this request.",
     Reason.CANCELED: "Canceled.",
     Reason.REDACTED: "Canceled: the message was removed.",
-    Reason.AGENT_REFUSED: "The agent could not take this request. It was not started.",
+    Reason.AGENT_REFUSED: "The agent could not accept this request. It was not started.",
     Reason.AUTH_REQUIRED: "The agent asks for credentials, which are never passed on. It stopped.",
     Reason.INPUT_TIMEOUT: "The agent's question was not answered in time. It stopped waiting.",
-    Reason.TASK_TIMEOUT: "The agent did not finish in time. The outcome is not known.",
-    Reason.TASK_LOST: "The agent has no record of this request any more. The outcome is not known.",
+    Reason.TASK_TIMEOUT: "The agent did not finish in time. The outcome is unknown.",
+    Reason.TASK_LOST: "The agent no longer has a record of this request. The outcome is unknown.",
     Reason.TASK_UNREACHABLE: "The agent stopped responding. The outcome is unknown.",
     Reason.RESULT_TOO_LARGE: "The agent's result is too large to deliver. Ask for a smaller one.",
     Reason.ANSWER_NOT_DELIVERED: (
@@ -53,7 +53,7 @@ NOTICES: Final[Mapping[Reason, str]] = {
     ),
     Reason.CALL_UNCERTAIN: (
         "The connection to the agent broke, and it may have started. The request was not sent "
-        "again. The outcome is not known."
+        "again. The outcome is unknown."
     ),
     Reason.AGENT_UNREACHABLE: "The agent could not be reached. It was not started.",
     Reason.AGENT_UNKNOWN: "There is no such agent any more.",

@@ -234,7 +234,7 @@ class Machine:
 def intended(job: Job) -> tuple[State, Reason]:
     """The terminal state and reason of a job in `reply_pending`."""
     if job.intended is None or job.reason is None:
-        raise ValueError(f"job {job.job_id} has no intended end")
+        raise ValueError(f"job {job.job_id} has no intended terminal state")
     return job.intended, job.reason
 
 

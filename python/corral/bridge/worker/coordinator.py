@@ -260,7 +260,7 @@ class Coordinator:
         taken = await self._ledger.fetch(SQL["take_over"], ended, gone)
         await self._ledger.execute(SQL["forget_workers"], ended)
         if taken:
-            _log.info("taken over", jobs=len(taken), workers=len(ended))
+            _log.info("job taken over", jobs=len(taken), workers=len(ended))
             self._woken.set()
 
     async def _look_at_clock(self) -> None:
@@ -336,7 +336,7 @@ class Coordinator:
             try:
                 await act()
             except LedgerError as error:
-                _log.debug("waits for the database", code=error.code)
+                _log.debug("database unavailable; retrying", code=error.code)
             except Exception as error:
                 _log.error("fault", **logs.fault(error))
             await asyncio.sleep(seconds)

@@ -1,4 +1,4 @@
-"""Reading a database beside its writer. Services import this from `corral.core.sqlite`."""
+"""Read a database while its writer runs. Services import this from `corral.core.sqlite`."""
 
 import asyncio
 import contextlib

@@ -33,10 +33,10 @@ from corral.core.sqlite.request import Callback, Request, TransactionEndedError,
 T = TypeVar("T")
 
 COMMIT_BEFORE: Final = register(
-    "core.sqlite.commit.before", "all of a group is done, its COMMIT has not begun"
+    "core.sqlite.commit.before", "a group's requests have run; COMMIT has not started"
 )
 COMMIT_AFTER: Final = register(
-    "core.sqlite.commit.after", "the COMMIT of a group is durable, nobody was answered"
+    "core.sqlite.commit.after", "a group is committed; no caller has its result"
 )
 JOURNAL_SIZE_LIMIT_BYTES: Final = 16 * 1024 * 1024
 
@@ -320,7 +320,7 @@ class SqliteWriter:
             pass
         raise self._error(
             "was removed, replaced or truncated while in use",
-            "stop the service, put its database back, start it again",
+            "stop the service, restore its database and start it again",
         )
 
     def _bound_wal(self) -> None:

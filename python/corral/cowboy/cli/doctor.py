@@ -67,12 +67,12 @@ def _findings(agent: str, secrets: Path | None) -> "Sequence[Finding]":
     settings = settings_of_host()
     findings = diagnose(examine(settings, agent))
     if secrets is None:
-        asked = "not asked for: --probe-acl"
+        asked = "skipped without --probe-acl"
         return [*findings, Finding("acl", Result.ABSENT, asked)]
     sources: Any = {}
     try:
         sources = settings.load_sources(agent).sources
     except CorralError as error:
         text = f"could not be probed: {error.message}"
-        return [*findings, Finding("acl", Result.UNKNOWN, text, "repair the configuration")]
+        return [*findings, Finding("acl", Result.UNKNOWN, text, "fix the configuration")]
     return [*findings, *acl_probe.probe_all(settings, agent, sources, secrets)]

@@ -96,7 +96,9 @@ def resubmit(
     }
     text = f"entry {entry_id}, message {again.message_id}, in place of {again.resubmit_of}"
     if not fields["recorded"]:
-        text += "\nthe daemon could not record it; the entry itself says what it replaces"
+        text += (
+            "\nthe daemon could not record the resubmission; the entry's resubmit_of field has it"
+        )
     output.show(fields, text)
 
 

@@ -66,7 +66,7 @@ def text(case: Case, *, content: bool) -> str:
     if case.evidence.seen.dead:
         rows.append(("dead letter", ", ".join(case.evidence.seen.dead)))
     if case.evidence.resubmitted_as:
-        rows.append(("sent again", f"as {case.evidence.resubmitted_as}"))
+        rows.append(("resubmitted", f"as {case.evidence.resubmitted_as}"))
     if told.check:
         rows.append(("also check", "; ".join(told.check)))
     for stream, tail in (turn or {}).get("output", {}).items():
@@ -75,7 +75,8 @@ def text(case: Case, *, content: bool) -> str:
         rows.append(("content", _content(case) or "gone"))
     lines = [f"  {name.ljust(11)}  {tables.printable(value)}" for name, value in rows]
     head = f"entry {case.entry} of {case.source.stream}{named}: {told.verdict}"
-    return "\n".join([head, told.sentence, *lines])
+    summary = [f"Certain: {told.certain}.", f"Unknown: {told.uncertain}.", f"Next: {told.todo}."]
+    return "\n".join([head, *summary, *lines])
 
 
 def _redis(case: Case) -> str:
@@ -96,7 +97,7 @@ def _redis(case: Case) -> str:
 def _ledger(case: Case) -> str:
     known = case.known
     if known.why_not:
-        return f"not asked: {known.why_not}"
+        return f"not queried: {known.why_not}"
     parts = [f"{note['kind']} ({tables.instant(note['at_ms'])})" for note in known.notes]
     if known.turn is None:
         return ", ".join(["no turn", *parts])
@@ -113,9 +114,9 @@ def _outbox(case: Case) -> str:
         return "not read"
     parts = [f"{q.outbox_id} {q.slot} {q.outcome}, {q.delivery}" for q in seen.answers]
     if not parts:
-        parts.append("nothing about it")
+        parts.append("no entry")
     if not seen.searched_all:
-        parts.append("not searched to its end")
+        parts.append("search limit reached")
     return "; ".join(parts)
 
 

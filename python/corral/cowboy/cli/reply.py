@@ -1,4 +1,4 @@
-"""`cowboy reply`: a live session answers a turn that it was woken for."""
+"""`cowboy reply`: send a live session's reply to a turn."""
 
 import sys
 import time

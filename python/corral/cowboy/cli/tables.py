@@ -1,7 +1,6 @@
-"""The operator's commands as text for people: aligned tables, safe to print on a terminal.
+"""Format command output as aligned tables that are safe to print on a terminal.
 
-The values come from daemons and from Redis, so control characters are escaped. A program reads
-`--json` instead.
+The values come from daemons and from Redis, so control characters are escaped.
 """
 
 from collections.abc import Mapping, Sequence

@@ -107,7 +107,7 @@ def turns_cancel(output: Output, agent: str, turn_id: str) -> int:
     if answer.get("cancelled"):
         text = f"cancelled {turn_id}"
     elif answer.get("state") == "dispatched":
-        text = f"not over yet: the run of {turn_id} is being stopped; check it with 'turns show'"
+        text = f"the run of {turn_id} is still stopping; check it with 'turns show'"
     else:
         text = f"too late: {turn_id} is {answer.get('state')} ({answer.get('outcome')})"
     output.show(answer, text)

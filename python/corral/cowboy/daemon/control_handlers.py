@@ -149,7 +149,7 @@ class Operations:
         if engine.needs_runner and (runner is None or not runner.connected):
             return "the runner is unreachable: no turn can start"
         refusals = list(engine.machine.book.refusals.values())
-        return f"the runner cannot start a turn, and tries again: {refusals[0]}" if refusals else ""
+        return f"the runner cannot start a turn and is retrying: {refusals[0]}" if refusals else ""
 
     def summary(self) -> str:
         """One line for systemd's status."""
@@ -169,7 +169,8 @@ class Operations:
             agent, source, _, _ = parse_turn_id(turn_id)
         except (ValueError, OverflowError):
             raise UsageError(
-                f"{turn_id[:100]!r} is not a turn id", hint="as scout.a2a.1.1732935482123-0"
+                f"{turn_id[:100]!r} is not a turn id",
+                hint="for example scout.a2a.1.1732935482123-0",
             ) from None
         engine = self._daemon.engines.get(source)
         if agent != self._daemon.agent or engine is None:

@@ -13,7 +13,7 @@ NAMESPACE: Final = "cowboy"
 SOURCE: Final = {
     "healthy": "1 if the source is healthy.",
     "last_poll_age_seconds": "Time since the last successful poll; -1 before the first.",
-    "open_turns": "Turns that are not closed, parked ones among them.",
+    "open_turns": "Open turns, including parked ones.",
     "parked_turns": "Turns whose content still waits in Redis.",
     "backlog_max": "Open turns at which reading stops.",
     "unanswered_turns": "Acknowledged turns that have no reply yet.",
@@ -39,7 +39,7 @@ KINDS: Final = {
     "duplicate": "entries that repeat an earlier message",
     "conflict": "message ids reused with different content",
     "interrupted": "runs that ended with an unknown outcome",
-    "poisoned": "turns given up after too many interruptions",
+    "poisoned": "turns dead-lettered after too many interruptions",
     "outbox_refused": "replies refused on every attempt",
     "notice_undelivered": "last notices that the outbox refused, too",
     "ack_short": "acknowledgements that matched too few entries",

@@ -89,7 +89,7 @@ def _answer(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]
         raise UsageError("a reply must be UTF-8 text") from None
     if len(body) > max_bytes:
         raise UsageError(
-            f"the answer has {len(body)} bytes, at most {max_bytes} are taken",
+            f"the reply has {len(body)} bytes; the limit is {max_bytes}",
             hint="shorten it, or raise reply_max_bytes of the source's runner",
         )
     return Outcome(outcome), body
@@ -101,7 +101,7 @@ def _over(turn: Turn) -> TurnOverError:
     elif turn.state is State.HELD or turn.intent is State.HELD:
         text, hint = "is held: its session had ended", "an operator decides: cowboy turns release"
     else:
-        text, hint = f"is over ({turn.outcome})", "its sender was notified; send a new message"
+        text, hint = f"has ended ({turn.outcome})", "its sender was notified; send a new message"
     return TurnOverError(
         f"{turn.id} {text}; this reply was rejected", hint=hint, ids={"turn_id": turn.id}
     )

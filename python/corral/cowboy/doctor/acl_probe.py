@@ -105,7 +105,9 @@ def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
         secret = files.read_secret(path, SECRET_MAX_BYTES)
     except files.FileError as error:
         text = f"could not be probed: {error.message}"
-        return Finding(check, Result.UNKNOWN, text, "name the folder with the secrets, as root")
+        return Finding(
+            check, Result.UNKNOWN, text, "pass the folder with the secrets, and run this as root"
+        )
     identity = replace(endpoint, username=probe.identity, password=secret)
     try:
         faults = asyncio.run(_try(identity, probe))
@@ -115,7 +117,7 @@ def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
     if faults:
         fix = "render the ACL again (docs/reference/identities.md) and restart Redis"
         return Finding(check, Result.FAILED, "; ".join(faults), fix)
-    tried = f"may do {len(probe.allowed)} things, is denied {len(probe.denied)}"
+    tried = f"{len(probe.allowed)} commands allowed, {len(probe.denied)} denied"
     return Finding(check, Result.OK, tried)
 
 

@@ -21,19 +21,26 @@ _ASK_AGAIN: Final = "start the daemon, then run 'cowboy doctor' again"
 _REACH: Final = "fix the check 'redis' first"
 
 ANOMALIES: Final = {
-    "ack_short": "an acknowledgement found nothing: compare the group of the stream with "
-    "sources.json, and the identity's ACL with docs/reference/identities.md",
+    "ack_short": (
+        "an acknowledgement matched no entry: compare the stream's group with sources.json, and "
+        "the identity's ACL with docs/reference/identities.md"
+    ),
     "ack_forgotten": "Redis refuses XACK: give the agent's identity +xack again and restart Redis",
-    "outbox_refused": "Redis refuses XADD to the outbox: repair its ACL, memory or type of key",
-    "notice_undelivered": "a notice was not delivered: inform the sender, and repair the outbox",
-    "poisoned": "'cowboy turns list' and the dead-letter stream name them; find why runs die",
-    "start_failed": "the agent cannot be started: is its program on the runner's PATH (NixOS: the "
-    "agent's option 'path')? The sender's notice says why; the next reply clears this finding",
+    "outbox_refused": "Redis refuses XADD to the outbox: check its ACL, memory and key type",
+    "notice_undelivered": "a notice was not delivered: inform the sender, and fix the outbox",
+    "poisoned": "see 'cowboy turns list' and the dead letters; find out why runs are interrupted",
+    "start_failed": (
+        "the agent cannot be started: check that its program is on the runner's PATH (NixOS: "
+        "the agent's option 'path'). The sender's notice has the cause; the next reply clears "
+        "this finding"
+    ),
     "conflict": "a producer reuses message ids for different content: fix the producer",
     "trimmed": "entries were removed unread: find the client that trims the inbox",
     "deleted": "pending entries were deleted: find the client that uses XDEL",
-    "passed_over": "the group was set past entries, or another consumer took them: 'cowboy status' "
-    "names the first; 'cowboy explain' it and those after it",
+    "passed_over": (
+        "the group skipped entries, or another consumer read them: 'cowboy status' shows the "
+        "first; run 'cowboy explain' on it and on later ones"
+    ),
     "payload_lost": "entries were removed unread: find the client that trims the inbox",
     "redis_rolled_back": "Redis returned with older data, and senders of lost replies got a "
     "notice: docs/runbooks/redis-lost-data.md",
@@ -60,7 +67,7 @@ def _unknown(check: str, why: str, fix: str) -> Finding:
 
 def configuration(facts: Examined) -> Iterator[Finding]:
     if facts.config_error:
-        fix = "correct what generates sources.json; 'cowboy check-config' lists every error"
+        fix = "fix sources.json or its generator; 'cowboy check-config' lists every error"
         yield _failed("configuration", facts.config_error, fix)
     else:
         yield _ok("configuration", f"{len(facts.consumers)} sources")
@@ -74,7 +81,7 @@ def files(facts: Examined) -> Iterator[Finding]:
             fix = "run this as root"
             yield _unknown("files", f"{file.path}: {file.error}", fix)
         elif file.missing and not file.optional:
-            yield _failed("files", f"{file.path} is missing", "start the unit that makes it")
+            yield _failed("files", f"{file.path} is missing", "start the unit that creates it")
         elif file.mode is not None and file.mode & file.forbidden:
             good_mode = file.mode & ~file.forbidden
             yield _failed(
@@ -98,7 +105,11 @@ def disk(facts: Examined) -> Iterator[Finding]:
                 "disk", f"{one.path}: {free}", "free some space; work resumes automatically"
             )
         elif one.free_inodes == 0:
-            yield _failed("disk", f"{one.path}: no inodes free", "delete files; mkfs with more")
+            yield _failed(
+                "disk",
+                f"{one.path}: no inodes free",
+                "delete files, or use a file system with more inodes",
+            )
         else:
             yield _ok("disk", f"{one.path}: {one.free_bytes // (1024 * 1024)} MiB free")
 
@@ -106,7 +117,9 @@ def disk(facts: Examined) -> Iterator[Finding]:
 def daemon(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
         unit = f"'systemctl status cowboy-{facts.agent}'"
-        yield _failed("daemon", facts.daemon.error, f"start it; {unit} and its journal say why")
+        yield _failed(
+            "daemon", facts.daemon.error, f"start it; see {unit} and its journal for the cause"
+        )
         return
     version = str(facts.daemon.status.get("version"))
     if version != facts.version:
@@ -130,7 +143,7 @@ def poll(facts: Examined) -> Iterator[Finding]:
         elif status.get("last_poll_age_s") is None:
             yield _unknown(check, "no poll has completed yet", "retry in a moment")
         else:
-            yield _ok(check, f"last answered {status['last_poll_age_s']:.1f} s ago")
+            yield _ok(check, f"last response {status['last_poll_age_s']:.1f} s ago")
 
 
 _CONNECTION_FIXES: Final = {
@@ -141,12 +154,12 @@ _CONNECTION_FIXES: Final = {
 }
 _POLL_FIXES: Final = {
     "stalled": "check Redis with 'redis-cli ping', then restart the daemon",
-    "blocked": "'cowboy adopt' explains whose ledger it is and takes over",
+    "blocked": "'cowboy adopt' shows which ledger owns the stream, and can take it over",
     "disconnected": "check that Redis is running, and the credential and ACL of the agent's user",
     "redis_full": "raise maxmemory, or wait for the trim: docs/runbooks/source-unhealthy.md",
     "not_now": "read Redis' log: disk, replica or script",
     "storage_full": "free space on the ledger's disk; work resumes automatically",
-    "storage_failed": "check the ledger's disk and its owner; docs/how-to/ledger.md",
+    "storage_failed": "check the ledger's disk and its owner; docs/runbooks/lost-ledger.md",
     "running": "start the agent's runner, or raise its limits: docs/runbooks/runner-down.md",
 }
 
@@ -160,7 +173,7 @@ def runner(facts: Examined) -> Iterator[Finding]:
         yield Finding("runner", Result.ABSENT, "no source needs one")
     elif not found.get("connected"):
         unit = f"cowboy-runner-{facts.agent}"
-        fix = f"start 'cowboy runner {facts.agent}'; 'journalctl -u {unit}' says why it ended"
+        fix = f"start 'cowboy runner {facts.agent}'; 'journalctl -u {unit}' shows why it stopped"
         yield _failed("runner", "the runner is unreachable: no turn can start", fix)
     else:
         yield _ok("runner", "connected")
@@ -170,18 +183,18 @@ def session(facts: Examined) -> Iterator[Finding]:
     for one in facts.sessions:
         check, where = f"session {one.source}", f"at {one.socket}"
         if one.hidden:
-            yield _unknown(check, f"no permission to ask {where}", "run this as root")
+            yield _unknown(check, f"no permission to query {where}", "run this as root")
         elif one.error:
             fix = "start the TAMQ of the runner's user: its unit, or 'tamq serve'; turns wait"
             yield _failed(check, f"{one.error} {where}", fix)
         elif one.foreign:
-            fix = "run the runner as the user whose sessions it is to wake"
+            fix = "run the runner as the user who owns the sessions"
             yield _failed(check, f"the TAMQ {where} does not belong to the runner's user", fix)
         elif one.live == 0:
             fix = f"start one: tamq run --repo {one.repo} -- COMMAND; until then turns wait"
             yield _failed(check, f"no live session serves {one.repo}", fix)
         elif (one.live or 0) > 1:
-            fix = "end or 'tamq detach' all but one: TAMQ never chooses; until then turns wait"
+            fix = "end or 'tamq detach' all but one; until then turns wait"
             yield _failed(check, f"{one.live} live sessions serve {one.repo}", fix)
         else:
             seen = "only its user sees its sessions" if one.live is None else "one live session"
@@ -194,7 +207,9 @@ def ledger_integrity(facts: Examined) -> Iterator[Finding]:
         why = facts.daemon.integrity_error or "the daemon is unavailable"
         yield _unknown("ledger integrity", why, _ASK_AGAIN)
     elif found != "ok":
-        yield _failed("ledger integrity", found, "stop the daemon, restore: docs/how-to/ledger.md")
+        yield _failed(
+            "ledger integrity", found, "stop the daemon, restore: docs/runbooks/lost-ledger.md"
+        )
     else:
         yield _ok("ledger integrity", "integrity check passed")
 
@@ -207,16 +222,20 @@ def ledger_schema(facts: Examined) -> Iterator[Finding]:
     of_daemon = usable or (running is not None and running < want) or file.schema is None
     found = running if of_daemon else file.schema
     if file.application_id not in (None, facts.application_id) and file.application_id != 0:
-        yield _failed(check, "the file is another program's", "put the agent's ledger back")
+        yield _failed(check, "the file belongs to another program", "restore the agent's ledger")
     elif found is None and not file.exists and not file.error:
-        yield _failed(check, "there is no ledger", "start the daemon; was it lost? see 'ledger'")
+        yield _failed(
+            check,
+            "there is no ledger",
+            "start the daemon; if the ledger was lost, see the check 'ledger'",
+        )
     elif found is None:
         yield _unknown(check, file.error or "the file has no header", "run this as root")
     elif usable:
-        yield _ok(check, f"schema {found}, of a newer version, which leaves it usable for this one")
+        yield _ok(check, f"schema {found} is newer, but compatible with this version")
     elif found > want:
         text = f"schema {found}, this program supports {want}"
-        hint = "start the daemon: it says whether it can use it; else run the version that wrote it"
+        hint = "start the daemon; if it refuses the schema, run the version that wrote it"
         yield _failed(check, text, hint)
     elif found < want:
         text = f"schema {found} is older than {want}"
@@ -229,15 +248,17 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
     ours = facts.daemon.status.get("ledger", {}).get("uuid")
     for source, status in _sources(facts):
         check, stream = f"ledger {source}", facts.redis.sources.get(source)
-        adopt = "find the right ledger, or 'cowboy adopt': docs/how-to/ledger.md"
+        adopt = "find the right ledger, or 'cowboy adopt': docs/runbooks/lost-ledger.md"
         if stream is None or stream.refused:
             why = facts.redis.error or "; ".join(stream.refused if stream else ())
             yield _unknown(check, why or "Redis was not read", _REACH)
         elif stream.ledger_uuid is None:
             text = "no ledger has served this stream yet"
             if ours and status is not None and status.get("state") in _AT_WORK:
-                lost = "Redis has lost its mark of the ledger that serves it"
-                yield _unknown(check, lost, "if this stays: docs/runbooks/redis-lost-data.md")
+                lost = "Redis has lost the source's ledger key"
+                yield _unknown(
+                    check, lost, "if this persists, see docs/runbooks/redis-lost-data.md"
+                )
             else:
                 yield _ok(check, text) if ours else _unknown(check, text, _ASK_AGAIN)
         elif not facts.ledger.exists and not facts.ledger.error and not ours:
@@ -277,7 +298,7 @@ def clock(facts: Examined) -> Iterator[Finding]:
     step_s = facts.daemon.status.get("clock_step_s")
     newest = [s.newest_id for s in facts.redis.sources.values() if s.newest_id is not None]
     if step_s is None and not newest:
-        yield _unknown("clock", "neither the daemon nor Redis has anything to compare", _ASK_AGAIN)
+        yield _unknown("clock", "no timestamps from the daemon or Redis to compare", _ASK_AGAIN)
         return
     ahead_ms = max((_ms(each) - facts.now_ms for each in newest), default=0)
     if ahead_ms > CLOCK_AHEAD_MAX_MS:
@@ -289,13 +310,13 @@ def clock(facts: Examined) -> Iterator[Finding]:
     elif step_s is not None and abs(step_s) > CLOCK_STEP_MAX_S:
         yield _failed(
             "clock",
-            f"the clock was set by {step_s:+.0f} s while the daemon ran",
+            f"the clock jumped by {step_s:+.0f} s while the daemon ran",
             "check it (timedatectl); when it is right, restart the daemon",
         )
     elif step_s is None:
         yield _unknown("clock", "the daemon is unavailable", _ASK_AGAIN)
     else:
-        yield _ok("clock", "not set while the daemon ran, no id is in the future")
+        yield _ok("clock", "no clock jump, and no id is in the future")
 
 
 def _ms(entry: str) -> int:
@@ -350,7 +371,7 @@ def group(facts: Examined) -> Iterator[Finding]:
             why = facts.redis.error or "; ".join(stream.refused if stream else ())
             yield _unknown(check, why or "Redis was not read", _REACH)
         elif not stream.has_group:
-            fix = "start or restart the daemon: it makes the group from the stream's beginning"
+            fix = "start or restart the daemon, which creates the group at the start of the stream"
             what = "the stream has no group 'cowboy'" if stream.has_stream else "no stream yet"
             yield _failed(check, what, fix)
         elif stream.skipped is None:
@@ -359,11 +380,14 @@ def group(facts: Examined) -> Iterator[Finding]:
                 why = "the source is not running, or has too many pending entries"
             yield _unknown(check, why, _ASK_AGAIN)
         elif stream.skipped:
-            text = f"{len(stream.skipped)} entries were passed over, the first {stream.skipped[0]}"
-            fix = "the group was set to '$' or by hand: 'cowboy explain' each, then send it again"
+            text = f"{len(stream.skipped)} entries were skipped, starting with {stream.skipped[0]}"
+            fix = (
+                "the group was set to '$' or moved by hand: run 'cowboy explain' on each entry, "
+                "then resend it"
+            )
             yield _failed(check, text, fix)
         else:
-            yield _ok(check, "exists, and has passed over nothing")
+            yield _ok(check, "exists, and has skipped no entries")
 
 
 def consumers(facts: Examined) -> Iterator[Finding]:
@@ -391,7 +415,7 @@ def namespace(facts: Examined) -> Iterator[Finding]:
         yield Finding("namespace", Result.ABSENT, "none is configured")
     elif found.missing:
         text = f"there is no network namespace {found.name}"
-        yield _failed("namespace", text, "start the unit that makes it (cowboy-ns)")
+        yield _failed("namespace", text, "start cowboy-ns, which creates it")
     elif found.same is None:
         why = found.error or "the daemon is unavailable"
         yield _unknown("namespace", why, "run this as root, with the daemon running")
@@ -410,7 +434,7 @@ def egress(facts: Examined) -> Iterator[Finding]:
         yield Finding("egress", Result.ABSENT, "no destination is allowed, or no namespace is used")
     for target, problem in found.egress:
         if problem:
-            fix = "restart the namespace's unit; check its pair of interfaces and the host's NAT"
+            fix = "restart the namespace's unit; check its veth pair and the host's NAT"
             yield _failed("egress", f"{target}: {problem}", fix)
         else:
             yield _ok("egress", f"{target} can be reached")

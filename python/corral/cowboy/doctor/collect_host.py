@@ -233,7 +233,7 @@ def _try(address: str, protocol: str, port: int) -> str:
         except ConnectionRefusedError:
             return ""
         except TimeoutError:
-            return f"no answer within {EGRESS_TIMEOUT_S:g} s"
+            return f"no response within {EGRESS_TIMEOUT_S:g} s"
         except OSError as error:
             return error.strerror or "cannot be reached"
     return ""

@@ -218,7 +218,7 @@ class Engine:
         self._events.clear()
         self._urgent.clear()
         self._marks.clear()
-        self._answer(UnavailableError("the ledger was read again", hint="retry the command"))
+        self._answer(UnavailableError("the ledger was reloaded", hint="retry the command"))
         self.offered = 0
         self.out.restart.clear()
         position, waiting, tallies = await self.shared.writer.submit(self._read)

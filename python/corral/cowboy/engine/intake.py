@@ -1,4 +1,4 @@
-"""Taking entries in: what an entry that Redis offered becomes. Pure but for the ledger it asks."""
+"""Ingest inbox entries: decide whether each becomes a turn. The only I/O is ledger lookups."""
 
 from collections.abc import Mapping, Sequence
 from typing import Protocol

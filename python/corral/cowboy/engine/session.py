@@ -131,7 +131,7 @@ class Session:
     async def _watch_reload(self) -> None:
         """The engine read its ledger anew: what this session knows is void."""
         await self._engine.out.restart.wait()
-        raise self._engine.storage_error or Unreachable("the ledger was read again")
+        raise self._engine.storage_error or Unreachable("the ledger was reloaded")
 
     # ------------------------------------------------------------ whose ledger is it
 

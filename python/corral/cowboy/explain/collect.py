@@ -145,7 +145,8 @@ def _turns_of_message(
     turns = [str(turn["turn_id"]) for part in told.found.values() for turn in part["turns"]]
     if not turns:
         raise UsageError(
-            f"no turn of {agent} has the message id {name[:100]!r}", hint="is it an entry id?"
+            f"no turn of {agent} has the message id {name[:100]!r}",
+            hint="check the id, or pass the entry id",
         )
     return turns
 

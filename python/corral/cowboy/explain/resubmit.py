@@ -14,9 +14,9 @@ from corral.cowboy.explain.facts import Evidence, Known
 
 RECONCILED_MAX_BYTES: Final = 1_000
 _STILL: Final[Mapping[str, str]] = {
-    "received": "it has not run yet and will: it waits in its channel",
+    "received": "it is queued in its channel and will run",
     "dispatched": "its run may still be in progress",
-    "interrupted": "the policy of its source has not decided yet",
+    "interrupted": "its on_interrupt policy has not been applied yet",
     "replying": "its reply is being written to the outbox",
 }
 _KEPT: Final = ("sender", "channel", "thread", "traceparent", attachments.FIELD)
@@ -58,7 +58,7 @@ def decide(entry: str, known: Known, evidence: Evidence, note: str, content: byt
         reason = "its content is gone from Redis and from the ledger"
         hint = "pass the original text with --content -"
     elif not reason and None not in (original, content) and original != content:
-        reason = "its own content is still there, and differs from yours"
+        reason = "its stored content differs from --content"
         hint = "leave out --content, or use 'cowboy send' for another message"
     if reason:
         raise ResubmitRefusedError(
@@ -97,8 +97,8 @@ def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
         return f"this may not be the right ledger ({why})", "'cowboy doctor' has details"
     turn, seen = known.turn, evidence.seen
     if seen.refused or seen.present is None:
-        why = "; ".join(seen.refused) or "no answer"
-        return f"Redis could not be read ({why})", "'cowboy doctor' finds what is wrong"
+        why = "; ".join(seen.refused) or "no response"
+        return f"Redis could not be read ({why})", "run 'cowboy doctor'"
     if turn is None:
         return _without_turn(known, evidence)
     state, outcome = str(turn["state"]), str(turn["outcome"])
@@ -113,14 +113,14 @@ def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
         return _STILL[state], show
     if evidence.resubmitted_as:
         again = evidence.resubmitted_as
-        return f"that was done already, as {again}", f"explain {again} instead"
+        return f"it was already resubmitted as {again}", f"explain {again} instead"
     sent = next((n for n in known.notes if n["kind"] == "resubmitted"), None)
     if sent is not None:
-        return f"that was done already, {str(sent['detail']).partition(':')[0]}", show
+        return f"it was already resubmitted {str(sent['detail']).partition(':')[0]}", show
     if turn.get("slot") == "reply" or any(queued.slot == "reply" for queued in seen.answers):
         return f"it has a reply ({outcome})", show
     if outcome == "outbox_refused" and (evidence.dead or {}).get(b"reply") is not None:
-        return "its reply is in its dead letter", "give that one to its sender"
+        return "its reply is in its dead letter", "forward that reply to its sender"
     if state == "empty":
         return "it had no content", "ask its sender what it meant"
     return "", ""
@@ -134,11 +134,11 @@ def _without_turn(known: Known, evidence: Evidence) -> tuple[str, str]:
     if seen.pending is not None:
         return "it is pending and could still run", "wait until it is reclaimed"
     if seen.answers:
-        return "it has an answer in the outbox", "explain it to see which"
+        return "it has a reply or notice in the outbox", "'cowboy explain' shows it"
     if seen.present:
         return (
             "it is in the inbox and this ledger has no turn of it: it could still run",
-            "'cowboy explain' says which; 'cowboy send' adds an unrelated message",
+            "'cowboy explain' shows its state; 'cowboy send' adds an unrelated message",
         )
     return (
         "it is in neither the ledger nor Redis",

@@ -16,7 +16,7 @@ SIDE_EFFECTS: Final = (
     "the agent's own session, which may still be working on it",
     "files that it may have written",
     "results of rebuilds and deployments",
-    "messages, tickets and other actions that it was asked for",
+    "messages, tickets and other requested actions",
 )
 NOTHING: Final = "nothing"
 
@@ -97,17 +97,17 @@ def _dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanatio
             "starting",
             "it is dispatched and has certainly not started",
             "when the runner will start it",
-            f"repair the runner: {known.unhealthy}" if known.unhealthy else "wait a moment",
+            f"fix the runner: {known.unhealthy}" if known.unhealthy else "wait a moment",
         )
     acked = turn["ack"] == "acked"
     again = "Redis will not redeliver it, " if acked else ""
     return Explanation(
         "acknowledged_unanswered" if acked else "running",
-        f"its start is committed, {again}and no answer is recorded: the ledger keeps it until "
-        "there is an answer or a notice",
-        "whether its run has begun, and what it has done so far",
-        "wait for its end or its timeout, or end it with 'cowboy turns cancel'; never send it "
-        "again meanwhile",
+        f"its start is committed, {again}and no reply is recorded: the turn stays open until it "
+        "has a reply or a notice",
+        "whether its run has started, and its side effects so far",
+        "wait for it to finish or time out, or run 'cowboy turns cancel'; do not resend it "
+        "meanwhile",
         SIDE_EFFECTS,
     )
 
@@ -116,9 +116,9 @@ def _interrupted(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanati
     del turn, seen, known
     return Explanation(
         "interrupted",
-        "its run is over without a result",
-        "what that run did",
-        "wait a moment: the policy of its source decides next",
+        "its run ended without a result",
+        "the side effects of that run",
+        "wait a moment: the source's on_interrupt policy applies next",
         SIDE_EFFECTS,
     )
 
@@ -126,7 +126,7 @@ def _interrupted(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanati
 def _replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     queued = _newest(turn, seen)
     acked = "acknowledged and " if turn["ack"] == "acked" else ""
-    certain = f"it is {acked}decided ({turn['outcome']}), and the answer is kept in the ledger"
+    certain = f"it is {acked}decided ({turn['outcome']}), and the reply is kept in the ledger"
     certain += (
         f"; the outbox has it as {queued.outbox_id}, {_DELIVERY[queued.delivery]}"
         if queued
@@ -134,7 +134,10 @@ def _replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     )
     stuck = known.unhealthy or "the last events of 'cowboy status'"
     return Explanation(
-        "replying", certain, "when the outbox confirms it", f"wait; if it stays, look at {stuck}"
+        "replying",
+        certain,
+        "when the outbox confirms it",
+        f"wait; if nothing changes, check {stuck}",
     )
 
 
@@ -144,15 +147,16 @@ def _held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
         return Explanation(
             "released",
             "an operator released it, and it waits for its channel to run again",
-            "what its interrupted run did",
+            "the side effects of the interrupted run",
             "wait, or end it with 'cowboy turns cancel'",
             SIDE_EFFECTS,
         )
     return Explanation(
         "held",
         "its run was interrupted; the sender was notified; nothing runs until an operator decides",
-        "what the interrupted run did",
-        f"find out, then 'cowboy turns release' or 'cowboy turns abandon' {turn['turn_id']}",
+        "the side effects of the interrupted run",
+        "check for side effects, then run 'cowboy turns release' or 'cowboy turns abandon' "
+        f"{turn['turn_id']}",
         SIDE_EFFECTS,
     )
 
@@ -173,11 +177,11 @@ _MAY_HAVE_ACTED: Final = ("interrupted", "timeout", "exit_nonzero", "output_inva
                           "reply_lost")  # fmt: skip
 _WORDS: Final[Mapping[str, str]] = {
     "reply_lost": "the agent replied, a Redis rollback lost the reply, and a notice was sent",
-    "interrupted": "its run was interrupted; the sender was notified that the outcome is uncertain",
+    "interrupted": "its run was interrupted; the sender was notified that the outcome is unknown",
     "timeout": "its run timed out; the sender was notified",
     "exit_nonzero": "its program ended with an error; the sender was notified",
     "output_invalid": "its program ended with output that could not be used",
-    "reply_too_large": "its answer was larger than allowed; the sender was notified",
+    "reply_too_large": "its reply exceeded reply_max_bytes; the sender was notified",
     "reply_blank": "the agent finished without a reply; the sender was notified",
     "limit_exceeded": "the agent exceeded its memory or task limit; the sender was notified",
     "agent_error": "the agent reported an error; the sender was notified",
@@ -187,7 +191,7 @@ _WORDS: Final[Mapping[str, str]] = {
     "abandoned": "an operator ended it; the sender was notified",
     "cancelled": "it was cancelled; the sender was notified",
     "payload_lost": "its content was removed before it was read, so nothing ran",
-    "outbox_refused": "the outbox refused its answer, which is in its dead letter",
+    "outbox_refused": "the outbox refused its reply, which is in its dead letter",
     "empty": "it had no usable content, so nothing ran and no notice was sent",
     "cancel_applied": "it asked to cancel a turn, which is cancelled; the sender was notified",
     "cancel_too_late": "it asked to cancel a turn that had ended before; the sender was notified",
@@ -202,7 +206,7 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     if outcome in _ANSWERED:
         return Explanation(
             "answered",
-            f"the agent answered ({outcome}){told}",
+            f"the agent replied ({outcome}){told}",
             "whether it reached the sender" if queued is None
             or queued.delivery is not Delivery.UNREAD else "when it will be read",
             _follow(queued),
@@ -214,7 +218,7 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
             outcome,
             f"{words}{told}{dead}",
             NOTHING if outcome == "empty" else "whether its sender has seen the notice",
-            _AFTERWARDS.get(outcome, "tell its sender what was wrong with the message"),
+            _AFTERWARDS.get(outcome, "ask its sender to correct the message"),
         )
     verdict = (
         outcome if outcome in ("interrupted", "poisoned", "cancelled", "abandoned") else "noticed"
@@ -222,20 +226,20 @@ def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     return Explanation(
         verdict,
         f"{words}{told}{dead}",
-        "what its run did before it ended" if turn["starts"] else "nothing: it never ran",
+        "the side effects of its run" if turn["starts"] else "nothing: it never ran",
         "check for side effects; if there are none, retry with 'cowboy resubmit'",
         SIDE_EFFECTS if turn["starts"] else (),
     )
 
 
 _AFTERWARDS: Final = {
-    "outbox_refused": "repair the outbox, then give the dead letter's answer to its sender",
-    "start_failed": "repair the program, then 'cowboy resubmit'",
+    "outbox_refused": "fix the outbox, then forward the dead letter's reply to its sender",
+    "start_failed": "fix the agent's command, then run 'cowboy resubmit'",
     "approval_expired": "ask its sender to repeat the original request",
     "payload_lost": "ask its sender to send it again",
     "empty": "ask its sender what it meant, if it matters",
-    "cancel_applied": "explain the message that it cancelled, for what that one's run did",
-    "cancel_too_late": "explain the message that it meant: that one has its answer",
+    "cancel_applied": "run 'cowboy explain' on the cancelled message",
+    "cancel_too_late": "run 'cowboy explain' on its target, which has already ended",
     "cancel_unknown": "ask its sender which message it meant; that one may still run",
 }
 
@@ -254,7 +258,7 @@ def _told(queued: Queued | None, turn: Mapping[str, Any]) -> str:
     if queued is not None:
         return f"; the outbox has it as {queued.outbox_id}, {_DELIVERY[queued.delivery]}"
     if turn.get("outbox_id"):
-        return f"; the ledger has its place in the outbox, {turn['outbox_id']}"
+        return f"; the ledger records the outbox entry {turn['outbox_id']}"
     return ""
 
 
@@ -277,22 +281,23 @@ def _of_note(known: Known, seen: Seen) -> Explanation | None:
             "it has the same content and message_id as an earlier entry, so it was "
             "acknowledged and never started",
             NOTHING,
-            "explain the earlier one: 'cowboy explain' takes its message_id",
+            "run 'cowboy explain' with its message_id to see the earlier entry",
         )
     if "passed_over" in kinds and not (seen.present or seen.pending or seen.answers):
         return Explanation(
             "passed_over",
-            "the group was set past it, or another consumer took it, and it has been trimmed since",
+            "the consumer group skipped it, or another consumer read it, and it has since been "
+            "trimmed",
             "whether another consumer started it",
-            "look for its effects; if there are none, ask its sender to send it again",
+            "check for side effects; if there are none, ask its sender to send it again",
             SIDE_EFFECTS,
         )
     if ("trimmed" in kinds or "deleted" in kinds) and not seen.present:
         return Explanation(
             "trimmed",
             "it was removed from the stream before it was read, nothing ran and no notice was sent",
-            "who removed it, and what it said",
-            "ask its sender to send it again; look for who trims or deletes in that stream",
+            "which client removed it, and its content",
+            "ask its sender to send it again; find the client that trims or deletes in that stream",
         )
     return None
 
@@ -302,7 +307,7 @@ def _without_turn(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) ->
         return Explanation(
             "unknown",
             "the ledger has no turn of it",
-            f"everything else: Redis could not be read ({'; '.join(seen.refused) or 'no answer'})",
+            f"everything else: Redis is unavailable ({'; '.join(seen.refused) or 'no response'})",
             "fix the Redis connection ('cowboy doctor') and retry",
         )
     if seen.pending is not None:
@@ -313,15 +318,15 @@ def _without_turn(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) ->
             "it is in the inbox and it has not been read, so nothing ran",
             "when it will be read",
             f"fix the source: {known.unhealthy}" if known.unhealthy
-            else "wait; if it stays, 'cowboy status' shows what fills the backlog",
+            else "wait; if nothing changes, check the backlog with 'cowboy status'",
         )  # fmt: skip
     if seen.present:
         return Explanation(
             "passed_over",
-            "it is in the inbox, the group has gone past it, and this ledger never had it",
+            "it is in the inbox, but the consumer group skipped it, and this ledger never had it",
             "whether another consumer or a former ledger started it",
-            "look for its answer and its effects; if there are none, send it again with 'cowboy "
-            "send'; 'cowboy doctor' finds a group that was set to '$'",
+            "check for a reply and side effects; if there are none, resend it with 'cowboy "
+            "send'; 'cowboy doctor' detects a group that was set to '$'",
             SIDE_EFFECTS,
         )
     return _gone(entry, seen)
@@ -360,10 +365,9 @@ def _gone(entry: str, seen: Seen) -> Explanation:
         )
     return Explanation(
         "trimmed",
-        "it is not in the stream, and neither the ledger nor the outbox knows of it",
-        "whether it ever was there, was handled so long ago that its row is gone, or was removed "
-        "before it was read",
-        "ask its sender when it was sent, and look for its effects before it is sent again",
+        "it is not in the stream, the ledger or the outbox",
+        "whether it never existed, was processed and purged, or was removed before it was read",
+        "ask its sender when it was sent, and check for side effects before you resend it",
         SIDE_EFFECTS,
     )
 
@@ -382,10 +386,10 @@ def _above(entry: str, other: str | None) -> bool:
 
 def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
     start = f"start the daemon ({known.why_not}) and retry before anything else"
-    ledger = "what the ledger knows: whether it started, and what it will answer"
+    ledger = "its state in the ledger: whether it started, and its reply"
     if seen.present is None:
         why = "; ".join(seen.refused).rstrip(".") or "no Redis connection is configured"
-        todo = "repair both ('cowboy doctor' helps), and retry before anything else"
+        todo = "fix both with the help of 'cowboy doctor', and retry before anything else"
         return Explanation("unknown", NOTHING, f"everything: {known.why_not}, and {why}", todo)
     if seen.answers:
         last = seen.answers[-1]
@@ -400,16 +404,18 @@ def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> 
         certain = (
             f"it was read {seen.pending.idle_ms / 1000:.0f} s ago by {seen.pending.consumer}, "
             f"delivered {times(seen.pending.deliveries)}, not acknowledged, and the outbox has no "
-            "answer"
+            "reply"
         )
         young = seen.pending.idle_ms < reclaim_idle_ms
-        certain += "; it is too young to be reclaimed" if young else "; no poll reaches it"
+        certain += (
+            "; it is too young to be reclaimed" if young else "; no consumer is reclaiming it"
+        )
         return Explanation("pending", certain, ledger, start, SIDE_EFFECTS)
     if not seen.present:
         unknown = _gone(entry, seen)
         return Explanation(
-            unknown.verdict, unknown.certain.replace("neither the ledger nor the outbox knows",
-            "the outbox does not know"), ledger, start, unknown.check,
+            unknown.verdict, unknown.certain.replace("the stream, the ledger or",
+            "the stream or"), ledger, start, unknown.check,
         )  # fmt: skip
     if _above(entry, seen.last_delivered):
         return Explanation(
@@ -420,9 +426,9 @@ def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> 
         )
     return Explanation(
         "acknowledged_unanswered",
-        "it was read and acknowledged, Redis will not redeliver it, and no answer was found in "
+        "it was read and acknowledged, Redis will not redeliver it, and no reply was found in "
         "the outbox" + ("" if seen.searched_all else " as far as it was searched"),
-        f"{ledger}, and what its run did",
+        f"{ledger}; the side effects of its run",
         start,
         SIDE_EFFECTS,
     )

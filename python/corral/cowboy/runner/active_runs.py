@@ -30,11 +30,13 @@ from corral.cowboy.runner.store import RecordPhase, RecordStore, RunRecord
 
 PREPARE_RECEIVED = register("runner.prepare.received", "a prepare arrived, nothing was forked")
 PREPARED_RECORDED = register("runner.prepared.recorded", "the child waits, its record is written")
-PREPARED_SENT = register("runner.prepared.sent", "the daemon was told that the run is prepared")
-GO_RECORDED = register("runner.go.recorded", "the record says went, the byte is not written")
+PREPARED_SENT = register("runner.prepared.sent", "the event prepared is sent")
+GO_RECORDED = register(
+    "runner.go.recorded", "the start is recorded; the barrier's byte is not written"
+)
 GO_WRITTEN = register("runner.go.written", "the barrier's byte is written")
-RESULT_HELD = register("runner.result.held", "the result is held, the daemon was not told")
-RESULT_SENT = register("runner.result.sent", "the daemon was told the result")
+RESULT_HELD = register("runner.result.held", "the result is held, but not sent")
+RESULT_SENT = register("runner.result.sent", "the result is sent")
 FORGET_DONE = register("runner.forget.done", "the result and its record are dropped")
 
 RESULTS_HELD_MAX = 4096

@@ -1,4 +1,4 @@
-"""Frames: one JSON object on a line of bounded length, and typed access to its keys. Pure."""
+"""Encode and parse frames: one JSON object per line, with a size limit. No I/O."""
 
 import base64
 import binascii

@@ -3,16 +3,16 @@
 Daemon and runner speak JSON lines over a Unix socket; bytes travel as base64. A frame, its newline
 included, has at most ``FRAME_MAX_BYTES`` bytes.
 
-Phases of a run, as a query answers them:
+The phases of a run, as returned by a query:
 
 =============  =======================================================================
 phase          meaning
 =============  =======================================================================
 ``prepared``   its process waits at the start barrier and has executed nothing
-``running``    it was told to go; it is not yet proven over
-``finished``   it is over and its result is held until the daemon says ``forget``
-``never_went`` it is over and certainly executed nothing (its runner died before go)
-``unknown``    no such run exists any more; if it went, its outcome is lost
+``running``    it has received ``go``, and its exit is not verified yet
+``finished``   it has ended; its result is held until the daemon sends ``forget``
+``never_went`` it executed nothing, because its runner died before ``go``
+``unknown``    the run no longer exists; if it started, its outcome is unknown
 =============  =======================================================================
 """
 

@@ -163,7 +163,7 @@ class _Connection(asyncio.Protocol):
 
     def _hello(self, version: int, agent: str, ledger: str) -> None:
         if version != protocol.PROTOCOL_VERSION:
-            self._reject(f"protocol {version} is not spoken, {protocol.PROTOCOL_VERSION} is")
+            self._reject(f"protocol {version} is not supported; use {protocol.PROTOCOL_VERSION}")
         elif agent != self._server.agent:
             self._reject(f"this runner serves {self._server.agent!r}, not {agent!r}")
         else:

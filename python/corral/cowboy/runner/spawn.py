@@ -1,8 +1,8 @@
 """Fork a child that waits for one byte, the start barrier, before it executes the program.
 
-The child closes every descriptor but its own before it waits, so nobody but the runner holds the
-write end of a barrier: a dead runner is end of file, and the child exits having executed nothing.
-The runner has one thread, which makes fork without exec sound.
+The child closes all other descriptors before it waits, so only the runner holds the barrier's write
+end. If the runner dies, the child reads end of file and exits without executing anything. The
+runner has one thread, which makes it safe to run Python after the fork.
 """
 
 import contextlib

@@ -1,8 +1,8 @@
 """On-disk records of runs, from which the next runner finds processes to kill.
 
-One JSON file per run in ``runs/``, replaced atomically. Nothing is flushed to the disk: a record
-must outlive this process, not the machine. After another boot no run is left, and the boot id in
-the record says so. Each operation takes some ten microseconds, so it runs in the event loop.
+Each run has one JSON file in ``runs/``, replaced atomically. Records are not flushed to disk,
+because no run survives a reboot; the boot id identifies stale ones. An operation takes about ten
+microseconds, so it runs in the event loop.
 """
 
 import json

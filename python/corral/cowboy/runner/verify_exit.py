@@ -1,9 +1,8 @@
 """Verify that all processes of a run are gone, on hosts without delegated cgroups.
 
-A process belongs to a run when one of these names the run, or does so for one of its ancestors:
-its session, its process group, the token in the environment it was started with. The runner adopts
-orphans, so whatever a run starts stays below the runner as long as that lives. A process below the
-runner that belongs to no run has hidden its origin: it goes when the next run ends.
+A process belongs to a run if it or an ancestor has the run's session, process group or environment
+token. The runner adopts orphans, so all of a run's processes remain its descendants. A descendant
+that belongs to no run has hidden its origin, and is killed when the next run ends.
 """
 
 import asyncio

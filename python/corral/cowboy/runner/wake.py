@@ -32,9 +32,9 @@ from corral.cowboy.runner.protocol import (
 from corral.cowboy.runner.tamq_client import AskError, ask, is_live
 from corral.cowboy.runner.tasks import watched
 
-WAKE_SENDING = register("runner.wake.sending", "the record says went, TAMQ was not asked")
-WAKE_SENT = register("runner.wake.sent", "TAMQ has admitted the wake, nothing of that is noted")
-WAKE_WITHDRAWN = register("runner.wake.withdrawn", "the wake is withdrawn, its end is not held")
+WAKE_SENDING = register("runner.wake.sending", "the start is recorded; the wake is not sent")
+WAKE_SENT = register("runner.wake.sent", "TAMQ has admitted the wake; not recorded")
+WAKE_WITHDRAWN = register("runner.wake.withdrawn", "the wake is withdrawn; no result is held")
 
 CLIENT_ID: Final = "cowboy"
 WITHDRAW_MAX_S: Final = 10.0
@@ -257,7 +257,7 @@ def _body(request: PrepareRequest) -> str:
             parts.append(f"{name} {_line(value)}")
     lines = [", ".join(parts) + ".", f"Answer with: cowboy reply {request.turn} --file FILE"]
     if request.resumed:
-        lines.append("A session that was given this before has ended: it may be partly done.")
+        lines.append("An earlier session was interrupted on this turn: it may be partly done.")
     content = request.prompt.decode(errors="replace").replace("\0", "\ufffd")
     return "\n".join([*lines, "", content])
 

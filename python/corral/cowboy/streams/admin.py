@@ -128,7 +128,7 @@ async def add(
 def uncertain(message_id: str, repeat: str = "") -> UncertainSendError:
     again = f"repeat the same command with --message-id {message_id}: duplicates are ignored"
     return UncertainSendError(
-        f"no answer from Redis: message {message_id} may have been added",
+        f"no response from Redis: message {message_id} may have been added",
         hint=repeat or again,
         ids={"message_id": message_id},
     )

@@ -370,4 +370,4 @@ def _count(item: Reply) -> int | RedisFault:
         return item
     if isinstance(item, bytes) and item[:1] == b"!":
         return fault_of(item[1:].decode(errors="replace"))
-    return fault_of(f"XACK answered {type(item).__name__}, not a count")
+    return fault_of(f"XACK returned {type(item).__name__}, not a count")

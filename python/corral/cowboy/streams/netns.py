@@ -40,7 +40,7 @@ def enter(name: str, folder: Path = NAMESPACES) -> None:
     except FileNotFoundError:
         raise NamespaceError(
             f"there is no network namespace {name}: {path} is missing",
-            hint="is its unit running? COWBOY_REDIS_NETNS names it",
+            hint="start its unit, or correct COWBOY_REDIS_NETNS",
         ) from None
     except OSError as error:
         raise NamespaceError(f"{path}: {error.strerror}", hint="run this as root") from error

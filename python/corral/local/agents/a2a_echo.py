@@ -1,16 +1,15 @@
 """An A2A 1.0 echo agent: `python -m corral.local.agents.a2a_echo PORT [LOG]`.
 
-It does what the first word of a message says, and keeps nothing. For tests against real peers there
-are agents made with the official SDK.
+The first word of a message selects the behaviour. Tasks are kept only in memory.
 
-| words | |
+| message | behaviour |
 | --- | --- |
-| `slow SECONDS TEXT` | works that long, telling how far it is, then answers TEXT |
-| `ask TEXT` | asks TEXT, and answers with what it is told |
+| `slow SECONDS TEXT` | works that long with progress updates, then replies with TEXT |
+| `ask TEXT` | asks TEXT, and repeats the answer |
 | `fail TEXT` | fails |
-| anything else | is answered with itself |
+| anything else | is repeated |
 
-Each start of work is one line of LOG (the message's id), so that starts can be counted.
+Each start appends the message id to LOG, so that starts can be counted.
 """
 
 import asyncio
@@ -92,7 +91,7 @@ class EchoAgent:
         interface = {"url": self.url, "protocolBinding": "JSONRPC", "protocolVersion": "1.0"}
         return web.json_response({
             "name": "Echo",
-            "description": "Answers with what it is told.",
+            "description": "Repeats your message.",
             "version": "1",
             "supportedInterfaces": [interface],
             "capabilities": {"streaming": False},
@@ -142,7 +141,7 @@ class EchoAgent:
     @staticmethod
     def _told(work: Work, text: str) -> Work:
         if work.state != "TASK_STATE_INPUT_REQUIRED":
-            raise RefusedError(-32004, "the task does not wait for input")
+            raise RefusedError(-32004, "the task is not waiting for input")
         work.state, work.text = "TASK_STATE_COMPLETED", f"You said: {text}"
         return work
 
@@ -153,7 +152,7 @@ class EchoAgent:
         work = self._task(params.get("id"))
         work.view()
         if work.state not in {"TASK_STATE_WORKING", "TASK_STATE_INPUT_REQUIRED"}:
-            raise RefusedError(-32002, "the task is over")
+            raise RefusedError(-32002, "the task has ended")
         work.state, work.text = "TASK_STATE_CANCELED", ""
         return work.view()
 

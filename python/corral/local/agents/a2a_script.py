@@ -1,25 +1,25 @@
 """The script language of the test A2A agent, and a task's state over time. Pure.
 
-The words before the first one that the table names do not count (a mention of the agent, say):
+Words before the first keyword, such as a mention, are ignored.
 
 | message | the agent |
 | --- | --- |
 | `echo TEXT`, or any other text | completes at once with the text |
-| `after SECONDS TEXT` | works so long, then completes |
-| `progress COUNT SECONDS TEXT` | shows so many steps in so long, then completes |
+| `after SECONDS TEXT` | works that long, then completes |
+| `progress COUNT SECONDS TEXT` | reports COUNT steps in SECONDS, then completes |
 | `artifact TEXT` | completes with the text as an artifact, and a file |
 | `ask TEXT` | asks, then completes with the answer |
 | `work` | works until it is canceled |
 | `stubborn` | works, and cannot be canceled |
 | `fail`, `reject`, `login` | ends in that state |
-| `message TEXT` | answers with a message, without a task |
-| `forget` | takes the task, and does not know it afterwards |
-| `block SECONDS TEXT` | does not answer the call until it has completed |
-| `refuse CODE` | answers with that JSON-RPC error, having done nothing |
-| `http STATUS` | answers with that HTTP status, having done nothing |
-| `deaf` | does it, and closes the connection without an answer |
-| `hang` | does it, and never answers |
-| `garbage KIND` | does it, and answers with nonsense (`GARBAGE`) |
+| `message TEXT` | responds with a message, without a task |
+| `forget` | accepts the task, then loses it |
+| `block SECONDS TEXT` | does not respond until it has completed |
+| `refuse CODE` | responds with that JSON-RPC error, having done nothing |
+| `http STATUS` | responds with that HTTP status, having done nothing |
+| `deaf` | does the work, and closes the connection without a response |
+| `hang` | does the work, and never responds |
+| `garbage KIND` | does the work, and sends an invalid response (`GARBAGE`) |
 """
 
 import base64

@@ -1,10 +1,8 @@
 """The task store and request log of the scriptable A2A agent.
 
-Every call is a line of JSON in the log, on disk before anything is answered: what a test counts to
-see that nothing was begun twice. Tasks are rebuilt from the log, so the agent may be killed too.
-
-A line has `at_ms`, `call` (`send`, `get`, `cancel`, `list`), `did` (`started`, `continued`,
-`again`, `canceled`, `looked`, `refused`) and the ids of the call.
+Each call is flushed to the log as a JSON line before the response, so tests can count starts. Tasks
+are rebuilt from the log after a kill. A line has `at_ms`, `call` (`send`, `get`, `cancel`, `list`),
+`did` (`started`, `continued`, `again`, `canceled`, `looked`, `refused`) and the call's ids.
 """
 
 import json

@@ -1,8 +1,8 @@
 """`corral-demo-agent`: the agent of the local deployment, as its own small program.
 
-It starts a child, works for a while, appends each effect to a log that the model counts, and
-answers with a function of its prompt and turn, so that a wrong or mixed-up answer is seen. It uses
-the standard library alone and is run with `python -S -E -I`: it starts in a few milliseconds.
+It starts a child, works for a while, and logs each effect for the checker. Its reply is derived
+from the prompt and the turn, so a misrouted reply is detected. It uses only the standard library,
+and starts in a few milliseconds with `python -S -E -I`.
 
 A prompt may begin with a line of instructions, for example `#work s=0.4 do=exit`:
 
@@ -13,7 +13,7 @@ A prompt may begin with a line of instructions, for example `#work s=0.4 do=exit
 
 The effect log's path is `DEMO_EFFECTS` in the configured environment. Each line is one JSON
 object, written with one append: `start` and `end` (synced to disk), and `beat` from the child, so
-that a run that was declared over but still works is seen.
+that the checker detects a run that continues after it was reported as finished.
 """
 
 import json

@@ -1,6 +1,6 @@
-"""An agent to try things with: it answers in capitals. Run with `python -S -E -I`, prompt on stdin.
+"""A demo agent that replies in capitals. Run it with `python -S -E -I` and the prompt on stdin.
 
-`slow SECONDS TEXT` works that long before it answers TEXT. It uses the standard library alone.
+`slow SECONDS TEXT` waits that long before it replies with TEXT. It uses only the standard library.
 """
 
 import sys

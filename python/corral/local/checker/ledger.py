@@ -1,4 +1,4 @@
-"""Reads a ledger whose daemon has ended: the only place of the harness that knows the schema."""
+"""Read a stopped daemon's ledger. This is the checker's only dependency on the schema."""
 
 import json
 import shutil

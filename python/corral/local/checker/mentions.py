@@ -106,9 +106,9 @@ class MentionSummary:
             ("by the live session", f"{self.answered_live} of {self.asked_live}"),
             ("mentions ended with a notice", str(self.notices)),
             ("mentions lost", str(self.lost)),
-            ("mentions told twice", str(self.doubled)),
+            ("duplicate replies to mentions", str(self.doubled)),
             ("agents started twice for a mention", str(self.started_twice)),
-            ("handed on to the next session after a kill", str(self.handed_on)),
+            ("resumed by the next session after a kill", str(self.handed_on)),
             ("mentions out of order", str(self.order_violations)),
             ("kills of bridge, gateway, PostgreSQL, Synapse", str(self.kills - self.live_kills)),
             ("kills of the session and of its cowboy", str(self.live_kills)),
@@ -182,13 +182,13 @@ def _trouble(case: Case) -> Iterator[Violation]:
     if unsent:
         yield Violation("not_sent", (), f"{unsent} mentions were never sent")
     for state, count in case.evidence.jobs.items():
-        yield Violation("mention_job", (), f"{count} jobs are {state} in the end")
+        yield Violation("mention_job", (), f"{count} jobs ended as {state}")
 
 
 def _lost(case: Case) -> Iterator[Violation]:
     for asked in case.evidence.asked:
         if not case.ended(asked):
-            yield Violation("mention_lost", (asked.event_id,), "nobody answered")
+            yield Violation("mention_lost", (asked.event_id,), "no reply")
 
 
 def _doubled(case: Case) -> Iterator[Violation]:
@@ -202,9 +202,11 @@ def _wrong(case: Case) -> Iterator[Violation]:
     for asked in case.evidence.asked:
         answer = case.answer(asked)
         if answer is not None and answer[0] != sha(asked.text.encode())[:DIGEST_CHARS]:
-            yield Violation("mention_mixed_up", (asked.event_id,), "the answer to something else")
+            yield Violation(
+                "mention_mixed_up", (asked.event_id,), "the reply belongs to another mention"
+            )
         if any(told.agent != asked.agent for told in case.told[asked.event_id]):
-            yield Violation("mention_mixed_up", (asked.event_id,), "another agent answered")
+            yield Violation("mention_mixed_up", (asked.event_id,), "another agent replied")
 
 
 def _started_twice(case: Case) -> Iterator[Violation]:
@@ -227,7 +229,7 @@ def _is_live(row: TurnRow) -> bool:
 def _turns_end(case: Case) -> Iterator[Violation]:
     for row in case.evidence.turns:
         if row.state not in TERMINAL:
-            yield Violation("mention_turn", (row.turn_id,), f"is still {row.state} in the end")
+            yield Violation("mention_turn", (row.turn_id,), f"is still {row.state}")
         elif not row.scrubbed:
             yield Violation("mention_turn", (row.turn_id,), f"{row.state}, content still there")
 
@@ -243,7 +245,7 @@ def _order(case: Case) -> Iterator[Violation]:
     for begun in rooms.values():
         for (_, before), (asked, after) in pairwise(begun):
             if after < before:
-                yield Violation("mention_order", (asked.event_id,), "began before an earlier one")
+                yield Violation("mention_order", (asked.event_id,), "started before an earlier one")
 
 
 def _strangers(case: Case) -> Iterator[Violation]:
@@ -256,7 +258,7 @@ def _strangers(case: Case) -> Iterator[Violation]:
 def _it_shows_what_it_is_for(case: Case) -> Iterator[Violation]:
     live = [asked for asked in case.evidence.asked if asked.agent == LIVE]
     if live and not any(map(case.answer, live)):
-        yield Violation("mention_not_shown", (), "the live session answered nothing")
+        yield Violation("mention_not_shown", (), "the live session sent no reply")
 
 
 RULES: Final = (
@@ -328,7 +330,7 @@ def messages(evidence: MentionEvidence) -> list[Message]:
     found = []
     for asked in evidence.asked:
         ends = [told.at_ms for told in case.told[asked.event_id] if told.final]
-        outcome = "answered" if case.answer(asked) else "notice" if ends else "nothing came back"
+        outcome = "answered" if case.answer(asked) else "notice" if ends else "no reply"
         group = f"room {rooms.index(asked.room_id) + 1}"
         name = f"mention {asked.key} of {asked.person} to {asked.agent}"
         found.append(Message(name, group, asked.at_ms, min(ends, default=None), outcome))
@@ -349,11 +351,11 @@ def hops(evidence: MentionEvidence) -> list[Hop]:
         turn, told = answer[1], case.told[asked.event_id][0]
         start_ms, end_ms = case.starts[turn][0], ends[turn]
         for name, ms in (
-            ("mention to the agent's inbox", entered[turn] - asked.at_ms),
-            ("inbox to the agent's start", start_ms - entered[turn]),
-            ("the agent at work", end_ms - start_ms),
-            ("the agent's end to the room", told.at_ms - end_ms),
-            ("mention to answer", float(told.at_ms - asked.at_ms)),
+            ("mention to inbox", entered[turn] - asked.at_ms),
+            ("inbox to agent start", start_ms - entered[turn]),
+            ("agent run", end_ms - start_ms),
+            ("agent finish to room", told.at_ms - end_ms),
+            ("end to end", float(told.at_ms - asked.at_ms)),
         ):
             took[f"{way}: {name}"].append(max(0.0, ms))
     return [Hop(name, times) for name, times in took.items()]

@@ -204,7 +204,7 @@ def one_fate(case: Case) -> Iterator[Violation]:
                 message = f"no turn, and the ledger recorded {heard} for it"
                 yield Violation("lost", ("/".join(at),), message)
     for row in case.strangers:
-        yield Violation("invented_turn", (row.turn_id,), "nobody sent its entry")
+        yield Violation("invented_turn", (row.turn_id,), "its entry has no sender")
 
 
 def terminal(case: Case) -> Iterator[Violation]:
@@ -227,16 +227,20 @@ def one_answer(case: Case) -> Iterator[Violation]:
             yield Violation("answered_twice", ids, "several answers for one turn")
         wanted = 0 if row.state in {"empty", "held"} else 1
         if len(finals) < wanted:
-            yield Violation("unanswered", ids, f"{row.state} ({row.outcome}), sender heard nothing")
+            yield Violation(
+                "unanswered",
+                ids,
+                f"{row.state} ({row.outcome}), but the sender got no reply or notice",
+            )
         elif wanted == 0 and finals:
             yield Violation("answered_twice", ids, f"an answer although it is {row.state}")
         helds = len(seen) - len(finals)
         if row.state == "held" and helds == 0:
-            yield Violation("unanswered", ids, "held, and its sender was not told")
+            yield Violation("unanswered", ids, "held, but the sender got no notice")
         if helds > max(1, row.starts):
-            yield Violation("answered_twice", ids, "the same hold was told more than once")
+            yield Violation("answered_twice", ids, "several notices for one hold")
         if finals and row.state in TERMINAL and finals[-1].outcome != row.outcome:
-            message = f"outbox says {finals[-1].outcome}, ledger says {row.outcome}"
+            message = f"the outbox has {finals[-1].outcome}, the ledger {row.outcome}"
             yield Violation("outcome_differs", ids, message)
         for entry in seen:
             if (entry.slot == "reply") != (entry.outcome in REPLIES):

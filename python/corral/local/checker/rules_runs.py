@@ -120,7 +120,7 @@ def over_when_told(case: Case) -> Iterator[Violation]:
         for entry in case.finals(turn_id)[:1]:
             late_ms = last_ms - (entry.added_ms + 1)
             if late_ms > CLOCK_TOLERANCE_MS:
-                message = f"a process of the run was at work {late_ms:.0f} ms after the answer"
+                message = f"a process of the run was active {late_ms:.0f} ms after the reply"
                 yield Violation("still_working", (turn_id, entry.outbox_id), message)
 
 
@@ -148,7 +148,7 @@ def nothing_left(case: Case) -> Iterator[Violation]:
     for what, counts in (
         ("pending", left.pending),
         ("undelivered", left.undelivered),
-        ("outbox markers", left.markers),
+        ("deduplication keys", left.markers),
     ):
         for source, count in counts.items():
             if count > (_held(case, source) if what == "pending" else 0):
@@ -169,7 +169,7 @@ def processes_fine(case: Case) -> Iterator[Violation]:
     for happening in case.evidence.happenings:
         ids = (happening.process,)
         if happening.what == "overdue":
-            yield Violation("process_failed", ids, "did not end when asked")
+            yield Violation("process_failed", ids, "did not stop on request")
         # A process that was asked to end while it still started had no handler yet: fine, too.
         elif happening.what == "ended" and not happening.lethal and happening.code not in ENDED:
             yield Violation("process_failed", ids, f"exit status {happening.code}")

@@ -118,7 +118,7 @@ def _killed_between(evidence: WakeEvidence) -> int:
 
 def _nothing_is_lost(evidence: WakeEvidence) -> Iterator[Violation]:
     if len(evidence.wakes) < evidence.planned:
-        text = f"{evidence.planned - len(evidence.wakes)} wakes were never answered"
+        text = f"{evidence.planned - len(evidence.wakes)} wakes got no response"
         yield Violation("wake_unanswered", (), text)
     receipts = {one.message_id: one for one in evidence.receipts}
     seen = _shown(evidence)
@@ -126,11 +126,11 @@ def _nothing_is_lost(evidence: WakeEvidence) -> Iterator[Violation]:
         ids = (wake.key, wake.message_ids[0])
         receipt = receipts.get(wake.message_ids[0])
         if receipt is None or receipt.key != wake.key:
-            yield Violation("wake_lost", ids, "was answered, and TAMQ does not know it")
+            yield Violation("wake_lost", ids, "was accepted, but is not in TAMQ")
         elif receipt.state != ACKNOWLEDGED:
-            yield Violation("wake_state", ids, f"is {receipt.state} in the end")
+            yield Violation("wake_state", ids, f"ended as {receipt.state}")
         if not seen[wake.message_ids[0]]:
-            yield Violation("wake_lost", ids, "was answered, and no session was shown it")
+            yield Violation("wake_lost", ids, "was accepted, but shown to no session")
 
 
 def _a_key_is_one_message(evidence: WakeEvidence) -> Iterator[Violation]:

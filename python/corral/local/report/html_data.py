@@ -52,12 +52,12 @@ def messages(evidence: Evidence) -> list[Message]:
     for sent in evidence.sent:
         seen = finals.get((sent.source, sent.entry_id))
         end_ms: float | None = None
-        outcome = "nothing came back"
+        outcome = "no reply"
         if seen is not None:
             end_ms = seen.seen_at_ms
             outcome = "answered" if seen.slot == "reply" else f"notice: {seen.outcome}"
         elif sent.label in NOTHING_DUE:
-            end_ms, outcome = sent.at_ms, f"{sent.label}: no answer is due"
+            end_ms, outcome = sent.at_ms, f"{sent.label}: no reply expected"
         found.append(
             Message(
                 name=sent.binding.message_id or sent.entry_id,
@@ -92,11 +92,11 @@ def hops(evidence: Evidence) -> list[Hop]:
 def _legs(sent: Sent, start_ms: float, end_ms: float, seen: Seen) -> list[tuple[str, float]]:
     entered_ms = float(sent.entry_id.partition("-")[0])
     return [
-        ("inbox to the agent's start", max(0.0, start_ms - entered_ms)),
-        ("the agent at work", end_ms - start_ms),
-        ("the agent's end to the outbox", max(0.0, seen.added_ms - end_ms)),
+        ("inbox to agent start", max(0.0, start_ms - entered_ms)),
+        ("agent run", end_ms - start_ms),
+        ("agent finish to outbox", max(0.0, seen.added_ms - end_ms)),
         ("outbox to its reader", max(0.0, seen.seen_at_ms - seen.added_ms)),
-        ("sent to answered", max(0.0, seen.seen_at_ms - sent.at_ms)),
+        ("end to end", max(0.0, seen.seen_at_ms - sent.at_ms)),
     ]
 
 

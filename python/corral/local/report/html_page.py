@@ -88,7 +88,7 @@ def _legend() -> str:
         '<span class="key kill"></span> SIGKILL '
         '<span class="key fine"></span> message, from sent to answered '
         '<span class="key notice"></span> ended with a notice '
-        '<span class="key none"></span> no answer was due '
+        '<span class="key none"></span> no reply expected '
         '<span class="key lost"></span> lost. '
         "Point at a bar for its name and times.</p>"
     )
@@ -181,7 +181,7 @@ def _bar(one: Message, axis: _Axis, top: float, step: float) -> str:
     kind = "fine" if one.outcome in FINE else "lost" if one.end_ms is None else "notice"
     if one.end_ms == one.sent_ms:
         kind = "none"
-    took = "no end" if one.end_ms is None else f"{end_ms - one.sent_ms:.0f} ms"
+    took = "unfinished" if one.end_ms is None else f"{end_ms - one.sent_ms:.0f} ms"
     said = f"{one.name}: {one.outcome}, sent at {axis.s(one.sent_ms)}, {took}"
     return _rect(kind, x, top, max(1.5, until - x), max(2.0, step - 2), said)
 

@@ -29,7 +29,7 @@ BAD = frozenset(
         "wakes lost",
         "keys with two messages",
         "mentions lost",
-        "mentions told twice",
+        "duplicate replies to mentions",
         "agents started twice for a mention",
         "mentions out of order",
     }
@@ -107,7 +107,7 @@ class Progress:
     def _counts(self) -> str:
         counts = (
             f"sent {len(self.board.sent)} of {self.total}, "
-            f"answers seen {len(self.board.seen)}, waiting {len(self.board.waiting)}"
+            f"replies {len(self.board.seen)}, waiting {len(self.board.waiting)}"
         )
         return "; ".join([*(more() for more in self.more), counts])
 

@@ -32,7 +32,7 @@ async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
             pending[source], undelivered[source], markers[source] = state
         acl_log = [_denial(entry) for entry in await deployment.ask("ACL", "LOG")]
     except (redis.RedisError, OSError) as error:
-        trouble.append(f"the server does not answer: {error}")
+        trouble.append(f"the server does not respond: {error}")
     copy = await asyncio.to_thread(
         copy_ledger, deployment.topology.ledger(deployment.agent), deployment.base / "copy"
     )

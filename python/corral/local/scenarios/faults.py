@@ -1,4 +1,4 @@
-"""Faults from outside: SIGKILL, SIGSTOP for a while, and a kill of a process that hangs."""
+"""Inject external faults: SIGKILL, a temporary SIGSTOP, and the kill of a hung process."""
 
 import time
 from collections.abc import Callable, Iterable

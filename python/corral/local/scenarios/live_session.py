@@ -1,8 +1,8 @@
-"""The demo's second agent, `pilot`: a live session in a terminal answers its turns.
+"""The demo's second agent, `pilot`: a live session that replies from a terminal.
 
-It has a daemon and a runner of its own, and no program that is started for a turn: TAMQ wakes the
-session under `tamq run`, which answers with `cowboy reply`. Daemon, runner and session are killed.
-A turn whose session was killed wakes the next one: its source says `resume`.
+It has its own daemon and runner. TAMQ wakes the session under `tamq run`, which replies with
+`cowboy reply`. The daemon, runner and session are all killed. The source uses `on_interrupt =
+"resume"`, so a killed session's turn goes to the next session.
 """
 
 import asyncio
@@ -100,7 +100,7 @@ class Pilot:
     ) -> None:
         """It is hung up when `tamq run` is ended."""
         marker = f"{JOURNAL}={self.journal}"
-        await wait.until_true(lambda: not left_behind(marker), END_S, "the session's end")
+        await wait.until_true(lambda: not left_behind(marker), END_S, "the session to exit")
 
     async def _registered(self) -> bool:
         with suppress(TamqError):
@@ -123,7 +123,7 @@ class Pilot:
         """When it has come to rest; ends daemon and runner."""
         trouble = []
         try:
-            await wait.until_async(self._quiet, QUIET_S, f"{LIVE} to come to rest")
+            await wait.until_async(self._quiet, QUIET_S, f"{LIVE} to become idle")
         except wait.WaitTimeoutError as error:
             trouble.append(str(error))
         await supervisor.stop(PILOT_DAEMON, PILOT_RUNNER)

@@ -175,7 +175,9 @@ class Mentions:
             work += [group.create_task(self._kill(start_s + at_s, n)) for at_s, n in self.kills]
             try:
                 await asyncio.wait(work)
-                await wait.until_true(self._all_over, QUIET_S, "every mention to have its end")
+                await wait.until_true(
+                    self._all_over, QUIET_S, "every mention to get a reply or notice"
+                )
             except wait.WaitTimeoutError as error:
                 self.trouble.append(str(error))
             finally:

@@ -1,8 +1,8 @@
-"""The demo's other half: TAMQ wakes a session in tmux and one on a pty, and is killed meanwhile.
+"""The demo's wakes: TAMQ delivers to a tmux pane and a pty while it is killed.
 
-The session in tmux confirms what it is shown. The one under `tamq run` confirms nothing before a
-second attempt, so each of its messages is delivered again. The service is killed right after a
-first delivery, and at seeded instants; clients repeat themselves until they are answered.
+The tmux session acknowledges each message. The session under `tamq run` waits for the second
+attempt, which forces redelivery. TAMQ is killed right after a first delivery and at seeded times.
+Clients retry until they get a response.
 """
 
 import asyncio
@@ -151,7 +151,7 @@ class Wakes:
         """The programs of the sessions are hung up when tmux and `tamq run` are ended."""
         await self.supervisor.abandon()
         pids = [one["terminal"]["process"]["pid"] for one in self._sessions.values()]
-        await wait.until_true(lambda: not any(map(_exists, pids)), START_S, "the sessions' end")
+        await wait.until_true(lambda: not any(map(_exists, pids)), START_S, "the sessions to exit")
 
     async def _made_pane(self) -> bool:
         size = ("-x", "200", "-y", "50")
@@ -204,7 +204,7 @@ class Wakes:
                     raise
             return bool(answers)
 
-        await wait.until_async(answered, START_S, f"an answer to {fields['op']}")
+        await wait.until_async(answered, START_S, f"a response to {fields['op']}")
         return answers[0]
 
     # ------------------------------------------------------------ the run
@@ -241,7 +241,7 @@ class Wakes:
             self.ids[planned.key].append(receipt.message_id)
             return True
 
-        await wait.until_async(answered, START_S, f"an answer to the wake {planned.key}")
+        await wait.until_async(answered, START_S, f"a response to the wake {planned.key}")
 
     async def _kill(self, at_s: float) -> None:
         await wait.at(at_s)

@@ -1,7 +1,6 @@
-"""A scripted Matrix client: what a person does in a room, and what they see there.
+"""A scripted Matrix client for unencrypted rooms.
 
-It speaks the client API with nothing between, so that a test sees the events as a homeserver sends
-them. Not encrypted rooms.
+It calls the client API directly, so tests see events exactly as the homeserver sends them.
 """
 
 import contextlib

@@ -46,7 +46,7 @@ class ServerProcess:
         """UnavailableError when the server that is waited for has ended."""
         if not self.running:
             raise UnavailableError(
-                f"the {self.what} in {self.directory} ended at its start", hint=hint
+                f"the {self.what} in {self.directory} exited during start-up", hint=hint
             )
 
     @property

@@ -1,6 +1,6 @@
-"""Real Redis and Valkey servers: found on the machine, run privately on a Unix socket.
+"""Find Redis or Valkey and run a private server on a Unix socket.
 
-Where they come from, in this order:
+The search order is:
 
 - Redis: `redis-server` on PATH; else Debian's `redis-check-rdb` (package redis-tools), which is the
   same binary under another name: a private symlink gives it the name that decides its role.
@@ -67,7 +67,7 @@ def _link_dir() -> Path:
         path.mkdir(mode=0o700)
     found = path.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != os.getuid() or found.st_mode & 0o077:
-        raise UnavailableError(f"{path} is not a directory of this user alone", hint="remove it")
+        raise UnavailableError(f"{path} is not a private directory of this user", hint="remove it")
     return path
 
 
@@ -190,7 +190,7 @@ class RedisServer(ServerProcess):
         """Starts the server with the data it has and waits until it answers."""
         self.write()
         self._spawn(tethered(self.argv()), self.log_file)
-        wait.until(self._answers, timeout_s, f"the server on {self.socket} to answer")
+        wait.until(self._answers, timeout_s, f"the server on {self.socket} to respond")
 
     def _answers(self) -> bool:
         self._must_run(f"see {self.log_file}")
@@ -212,7 +212,7 @@ def check_socket_path(path: Path) -> None:
     if length > SOCKET_PATH_MAX_BYTES:
         raise UnavailableError(
             f"the socket path {path} has {length} bytes, more than {SOCKET_PATH_MAX_BYTES}",
-            hint="choose a shorter directory (TMPDIR, or --dir of ./corral up)",
+            hint="choose a shorter directory with --dir or TMPDIR",
         )
 
 

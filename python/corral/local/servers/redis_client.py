@@ -1,7 +1,7 @@
-"""Redis clients of the harness: no retries, no handshake beyond what the topology grants.
+"""Redis clients for local deployments and tests, without retries or an extra handshake.
 
-The client library's own defaults are wrong here: it repeats an `XADD` whose answer was lost, and
-greets the server with commands that a source identity may not use.
+By default redis-py repeats an `XADD` whose response was lost, and its handshake uses commands that
+a source's ACL denies.
 """
 
 from collections.abc import Awaitable, Callable

@@ -1,8 +1,7 @@
-"""Starts the processes of a deployment, restarts what dies, and kills, pauses and resumes them.
+"""Start a deployment's processes, restart those that exit, and kill or pause them on request.
 
-Every process is tied to the supervisor's life (see `tether`), writes to its own log file, and has
-its pid in `pids/<name>`. What happens is recorded as a timeline of `Event`s; a kill also records
-whether work was in flight when it fell.
+Each process dies with the supervisor (see `tether`), and has a log file and `pids/<name>`. The
+supervisor records a timeline of `Event`s. A kill also records whether work was in flight.
 """
 
 import asyncio

@@ -1,11 +1,8 @@
-"""Loaded by the local Synapse (`modules:`): it retries an appservice soon, not after minutes.
+"""A Synapse module that shortens the backoff for appservice transactions.
 
-A homeserver waits 2, 4, 8 … 512 s before it sends a transaction again. That is right for the
-internet and too slow for a test or a demo. Only the delays change: what is sent again, in which
-order and with which bytes stays Synapse's own.
-
-Runs inside Synapse's environment, so it imports nothing of Corral; and Corral can import it where
-there is no Synapse.
+Synapse's delays of 2 to 512 s are too long for tests and the demo. The content and order of retries
+are unchanged. The module runs in Synapse's environment, so it imports nothing from Corral. It can
+also be imported without Synapse.
 """
 
 from typing import Any

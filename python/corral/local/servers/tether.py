@@ -1,10 +1,8 @@
-"""Runs a program that dies with its parent: `tether.py PARENT_PID - PROGRAM ARG…`.
+"""Run a program that dies with its parent: `tether.py PARENT_PID - PROGRAM ARG…`.
 
-A deployment that is itself killed must leave nothing behind. The parent-death signal survives
-`execve`, so the process that the supervisor sees is the program itself, under the same pid. (A
-hook between fork and exec would do the same, but is unsafe in a process that has threads.)
-
-In place of `-` stands `UID:GID` for a program that must not run as root.
+The parent-death signal survives `execve`, so the program keeps the pid that the supervisor sees. A
+hook between fork and exec would be unsafe in a process with threads. Pass `UID:GID` instead of `-`
+to drop root.
 """
 
 import ctypes

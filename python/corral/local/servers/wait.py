@@ -1,6 +1,6 @@
-"""Waiting for conditions: the only module of the local deployment that sleeps.
+"""Wait for conditions. No other module of the local deployment sleeps.
 
-A test or a harness that waits names what it waits for, so a timeout explains itself.
+Each wait has a description, which appears in its timeout error.
 """
 
 import asyncio

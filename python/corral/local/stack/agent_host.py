@@ -1,6 +1,6 @@
-"""Redis, cowboy with an agent, and a gateway in front of it: the far side of the local bridge.
+"""Run Redis, cowboy and a gateway for one agent behind the local bridge.
 
-All of it is in one folder, which is kept. The agent's source `a2a` is the gateway's.
+They share one persistent directory. The gateway uses the agent's source `a2a`.
 """
 
 import sys

@@ -1,9 +1,7 @@
-"""PostgreSQL, Synapse, an agent and the bridge on this machine, supervised, in one directory.
+"""Run PostgreSQL, Synapse, an agent and the bridge in one directory, under a supervisor.
 
-With `gateway` there is a second agent, which is reached through a gateway, Redis and cowboy.
-
-Nothing listens beyond loopback and the directory's sockets. What is kept there is found again at
-the next start: accounts, rooms, jobs.
+With `gateway`, a second agent runs behind the gateway, Redis and cowboy. All servers listen on
+loopback or Unix sockets. Accounts, rooms and jobs persist across restarts.
 """
 
 import asyncio

@@ -296,7 +296,7 @@ class Deployment:
             finally:
                 writer.close()
         if not line:
-            raise UnavailableError("the daemon closed its control socket without an answer")
+            raise UnavailableError("the daemon closed its control socket without a response")
         answer: dict[str, Any] = json.loads(line)
         return answer
 
@@ -352,7 +352,7 @@ class Deployment:
             return False
 
         try:
-            return await wait.until_async(quiet, timeout_s, "everything to come to rest")
+            return await wait.until_async(quiet, timeout_s, "all services to become idle")
         except wait.WaitTimeoutError:
             return False
 

@@ -1,4 +1,4 @@
-"""The gateway in front of a deployment's agents: its files, and its process."""
+"""Configure and start the gateway of a local deployment."""
 
 import secrets
 import sys

@@ -1,9 +1,8 @@
-"""A rendered topology, made runnable in a private directory on this machine.
+"""Write a rendered topology into a private directory.
 
-Input is what `modules/lib` renders (`examples/demo.json`): ACL lines with a placeholder for each
-credential, each agent's `sources.json`, sockets, identities. This module joins the placeholders
-with generated secrets, writes the files, and turns relative paths into absolute ones. It decides
-nothing about access: the ACL is the topology's.
+The input comes from `modules/lib` (`examples/demo.json`): ACL lines with credential placeholders,
+each agent's `sources.json`, sockets and identities. This module fills in generated secrets and
+makes paths absolute. It never changes the ACL's permissions.
 """
 
 import copy

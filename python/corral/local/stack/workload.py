@@ -1,8 +1,7 @@
-"""Senders and outbox readers: clients that record what they sent and what they saw.
+"""Senders and outbox readers that record each message for the checker.
 
-A sender never leaves a retry to the client library. When the answer to an `XADD` is lost it cannot
-know whether the entry exists: it sends again under the same `message_id` and records that it did.
-A reader keeps every outbox entry before it acknowledges it, so nothing it saw is forgotten.
+If the response to an `XADD` is lost, the sender retries with the same `message_id` and records the
+retry. A reader records each outbox entry before it acknowledges it.
 """
 
 import asyncio

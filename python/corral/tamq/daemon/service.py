@@ -75,7 +75,7 @@ def check_state(folder: Path, database: Path) -> None:
     hint = f"chmod 700 {folder}"
     if found.st_uid != os.getuid() or found.st_mode & 0o022:
         raise ConfigError(
-            f"state_dir: the folder {folder} must be yours, and nobody else may write to it",
+            f"state_dir: the folder {folder} must be yours, and writable only by you",
             hint=hint,
         )
     if found.st_mode & 0o055:

@@ -1,7 +1,7 @@
 """Frames of protocol 0.1, for server and clients. Pure: no I/O.
 
-One connection carries one request and one answer: each a JSON object on one line of UTF-8, newline
-included at most `FRAME_MAX_BYTES` long.
+One connection carries one request and one response. Each is a JSON object on one line of UTF-8, of
+at most `FRAME_MAX_BYTES` including the newline.
 
     {"op": "ping", "protocol": "0.1"}
     {"ok": true, "protocol": "0.1", "capabilities": […], "instance": "…"}

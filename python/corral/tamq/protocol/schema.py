@@ -1,4 +1,4 @@
-"""The JSON Schema of the protocol: requests, answers, and the receipts in them."""
+"""The JSON Schema of the protocol's requests, responses and receipts."""
 
 import json
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""Starts a program on a pseudo-terminal of its own. Called before there is a thread or a loop."""
+"""Start a program on a new pseudo-terminal. Call this before any thread or event loop exists."""
 
 import errno
 import fcntl

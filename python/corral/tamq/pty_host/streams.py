@@ -1,4 +1,4 @@
-"""Moves bytes between the person's terminal and the program's, without ever blocking the loop."""
+"""Relay bytes between the user's terminal and the program's, without blocking the event loop."""
 
 import asyncio
 import errno

@@ -1,4 +1,4 @@
-"""The table of endpoints. Each function runs in the transaction of its group."""
+"""Queries on endpoints. Each function runs in the writer's current transaction."""
 
 import sqlite3
 from collections.abc import Sequence

@@ -94,7 +94,7 @@ def _readable(what: str, row: Row) -> Iterator[None]:
         yield
     except (ValueError, TypeError, AttributeError) as error:
         raise DamagedError(
-            f"{what} {row['id']!r} is not as it was written: the database is damaged",
+            f"{what} {row['id']!r} is invalid: the database is damaged",
             hint="stop the service, then restore a backup of queue.db or move it away",
         ) from error
 

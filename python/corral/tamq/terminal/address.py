@@ -1,4 +1,4 @@
-"""Addresses of terminals as JSON, as `register` carries them and the store keeps them."""
+"""Convert terminal addresses to and from the JSON that `register` and the store use."""
 
 from collections.abc import Mapping
 from dataclasses import replace

@@ -31,7 +31,7 @@ async def discover(socket: str, pane: str) -> TmuxAddress:
     """
     answer = await run(socket, ("display-message", "-p", "-t", pane, _FORMAT))
     if answer is None or answer.status != 0:
-        why = "does not answer" if answer is None else answer.error.strip() or "has no such pane"
+        why = "does not respond" if answer is None else answer.error.strip() or "has no such pane"
         raise UnavailableError(f"tmux {socket}, pane {pane}: {why}", ids={"pane": pane})
     server_pid, pane_id, dead, pane_pid, tty = answer.output.strip().split("|")
     server = process.identify(int(server_pid))

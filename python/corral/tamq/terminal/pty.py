@@ -73,7 +73,7 @@ class PtyTerminal(Terminal):
             answer = await self._looking.request({"op": "capture"})
             return tuple(str(one) for one in answer["lines"])
         except (TamqError, KeyError) as error:
-            raise OSError(f"the session at {self._address.socket} cannot be seen") from error
+            raise OSError(f"cannot inspect the session at {self._address.socket}") from error
 
     async def close(self) -> None:
         return None

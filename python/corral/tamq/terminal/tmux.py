@@ -75,7 +75,7 @@ class TmuxTerminal(Terminal):
         sight = await self._port.sight()
         if sight.screen is None:
             reason = sight.hindrance.reason if sight.hindrance else "no_screen"
-            raise OSError(f"the pane {self._address.pane} cannot be seen: {reason}")
+            raise OSError(f"cannot inspect the pane {self._address.pane}: {reason}")
         return sight.screen.texts
 
     async def close(self) -> None:

@@ -98,6 +98,6 @@ def test_a_server_that_is_away_is_said_to_be(target: Target, tmp_path: Path) -> 
     away = target.dsn.replace("port=", "port=1")
     with (
         (tmp_path / "dump").open("xb") as file,
-        pytest.raises(UnavailableError, match="PostgreSQL running"),
+        pytest.raises(UnavailableError, match="PostgreSQL is running"),
     ):
         postgres.dump(away, user_of(target), file)

@@ -341,7 +341,7 @@ async def test_an_endpoint_whose_program_or_host_died_is_gone(start: Start) -> N
     assert (await terminal.readiness()).state is Ready.GONE
     assert (await terminal.inject(wake("hello"))).outcome is Outcome.GONE
     assert not Path(hosted.address.socket).exists()
-    with pytest.raises(OSError, match="cannot be seen"):
+    with pytest.raises(OSError, match="cannot inspect"):
         await terminal.capture()
 
 

@@ -123,8 +123,8 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
         "clock",
         "in the future",
     ),
-    "clock set forward": (told({"clock_step_s": CLOCK_STEP_MAX_S + 0.1}), "clock", "was set by +"),
-    "clock set back": (told({"clock_step_s": -CLOCK_STEP_MAX_S - 0.1}), "clock", "was set by -"),
+    "clock set forward": (told({"clock_step_s": CLOCK_STEP_MAX_S + 0.1}), "clock", "jumped by +"),
+    "clock set back": (told({"clock_step_s": -CLOCK_STEP_MAX_S - 0.1}), "clock", "jumped by -"),
     "no namespace": (space(missing=True), "namespace", "no network namespace cowboy-ns"),
     "wrong namespace": (space(same=False), "namespace", "not in cowboy-ns"),
     "egress": (space(egress=(("h:443/tcp", "Network is unreachable"),)), "egress", "unreachable"),
@@ -154,7 +154,7 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
         "group a2a",
         "no stream yet",
     ),
-    "group at $": (stream(skipped=("1-0", "2-0")), "group a2a", "2 entries were passed over"),
+    "group at $": (stream(skipped=("1-0", "2-0")), "group a2a", "2 entries were skipped"),
     "ghost": (
         stream(consumers=(Consumer("harness-a2a", 0), Consumer("ghost", 2))),
         "consumers a2a",
@@ -196,7 +196,7 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
     "another program's file": (
         of(ledger=LedgerFile(True, -1)),
         "ledger schema",
-        "another program's",
+        "another program",
     ),
     "integrity": (
         of(daemon=replace(HEALTHY.daemon, integrity="row 5 missing from index")),
@@ -295,7 +295,7 @@ def test_a_newer_schema_that_the_daemon_works_with_is_no_finding() -> None:
     works = told({"ledger": {"uuid": UUID, "schema": 2}})
     findings = diagnose(of(ledger=LedgerFile(True, APPLICATION_ID, 2))(works(HEALTHY)))
     assert is_green(findings)
-    assert any("schema 2, of a newer version" in finding.text for finding in findings)
+    assert any("schema 2 is newer" in finding.text for finding in findings)
 
 
 def test_what_does_not_apply_is_said_to_be_absent() -> None:

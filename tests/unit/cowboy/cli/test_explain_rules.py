@@ -29,15 +29,15 @@ NO_REDIS = Seen(refused=("no connection to Redis",))
 SITUATIONS = {
     "interrupted": (
         (answered("interrupted", "notice"), known("done", "interrupted")),
-        ("interrupted", "outcome is uncertain", "what its run did", "resubmit"),
+        ("interrupted", "outcome is unknown", "the side effects of its run", "resubmit"),
     ),
     "acknowledged, unanswered": (
         (PRESENT, known("dispatched")),
-        ("acknowledged_unanswered", "Redis will not redeliver it", "its run has begun", "cancel"),
+        ("acknowledged_unanswered", "Redis will not redeliver it", "its run has started", "cancel"),
     ),
     "running, not acknowledged": (
         (PENDING, known("dispatched", ack="unacked")),
-        ("running", "its start is committed", "has done so far", "never send it again"),
+        ("running", "its start is committed", "side effects so far", "do not resend it"),
     ),
     "handed over, not started": (
         (PRESENT, known("dispatched", started_at_ms=None, starts=0)),
@@ -45,15 +45,20 @@ SITUATIONS = {
     ),
     "poisoned": (
         (answered("poisoned", "notice"), known("dead", "poisoned", starts=3, dead_id="9-1")),
-        ("poisoned", "dead letter is kept as 9-1", "what its run did", "resubmit"),
+        ("poisoned", "dead letter is kept as 9-1", "the side effects of its run", "resubmit"),
     ),
     "held": (
         (answered("held", "notice", base=PRESENT), known("held", "held")),
-        ("held", "an operator decides", "interrupted run did", f"'cowboy turns abandon' {TURN}"),
+        (
+            "held",
+            "an operator decides",
+            "side effects of the interrupted run",
+            f"'cowboy turns abandon' {TURN}",
+        ),
     ),
     "released": (
         (PRESENT, known("held", "held", released=True)),
-        ("released", "an operator released it", "interrupted run did", "wait"),
+        ("released", "an operator released it", "side effects of the interrupted run", "wait"),
     ),
     "never read": (
         (UNREAD, Known()),
@@ -69,13 +74,18 @@ SITUATIONS = {
     ),
     "trimmed before it was read": (
         (ABSENT, Known(notes=(note("trimmed"),))),
-        ("trimmed", "removed from the stream before it was read", "what it said", "sender"),
+        ("trimmed", "removed from the stream before it was read", "its content", "sender"),
     ),
     "gone, and nobody knows of it": (
         (ABSENT, Known()),
-        ("trimmed", "neither the ledger nor the outbox", "whether it ever was", "its effects"),
+        (
+            "trimmed",
+            "not in the stream, the ledger or the outbox",
+            "whether it never existed",
+            "check for side effects",
+        ),
     ),
-    "gone, but the outbox has an answer": (
+    "gone, but the outbox has a reply or notice": (
         (answered(), Known()),
         ("answered", OUTBOX, "reached", "destination"),
     ),
@@ -117,11 +127,11 @@ SITUATIONS = {
     ),
     "the instant of an interruption": (
         (PRESENT, known("interrupted")),
-        ("interrupted", "over without a result", "what that run did", "wait a moment"),
+        ("interrupted", "ended without a result", "side effects of that run", "wait a moment"),
     ),
     "timeout": (
         (answered("timeout", "notice"), known("done", "timeout")),
-        ("noticed", "timed out", "what its run did", "resubmit"),
+        ("noticed", "timed out", "the side effects of its run", "resubmit"),
     ),
     "cancelled before it ran": (
         (answered("cancelled", "notice"), known("cancelled", "cancelled", starts=0)),
@@ -129,7 +139,7 @@ SITUATIONS = {
     ),
     "refused by the outbox": (
         (ABSENT, known("dead", "outbox_refused", dead_id="9-1", outbox_id=None)),
-        ("outbox_refused", "dead letter", "notice", "give the dead letter's answer"),
+        ("outbox_refused", "dead letter", "notice", "forward the dead letter's reply"),
     ),
     "empty": (
         (ABSENT, known("empty", "empty", outbox_id=None, starts=0)),
@@ -141,11 +151,16 @@ SITUATIONS = {
     ),
     "a request to cancel": (
         (answered("cancel_applied", "notice"), known("done", "cancel_applied", starts=0)),
-        ("cancel_applied", "a turn, which is cancelled", "seen the notice", "that it cancelled"),
+        (
+            "cancel_applied",
+            "a turn, which is cancelled",
+            "seen the notice",
+            "the cancelled message",
+        ),
     ),
     "a request that came too late": (
         (answered("cancel_too_late", "notice"), known("done", "cancel_too_late", starts=0)),
-        ("cancel_too_late", "had ended before", "seen the notice", "explain the message"),
+        ("cancel_too_late", "had ended before", "seen the notice", "on its target"),
     ),
     "a request for what is not there": (
         (answered("cancel_unknown", "notice"), known("done", "cancel_unknown", starts=0)),
@@ -165,11 +180,11 @@ SITUATIONS = {
     ),
     "passed over": (
         (PRESENT, Known()),
-        ("passed_over", "the group has gone past it", "former ledger", "set to '$'"),
+        ("passed_over", "the consumer group skipped it", "former ledger", "set to '$'"),
     ),
     "Redis cannot be read, the ledger knows": (
         (NO_REDIS, known("done", "completed")),
-        ("answered", f"its place in the outbox, {OUTBOX}", "reached", "destination"),
+        ("answered", f"the outbox entry {OUTBOX}", "reached", "destination"),
     ),
     "Redis cannot be read, the ledger knows nothing": (
         (NO_REDIS, Known()),
@@ -186,7 +201,7 @@ SITUATIONS = {
     ),
     "the daemon is down, an answer is there": (
         (answered(), DOWN),
-        ("answered", OUTBOX, "what the ledger knows", "start the daemon (no daemon listens"),
+        ("answered", OUTBOX, "its state in the ledger", "start the daemon (no daemon listens"),
     ),
     "the daemon is down, a notice is there": (
         (answered("held", "notice", base=PRESENT), DOWN),
@@ -198,7 +213,7 @@ SITUATIONS = {
     ),
     "the daemon is down, pending for long": (
         (replace(PRESENT, pending=Pending("harness-a2a", 700_000, 1)), DOWN),
-        ("pending", "no poll reaches it", "ledger", "start the daemon"),
+        ("pending", "no consumer is reclaiming it", "ledger", "start the daemon"),
     ),
     "the daemon is down, never read": (
         (UNREAD, DOWN),
@@ -206,7 +221,12 @@ SITUATIONS = {
     ),
     "the daemon is down, acknowledged": (
         (PRESENT, DOWN),
-        ("acknowledged_unanswered", "no answer was found", "what its run did", "start the daemon"),
+        (
+            "acknowledged_unanswered",
+            "no reply was found",
+            "the side effects of its run",
+            "start the daemon",
+        ),
     ),
     "the daemon is down, the outbox is long": (
         (replace(PRESENT, searched_all=False), DOWN),
@@ -214,11 +234,11 @@ SITUATIONS = {
     ),
     "the daemon is down, gone": (
         (ABSENT, DOWN),
-        ("trimmed", "the outbox does not know of it", "ledger", "start the daemon"),
+        ("trimmed", "not in the stream or the outbox", "ledger", "start the daemon"),
     ),
     "neither answers": (
         (NO_REDIS, DOWN),
-        ("unknown", NOTHING, "everything", "repair both"),
+        ("unknown", NOTHING, "everything", "fix both"),
     ),
 }
 
@@ -249,7 +269,7 @@ def test_reclaim_at_its_limit(idle_ms: int) -> None:
     told = explain(ENTRY, seen, Known(), RECLAIM_IDLE_MS)
     assert ("can be reclaimed now" in told.todo) == (idle_ms == RECLAIM_IDLE_MS)
     down = explain(ENTRY, seen, DOWN, RECLAIM_IDLE_MS)
-    assert ("no poll reaches it" in down.certain) == (idle_ms == RECLAIM_IDLE_MS)
+    assert ("no consumer is reclaiming it" in down.certain) == (idle_ms == RECLAIM_IDLE_MS)
 
 
 @pytest.mark.parametrize("state", State)

@@ -35,9 +35,9 @@ REFUSED = {
         evidence(),
         "may not be the right ledger (served by ledger b)",
     ),
-    "waiting": (known("received"), evidence(), "has not run yet"),
+    "waiting": (known("received"), evidence(), "queued in its channel"),
     "running": (known("dispatched"), evidence(), "may still be in progress"),
-    "interrupted, undecided": (known("interrupted"), evidence(), "not decided yet"),
+    "interrupted, undecided": (known("interrupted"), evidence(), "not been applied yet"),
     "replying": (known("replying", "completed"), evidence(), "being written to the outbox"),
     "held": (known("held", "held"), evidence(), "held and could still run"),
     "released": (known("held", "held", released=True), evidence(), "released"),
@@ -50,18 +50,22 @@ REFUSED = {
         evidence(dead={b"content": b"do it", b"reply": b"done"}),
         "reply is in its dead letter",
     ),
-    "sent again, in the inbox": (INTERRUPTED, evidence(resubmitted_as="9-0"), "already, as 9-0"),
+    "sent again, in the inbox": (
+        INTERRUPTED,
+        evidence(resubmitted_as="9-0"),
+        "already resubmitted as 9-0",
+    ),
     "sent again, on record": (
         replace(INTERRUPTED, notes=(note("resubmitted", "as 9-0: nothing"),)),
         evidence(),
-        "already, as 9-0",
+        "already resubmitted as 9-0",
     ),
     "a cancellation": (known("done", "cancel_applied", kind="cancel"), evidence(), "to cancel"),
     "empty": (known("empty", "empty", slot=None), evidence(), "no content"),
     "duplicate": (Known(notes=(note("duplicate"),)), evidence(), "duplicate"),
     "pending": (Known(), evidence(PENDING), "pending and could still run"),
     "never read": (Known(), evidence(), "could still run"),
-    "forgotten": (Known(), evidence(answered()), "has an answer"),
+    "forgotten": (Known(), evidence(answered()), "has a reply or notice"),
     "unknown": (Known(), evidence(ABSENT), "neither the ledger nor Redis"),
     "content gone": (INTERRUPTED, evidence(ABSENT), "content is gone"),
 }
@@ -128,7 +132,7 @@ def test_from_the_dead_letter_and_from_the_ledger() -> None:
 
 def test_an_operators_copy_must_be_the_original_where_that_is_there() -> None:
     assert decide(ENTRY, INTERRUPTED, evidence(), NOTE, b"do it").content == b"do it"
-    with pytest.raises(ResubmitRefusedError, match="differs from yours"):
+    with pytest.raises(ResubmitRefusedError, match="differs from --content"):
         decide(ENTRY, INTERRUPTED, evidence(), NOTE, b"do something else")
 
 

@@ -80,7 +80,7 @@ def test_a_live_session_takes_no_more_than_a_wake_carries() -> None:
         assert parse_sources(json.dumps(file)).sources["a2a"].content_limit_bytes == limit
     more = samples.edited(samples.in_source(runner=runner, content_max_bytes=7169))
     assert refusal(more).message == (
-        "sources.a2a.content_max_bytes: 7169 is more than a wake carries, 7168"
+        "sources.a2a.content_max_bytes: 7169 exceeds the size limit of a wake, 7168"
     )
     for key, bad in (("socket", "tamq.sock"), ("socket", "/" + "s" * 107), ("repo", "")):
         file = samples.edited(samples.in_source(runner={**runner, key: bad}))
@@ -178,13 +178,13 @@ def test_values_are_not_repeated_in_errors() -> None:
         ("[" * 100_000, "nested too deeply"),
         ('{"version": NaN}', "NaN"),
         ('{"version": ' + "9" * 5000 + "}", "not JSON"),
-        ('{"version": 1, "version": 1}', "version: is there twice"),
-        ('{"sources": {"a": {"ack": 1, "ack": 1}}}', "sources.a.ack: is there twice"),
-        ('{"sources": {"a": {}, "a": {}}}', "sources.a: is there twice"),
-        ('{"x": [{"k": 1, "k": 2}]}', "x.0.k: is there twice"),
+        ('{"version": 1, "version": 1}', "version: appears twice"),
+        ('{"sources": {"a": {"ack": 1, "ack": 1}}}', "sources.a.ack: appears twice"),
+        ('{"sources": {"a": {}, "a": {}}}', "sources.a: appears twice"),
+        ('{"x": [{"k": 1, "k": 2}]}', "x.0.k: appears twice"),
         ('{"agent": "\\ud800"}', "agent: must not contain a lone surrogate"),
         ('{"x": ["", {"\\udc00": 1}]}', 'x.1."\\udc00": must not contain a lone surrogate'),
-        ('{"\\ud83d\\ude00": 1, "version": 1, "version": 1}', "version: is there twice"),
+        ('{"\\ud83d\\ude00": 1, "version": 1, "version": 1}', "version: appears twice"),
     ],
 )
 def test_text_that_is_no_strict_json_is_refused(text: str, says: str) -> None:

@@ -4,6 +4,6 @@ from corral.core.crashpoints import register
 
 SESSION_CREATED = register("runner.acp.session.created", "the session exists; its id is not stored")
 SESSION_COMMITTED = register("runner.acp.session.committed", "the id is stored; no prompt was sent")
-ASKED = register("runner.acp.asked", "the agent waits for permission; the daemon was not told")
-DECIDED = register("runner.acp.decided", "the answer is accepted; the agent was not told")
+ASKED = register("runner.acp.asked", "the agent waits for permission; no result is sent")
+DECIDED = register("runner.acp.decided", "the answer is accepted, but not sent to the agent")
 PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no result is held")
