@@ -66,7 +66,7 @@ def test_bash_completes_what_a_program_takes() -> None:
     done = subprocess.run(
         ["bash", "-c", probe, ROOT / "corral"], capture_output=True, text=True, check=True
     )
-    assert done.stdout.splitlines() == ["send serve", "claude-code", "doctor", ""]
+    assert done.stdout.splitlines() == ["send serve setup", "claude-code", "doctor", ""]
 
 
 def test_completing_a_line_makes_no_environment(bare: "Bare") -> None:

@@ -162,7 +162,7 @@ async def _send_and_kill(
         work.create_task(send_all(deployment.sender, later, start_s))
         for fault in kills:
             work.create_task(inflict(deployment.supervisor, fault, start_s))
-    progress.enter("no more kills: waiting for the last answers")
+    progress.enter("no more kills: waiting for the last replies")
     return await deployment.until_quiet(QUIET_TIMEOUT_S)
 
 
@@ -377,7 +377,7 @@ def main(argv: Sequence[str]) -> int:
         print(f"demo: {error}", file=sys.stderr)
         return error.exit_code
     except (KeyboardInterrupt, asyncio.CancelledError):
-        print("interrupted: everything that was started is ended", file=sys.stderr)
+        print("interrupted: all processes are stopped", file=sys.stderr)
         return 130
     if settings.json:
         print(json.dumps({"seed": settings.seed, **reports.as_dict()}, indent=2))

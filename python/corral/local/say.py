@@ -33,11 +33,13 @@ from corral.local.stack.operator_env import OPERATOR
 from corral.local.stack.topology import load_rendered
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
+STARTING_S = 5.0  # a `corral up` that was started a moment ago has not taken its lock yet
+FILE_TYPES = ("m.file", "m.image", "m.audio", "m.video")
 
 
 @dataclass
 class Conversation:
-    """What is said to the agent, and what belongs to it of what the agent says."""
+    """One mention of the agent, and the agent's events that relate to it."""
 
     person: Person
     room_id: str
@@ -53,7 +55,7 @@ class Conversation:
         return f"@{self.agent}:{self.server_name}"
 
     async def hold(self, text: str) -> str:
-        """Prints as it comes; the last text."""
+        """Send the mention, print each related event, and return the last text."""
         asked = await self.person.say(self.room_id, f"@{self.agent} {text}", mention=[self.ghost])
         self.asked = asked
         ours, told = {asked}, set[str]()
@@ -62,7 +64,8 @@ class Conversation:
             told.add(event["event_id"])
             ours.add(event["event_id"])
             body = shown(event)
-            _print(label(event), body)
+            is_file = event["content"].get("msgtype") in FILE_TYPES
+            _print("attachment" if is_file else label(event), body)
             if body == PLACEHOLDER:
                 if self.cancel:
                     await self.person.react(self.room_id, event["event_id"], "\N{CROSS MARK}")
@@ -120,16 +123,36 @@ def _print_trace_command(directory: Path, message_id: str) -> None:
 
 async def say(given: argparse.Namespace) -> None:
     """Wait until the deployment is ready, then use its Matrix room if it has one."""
-    places = [lifecycle.BRIDGE_DIR, lifecycle.UP_DIR]
-    directory: Path = given.dir or next(filter(lifecycle.running, places), places[0])
+    directory = await _find_deployment(given.dir)
     facts, default = directory / "facts.json", AGENT_NAME
-    # A BridgeStack that a program started has no lock file.
-    if (directory / lifecycle.LOCK_FILE).exists() or not facts.exists():
+    if not _started_by_a_program(directory):
         default = await wait.until_true(
             lambda: lifecycle.default_agent(directory), START_TIMEOUT_S, "`corral up` to be ready"
         )
     send = _say_in_room if facts.exists() else _say_in_inbox
-    await send(given, directory, given.agent or default)
+    try:
+        await send(given, directory, given.agent or default)
+    except wait.WaitTimeoutError:
+        raise wait.WaitTimeoutError(
+            f"no reply within {given.timeout_s:g} s (--timeout-s)",
+            hint="the message is still being processed: trace it instead of resending it",
+        ) from None
+
+
+async def _find_deployment(chosen: Path | None) -> Path:
+    places = [chosen] if chosen else [lifecycle.BRIDGE_DIR, lifecycle.UP_DIR]
+
+    def running() -> list[Path]:
+        return [one for one in places if lifecycle.running(one) or _started_by_a_program(one)]
+
+    with suppress(wait.WaitTimeoutError):
+        places = await wait.until_true(running, STARTING_S, "`corral up` to start")
+    return places[0]
+
+
+def _started_by_a_program(directory: Path) -> bool:
+    """A BridgeStack that a program started has no lock file."""
+    return (directory / "facts.json").exists() and not (directory / lifecycle.LOCK_FILE).exists()
 
 
 async def _say_in_room(given: argparse.Namespace, directory: Path, agent: str) -> None:
@@ -141,7 +164,7 @@ async def _say_in_room(given: argparse.Namespace, directory: Path, agent: str) -
         room_id = (await person.call("GET", f"/directory/room/{alias}"))["room_id"]
         talk = Conversation(person, room_id, given.answer, given.cancel, given.timeout_s, agent)
         if not await person.joined(room_id, [talk.ghost]):
-            raise UsageError(f"no agent {agent} is in the room", hint="`corral up` lists them")
+            raise UsageError(f"no agent {agent} is in the room", hint="say '!agents' to list them")
         try:
             await talk.hold(given.text)
         finally:
@@ -172,7 +195,11 @@ async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) 
             fields += ["corral_approval", approval] if approval else []
             entry = await command(server, "XADD", source["stream"], "*", *fields)
             find = partial(_find_reply, server, source["outbox"], entry)
-            reply = await wait.until_async(find, given.timeout_s, "a reply (--timeout-s)")
+            try:
+                reply = await wait.until_async(find, given.timeout_s, "a reply")
+            except wait.WaitTimeoutError:
+                _print_trace_command(directory, entry.decode())
+                raise
             _print(reply[b"slot"].decode(), reply[b"content"].decode(errors="replace"))
             for file in attachments.decode(reply.get(attachments.FIELD.encode())):
                 _print("attachment", file.name if file.kind == "base64" else file.body.decode())
@@ -198,15 +225,22 @@ def main(argv: Sequence[str]) -> int:
         description="Send a message to the agent of a running `corral up` and print the reply.",
         allow_abbrev=False,
     )
-    parser.add_argument("text", nargs="+", help="the message")
+    parser.add_argument("text", nargs="+", help="the message; - reads standard input")
     parser.add_argument("--dir", type=Path, help="default: the deployment running under .corral")
     parser.add_argument("--agent", help="default: your own agent, or the demo's")
     parser.add_argument("--answer", help="answer the agent's questions with this text")
     parser.add_argument("--cancel", action="store_true", help="cancel once the placeholder appears")
-    parser.add_argument("--timeout-s", type=float, default=600.0, help="default: %(default)g")
+    parser.add_argument(
+        "--timeout-s",
+        type=float,
+        default=600.0,
+        help="time to wait for a reply (default: %(default)g)",
+    )
     try:
         given = parser.parse_args(argv)
         given.text = " ".join(given.text)
+        if given.text == "-":
+            given.text = sys.stdin.buffer.read().decode(errors="replace")
         if not given.text.strip():
             parser.error("the message is empty")
     except SystemExit as error:

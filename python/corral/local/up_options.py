@@ -53,7 +53,12 @@ def _parser() -> argparse.ArgumentParser:
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
     add("--a2a", type=own_agent.http_url, metavar="URL", help="bridge to this A2A server")
     add("--a2a-token-file", type=Path, metavar="FILE", help="the bearer token for --a2a")
-    add("--synapse-database", choices=["sqlite", "postgres"], default="sqlite")
+    add(
+        "--synapse-database",
+        choices=["sqlite", "postgres"],
+        default="sqlite",
+        help="default: sqlite",
+    )
     add = parser.add_argument_group("without Matrix").add_argument
     add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
     add("--agent", default=AGENT_NAME, help="an agent of the demo topology (default: %(default)s)")

@@ -1,7 +1,9 @@
 """Build a message's trace: its hops, the next step and the recorded facts. No I/O."""
 
-from collections.abc import Iterator
+import re
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any, Final
 
 from corral.core.text import printable
@@ -10,6 +12,7 @@ from corral.overview.gaps import ENDED_TASKS, untaken
 from corral.overview.hops import Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Found, whose
 
+VERDICT: Final = re.compile(r"(?!std(?:err|out): )(.*?); not certain: (.*?); do: (.*)\.")
 WAKE_WORDS: Final = {
     "pending": "no delivery is confirmed yet",
     "awaiting_ack": "delivered, but not acknowledged",
@@ -21,9 +24,9 @@ WAKE_WORDS: Final = {
 
 @dataclass(frozen=True)
 class Chain:
-    """`gap`: what should follow the last hop and does not; None at the end. `certain` is what the
-    services say; `todo` the next step, empty when there is nothing to do. `starts`: how many starts
-    of the agent are committed; None when the one who knows is unreachable."""
+    """`gap` is the missing step after the last hop, or None. `certain` lists the services' facts,
+    and `todo` is the next step, if any. `starts` counts the agent's committed starts; it is None if
+    the service that records them is unreachable."""
 
     hops: tuple[Hop, ...]
     gap: str | None
@@ -50,8 +53,21 @@ class Chain:
             yield "  ".join(part for part in (text, hop.state, hop.at) if part)
         if self.gap is not None:
             yield f"gap: {self.gap}"
-        yield from (f"certain: {text}" for text in self.certain)
+        yield from _by_service(self.certain)
         yield f"next: {self.todo or 'nothing is in transit; see the outcome above'}"
+
+
+def _by_service(facts: Sequence[str]) -> Iterator[str]:
+    """Print the facts under their service's name, and cowboy's verdict as three lines."""
+    pairs = (fact.split(": ", 1) for fact in facts)
+    for service, group in groupby(pairs, key=lambda pair: pair[0]):
+        yield from ("", f"{service}:")
+        for _, text in group:
+            if verdict := VERDICT.fullmatch(text):
+                yield from (f"  {verdict[1]}", f"  unknown: {verdict[2]}", f"  do: {verdict[3]}")
+            else:
+                yield f"  {text}"
+    yield ""
 
 
 def of(found: Found) -> Chain:

@@ -19,7 +19,7 @@ Data = Mapping[str, Any]
 
 @dataclass(frozen=True)
 class Line:
-    """`what` is of `service`; `text` says what is so, `hint` what to do."""
+    """`what` is the subject within `service`, `text` its state, and `hint` the next step."""
 
     service: str
     what: str
@@ -51,11 +51,11 @@ def lines_of(service: str, answers: Sequence[Answer]) -> list[Line]:
 
 
 def cowboy(data: Data) -> Iterator[Line]:
-    """`cowboy status`: a line for each source, and for an agent that does not answer."""
+    """`cowboy status`: a line for each source, and for an agent that does not respond."""
     for agent in data["agents"]:
         name = agent["agent"]
-        if agent.get("error"):
-            yield Line("cowboy", name, "bad", str(agent["error"]))
+        if error := agent.get("error"):
+            yield Line("cowboy", name, "bad", error["message"], error.get("hint") or "")
         streams = {one["source"]: one for one in agent.get("redis") or ()}
         for source in agent["sources"]:
             yield _source(name, source, streams.get(source["source"]))

@@ -5,6 +5,7 @@ Exit codes: 0 healthy, 1 unhealthy, 64 usage, 69 no Corral service found, 74 sto
 """
 
 import importlib
+import os
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -143,8 +144,6 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
     """The services that are here, the environment that leads to them, and whether they are those
     of the NixOS modules."""
-    import os
-
     from corral import programs
     from corral.core.errors import UnavailableError
 
@@ -153,8 +152,7 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
 
     places: list[Callable[[], dict[str, str]]] = [lambda: programs.environment(chosen, os.environ)]
     if not chosen:
-        up = [one for one in UP if (one / programs.ENV_FILE).is_file()]
-        places.append(lambda: programs.environment(up, os.environ))
+        places.append(lambda: programs.environment(_deployments(), os.environ))
         places.append(of_host)
     for place in places:
         variables = place()
@@ -164,6 +162,18 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
         "no Corral service found",
         hint="pass the --dir of a `corral up`, or set COWBOY_CONFIG_DIR or BRIDGE_CONFIG",
     )
+
+
+def _deployments() -> list[Path]:
+    """Return the running deployments of `corral up` in this directory, or else the stopped ones."""
+    from corral import programs
+    from corral.local.stack.lifecycle import running
+
+    found = [one for one in UP if os.access(one / programs.ENV_FILE, os.F_OK)]
+    live = [one for one in found if running(one)]
+    if found and not live:
+        click.echo(f"corral: `corral up` is not running in {found[-1]}", err=True)
+    return live or found
 
 
 def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
@@ -198,10 +208,8 @@ def _show(output: Output, lines: Sequence[Any], *, every: bool) -> int:
     bad = sum(line.level == "bad" for line in lines)
     warned = sum(line.level == "warn" for line in lines)
     fields = {"healthy": not bad, "lines": [line.as_dict() for line in lines]}
-    output.show(fields, "\n".join(_texts(lines, every=every)))
-    if not output.as_json:
-        fine = len(lines) - bad - warned
-        click.echo(f"{fine} ok, {warned} with warnings, {bad} failed")
+    total = f"{len(lines) - bad - warned} ok, {warned} with warnings, {bad} failed"
+    output.show(fields, "\n".join([*_texts(lines, every=every), total]))
     return EXIT_UNHEALTHY if bad else 0
 
 
@@ -220,7 +228,7 @@ def _texts(lines: Iterable[Any], *, every: bool) -> list[str]:
 
 cli.add_command(LocalCommand("demo", help="Send messages while every service is killed."))
 cli.add_command(LocalCommand("up", help="Run a local deployment with your own agent."))
-cli.add_command(LocalCommand("say", help="Send a message to that agent and print the reply."))
+cli.add_command(LocalCommand("say", help="Send a message to the local agent and print the reply."))
 for _command in (copies.backup, copies.restore):
     cli.add_command(_command)
 

@@ -14,7 +14,10 @@ from pathlib import Path
 import pytest
 
 from corral.local.servers import synapse
+from corral.local.servers.ports import free_port
+from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
+from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness.homeserver import ready_to_start
 from tests.lint import repository
 
@@ -64,3 +67,41 @@ def test_the_installed_program_runs_the_readmes_commands(reachable):
     with shell.up(*up):
         assert shell.say(*say) == "desserts"
     assert shell.run("demo", *demo).stdout.strip().startswith("PASS")
+
+
+def readme_up(option):
+    """The arguments of the README's `corral up` line that has this option."""
+    readme = (repository.ROOT / "README.md").read_text()
+    return shlex.split(
+        re.search(rf"^corral up\b(.*{option} .*)", readme, re.MULTILINE)[1], comments=True
+    )
+
+
+def at(url, arguments):
+    return [url if one.startswith("http://") else one for one in arguments]
+
+
+def test_the_readmes_commands_for_real_agents(reachable):
+    """Each command as written, against a stub of the agent or server that it names."""
+    ready_to_start()
+    shell, port = Shell(reachable), str(free_port())
+    agents, stub = IMPORT_ROOT / "corral/local/agents", reachable / "bin/claude-agent-acp"
+    stub.parent.mkdir()
+    stub.write_text(f"#!/bin/sh\nexec {sys.executable} {agents}/acp_scripted.py {reachable}\n")
+    stub.chmod(0o755)
+    shell.env |= {"PATH": f"{stub.parent}:{shell.env['PATH']}", "ANTHROPIC_API_KEY": "dummy"}
+    with shell.up(*readme_up("--preset")):
+        assert "over ACP" in shell.say("over ACP")
+    with (
+        model_api(lambda _: completion("Paris")) as (url, _),
+        shell.up(*at(url, readme_up("--model-url"))),
+    ):
+        assert shell.say("The capital of France?") == "Paris"
+    with subprocess.Popen(
+        [sys.executable, "-m", "corral.local.agents.a2a_echo", port], env=shell.env
+    ) as server:
+        try:
+            with shell.up(*at(f"http://127.0.0.1:{port}", readme_up("--a2a"))):
+                assert shell.say("over A2A") == "over A2A"
+        finally:
+            server.kill()

@@ -1,5 +1,6 @@
 """`corral up -- COMMAND` and `corral say` with the user's own agent."""
 
+import asyncio
 import shlex
 import subprocess
 import sys
@@ -7,8 +8,9 @@ import sys
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.local import up
+from corral.local import say, up
 from corral.local.servers.ports import free_port
+from corral.local.stack import lifecycle
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
@@ -65,6 +67,34 @@ def test_the_agent_is_remembered_and_an_edited_configuration_is_kept(reachable):
     file.write_text(edited.replace('"read_count"', '"reed_count"'))
     assert "_count" in shell.run("up", status=78).stderr
     assert "no deployment is running" in shell.run("say", "hi", status=69).stderr
+
+
+def test_say_waits_for_a_deployment_that_is_about_to_start(reachable):
+    shell = Shell(reachable)
+
+    async def say_first():
+        saying = asyncio.create_task(say._find_deployment(reachable / ".corral/up"))
+        await asyncio.sleep(0)
+        assert not saying.done()
+        with lifecycle.locked(reachable / ".corral/up"):
+            assert await saying == reachable / ".corral/up"
+
+    asyncio.run(say_first())
+    with shell.up("--", "sleep", "600"):
+        late = shell.run("say", "hi", "--timeout-s", "0.2", status=1).stderr
+        assert "no reply within 0.2 s" in late
+        assert "details: corral trace" in late
+
+
+def test_status_ignores_a_stopped_deployment_while_another_runs(reachable):
+    shell = Shell(reachable)
+    with shell.up("--dir", ".corral/bridge", "redis"):
+        pass
+    stopped = shell.run("status", status=1)
+    assert "`corral up` is not running in .corral/bridge" in stopped.stderr
+    assert "scout  no daemon listens" in stopped.stdout
+    with shell.up():
+        assert shell.run("status").stdout.endswith(" 0 failed\n")
 
 
 def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):

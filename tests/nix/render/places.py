@@ -88,7 +88,7 @@ class UnknownPackageError(Exception):
     package: str
 
     def __str__(self) -> str:
-        return f"{self.package}: add where Debian has it to {__name__}"
+        return f"{self.package}: has no Debian counterpart in {__name__}; add it, or use --check"
 
 
 def links(package: str) -> dict[str, str]:

@@ -39,7 +39,12 @@ STATUS: Data = {
                 }
             ],
         },
-        {"agent": "smith", "error": "nobody listens", "sources": [], "redis": None},
+        {
+            "agent": "smith",
+            "error": {"code": "unavailable", "message": "nobody listens", "hint": "start it"},
+            "sources": [],
+            "redis": None,
+        },
     ]
 }
 
@@ -51,7 +56,7 @@ def test_cowboy_says_of_each_source_what_waits() -> None:
         "running: 2 open, 3 unread, 4 replies unread, 5 dead, 1 held, the oldest for 61 s (t-1)"
     )
     assert (chat.what, chat.level, chat.hint) == ("scout/chat", "bad", "no space")
-    assert smith == Line("cowboy", "smith", "bad", "nobody listens")
+    assert smith == Line("cowboy", "smith", "bad", "nobody listens", "start it")
 
 
 def test_tamq_counts_what_waits_and_what_failed() -> None:

@@ -146,6 +146,17 @@ async def test_the_output_of_a_failed_run_is_shown_escaped(host):
     assert {"cowboy: stderr: one", "cowboy: stderr: \\x1b[2Jtwo"} <= set(found.certain)
 
 
+async def test_the_facts_are_printed_under_their_service(host):
+    sentence = "Certain: it failed; not certain: its effects; do: check them."
+    output = {"stderr": "a; not certain: b; do: c."}
+    host.case = {**CASE, "sentence": sentence, "turn": {**CASE["turn"], "output": output}}
+    text = "\n".join((await host.trace(TURN)).lines())
+    assert (
+        "\ncowboy:\n  it failed\n  unknown: its effects\n  do: check them\n"
+        "  stderr: a; not certain: b; do: c.\n"
+    ) in text
+
+
 async def test_an_id_that_nobody_knows_is_refused(host: Host) -> None:
     with pytest.raises(UsageError, match=r"no reachable service has the id '\$other'"):
         await host.trace("$other")

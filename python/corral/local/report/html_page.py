@@ -11,9 +11,9 @@ from corral.local.checker.timings import Hop, Message
 
 WIDTH: Final = 1000  # of a picture, in its own units
 LEFT: Final = 130  # of the time axis
-LANE: Final = 22
-ROW_MIN: Final = 5
-ROWS_HEIGHT: Final = 420  # of all messages together
+LANE: Final = 15
+ROW_MIN: Final = 3
+ROWS_HEIGHT: Final = 240  # of all messages together
 TICKS: Final = 8
 STEPS_S: Final = (0.5, 1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600)
 FINE: Final = frozenset({"answered", "acknowledged"})
@@ -57,13 +57,18 @@ def render(page: Page) -> str:
     if page.violations:
         items = "".join(f"<li>{escape(one)}</li>" for one in page.violations)
         parts.append(f"<h2>Violations</h2><ul class='bad'>{items}</ul>")
-    cards = (f"<div><dt>{escape(k)}</dt><dd>{escape(v)}</dd></div>" for k, v in page.headlines)
+    cards = (f"<div><dt>{escape(k)}</dt><dd>{_figures(v)}</dd></div>" for k, v in page.headlines)
     parts.append(f"<dl>{''.join(cards)}</dl>")
     if page.lanes or page.messages:
-        parts += ["<h2>Timeline</h2>", _legend(), _picture(page)]
+        parts += [
+            "<h2>Timeline</h2>",
+            _legend(),
+            _picture(page),
+            "<p>Point at a bar for details.</p>",
+        ]
     if any(hop.took_ms for hop in page.hops):
         parts += ["<h2>Latency by hop</h2>", _hops(page.hops)]
-    parts += ["<h2>All counts</h2>", _table(page.rows)]
+    parts.append(f"<details><summary>All counts</summary>{_table(page.rows)}</details>")
     parts.append(f"<p>Repeat this run: <code>{escape(page.command)}</code></p>")
     body = "\n".join(parts)
     return (
@@ -72,6 +77,11 @@ def render(page: Page) -> str:
         f"<title>{escape(page.title)}</title><style>{STYLE}</style></head>\n"
         f"<body><main>\n{body}\n</main></body></html>\n"
     )
+
+
+def _figures(text: str) -> str:
+    """Keep each number on one line with its word."""
+    return ", ".join(f"<span>{escape(one)}</span>" for one in text.split(", "))
 
 
 def _table(rows: Sequence[tuple[str, str]]) -> str:
@@ -89,8 +99,7 @@ def _legend() -> str:
         '<span class="key fine"></span> message, from sent to answered '
         '<span class="key notice"></span> ended with a notice '
         '<span class="key none"></span> no reply expected '
-        '<span class="key lost"></span> lost. '
-        "Point at a bar for its name and times.</p>"
+        '<span class="key lost"></span> lost</p>'
     )
 
 
@@ -118,7 +127,9 @@ def _picture(page: Page) -> str:
         shapes += _lane(lane, axis, top)
         top += LANE
     top += 14
-    groups = list(dict.fromkeys(one.group for one in page.messages))
+    groups = sorted(
+        {one.group for one in page.messages}, key=lambda name: (name[:5] != "room ", name)
+    )
     step = max(ROW_MIN, min(12, ROWS_HEIGHT // max(1, len(page.messages))))
     for group in groups:
         mine = sorted(
@@ -164,14 +175,14 @@ def _label(name: str, y: float) -> str:
 
 
 def _lane(lane: Lane, axis: _Axis, top: float) -> list[str]:
-    shapes = [_label(lane.name, top + 14)]
+    shapes = [_label(lane.name, top + 11)]
     for began, ended in lane.up:
         x, until = axis.x(began), axis.x(ended)
         said = f"{lane.name}: {axis.s(began)} to {axis.s(ended)}"
-        shapes.append(_rect("up", x, top + 4, max(0.5, until - x), LANE - 10, said))
+        shapes.append(_rect("up", x, top + 3, max(0.5, until - x), LANE - 6, said))
     for at in lane.kills:
         said = f"SIGKILL {lane.name}: {axis.s(at)}"
-        shapes.append(_rect("kill", axis.x(at) - 1, top + 1, 2.5, LANE - 4, said))
+        shapes.append(_rect("kill", axis.x(at) - 1, top + 1, 2.5, LANE - 2, said))
     return shapes
 
 
@@ -227,15 +238,18 @@ STYLE: Final = """
   --none: #8a8f9a; } }
 body { font: 16px/1.5 system-ui, sans-serif; color: var(--text); background: var(--paper);
   margin: 0; }
-main { max-width: 66rem; margin: 0 auto; padding: 1.5rem; }
-h1 { font-size: 1.5rem; } h2 { font-size: 1.15rem; margin-top: 2rem; }
+main { max-width: 66rem; margin: 0 auto; padding: 1rem 1.5rem; }
+h1 { font-size: 1rem; font-weight: normal; margin: 0; }
+h2 { font-size: 1.15rem; margin: 1rem 0 .25rem; } details { margin-top: 1.5rem; }
+dd span { white-space: nowrap; }
 table { border-collapse: collapse; } th, td { padding: .2rem .8rem; text-align: left;
   border-bottom: 1px solid var(--line); font-weight: normal; }
 td { text-align: right; font-variant-numeric: tabular-nums; }
-dl { display: flex; flex-wrap: wrap; gap: .75rem; } dt { font-weight: 600; } dd { margin: 0; }
+dl { display: flex; flex-wrap: wrap; gap: .75rem; margin: .5rem 0; }
+dt { font-weight: 600; } dd { margin: 0; }
 dl div { flex: 1 1 12rem; padding: .5rem .8rem; border: 1px solid var(--line); border-radius: 6px; }
 .verdict::first-letter { text-transform: uppercase; }
-.verdict { font-size: 1.3rem; font-weight: 600; margin: 0; } .verdict.ok { color: var(--fine); }
+.verdict { font-size: 1.6rem; font-weight: 600; margin: 0; } .verdict.ok { color: var(--fine); }
 .bad { color: var(--lost); }
 svg { width: 100%; height: auto; font: 12px system-ui, sans-serif; }
 svg text { fill: var(--text); } .tick { text-anchor: middle; opacity: .7; }
@@ -247,5 +261,6 @@ rect.notice, .key.notice { fill: var(--notice); background: var(--notice); }
 rect.lost, .key.lost { fill: var(--lost); background: var(--lost); }
 rect.none, .key.none { fill: var(--none); background: var(--none); }
 .key { display: inline-block; width: .9em; height: .9em; margin: 0 .2em 0 .8em;
-  vertical-align: -.1em; } .legend { font-size: .9rem; } code { overflow-wrap: anywhere; }
+  vertical-align: -.1em; } .legend { font-size: .9rem; margin: 0 0 .5rem; }
+code { overflow-wrap: anywhere; }
 """

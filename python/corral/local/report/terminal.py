@@ -142,11 +142,11 @@ def describe(event: Event) -> str:
         "killed": "SIGKILL",
         "paused": "SIGSTOP",
         "resumed": "SIGCONT",
-        "ended": f"ended with status {event.code}:",
+        "ended": f"exited with status {event.code}:",
         "started": "started",
-        "overdue": "did not end in time:",
+        "overdue": "did not exit in time:",
     }[event.what]
-    waiting = f", {event.in_flight} messages in flight" if event.what in {"killed", "ended"} else ""
+    waiting = f", {event.in_flight} in flight" if event.what in {"killed", "ended"} else ""
     return f"{words} {event.process}{waiting}"
 
 

@@ -169,5 +169,5 @@ def _load(directory: Path) -> OwnAgent | None:
         program = agent.runner["command"][0]
     except (TypeError, LookupError):
         raise ConfigError(f"{path} is damaged", hint="delete it, or name an agent") from None
-    print(f"up: using the saved agent {program!r}; delete {path} to forget it", file=sys.stderr)
+    print(f"up: using the saved agent {program!r}; delete {path} to reset it", file=sys.stderr)
     return agent
