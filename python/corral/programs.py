@@ -78,9 +78,9 @@ PROGRAMS: Final = (
 
 @dataclass(frozen=True)
 class Answer:
-    """What a program said to a question: `data` when it was an answer, else `trouble`.
+    """A program's response: `data` on success, otherwise `trouble`.
 
-    `code` is that of a refusal in the program's own words; empty when it is unreachable.
+    `code` is the program's own error code, or empty if it is unreachable.
     """
 
     key: str
@@ -90,9 +90,9 @@ class Answer:
 
 
 def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[str, str]:
-    """`base`, and what the `env` files of deployments in `directories` set.
+    """Return `base` plus the variables in the `env` files of `directories`.
 
-    ConfigError for a directory without one, or one that says something else.
+    Raises ConfigError if a file is missing or malformed.
     """
     found = dict(base)
     for directory in directories:
@@ -127,7 +127,7 @@ def of_host(etc: Path = Path("/etc")) -> dict[str, str]:
 
 
 def present(variables: Mapping[str, str]) -> list[Program]:
-    """The services that the environment says are here."""
+    """Return the services that the environment configures."""
     return [one for one in PROGRAMS if any(variables.get(mark) for mark in one.marks)]
 
 

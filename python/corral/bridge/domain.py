@@ -44,7 +44,7 @@ POLL_MAX_S: Final = 15.0
 POLL_JITTER: Final = 0.1  # at most that share is taken away
 # From its mention on, a job waits so long for an agent that refuses our credentials.
 REFUSED_BUDGET_S: Final = 3600.0
-# So long a room may take nothing while the homeserver serves others; while it is away, any time.
+# Time limit for a room that refuses events while others work. Homeserver outages do not count.
 PROJECTION_BUDGET_S: Final = 24 * 3600.0
 SEARCH_AFTER_S: Final = 12 * 3600.0  # older sends are looked for in the room before they repeat
 LIMITED_MAX_S: Final = 3600.0  # a homeserver that asks for a longer pause gets this one

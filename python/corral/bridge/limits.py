@@ -53,7 +53,7 @@ class Bucket:
 
 
 class Buckets:
-    """A bucket for each key, the least recently used forgotten beyond `keys_max`."""
+    """A bucket for each key. Beyond `keys_max`, the least recently used is evicted."""
 
     def __init__(self, rate: Rate, keys_max: int = KEYS_MAX) -> None:
         self._rate = rate

@@ -93,7 +93,7 @@ class MayHaveLeft:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The agent said no before it executed anything. `reason` is content-free."""
+    """The agent refused before it executed anything. `reason` is content-free."""
 
     code: str
     reason: str = ""
@@ -138,7 +138,7 @@ class Unreachable:
 
 @dataclass(frozen=True, slots=True)
 class Canceled:
-    """The agent took the cancellation; the view says what became of the task."""
+    """The agent accepted the cancellation; the view has the task's new state."""
 
     view: TaskView
 

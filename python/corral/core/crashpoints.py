@@ -16,7 +16,7 @@ _registry: dict[str, str] = {}
 
 
 class _Armed:
-    """What an armed process does at a pass: count, tell the observer, kill at the n-th."""
+    """On each pass of an armed process: count, call the observer, and kill at the n-th."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -70,7 +70,7 @@ def set_observer(observer: Callable[[str], None] | None) -> None:
 
 
 def disarm() -> None:
-    """Forget what was armed, observed and counted (tests that arm in their own process)."""
+    """Reset the arming, observer and counts, for tests that arm their own process."""
     global _armed  # noqa: PLW0603  one None check is what keeps an unarmed pass nearly free
     _armed = None
 

@@ -118,7 +118,7 @@ def _safe(fields: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-@functools.lru_cache(maxsize=1024)  # the keys of a program's lines are few, and said all the time
+@functools.lru_cache(maxsize=1024)  # a program logs few distinct keys, repeatedly
 def _withheld(key: object) -> bool:
     name = str(key).lower()
     return name in CONTENT_KEYS or name.replace("-", "_").rpartition("_")[2] in SECRET_WORDS
@@ -197,8 +197,9 @@ def _lines(error: BaseException) -> list[str]:
 
 
 class _Stream(io.StringIO):
-    """Standard error as it is at each line. What cannot be written is dropped: a full disk under
-    the log, or a closed standard error, must not end the service that tells of it.
+    """Write to the current standard error, and drop lines that cannot be written.
+
+    A full disk or a closed standard error must not stop the service.
     """
 
     def write(self, text: str) -> int:
@@ -243,7 +244,7 @@ def _configure_structlog(processors: list[Processor], level: str) -> None:
 
 
 def _configure_libraries(shared: list[Processor], final: list[Processor]) -> None:
-    """What libraries log goes the same way. From warning on: below, some log their arguments."""
+    """Route library logs here too, from warning up: below that, some log their arguments."""
     handler = logging.StreamHandler(_STREAM)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(

@@ -23,7 +23,7 @@ _CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 class Credentials(NamedTuple):
-    """Of the process that connected, as the kernel says. Pid 0: in another pid namespace."""
+    """The peer's credentials, from the kernel. Pid 0 means another pid namespace."""
 
     pid: int
     uid: int

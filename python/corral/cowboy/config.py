@@ -29,7 +29,7 @@ PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
 ENVIRONMENT_MAX = 128
 ARGUMENTS_MAX = 256
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux takes 128 KiB per string
-# TAMQ takes 8 KiB; what says which turn it is and how to answer needs the rest.
+# TAMQ accepts 8 KiB; the rest is for the turn id and the reply instructions.
 WAKE_CONTENT_MAX_BYTES = 7 * 1024
 # A session's answer travels base64-encoded in one control frame of at most 1 MiB.
 SESSION_REPLY_MAX_BYTES = 512 * 1024

@@ -136,7 +136,7 @@ class ControlServer:
                 writer.close()
                 await writer.wait_closed()
         except (OSError, TimeoutError):
-            pass  # the client went away, or does not take its answer: nobody is left to tell
+            pass  # the client disconnected, or is not reading the response
         finally:
             writer.transport.abort()
 
@@ -275,6 +275,6 @@ def _encode(value: Mapping[str, object]) -> bytes:
 
 
 def _listen(path: Path, mode: int) -> tuple[socket.socket, int]:
-    with suppress(OSError):  # what is wrong is told by listening
+    with suppress(OSError):  # listening reports the error
         path.parent.mkdir(mode=0o700)  # the runner may come later, or live elsewhere
     return sockets.listen(path, "runtime_dir", mode=mode)

@@ -205,7 +205,7 @@ class Parsed(NamedTuple):
 
     kind: Kind
     content: bytes | None
-    identity: bytes | None  # digest of message_id, then digest of what was said; None without id
+    identity: bytes | None  # digests of message_id and of the message; None without an id
     cancels: bytes | None
     refusal: Outcome | None
     sender: bytes | None
@@ -218,7 +218,7 @@ class Parsed(NamedTuple):
 
 
 def _metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:
-    """A field to keep and give back, and whether it is acceptable (text, no NUL, not too long)."""
+    """Return a routing field and whether it is valid: text, without NUL, within the limit."""
     if len(value) > limit:
         return None, False
     try:
@@ -263,7 +263,7 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
     elif len(content) > limits.content_max_bytes:
         refusal = Outcome.CONTENT_TOO_LARGE
     identity = None
-    if message_id:  # an empty one is as none: else all that say the same would be duplicates
+    if message_id:  # an empty id counts as none, or equal messages would be duplicates
         said = (kind_text, content, sender or b"", channel or b"", thread or b"", cancels or b"")
         identity = message_key(message_id) + digest("cowboy/message/1", *said)[:16]
     parsed = Parsed(

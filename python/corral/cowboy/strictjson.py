@@ -73,10 +73,10 @@ def read_text(path: Path, *, max_bytes: int) -> str:
 
 
 def parse(model: type[ModelT], text: str, *, unions: Collection[KeyPath] = ()) -> ModelT:
-    """Validates JSON text. Raises RefusedError with all problems.
+    """Validate JSON text. Raises RefusedError with all problems.
 
-    `unions` are the paths ("*" for any key) of values that the model tells apart by a tag: the
-    tag is in the validator's location of a fault, but no key of the file.
+    `unions` are the paths ("*" for any key) of tagged unions. The tag appears in the validator's
+    error locations, but is not a key of the file.
     """
     _refuse_loose_json(text)
     try:

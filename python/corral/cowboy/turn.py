@@ -52,7 +52,7 @@ class Turn:
     detail: str | None = None  # of a notice: "exit status 3"; never content
     body: bytes | None = None  # the agent's answer, until the outbox has it
     dead_copy: bool = False
-    effect: int = 0  # numbers the outbox entries of this turn, so that each has its own marker
+    effect: int = 0  # gives each outbox entry of this turn its own deduplication key
     effect_attempts: int = 0
     outbox_id: bytes | None = None
     dead_id: bytes | None = None

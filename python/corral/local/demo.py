@@ -174,7 +174,7 @@ async def watch(progress: Progress) -> None:
 
 @dataclass(frozen=True)
 class Reports:
-    """Of the parts of a run: entries and their answers, wakes and their sessions, mentions."""
+    """The checkers' reports on inbox entries, wakes and mentions."""
 
     inbound: Report[Summary]
     wakes: Report[WakeSummary]

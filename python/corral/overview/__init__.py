@@ -2,5 +2,5 @@
 
 from typing import Final
 
-# How long a service's program has for an answer unless told otherwise.
+# The default timeout for a service's program.
 ANSWER_S: Final = 30.0

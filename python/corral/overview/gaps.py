@@ -34,7 +34,7 @@ def after(found: Found, last: Hop) -> tuple[str | None, str]:
 
 
 def _still(found: Found) -> Gap | None:
-    """What goes on although the room was told the end."""
+    """Find a turn that is still open although its job has ended."""
     for entry, case in sorted(found.turns.items()):
         turn = case["turn"]
         if turn is not None and turn["state"] not in OVER_TURNS:
@@ -44,7 +44,7 @@ def _still(found: Found) -> Gap | None:
 
 
 def _unseen(found: Found, last: Hop) -> Gap | None:
-    """Of a message that no job here is behind: whether its answer was fetched."""
+    """For a message without a job on this host, check whether its reply was fetched."""
     task = _newest_task(found)
     if task is not None:
         if BRIDGE in found.troubles:
@@ -66,7 +66,7 @@ def _explain_job(job: Data) -> str:
 
 
 def _at_bridge(job: Data, last: Hop) -> str:
-    """What the bridge has still to do, when whoever it asked has done what was asked."""
+    """Describe the bridge's remaining step once the agent has done its part."""
     if last.kind == "reply":
         return "the reply is posted, but its job has not ended"
     if last.service == AS_SAID:
@@ -84,7 +84,7 @@ def _at_bridge(job: Data, last: Hop) -> str:
 
 
 def _asked(job: Data) -> str:
-    """Of a job that waits for more from whoever asked."""
+    """Describe a job that waits for the sender's answer."""
     kind, open_ = "continuation", ("pending", "prepared")
     states = [one["state"] for one in job["controls"] if one["kind"] == kind]
     match [state for state in states if state in open_]:
@@ -116,7 +116,7 @@ def _step(found: Found, last: Hop) -> Gap | None:
 def _after_task(found: Found) -> Gap | None:
     task = _newest_task(found)
     if task is None:
-        return None  # another agent's: what it does is for its own host to say
+        return None  # an external agent: only its own host can trace it
     if _rests(task):
         return None
     ask = f"corral-gateway tasks {task['task_id']}"
@@ -161,7 +161,7 @@ def _after_entry(found: Found) -> Gap | None:
 
 
 def _after_wake(found: Found, turn: Data, agent: str) -> Gap:
-    """Of a turn that a live session answers."""
+    """Find the gap of a turn that a live session handles."""
     wakes = [w for w in found.wakes.values() if w.get("correlation_id") == turn["turn_id"]]
     if not wakes:
         waits = "its session was not woken: TAMQ has no wake for it"

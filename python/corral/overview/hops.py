@@ -28,7 +28,7 @@ AS_SAID: Final = "agent"  # whose task it is when no gateway here has it
 
 @dataclass(frozen=True)
 class Hop:
-    """`at` is when it came there, as far as its service says."""
+    """One hop of a message. `at` is the arrival time, if its service records one."""
 
     kind: str
     service: str
@@ -65,7 +65,7 @@ def _bridge(found: Found) -> Iterator[Hop]:
 
 
 def _sent(found: Found, job: Data) -> str:
-    """Of a call that was prepared nobody can say that it left, unless somebody has it."""
+    """A prepared call is only possibly sent, unless the gateway has its task."""
     if job["attempts"] == job["never_left"]:
         return "not sent"
     uncertain = job["state"] == "a2a_prepared" or job.get("reason") == "call_uncertain"
@@ -102,7 +102,7 @@ def _cowboy(found: Found) -> Iterator[Hop]:
 
 
 def _gone(redis: Data) -> str:
-    """Of an answer that the outbox had. Readers trim what they have acknowledged."""
+    """Describe a reply that has left the outbox. Readers trim what they have acknowledged."""
     return "Redis was not read" if redis["in_stream"] is None else "no longer in the outbox"
 
 

@@ -21,7 +21,7 @@ BRIDGE, GATEWAY, COWBOY, TAMQ = "a2a-bridge", "corral-gateway", "cowboy", "tamq"
 ROUNDS_MAX: Final = 6
 TURN: Final = re.compile(r"(?P<agent>[a-z][a-z0-9-]*)\.[a-z][a-z0-9-]*\.\d+\.\d+-\d+")
 WAKE: Final = re.compile(r"\d+-[0-9a-f]{32}")
-# What a program says of an id that it does not have, and of one that several jobs have.
+# The error codes for an unknown id, and for an id that matches several jobs.
 UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usage"})
 ENCRYPTED: Final = "encrypted_event"  # the bridge has the event, but no job for it
 SEVERAL: Final = "invalid_state"
@@ -216,6 +216,6 @@ def _agents(here: Sequence[Program], variables: Mapping[str, str]) -> dict[str, 
             sources = json.loads(file.read_text(encoding="utf-8"))["sources"]
             wakers = [name for name, one in sources.items() if one["runner"]["kind"] == TAMQ]
         except (OSError, ValueError, LookupError, TypeError, AttributeError):
-            wakers = []  # its own doctor says so
+            wakers = []  # its own doctor reports that
         found[file.parent.name] = wakers
     return found

@@ -19,7 +19,7 @@ MEANINGS: Final = {
 
 
 def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
-    """A line for each unit that is not well, or one that says that none is. Blocks."""
+    """Return a line for each unhealthy unit, or one line if all are healthy. Blocks."""
     try:
         listed = subprocess.check_output(
             [*LIST, *OURS], env=variables, stderr=subprocess.DEVNULL, text=True, timeout=within_s

@@ -46,7 +46,7 @@ def socket_of(user: str | None) -> Path | None:
     try:
         return Path(files.read_config(file)["socket"])
     except (ConfigError, KeyError, TypeError):
-        return None  # the service itself says what is wrong with its file
+        return None  # the service itself reports errors in its file
 
 
 def adopt(user: str | None) -> None:

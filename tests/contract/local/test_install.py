@@ -91,7 +91,7 @@ def test_the_readmes_commands_for_real_agents(reachable):
     stub.chmod(0o755)
     shell.env |= {"PATH": f"{stub.parent}:{shell.env['PATH']}", "ANTHROPIC_API_KEY": "dummy"}
     with shell.up(*readme_up("--preset")):
-        assert "over ACP" in shell.say("over ACP")
+        assert shell.run("say", "over ACP").stdout.endswith("over ACP\n")
     with (
         model_api(lambda _: completion("Paris")) as (url, _),
         shell.up(*at(url, readme_up("--model-url"))),

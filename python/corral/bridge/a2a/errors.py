@@ -49,11 +49,11 @@ _HTTP_AUTH: Final = frozenset({401, 403})
 _HTTP_REFUSED: Final = frozenset({404, 405, 413, 415, 422})
 _HTTP_ALWAYS_AMBIGUOUS: Final = frozenset({408, 429})
 
-# The two by which a server says that it speaks another version of the protocol.
+# The errors that mean that the server uses another protocol version.
 OTHER_VERSION: Final = frozenset({"a2a_rpc_method_not_found", "a2a_rpc_version_unsupported"})
 
 
-# What an agent with the extension of docs/reference/bridge-a2a.md says when it has no room.
+# The reason that a full agent gives; see docs/reference/bridge-a2a.md.
 FULL: Final = (-32050, "tasks_full")
 FULL_CODE: Final = f"a2a_rpc_{FULL[1]}"
 TOO_LARGE_CODE: Final = "a2a_answer_too_large"
@@ -61,7 +61,7 @@ INVALID_PARAMS_CODE: Final = "a2a_rpc_invalid_params"
 
 
 def of_rpc(code: int, reason: str = "") -> Fault:
-    """Of a JSON-RPC error code, and the reason in its data."""
+    """Classify a JSON-RPC error by its code and the reason in its data."""
     if (code, reason) == FULL:
         return Fault(Kind.NEVER_LEFT, FULL_CODE)
     kind, name = _RPC.get(code, (Kind.AMBIGUOUS, "other"))
@@ -69,7 +69,7 @@ def of_rpc(code: int, reason: str = "") -> Fault:
 
 
 def of_status(status: int) -> Fault:
-    """Of an HTTP status other than 200, without a JSON-RPC error."""
+    """Classify an HTTP status other than 200 that has no JSON-RPC error."""
     if status in _HTTP_AUTH:
         kind = Kind.AUTH
     elif status in _HTTP_REFUSED:

@@ -47,8 +47,10 @@ def redacted(job_ids: Iterable[str]) -> None:
 
 
 def operated(what: str, job_id: str, by: str, *, before: str, after: str) -> None:
-    """An operator did something to a job. `by` is who they say they are; `uid` is the process's.
-    Their note is in the ledger alone: it may quote."""
+    """Record an operator's action on a job. `by` is the name they gave, and `uid` the process's.
+
+    Their note stays in the ledger, because it may quote content.
+    """
     _log.info(
         f"operator {what}", job_id=job_id, by=by, uid=os.getuid(), before=str(before), after=after
     )

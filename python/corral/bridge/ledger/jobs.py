@@ -123,7 +123,7 @@ class Job:
 
     @property
     def thread(self) -> str:
-        """The root of the thread for what is said beside the answer."""
+        """The root of the thread for progress and questions."""
         return self.thread_root or self.primary_event_id or self.event_id
 
 

@@ -107,7 +107,7 @@ class Session:
         made = self._connection = await connect(self._target)
         process = await asyncio.to_thread(Process.this)
         with faults_named():
-            # Nobody sees the one without the other: whoever has no lock is taken for dead.
+            # Both become visible together: a worker without a lock counts as dead.
             async with made.transaction():
                 self._lock_id = await made.fetchval(
                     SQL["register"],
@@ -149,7 +149,7 @@ class Session:
 
 
 def dead_workers(rows: list[Mapping[str, Any]]) -> tuple[list[str], list[str]]:
-    """Of the registered workers: whose session ended, and of these whose process is gone, too."""
+    """Find the workers whose session ended, and those among them whose process is gone."""
     ended = [row for row in rows if not row["alive"]]
     gone = [
         row

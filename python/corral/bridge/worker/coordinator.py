@@ -229,7 +229,7 @@ class Coordinator:
                 except LedgerError as error:
                     _log.warning("cannot renew leases: database unavailable", code=error.code)
             for one in list(self._running.values()):
-                # What is written is fenced: it may go on, and tell.
+                # Its writes are fenced, so it can keep running and report.
                 if one.expires <= loop.time() and not one.held.busy:
                     one.task.cancel()
 

@@ -64,7 +64,7 @@ async def _after_fault(machine: Machine, kind: str) -> None:
         if job.state is not State.REPLY_PENDING:
             await machine.end(reason, code=kind)
         elif job.reason is not reason:
-            # The room is told at least that: with tries of its own.
+            # Post at least a notice, with a separate retry budget.
             code = domain.error_code(kind)
             await machine.held.change("replaced", ENDS[reason].value, reason.value, code)
         else:

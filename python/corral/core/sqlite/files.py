@@ -55,7 +55,7 @@ class GuardedConnection(sqlite3.Connection):
 
 
 def storage_error(error: BaseException, path: Path) -> StorageError:
-    """A new `StorageError` for what SQLite or the system reported; says what to do next."""
+    """Convert a SQLite or system error into a `StorageError` with a hint."""
     if isinstance(error, StorageError):
         return type(error)(error.message, hint=error.hint, ids=error.ids)
     if isinstance(error, OSError):
@@ -305,10 +305,10 @@ def _recognise(connection: sqlite3.Connection, path: Path, schema: Schema) -> No
 
 
 def _usable(connection: sqlite3.Connection, known: int) -> bool:
-    """Does the release that made this schema say that one with `known` migrations may work?"""
+    """Whether this schema is compatible with a release that has `known` migrations."""
     try:
         (oldest,) = connection.execute(_sql()["oldest"], (known,)).fetchone()
-    except sqlite3.OperationalError:  # its history says nothing of that
+    except sqlite3.OperationalError:  # its history does not record compatibility
         return False
     return oldest is not None and oldest <= known
 

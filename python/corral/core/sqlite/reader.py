@@ -47,7 +47,7 @@ class SqliteReader:
             isolation_level=None,
             timeout=self._busy_timeout_ms / 1000,
         )
-        # A process that is told to end in the middle must not wait for this thread for ever.
+        # A process that is shutting down must not block on this thread.
         thread: threading.Thread = getattr(connection, "_thread", connection)  # type: ignore[arg-type]
         thread.daemon = True
         try:

@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class TransactionEndedError(Exception):
-    """The transaction of the whole group is gone in the middle; the cause, if known, says why."""
+    """The group's transaction was lost midway. The cause is chained, if known."""
 
 
 class Callback(Generic[T]):

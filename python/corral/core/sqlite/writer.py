@@ -40,7 +40,7 @@ COMMIT_AFTER: Final = register(
 )
 JOURNAL_SIZE_LIMIT_BYTES: Final = 16 * 1024 * 1024
 
-# After a lost group the connection is as good as before with these, and opened anew with others.
+# After these errors the connection is still usable; after others it is reopened.
 _HARMLESS: Final = frozenset(
     {sqlite3.SQLITE_FULL, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_CONSTRAINT}
 )
@@ -221,10 +221,10 @@ class SqliteWriter:
         self._tell(_settle, closed)
 
     def _next_group(self) -> tuple[list[Request[Any]], bool]:
-        """What waits, at least one request, and whether the thread ends after it."""
+        """Return the waiting requests, at least one, and whether the thread then exits."""
         group: list[Request[Any]] = []
         try:
-            # Nobody can submit to a loop that is closed: finish what there is.
+            # A closed loop submits nothing more: finish the queued requests.
             request = self._queue.get(block=not self._loop_gone)
             while request is not None:
                 group.append(request)
@@ -238,7 +238,7 @@ class SqliteWriter:
     def _serve(self, group: list[Request[Any]]) -> None:
         try:
             self._commit(group)
-        except BaseException as error:  # whatever it is, nobody may wait for ever
+        except BaseException as error:  # no caller may be left waiting
             self._lose(group, error)
         self._tell(answer, group)
 
@@ -262,7 +262,7 @@ class SqliteWriter:
         self.commits += 1
 
     def _lose(self, group: list[Request[Any]], error: BaseException) -> None:
-        """Nothing of the group is in the database: tell everyone, make the connection good."""
+        """Fail every request of a group that was not committed, and reset the connection."""
         cause = error.__cause__ if isinstance(error, TransactionEndedError) else error
         for request in group:
             if cause is None:
@@ -328,7 +328,7 @@ class SqliteWriter:
         if self._wal_bytes <= self._truncate_at_bytes or self._connection is None:
             return
         done = truncate_wal(self._connection, busy_timeout_ms=self._busy_timeout_ms)
-        # With a reader in the way an attempt costs flushes for nothing: not at every commit.
+        # A reader blocks the checkpoint and wastes its flushes, so do not try at every commit.
         grown = 0 if done else self._wal_bytes
         self._truncate_at_bytes = self._journal_size_limit_bytes + grown
 

@@ -32,7 +32,7 @@ def explain(output: Output, agent: str, id_: str, source: str | None, show_conte
     """Explain what happened to a message.
 
     ID is an inbox entry id, a turn id, an outbox entry id or the producer's message id. If the
-    daemon or Redis is unavailable, the output says so and shows the rest. Writes nothing.
+    daemon or Redis is unavailable, it shows what the other one has. Writes nothing.
 
     \b
     Examples:

@@ -12,12 +12,12 @@ STATUS_TIMEOUT_S: Final = 5.0
 
 
 def of_agent(settings: CowboySettings, agent: str) -> dict[str, Any]:
-    """The part of `cowboy status --json` about one agent.
+    """Return one agent's part of `cowboy status --json`.
 
-    `sources` and `daemon` are the daemon's answer; `error` says why there is none. `redis` is what
-    the streams show, or `redis_error` why that is not known; neither is there when the daemon has
-    answered and no way to Redis is set up. An agent is healthy only when its daemon says so of
-    each of its sources.
+    `sources` and `daemon` come from the daemon, or `error` has its failure. `redis` comes from the
+    streams, or `redis_error` has that failure; both are absent if the daemon responded and Redis
+    access is not configured. An agent is healthy only if its daemon reports every source as
+    healthy.
     """
     report: dict[str, Any] = {
         "agent": agent,

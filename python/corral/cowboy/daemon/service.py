@@ -136,7 +136,7 @@ class Daemon:
         return round(clock_offset_s() - self.started_at, 1)
 
     async def _announce(self, operations: Operations) -> None:
-        """Ready: each source is at work, or it is known why it is not."""
+        """Ready means that each source is running or has reported why it is not."""
         for engine in self.engines.values():
             await engine.settled.wait()
         # What is here now stays: the collector need not look at it again and again.
@@ -218,5 +218,5 @@ class Daemon:
 
 
 async def run_daemon(settings: CowboySettings, agent: str) -> None:
-    """Run the daemon of one agent until it is told to stop."""
+    """Run the daemon of one agent until it gets a stop signal."""
     await (await asyncio.to_thread(Daemon, settings, agent)).run()

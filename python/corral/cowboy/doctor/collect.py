@@ -30,7 +30,7 @@ from corral.cowboy.streams.connection import Denied, RedisFault, Refused, Wire
 
 ASK_TIMEOUT_S: Final = 10.0
 INTEGRITY_TIMEOUT_S: Final = 120.0
-PENDING_MAX: Final = 1_000  # of one stream; with more, passed over entries cannot be told
+PENDING_MAX: Final = 1_000  # per stream; beyond it, skipped entries are not detected
 PASSED_MAX: Final = 100  # entries that are looked at, with their content: twice of each source
 
 
@@ -122,7 +122,7 @@ def _redis(
 async def _both(
     endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]
 ) -> tuple[tuple[str, str], Looked | RedisFault]:
-    """At one time: a server that stands still lets each wait for its time-out."""
+    """Query concurrently, because a stalled server makes each query wait for its timeout."""
 
     async def looked() -> Looked | RedisFault:
         try:
@@ -134,7 +134,7 @@ async def _both(
 
 
 async def _anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
-    """Whether one who has not said who he is gets an answer."""
+    """Whether Redis accepts an unauthenticated client."""
     nobody = replace(endpoint, username="", password=None, protocol=2)
     try:
         async with connected(nobody) as wire:
@@ -229,7 +229,7 @@ def _with_skipped(
     found = dict(redis.sources)
     for name, (delivered, pending) in marks.items():
         status = told.get(name)
-        # While a source is not at work its last entry may be of another ledger.
+        # Until a source is running, its last entry may belong to another ledger.
         at_work = status is not None and status["state"] in ("running", "redis_full", "stalled")
         if not at_work or status is None or delivered is None or pending is None:
             continue
@@ -241,7 +241,7 @@ def _with_skipped(
             request = {"op": "unknown", "source": name, "entries": entries}
             answer = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
         except CorralError:
-            continue  # not looked at, which the check says
+            continue  # not inspected, which the check reports
         found[name] = replace(found[name], skipped=tuple(answer["unknown"]))
     return replace(redis, sources=found)
 

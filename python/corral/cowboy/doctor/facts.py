@@ -103,9 +103,9 @@ class StreamFacts:
 
 @dataclass(frozen=True, slots=True)
 class RedisFacts:
-    """Redis as the operator; `error` says why it was not read.
+    """Redis as seen by the operator. `error` is the reason if it was not read.
 
-    `down`: it was asked, and does not answer or refuses the credential.
+    `down` means that it did not respond, or refused the credential.
     """
 
     error: str = ""

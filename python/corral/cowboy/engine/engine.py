@@ -59,14 +59,14 @@ class Engine:
         self._failure: CorralError | None = None
         self._failure_until_s = 0.0  # monotonic
         self.loaded = asyncio.Event()
-        self.settled = asyncio.Event()  # at work, or it is known why not: the start is over
+        self.settled = asyncio.Event()  # running, or failed for a known reason
         self._marks: deque[tuple[float, bytes]] = deque()  # committed watermarks and when (s)
         self.sequence = 0  # of the last commit that changed a turn of this source
         # Redis has confirmed that the streams belong to this ledger, and that it is no older copy.
         # Until then no turn moves: what an old copy thinks may be wrong.
         self.verified = False
         self.drained = False  # the own pending list is known whole: the watermark may move
-        self.offered = 0  # entries read and not yet taken in
+        self.offered = 0  # entries read but not yet ingested
         self.taken = asyncio.Event()  # set after each tick: there may be room to read again
         self._events: list[Event] = []
         self._urgent: list[Event] = []  # run even before the source is verified
@@ -231,7 +231,7 @@ class Engine:
         machines[:] = [m for m in machines if m.source != self.name] + [self.machine]
         for order in waiting:
             self.post(lambda order=order: self.intake.resume_cancel(order, self.ledger))  # type: ignore[misc]
-        if self._runner_there:  # what it said meanwhile is lost: ask again
+        if self._runner_there:  # its events meanwhile are lost: query again
             self.post(self._query_runner)
         self.poke()
 
@@ -257,8 +257,9 @@ class Engine:
         self._answer()
 
     def _transact(self, conn: sqlite3.Connection, events: Sequence[Event]) -> Tick:
-        """In the writer's thread, inside the transaction; the event loop does not touch the book
-        meanwhile."""
+        """Run in the writer's transaction. The event loop leaves the in-memory state alone
+        meanwhile.
+        """
         machine, book, intake, ledger = self.machine, self.machine.book, self.intake, self.ledger
         ledger.use(conn)
         start = (intake.incarnation, intake.watermark, intake.last_taken)

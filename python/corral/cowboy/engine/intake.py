@@ -26,7 +26,7 @@ FETCH_MAX = 16  # parked entries fetched at a time: each may be as large as cont
 
 
 class Lookup(Protocol):
-    """What the ledger knows beyond the turns in memory. Called inside the tick's transaction."""
+    """Ledger lookups for turns that are not in memory. Called inside the tick's transaction."""
 
     def next_row(self) -> int: ...
     def by_entries(self, incarnation: int, entries: Sequence[bytes]) -> Mapping[bytes, Turn]: ...
@@ -108,7 +108,7 @@ class Intake:
                 continue
             if turn.ack is not Ack.ACKED:
                 book.lost_entries.add(entry)
-            if turn.ack is Ack.FORGOTTEN:  # nobody would offer it again
+            if turn.ack is Ack.FORGOTTEN:  # Redis would not redeliver it
                 book.touch(turn)
                 turn.ack = Ack.ACKED
                 self.machine.close(turn)
@@ -237,7 +237,7 @@ class Intake:
         book = self.machine.book
         known = lookup.by_entries(self.incarnation, list(contents))
         for entry, content in contents.items():
-            # The rows are those before this tick: what the tick has taken in hand is in the book.
+            # The rows predate this tick; its own changes are only in memory.
             turn = book.by_entry.get((self.incarnation, entry)) or known.get(entry)
             if turn is None or not turn.parked or turn.state is not State.RECEIVED:
                 continue
@@ -257,7 +257,7 @@ class Intake:
         return min(max(share - size, 1), FETCH_MAX)
 
     def restart_at(self, incarnation: int, lookup: Lookup) -> None:
-        """The stream began anew: its old entries are gone, so nothing of them is pending."""
+        """The stream was recreated: its old entries are gone, so none is pending."""
         machine, book = self.machine, self.machine.book
         self.incarnation = incarnation
         self.watermark = self.last_taken = ZERO_ID
@@ -340,7 +340,7 @@ class Intake:
         return turn
 
     def _as_entry(self, cancels: bytes, incarnation: int) -> tuple[int, bytes] | None:
-        """Incarnation and packed id when this is a turn id of this source, or an entry id."""
+        """Return the stream epoch and packed id of an entry id, or of this source's turn id."""
         try:
             text = cancels.decode()
             if text.count(".") == 3:

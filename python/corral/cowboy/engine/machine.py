@@ -150,7 +150,7 @@ class Machine:
         return turn
 
     def prepared(self, turn_id: str, attempt: int) -> None:
-        """The child waits at its barrier: commit the start, then say go."""
+        """The child waits at its barrier: commit the start, then send `go`."""
         turn = self.expects(turn_id, attempt)
         if turn is None:
             self.book.orders.kill.append((turn_id, attempt))
@@ -190,7 +190,7 @@ class Machine:
         self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
 
     def finished(self, turn_id: str, attempt: int, result: RunResult) -> None:
-        """A run is over, its children too. The runner may forget the result after the commit."""
+        """A run and its children have exited. The runner may drop the result after the commit."""
         self.book.orders.forget.append((turn_id, attempt))
         turn = self.expects(turn_id, attempt)
         if turn is None:
@@ -321,7 +321,7 @@ class Machine:
     # ------------------------------------------------------------ cancellation
 
     def cancel(self, order: Turn, target: Turn | None) -> None:
-        """A cancel entry: end its target, now or once its run is over, and tell both senders."""
+        """A cancel entry: end its target, now or once its run exits, and notify both senders."""
         if target is None or target.kind is Kind.CANCEL:
             self.reply(order, State.DONE, Outcome.CANCEL_UNKNOWN)
         elif self.cancel_at_once(target):

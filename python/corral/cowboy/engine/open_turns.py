@@ -74,7 +74,7 @@ class Book:
         self.acks: dict[int, Turn] = {}  # acknowledgements to send
         self.effects: dict[int, Turn] = {}  # outbox entries to send
         self.loose: dict[bytes, None] = {}  # entries to acknowledge that need no turn
-        self.forget: list[str] = []  # outbox markers whose ids are committed
+        self.forget: list[str] = []  # deduplication keys of recorded outbox ids
         self.retries: list[tuple[int, Turn]] = []
         self.forgotten_at_ms: int | None = None  # when to retry forgotten acknowledgements
         self.prepare_again: list[tuple[int, Turn]] = []  # the runner had no room for these
@@ -125,7 +125,7 @@ class Book:
             self.repeated.discard(turn.row)
             self.lost_entries.discard(turn.entry)
 
-    # ------------------------------------------------------------ lanes
+    # ------------------------------------------------------------ channel queues
 
     def lane_size(self, lane: bytes) -> int:
         """Count a channel's waiting and running turns, excluding parked ones."""
@@ -195,8 +195,8 @@ class Book:
     def resend_all(self) -> None:
         """After a reconnection, make every unconfirmed write due again. All are idempotent.
 
-        Forgotten acknowledgements too: their entries may not be pending any more, and then nobody
-        would offer them again.
+        This includes `forgotten` acknowledgements: their entries may no longer be pending, and then
+        Redis would never redeliver them.
         """
         self.repeated |= self.flying
         self.flying.clear()

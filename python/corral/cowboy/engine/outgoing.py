@@ -127,9 +127,9 @@ class Outgoing:
         self.attached = False
         self.packets: deque[Packet] = deque()
         self.fetches: deque[tuple[bytes, list[bytes]]] = deque()
-        self.fetching: set[bytes] = set()  # lanes whose parked contents this session will bring
+        self.fetching: set[bytes] = set()  # channels whose parked content this session fetches
         self.wake = asyncio.Event()
-        self.restart = asyncio.Event()  # the session must end: the book was read anew
+        self.restart = asyncio.Event()  # the session must end: the ledger was reloaded
 
     # ------------------------------------------------------------ session
 
@@ -207,7 +207,7 @@ class Outgoing:
         self.wake.set()
 
     def _add_progress(self, progress: Mapping[Turn, tuple[bytes, bytes]]) -> None:
-        """Progress is never recorded or retried, so its own script call deletes its marker."""
+        """Progress is never recorded or retried, so its script deletes its deduplication key."""
         work = self._packet().work
         for turn, report in progress.items():
             if turn.state is State.DISPATCHED:

@@ -129,14 +129,14 @@ class Session:
             await wire.close()
 
     async def _watch_reload(self) -> None:
-        """The engine read its ledger anew: what this session knows is void."""
+        """The engine reloaded its ledger, so this session's state is stale."""
         await self._engine.out.restart.wait()
         raise self._engine.storage_error or Unreachable("the ledger was reloaded")
 
     # ------------------------------------------------------------ whose ledger is it
 
     async def _attach(self, settler: Settler) -> Attachment:
-        """Compare the stream's keys with the ledger. Raises `Blocked`; may begin an incarnation."""
+        """Compare the stream's keys with the ledger. Raises `Blocked`; may start a stream epoch."""
         engine, shared = self._engine, self._engine.shared
         found = await settler.attach(shared.uuid, engine.sequence, take_over=self.adopt)
         ours = engine.intake.incarnation

@@ -39,7 +39,7 @@ class Tick:
     sequence: int
     orders: Orders
     points: set[str]
-    fetch: dict[bytes, list[bytes]]  # lane -> parked entries whose content is wanted
+    fetch: dict[bytes, list[bytes]]  # channel -> parked entries to fetch
     freed: bool
 
 

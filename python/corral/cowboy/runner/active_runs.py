@@ -99,7 +99,7 @@ class RunBook:
 
     @property
     def held(self) -> int:
-        """Results that the daemon has not said ``forget`` to."""
+        """Results that wait for the daemon's ``forget``."""
         return sum(entry.told is not None for entry in self._entries.values())
 
     @property

@@ -27,10 +27,10 @@ class Cause(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """How the leader ended: by exit status or by signal, one of them set.
+    """The leader's exit: either a status or a signal.
 
-    ``cause`` and ``note`` say why the runner killed it, if it did. ``start_error`` is set when the
-    program could not be executed. ``went`` is false when it was never told to go.
+    ``cause`` and ``note`` are set if the runner killed it, and ``start_error`` if the program could
+    not be executed. ``went`` is false if it never received ``go``.
     """
 
     exit_status: int | None = None

@@ -18,7 +18,7 @@ _NUMBERS = ("attempt", "pid", "start_ticks", "pgid")
 
 
 class RecordPhase(StrEnum):
-    """``prepared``: at the barrier, nothing executed. ``went``: it may have been told to go."""
+    """``prepared``: at the barrier, nothing executed. ``went``: possibly started."""
 
     PREPARED = "prepared"
     WENT = "went"

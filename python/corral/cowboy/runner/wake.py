@@ -43,10 +43,10 @@ SHOWN_MAX_BYTES: Final = 128  # of a sender and of a channel, in the line above 
 RETRY_INITIAL_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
 
-# Refusals that say nothing about the next try, beside those that TAMQ calls retryable.
+# Transient refusals, in addition to those that TAMQ marks as retryable.
 _PASSING: Final = frozenset({"ambiguous_endpoint", "idempotency_conflict"})
 _SHOWN: Final = frozenset({"awaiting_ack", "injected", "acknowledged"})
-# Why an attempt failed that certainly wrote nothing; of others nobody knows how far they came.
+# Reasons for a failed attempt that certainly wrote nothing. Otherwise the outcome is unknown.
 _NOT_WRITTEN: Final = frozenset({"line_too_long"})
 
 _log = logs.get("cowboy.runner")
@@ -71,7 +71,7 @@ class TamqRun:
         self._told = asyncio.Event()
         self._over = False
         self._message: str | None = None  # of TAMQ
-        self._doubtful = request.waited_ms > 0  # there may be a wake that nobody answered for
+        self._doubtful = request.waited_ms > 0  # a wake may exist whose response was lost
         self._missed = 0  # looks in a row that did not find the session
         self._life: asyncio.Task[None] | None = None
         self._retry = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
@@ -96,7 +96,7 @@ class TamqRun:
             return
         self._cause, self._note = cause, note
         self._told.set()
-        if self._life is None:  # never told to go
+        if self._life is None:  # never started
             self._finish(RunResult(RunOutcome.KILLED, b"", note, went=False))
 
     async def _live(self) -> None:

@@ -135,10 +135,10 @@ def uncertain(message_id: str, repeat: str = "") -> UncertainSendError:
 
 
 async def look(endpoint: RedisEndpoint, sources: Iterable[SourceConfig]) -> list[dict[str, Any]]:
-    """What Redis knows of each source, for when the daemon is unreachable.
+    """Read each source's stream statistics, which works without the daemon.
 
-    A value that could not be read is None, and `refused` says why. `lag` counts entries that were
-    not read yet, `pending` those read and not acknowledged; `length` includes all that was kept.
+    A value that could not be read is None, with the reason in `refused`. `lag` counts unread
+    entries, `pending` those read but not acknowledged, and `length` all that are stored.
     """
     async with connected(endpoint) as wire:
         return [await _look_at(wire, source) for source in sources]
@@ -186,14 +186,16 @@ async def _look_at(wire: Wire, source: SourceConfig) -> dict[str, Any]:
 
 
 async def _lag(wire: Wire, stream: str, length: object, group: Mapping[str, Any]) -> int | None:
-    """Entries that were never read. Without a group that is all of them; Redis itself does not
-    say after entries were deleted one by one, and then a few are counted, or it stays None."""
+    """Count the unread entries. Without a group, that is all of them.
+
+    After `XDEL`, Redis reports no lag. A few entries are then counted here, and more give None.
+    """
     if not group:
         return _count(length)
     lag = _count(group.get("lag"))
     if lag == 0:
         return lag
-    # Redis 7.0 forgets at a restart how many were read, and says too much from then on.
+    # Redis 7.0 loses its read counter at a restart, and then overstates the lag.
     most = LAG_COUNTED_MAX if lag is None else min(lag, LAG_CHECKED_MAX)
     after = b"(" + group["last-delivered-id"]
     (rest,) = await wire.pipeline([("XRANGE", stream, after, "+", "COUNT", most)])

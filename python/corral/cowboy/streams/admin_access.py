@@ -47,7 +47,7 @@ def info_endpoint(settings: CowboySettings, operator: RedisEndpoint) -> RedisEnd
 
 
 def configured_namespace(settings: CowboySettings) -> str | None:
-    """The namespace of Redis: a setting, or what the host's configuration says beside agents."""
+    """Redis' namespace, from the setting or from the host's configuration."""
     if settings.redis_netns is not None:
         return settings.redis_netns
     try:
@@ -101,7 +101,7 @@ def split_url(url: str) -> tuple[str, str | None, str | None]:
 
 
 def is_set_up(settings: CowboySettings) -> bool:
-    """Whether this host says how to reach Redis: by a setting or by the operator's file."""
+    """Whether a setting or the operator's file provides Redis' address."""
     if settings.redis_url is not None:
         return True
     try:

@@ -30,7 +30,7 @@ from corral.cowboy.settings import RedisEndpoint
 
 Reply = Any
 
-# Answers that say "not now": the same command may succeed later, so they spend no attempt.
+# Transient errors: the same command may succeed later, so they spend no attempt.
 _LATER = ("LOADING", "BUSY ", "MASTERDOWN", "MISCONF", "READONLY", "CLUSTERDOWN", "TRYAGAIN",
           "NOREPLICAS", "FAILOVER", "UNBLOCKED")  # fmt: skip
 TLS_HINT = "check redis_ca_file, redis_cert_file and redis_key_file"

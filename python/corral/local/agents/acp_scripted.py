@@ -62,6 +62,9 @@ class ScriptedAgent:
             await self._say(f"replayed: {prompt}")
         return schema.LoadSessionResponse()
 
+    async def set_session_mode(self, **_: Any) -> schema.SetSessionModeResponse:
+        return schema.SetSessionModeResponse()
+
     async def cancel(self, **_: Any) -> None:
         self._append("cancelled", self._session)
         self._cancelled = True

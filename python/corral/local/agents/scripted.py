@@ -73,7 +73,7 @@ class Effects:
 
 
 def child(effects: Effects, work_s: float) -> None:
-    """Works for a while and says so; the agent's group must be over before its turn is."""
+    """Work for a while and log heartbeats, which must stop before the turn ends."""
     until = time.monotonic() + work_s
     while time.monotonic() < until:
         effects.write("beat", sync=False)

@@ -12,13 +12,13 @@ from typing import Literal
 from pydantic import TypeAdapter
 
 Label = Literal[
-    "normal",  # a message that the agent answers as `action` says
+    "normal",  # a message that the agent handles according to `action`
     "duplicate",  # the same message_id and the same words as an earlier send
     "conflict",  # the same message_id with other words
     "empty",  # no usable content
     "large",  # more content than the source takes
     "metadata",  # a field that is no text, or too long
-    "unknown",  # a kind that nobody knows
+    "unknown",  # an unsupported kind
     "cancel",  # asks to cancel another entry
 ]
 
@@ -45,11 +45,11 @@ class Binding:
 
 @dataclass(frozen=True)
 class Sent:
-    """One message that a sender put into an inbox.
+    """One message that a sender added to an inbox.
 
-    `entry_id` is the one whose `XADD` was answered; `lost_answers` counts the tries before it whose
-    answer was lost: each of them may have added an entry of its own. `said` is a digest of all that
-    makes two sends the same message; `content` is the content's SHA-256.
+    `entry_id` is from the `XADD` that got a response. `lost_answers` counts earlier attempts
+    without one, each of which may have added an entry. `said` is a digest of the fields that
+    identify a duplicate, and `content` is the content's SHA-256.
     """
 
     key: int
@@ -144,7 +144,7 @@ class Leftovers:
 
     pending: dict[str, int] = field(default_factory=dict)  # source -> pending inbox entries
     undelivered: dict[str, int] = field(default_factory=dict)  # source -> never read
-    markers: dict[str, int] = field(default_factory=dict)  # source -> outbox markers not yet swept
+    markers: dict[str, int] = field(default_factory=dict)  # source -> remaining deduplication keys
     acl_log: list[str] = field(default_factory=list)
     processes: list[str] = field(default_factory=list)  # runs that outlived everything
     words_in_logs: list[str] = field(default_factory=list)  # files that contain content or secrets

@@ -14,7 +14,7 @@ SQL = load_sql("corral.local", "sql/ledger.sql")
 
 
 def _id(packed: bytes | None) -> str | None:
-    """A packed entry id as `<ms>-<seq>`; written anew here so that a fault there is not shared."""
+    """Unpack an entry id as `<ms>-<seq>`. This is independent of cowboy's code on purpose."""
     if packed is None:
         return None
     return f"{int.from_bytes(packed[:8], 'big')}-{int.from_bytes(packed[8:], 'big')}"

@@ -59,10 +59,11 @@ class Told:
 
 @dataclass
 class MentionEvidence:
-    """Of one run. `jobs`: how many of the bridge's jobs are open, uncertain or dead, by state.
+    """The record of one run's mentions.
 
-    An idempotent gateway stands behind the bridge: no job may end uncertain. `session_ends_ms`:
-    when the live session was killed; what it had begun, the next one may begin again.
+    `jobs` counts the bridge's open, ambiguous and dead jobs by state. The gateway is idempotent, so
+    none may be ambiguous. `session_ends_ms` has the live session's kills, after which the next
+    session may start a turn again.
     """
 
     planned: int = 0
@@ -338,7 +339,7 @@ def messages(evidence: MentionEvidence) -> list[Message]:
 
 
 def hops(evidence: MentionEvidence) -> list[Hop]:
-    """Of the mentions that were answered after one run. Times of one machine's clock."""
+    """Return the latency of each hop, for mentions answered after one run."""
     case = Case(evidence)
     entered = {row.turn_id: float(row.entry_id.partition("-")[0]) for row in evidence.turns}
     ends = {one.turn: one.at_ms for one in evidence.effects if one.ev == "end"}

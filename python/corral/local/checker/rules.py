@@ -85,7 +85,7 @@ class Report(Generic[SummaryT]):
 
 @dataclass
 class Group:
-    """All that was said once: sends of the same words under the same message id, and its rows."""
+    """The sends of one message, with the same content and message id, and its ledger rows."""
 
     sends: list[Sent] = field(default_factory=list)
     rows: list[TurnRow] = field(default_factory=list)
@@ -142,7 +142,7 @@ class Case:
 
     @staticmethod
     def _lost_one(row: TurnRow, groups: dict[tuple[str, str, str], Group]) -> Group | None:
-        """The group of a row whose entry nobody knows: a send whose answer was lost made it."""
+        """Find the message of a row that came from a send whose response was lost."""
         for (source, name, _), group in groups.items():
             ours = (source, name) == (row.source, row.message_id)
             if ours and group.lost_answers and not group.rows:
@@ -216,7 +216,7 @@ def terminal(case: Case) -> Iterator[Violation]:
 
 
 def one_answer(case: Case) -> Iterator[Violation]:
-    """One reply or notice for each turn, and the ledger and the outbox tell the same."""
+    """Each turn has one reply or notice, and the ledger agrees with the outbox."""
     for row in case.evidence.rows:
         seen = case.seen.get(row.turn_id, [])
         finals = case.finals(row.turn_id)

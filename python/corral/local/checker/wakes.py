@@ -44,7 +44,7 @@ class Receipt:
 
 @dataclass
 class WakeEvidence:
-    """Of one run. `sessions`: by repository, whether its processes are the ones that were there."""
+    """The record of one run's wakes. `sessions`: by repository, whether its processes survived."""
 
     planned: int = 0
     wakes: list[Wake] = field(default_factory=list)

@@ -71,7 +71,7 @@ def messages(evidence: Evidence) -> list[Message]:
 
 
 def hops(evidence: Evidence) -> list[Hop]:
-    """Of the messages that were answered after one run, so that each has one time for each hop."""
+    """Return the latency of each hop, for messages answered after one run."""
     ran: dict[str, list[Effect]] = defaultdict(list)
     for effect in evidence.effects:
         ran[effect.turn].append(effect)

@@ -86,7 +86,7 @@ class Progress:
         self._say(phase)
 
     def look(self) -> None:
-        """Called often: plain output says what happened since, and now and then where it is."""
+        """In plain output, print new events and, periodically, the counts."""
         if self.quiet or self._live is not None:
             return
         self._told += [0] * (len(self.supervisors) - len(self._told))

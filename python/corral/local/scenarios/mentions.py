@@ -49,7 +49,7 @@ WORK_S: Final[Mapping[str, tuple[float, float]]] = {AGENT: (0.05, 0.4), LIVE: (0
 # Each at least twice; Synapse needs seconds to come back, and everything waits for it.
 KILLS: Final = (BRIDGE, GATEWAY, POSTGRES, SYNAPSE) * 2
 PILOT_KILLS: Final = (PILOT_DAEMON, PILOT_RUNNER) * 2
-# A session is its user's and no service: it is killed once, from then on as soon as it is at work.
+# A session is not a service, so it is killed only once: the first time it is busy after this.
 SESSION_KILL_S: Final = (2.0, 6.0)
 KILLS_FROM_S: Final = 1.0
 QUIET_S: Final = 90.0
@@ -167,7 +167,7 @@ class Mentions:
     # ------------------------------------------------------------ the run
 
     async def play(self) -> None:
-        """Asks, kills, and waits until every mention has its end, or too long for that."""
+        """Send mentions and kill services, then wait for every reply or a timeout."""
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             looking = group.create_task(self._look())
@@ -202,7 +202,7 @@ class Mentions:
         await wait.at(at_s)
 
         async def killed() -> bool:
-            await self.supervisor.ready(name, QUIET_S)  # so that each kill ends a process at work
+            await self.supervisor.ready(name, QUIET_S)  # so that each kill hits a ready process
             if name == PILOT_SESSION and not self.pilot.at_work():
                 return False
             return self.supervisor.kill(name)  # another kill may have come first
@@ -210,7 +210,7 @@ class Mentions:
         await wait.until_async(killed, QUIET_S, f"{name} to be killed")
 
     async def _look(self) -> None:
-        """One of the people, who is in all rooms, sees what is told there."""
+        """Record the agents' events, as seen by a person who is in every room."""
         person = self._people[0]
         seen = 0
         while True:
@@ -261,7 +261,7 @@ class Mentions:
         return evidence
 
     async def _jobs(self) -> list[dict[str, Any]]:
-        """What the bridge itself says of all its jobs, the newest first."""
+        """List the bridge's jobs, newest first."""
         states = [word for state in State for word in ("--state", state.value)]
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-P", "-m", "corral.bridge.main", "jobs", "list", "--json",

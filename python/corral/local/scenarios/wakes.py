@@ -181,7 +181,7 @@ class Wakes:
         return await self._told(["tmux", "-N", "-u", "-S", str(self.tmux_socket), *arguments])
 
     async def _told(self, argv: Sequence[str]) -> str:
-        """What a command prints; UnavailableError, with what it says, when it fails."""
+        """Return a command's output. Raises UnavailableError with its error output if it fails."""
         process = await asyncio.create_subprocess_exec(
             *argv, env=self.environment, cwd=self.folder, stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
@@ -262,7 +262,7 @@ class Wakes:
         return len(self.over) == len(self.planned)
 
     async def _be_a_person(self) -> None:
-        """What a kill leaves in the input of a pane is a draft to TAMQ: somebody presses Enter."""
+        """Press Enter on text that a kill left in the pane, which TAMQ treats as a draft."""
         since_s = time.monotonic()
         while True:
             await wait.at(time.monotonic() + LOOK_S)

@@ -29,7 +29,7 @@ TROUBLE = (aiohttp.ClientError, OSError, TimeoutError, ValueError)
 
 
 class MatrixError(UnavailableError):
-    """The homeserver said no: `status` and `errcode` are its own words."""
+    """An error response from the homeserver, with its `status` and `errcode`."""
 
     code = "matrix_refused"
 

@@ -201,13 +201,13 @@ class RedisServer(ServerProcess):
             return False
 
     def client(self, login: Login | None = None, *, protocol: int = 3) -> "redis.Redis":
-        """A client of this server, as the admin unless told otherwise, that never retries."""
+        """Return a client without retries, by default as the admin."""
         who = login or self.admin
         return blocking_client(self.socket, who.username, who.password, protocol=protocol)
 
 
 def check_socket_path(path: Path) -> None:
-    """Refuses a Unix socket path that the kernel cannot take, and says what to do."""
+    """Reject a Unix socket path that is too long for the kernel."""
     length = len(os.fsencode(path))
     if length > SOCKET_PATH_MAX_BYTES:
         raise UnavailableError(

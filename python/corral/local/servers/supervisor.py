@@ -56,11 +56,11 @@ def wall_ms() -> int:
 
 @dataclass(frozen=True)
 class Event:
-    """One thing that happened to a process.
+    """An event in the life of a process.
 
-    `what` is started, not started (`cause` says why), killed (by us), ended (by itself), paused,
-    resumed or overdue (it did not end when asked). `code` is the exit status, negative for a
-    signal. `in_flight` counts the acknowledged messages that still waited for their answer.
+    `what` is started, not started (see `cause`), killed, ended (by itself), paused, resumed or
+    overdue (it ignored a stop request). `code` is the exit status, negative for a signal.
+    `in_flight` counts the accepted messages that had no reply yet.
     """
 
     at_ms: int
@@ -126,7 +126,7 @@ class Supervisor:
     # ------------------------------------------------------------ running
 
     async def start(self, *names: str, timeout_s: float = 30.0) -> None:
-        """Starts services and waits until each that can tell says that it is ready."""
+        """Start services, and wait for those that have a readiness check."""
         for name in names:
             service = self.services[name]
             if service.keeper is None or service.keeper.done():
@@ -136,7 +136,7 @@ class Supervisor:
             await self.ready(name, timeout_s)
 
     async def ready(self, name: str, timeout_s: float = 30.0) -> None:
-        """Waits until a service runs and, where it can tell, says that it is ready."""
+        """Wait until a service runs and passes its readiness check, if it has one."""
         service = self.services[name]
 
         async def check() -> bool:
@@ -280,7 +280,7 @@ class Supervisor:
                 self.record(name, "overdue")
                 if service.process is not None:
                     service.killed_pids.add(service.process.pid)
-                    self._send(service, signal.SIGUSR1)  # a test launcher says where it hangs
+                    self._send(service, signal.SIGUSR1)  # a test launcher dumps its stack
                 await asyncio.wait({service.keeper}, timeout=LAST_WORDS_S)
                 self._kill_quietly(service)
                 await service.keeper
@@ -303,14 +303,14 @@ class Supervisor:
 
     @classmethod
     def _kill_quietly(cls, service: Service) -> None:
-        """No event stands for it: it is no fault of the run."""
+        """Kill without recording an event, because this is not an injected fault."""
         if service.running and service.process is not None:
             service.killed_pids.add(service.process.pid)
             cls._send(service, signal.SIGKILL)
 
     @staticmethod
     def _send(service: Service, number: signal.Signals) -> None:
-        """By pidfd: it can hit nobody else, and takes no exit status from whoever waits for it."""
+        """Signal through a pidfd, which is safe against pid reuse and reaps nothing."""
         if service.pidfd >= 0:
             with suppress(ProcessLookupError):
                 procfs.pidfd_send_signal(service.pidfd, number)

@@ -197,7 +197,7 @@ def _rate(name: str) -> dict[str, Any]:
 
 
 def _logging(file: Path) -> dict[str, Any]:
-    """Warnings, and what Synapse says of its deliveries to appservices."""
+    """Log warnings, and Synapse's deliveries to appservices."""
     return {
         "version": 1,
         "formatters": {"plain": {"format": "%(asctime)s %(levelname)s %(name)s %(message)s"}},

@@ -45,8 +45,8 @@ A2A_NAME: Final = "agent"
 SERVER_NAME: Final = "corral.test"
 PERSON: Final = "you"
 START_TIMEOUT_S: Final = 180.0
-# For somebody who tries things out, or a test: nobody is too fast, and what a killed database left
-# behind goes on after five seconds.
+# For local trials and tests: generous rate limits, and a short lease so that jobs resume five
+# seconds after a database kill.
 AT_EASE: Final = {
     "sender_rate_per_min": 600,
     "sender_burst": 100,
@@ -262,7 +262,7 @@ class BridgeStack:
 
     @property
     def ghost(self) -> str:
-        """Of the first agent."""
+        """The first agent's ghost."""
         return self.ghosts[0]
 
     @property
@@ -282,9 +282,9 @@ class BridgeStack:
         return made
 
     async def room(self, person: Person) -> str:
-        """A room of the person's with the ghosts in it; the same one every time.
+        """Return the person's room with the ghosts, creating it on first use.
 
-        What is said before a ghost has joined, no homeserver delivers to the bridge.
+        Wait for the ghosts to join, because the bridge does not receive earlier messages.
         """
         alias = f"#{AGENT_NAME}-{person.localpart}:{SERVER_NAME}"
         try:

@@ -45,10 +45,10 @@ Launch = Callable[[str, int], Sequence[str]]  # process name, number of the star
 
 @dataclass
 class Options:
-    """How a deployment runs. `edit` changes the copy of `sources_json` that is written.
+    """Options of a deployment.
 
-    `others`: of other agents in the topology, what changes theirs, given the directory; what runs
-    them is `cowboy`.
+    `edit` changes the agent's `sources.json` before it is written. `others` has such a function for
+    further agents, which also gets the directory; `cowboy` runs them.
     """
 
     agent: str = "scout"
@@ -218,7 +218,7 @@ class Deployment:
     def reader(
         self, source: str, *, trim: bool = False, on_seen: Callable[[Seen], None] = lambda _: None
     ) -> Reader:
-        """A client with the source's identity that reads its outbox, records and tells."""
+        """Return a client that reads and records the source's outbox under its identity."""
         return Reader(
             self.topology,
             self.agent,
@@ -253,7 +253,7 @@ class Deployment:
     # ------------------------------------------------------------ questions
 
     async def admin(self) -> "redis.asyncio.Redis":
-        """A client with the test-only admin identity; it is made anew after an error."""
+        """A client with the test-only admin identity. It is recreated after an error."""
         if self._admin is None:
             login = self.server.admin
             self._admin = client(self.topology.redis_socket, login.username, login.password)

@@ -101,9 +101,9 @@ async def _until_asked(work: Coroutine[Any, Any, None]) -> None:
 
 
 def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], see: str) -> int:
-    """Runs a deployment in its locked directory until it is asked to end: the exit status.
+    """Run a deployment in its locked directory until it is interrupted. Return the exit status.
 
-    `see` says where to look when something does not start in time.
+    `see` names the log to read if a process does not start in time.
     """
     try:
         with locked(directory):

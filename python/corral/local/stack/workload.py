@@ -48,7 +48,7 @@ class Board:
     seen: dict[tuple[str, str], Seen] = field(default_factory=dict)  # source, outbox id
     answered: set[tuple[str, str]] = field(default_factory=set)  # source, inbox entry id
     waiting: dict[tuple[str, str], Sent] = field(default_factory=dict)
-    refused: int = 0  # sends that a full Redis turned away, and that were tried again
+    refused: int = 0  # sends that a full Redis rejected, and that were retried
 
     def note_trying(self, sent: Sent) -> None:
         """Called before each send, for whoever may lose its memory before `note_sent`."""

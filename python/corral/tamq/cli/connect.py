@@ -70,7 +70,7 @@ class Place:
             uid = _account(self.user).pw_uid if self.user else path.lstat().st_uid
             account = pwd.getpwuid(uid)
         except (OSError, KeyError):
-            return  # nobody is there to become: asking says what is wrong
+            return  # no owner to switch to: the request reports the error
         if uid != 0:
             os.initgroups(account.pw_name, account.pw_gid)
             os.setresgid(account.pw_gid, account.pw_gid, account.pw_gid)

@@ -329,7 +329,7 @@ class Connection:
         except (BlockingIOError, InterruptedError):
             sent = 0
         except OSError:
-            sent = len(frame)  # the client is gone: nobody is left to tell
+            sent = len(frame)  # the client has disconnected
         if sent == len(frame):
             self._close()
             return

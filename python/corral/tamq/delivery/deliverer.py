@@ -153,7 +153,7 @@ class Deliverer:
         if self._observe is not None:
             self._observe({"kind": "attempt", **fields})
 
-    # ---- lanes
+    # ---- endpoint workers
 
     def _add(self, endpoint: Endpoint) -> Lane:
         lane = self.lanes[endpoint.row] = Lane(self, endpoint, self._open_terminal)

@@ -48,7 +48,7 @@ class Size(NamedTuple):
 
 
 def size_of(fd: int) -> Size:
-    """Of a terminal; the usual one when `fd` is none, or says that it has none."""
+    """Return a terminal's size, or the default if `fd` is not a terminal or has no size."""
     try:
         rows, columns, _, _ = struct.unpack("HHHH", fcntl.ioctl(fd, termios.TIOCGWINSZ, b"\0" * 8))
     except OSError:
@@ -113,6 +113,6 @@ def _become(command: Sequence[str], slave: int, report: int) -> NoReturn:
 
 
 def exit_status(status: int) -> int:
-    """Of `os.waitpid`, as a shell has it: 128 and more for a signal."""
+    """Convert an `os.waitpid` status as a shell does: 128 and above for a signal."""
     code = os.waitstatus_to_exitcode(status)
     return code if code >= 0 else 128 - code

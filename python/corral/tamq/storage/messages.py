@@ -24,7 +24,7 @@ from corral.tamq.protocol.requests import MessageId, Page, Retry
 from corral.tamq.storage import rows
 from corral.tamq.storage.rows import Endpoint, Message
 
-APPLICATION_ID: Final = 0x5441_4D51  # says whose file it is; never changed
+APPLICATION_ID: Final = 0x5441_4D51  # identifies the file's owner; never change it
 HISTORY_SCAN_MAX_ROWS: Final = 10_000  # looked at for one page
 STANDING_MAX: Final = 3  # messages whose text may stand in one composer: looked for at most
 DETAILS_MAX: Final = 50  # newest attempts and retries that one answer shows
@@ -90,7 +90,7 @@ def lease(
         raise StaleError
     try:
         now = domain.lease(message.progress, times, now_ms)
-    except TransitionError:  # acknowledged, for example, since its lane looked at it
+    except TransitionError:  # for example, acknowledged since its worker last read it
         raise StaleError from None
     advance(conn, message, now)
     params = {"id": ident.row, "serial": now.serial, "endpoint": message.endpoint}

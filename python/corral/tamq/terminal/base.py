@@ -73,7 +73,7 @@ class Ready(enum.StrEnum):
     """A terminal's state. Only `READY` is written to, and only `GONE` is final."""
 
     READY = "ready"
-    BUSY = "busy"  # no place to write is on the screen, or the program is at work
+    BUSY = "busy"  # no composer is visible, or the program is working
     DRAFT = "draft"  # somebody's text is in the composer
     COPY_MODE = "copy_mode"  # tmux would swallow the keys
     DIALOG = "dialog"  # a menu or a question: a key would answer it
