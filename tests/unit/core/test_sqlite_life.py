@@ -155,7 +155,7 @@ async def test_the_values_and_callers_of_a_group_are_let_go(ledger: SqliteWriter
         gc.enable()
 
 
-@pytest.mark.parametrize("how", ["removed", "replaced", "log removed"])
+@pytest.mark.parametrize("how", ["removed", "replaced", "log removed", "log replaced"])
 async def test_a_file_taken_away_while_in_use_is_never_called_durable(path: Path, how: str) -> None:
     ledger = writer(path)
     await ledger.open()
@@ -165,9 +165,11 @@ async def test_a_file_taken_away_while_in_use_is_never_called_durable(path: Path
         path.with_name("copy.db").replace(path)
     else:
         os.unlink(path if how == "removed" else f"{path}-wal")  # noqa: PTH108
+    if how == "log replaced":  # as by any other process that opens the database now
+        Path(f"{path}-wal").touch()
     for name in ("b", "c"):
         error = await outcome(ledger, insert(name))
-        if how == "log removed" and name == "c":
+        if how.startswith("log") and name == "c":
             break  # with a new connection and log the file is whole again
         assert isinstance(error, StorageError)
         assert "was removed, replaced or truncated while in use" in error.message

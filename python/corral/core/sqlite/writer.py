@@ -81,6 +81,7 @@ class SqliteWriter:
         self._identity: tuple[int, int] | None = None
         self._bytes = 0
         self._wal_path = Path(f"{path}-wal")
+        self._wal_inode: int | None = None  # of the log that the connection has open
         self._wal_bytes = 0
         self._truncate_at_bytes = journal_size_limit_bytes
 
@@ -285,6 +286,7 @@ class SqliteWriter:
     def _connect(self, *, create: bool) -> sqlite3.Connection:
         if not create:
             self._same_file()
+        self._wal_inode = None
         self._connection = open_database(
             self.path,
             self._schema,
@@ -314,8 +316,13 @@ class SqliteWriter:
                 self._identity = (-1, -1)  # it stays refused, whatever it grows to
             self._bytes = file.st_size
             if identity == self._identity:
-                # Without a connection the log may be gone: the last one that closes removes it.
-                return self._wal_path.stat().st_size if self._connection else 0
+                if self._connection is None:  # the last connection to close removes the log
+                    return 0
+                # If the log is removed, the next process to open the database creates another.
+                wal = self._wal_path.stat()
+                self._wal_inode = self._wal_inode or wal.st_ino
+                if wal.st_ino == self._wal_inode:
+                    return wal.st_size
         except FileNotFoundError:
             pass
         raise self._error(
