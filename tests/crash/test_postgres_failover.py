@@ -12,8 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from corral.bridge.doctor.checks import of_ledger
+from corral.bridge.doctor.collect import ledger_facts
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.ledger.database import Ledger, Target, connection, migrate
 from corral.local.servers.ports import LOOPBACK
 from corral.local.servers.postgres import SUPERUSER, find_postgres
 from corral.local.servers.wait import at, until_true
@@ -96,6 +98,18 @@ def test_each_mention_gets_one_reply_or_notice_and_is_sent_once(nodes, tmp_path,
     assert result.kills_in_flight
     median_s = statistics.median(run.recovery_s)
     print(f"\n{result}; median {median_s:.1f} s from kill to next commit")  # noqa: T201
+
+
+def test_the_doctor_reports_commits_that_wait_for_a_standby(nodes):
+    async def database_check():
+        async with connection(standby_first(nodes)) as made:
+            await migrate(made)
+        facts = await ledger_facts(standby_first(nodes))
+        return next(of_ledger(facts, room_capacity=1, capacity=1)).code
+
+    assert asyncio.run(database_check()) == "ok"
+    nodes[1].stop()
+    assert asyncio.run(database_check()) == "commit_stalled"
 
 
 def test_a_frozen_first_host_is_skipped_and_a_missing_primary_is_named(nodes):

@@ -83,7 +83,19 @@ class Server:
         app.router.add_get(f"/a2a/{{agent}}/{CARD_PATH}", self._card)
         app.router.add_get("/healthz", _healthy)
         app.router.add_get("/readyz", self._readiness)
+        app.router.add_post("/probe", self._probe)
         return app
+
+    async def _probe(self, request: web.Request) -> web.StreamResponse:
+        """Test the database for `doctor`. It writes to disk, so it needs a client's token."""
+        if self._client(request.headers.get("Authorization", "")) is None:
+            return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
+        try:
+            await self._gateway.probe()
+        except CorralError as error:
+            _log.error("test commit failed", code=error.code, error=str(error))
+            return web.Response(status=503)
+        return web.Response(status=204)
 
     async def _readiness(self, _request: web.Request) -> web.StreamResponse:
         trouble = dict(self._trouble())

@@ -195,6 +195,9 @@ class Gateway:
             if not done.more:
                 return whole
 
+    async def probe(self) -> None:
+        await store.probe(self._writer, self._reader)
+
     async def standing(self) -> Standing:
         return await standing(self._reader)
 

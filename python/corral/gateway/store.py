@@ -241,6 +241,18 @@ def answered(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
     return _apply(conn, row, answer, now_ms)
 
 
+async def probe(writer: SqliteWriter, reader: SqliteReader) -> None:
+    """Write a page and read it back, as a send does. No data changes."""
+    row = {"agent": "", "outbox_id": "", "now_ms": 0}
+
+    def insert_and_delete(conn: sqlite3.Connection) -> None:
+        conn.execute(_SQL["insert_answer"], row)
+        conn.execute(_SQL["delete_answer"], row)
+
+    await writer.submit(insert_and_delete)
+    await reader.fetch(_SQL["answer"], row)
+
+
 def settle(conn: sqlite3.Connection, task_id: str, state: State, text: str, now_ms: int) -> bool:
     """Apply the agent's result. Return False if it came too late and was only recorded."""
     row = row_of(conn, task_id)

@@ -108,7 +108,10 @@ async def test_green_while_it_serves(house: House, tmp_path: Path) -> None:
         status, out = await program(environment(given), "doctor", "--json")
         assert (status, json.loads(out)["healthy"]) == (0, True), out
         await house.admin("ACL", "LOG", "RESET")
+        wal = Path(f"{given.database}-wal")
+        before = wal.stat().st_size
         assert await found(given) == set()
+        assert wal.stat().st_size > before  # the test commit reached the disk
         assert await house.admin("ACL", "LOG") == []
         # Nothing was changed by looking.
         assert await house.admin("XLEN", f"{AGENT}:{SOURCE}:inbox") == 0
@@ -116,6 +119,21 @@ async def test_green_while_it_serves(house: House, tmp_path: Path) -> None:
         given.clients["ann"].write_text("another-token")
         assert await found(given) == {"token_stale"}
     assert await found(given) == {"not_serving"}
+
+
+@pytest.mark.parametrize("suffix", ["-wal", ""])
+async def test_a_service_that_cannot_commit(house, tmp_path, suffix):
+    given = settings(house, tmp_path)
+    async with serving(given):
+        Path(f"{given.database}{suffix}").unlink()
+        for _ in range(3):  # the writer reconnects after a failure, but the reader stays broken
+            assert "commit_failed" in await found(given)
+
+
+async def test_a_missing_replica(house, tmp_path):
+    given = settings(house, tmp_path, redis_min_replicas=1, redis_replica_timeout_ms=100)
+    await house.admin("XGROUP", "CREATE", f"{AGENT}:{SOURCE}:outbox", "source", "0", "MKSTREAM")
+    assert await found(given) == {"not_serving", "database_missing", "replicas_missing"}
 
 
 async def test_redis_that_is_away_or_refuses(house: House, tmp_path: Path) -> None:

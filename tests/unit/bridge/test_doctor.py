@@ -58,6 +58,7 @@ def test_without_a_database_nothing_else_is_said_of_it(error: CorralError, code:
 @pytest.mark.parametrize(
     ("wrong", "code", "level"),
     [
+        ({"commit_stalled": True}, "commit_stalled", Level.FAULT),
         ({"writable": False}, "database_read_only", Level.FAULT),
         ({"clock_off_s": CLOCK_OFF_MAX_S + 1}, "clock_off", Level.FAULT),
         ({"clock_off_s": -600.0}, "clock_off", Level.FAULT),

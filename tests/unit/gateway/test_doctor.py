@@ -70,6 +70,7 @@ def test_tasks(facts: TaskFacts, found: list[str]) -> None:
     [
         (ServiceFacts("/s"), []),
         (ServiceFacts("/s", trouble="none"), ["not_serving"]),
+        (ServiceFacts("/s", commit_failed=True), ["commit_failed"]),
         (ServiceFacts("/s", legs={"scout.read": "x"}), ["leg_in_trouble"]),
         (ServiceFacts("/s", refused=["ann"]), ["token_stale"]),
     ],
@@ -86,6 +87,7 @@ def test_service(facts: ServiceFacts, found: list[str]) -> None:
         (RedisFacts("a", "w", unauthorized=True), ["redis_denied"]),
         (RedisFacts("a", "w", denied=["XADD"], group=False), ["acl_wrong"]),
         (RedisFacts("a", "w", full=True), ["redis_full"]),
+        (RedisFacts("a", "w", replicas_missing=1), ["replicas_missing"]),
         (RedisFacts("a", "w", group=False), ["group_missing"]),
     ],
 )

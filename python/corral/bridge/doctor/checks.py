@@ -11,6 +11,7 @@ from corral.core.findings import Finding, Level, fault, ok, warning
 
 NO_PING: Final = "m_unrecognized"
 CLOCK_OFF_MAX_S: Final = 60.0
+COMMIT_TIMEOUT_S: Final = 10.0
 QUEUE_WARN_SHARE: Final = 0.8
 WAITING_S: Final = 60.0  # a due job that nobody took for so long
 
@@ -36,6 +37,7 @@ class LedgerFacts:
     wedged_txn: str | None = None
     rooms: Sequence[tuple[str, str]] = ()  # room and agent
     open_by_default: bool = False  # the ledger predates the own-server default
+    commit_stalled: bool = False
 
 
 def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
@@ -46,7 +48,11 @@ def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Itera
         }.get(facts.error.code, facts.error.code)
         yield fault("database", code, facts.error.message, facts.error.hint)
         return
-    if facts.writable:
+    if facts.commit_stalled:
+        text = f"a test commit did not finish within {COMMIT_TIMEOUT_S:.0f} s"
+        hint = "start the standby that synchronous_standby_names requires, or check the disk"
+        yield fault("database", "commit_stalled", text, hint)
+    elif facts.writable:
         yield ok("database", "reachable, writable, and its schema is current")
     else:
         hint = "connect to the primary, or turn off default_transaction_read_only"

@@ -8,6 +8,7 @@ from typing import Any, Final
 from corral.bridge import service
 from corral.bridge.a2a import card_checks
 from corral.bridge.doctor.checks import (
+    COMMIT_TIMEOUT_S,
     NO_PING,
     WAITING_S,
     HomeserverFacts,
@@ -89,8 +90,10 @@ async def _ledger(made: Any, *, pooled: bool) -> LedgerFacts:
         wedge = await made.fetchrow(SQL["wedge"])
         rooms = await made.fetch(SQL["rooms"], ROOMS_MAX)
         open_by_default = await made.fetchval(conversations.SQL["open_by_default"])
+        stalled = now["writable"] and await _commit_stalls(made)
     return LedgerFacts(
         writable=now["writable"],
+        commit_stalled=stalled,
         clock_off_s=(middle - now["now"]).total_seconds(),
         workers_alive=workers["alive"],
         pooled=pooled,
@@ -104,6 +107,14 @@ async def _ledger(made: Any, *, pooled: bool) -> LedgerFacts:
         rooms=tuple((row["room_id"], row["ghost"]) for row in rooms),
         open_by_default=open_by_default,
     )
+
+
+async def _commit_stalls(made: Any) -> bool:
+    try:
+        await made.execute(SQL["commit"], timeout=COMMIT_TIMEOUT_S)
+    except TimeoutError:
+        return True
+    return False
 
 
 # ---- the homeserver -------------------------------------------------------------------------

@@ -5,6 +5,11 @@
 SELECT clock_timestamp() AS now,
        NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off' AS writable;
 
+-- name: commit
+-- A row lock is written to the WAL, so this waits for the disk and for synchronous standbys as any
+-- commit does. It blocks nobody.
+SELECT FROM bridge_migrations WHERE number = 1 FOR KEY SHARE;
+
 -- name: workers
 -- Registered workers whose session holds its lock.
 SELECT count(*) FILTER (WHERE EXISTS (

@@ -99,6 +99,7 @@ class ServiceFacts:
     trouble: str = ""
     legs: Mapping[str, str] = field(default_factory=dict)
     refused: Sequence[str] = ()
+    commit_failed: bool = False
 
 
 def of_service(facts: ServiceFacts) -> Iterator[Finding]:
@@ -108,6 +109,9 @@ def of_service(facts: ServiceFacts) -> Iterator[Finding]:
         yield fault("service", "not_serving", text, hint)
         return
     yield ok("service", f"responding at {facts.socket}")
+    if facts.commit_failed:
+        hint = "its log names the cause; check the disk and the state directory, then restart it"
+        yield fault("commit", "commit_failed", "the service cannot use its database", hint)
     for leg, word in facts.legs.items():
         hint = "it retries automatically; see the redis checks"
         yield fault(f"leg {leg}", "leg_in_trouble", f"failing: {word}", hint)
@@ -131,6 +135,7 @@ class RedisFacts:
     denied: Sequence[str] = ()
     full: bool = False
     group: bool = True
+    replicas_missing: int = 0
 
 
 def of_redis(facts: RedisFacts) -> Iterator[Finding]:
@@ -149,6 +154,9 @@ def of_redis(facts: RedisFacts) -> Iterator[Finding]:
     elif facts.full:
         hint = "raise maxmemory, or wait until the streams are trimmed; nothing is lost meanwhile"
         yield fault(check, "redis_full", "Redis has reached maxmemory", hint)
+    elif facts.replicas_missing:
+        text = f"replicas missing for redis_min_replicas: {facts.replicas_missing}"
+        yield fault(check, "replicas_missing", text, "start a replica; messages wait until then")
     elif not facts.group:
         hint = "the gateway creates it on connecting; start the gateway or check its log"
         yield fault(check, "group_missing", "the outbox has no consumer group", hint)

@@ -127,24 +127,29 @@ async def service(settings: GatewaySettings) -> ServiceFacts:
         async with aiohttp.ClientSession(connector=connector, timeout=timeout) as http:
             async with http.get("http://localhost/readyz") as answer:
                 body: dict[str, Any] = await answer.json()
-            refused = [name for name in settings.clients if not await _knows(http, settings, name)]
+            rpc = f"/a2a/{next(iter(settings.agents))}/"
+            statuses = {name: await _post(http, settings, name, rpc) for name in settings.clients}
+            known = next((name for name, got in statuses.items() if got not in {None, 401}), None)
+            commit_failed = bool(known and await _post(http, settings, known, "/probe") == 503)
     except (aiohttp.ClientError, OSError, ValueError) as error:
         told = getattr(error, "strerror", None) or type(error).__name__
         return ServiceFacts(socket, trouble=str(told))
     trouble = {str(leg): str(word) for leg, word in body.get("trouble", {}).items()}
-    return ServiceFacts(socket, legs=trouble, refused=refused)
+    refused = [name for name, status in statuses.items() if status == 401]
+    return ServiceFacts(socket, legs=trouble, refused=refused, commit_failed=commit_failed)
 
 
-async def _knows(http: aiohttp.ClientSession, settings: GatewaySettings, client: str) -> bool:
-    """Whether the service accepts the token in the file. An unreadable file is reported earlier."""
+async def _post(
+    http: aiohttp.ClientSession, settings: GatewaySettings, client: str, path: str
+) -> int | None:
+    """Return the status of an empty request, or None if the client's token file is unusable."""
     try:
         token = await asyncio.to_thread(tokens.one, client, settings.clients[client])
     except ConfigError:
-        return True
-    url = f"http://localhost/a2a/{next(iter(settings.agents))}/"
+        return None
     headers = {"Authorization": f"Bearer {token}"}
-    async with http.post(url, data=b"{}", headers=headers) as answer:
-        return answer.status != 401
+    async with http.post(f"http://localhost{path}", data=b"{}", headers=headers) as answer:
+        return answer.status
 
 
 # ---- redis ----------------------------------------------------------------------------------
@@ -203,5 +208,10 @@ async def _asked(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
             full = True
         except ResponseError as error:
             group = group and not str(error).startswith("NOGROUP")
-    where = stream.server.where
-    return RedisFacts(stream.agent, where, denied=denied, full=full, group=group)
+    server, missing = stream.server, 0
+    if server.min_replicas and not denied:
+        online = await ask(client, "WAIT", server.min_replicas, server.replica_timeout_ms)
+        missing = max(server.min_replicas - int(online), 0)
+    return RedisFacts(
+        stream.agent, server.where, denied=denied, full=full, group=group, replicas_missing=missing
+    )

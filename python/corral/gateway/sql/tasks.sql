@@ -79,6 +79,12 @@ WHERE task = :task AND role = 'user' ORDER BY id DESC LIMIT 1;
 INSERT INTO answers (agent, outbox_id, at_ms) VALUES (:agent, :outbox_id, :now_ms)
 ON CONFLICT DO NOTHING;
 
+-- name: answer
+SELECT at_ms FROM answers WHERE agent = :agent AND outbox_id = :outbox_id;
+
+-- name: delete_answer
+DELETE FROM answers WHERE agent = :agent AND outbox_id = :outbox_id;
+
 -- name: delete_delivery
 DELETE FROM deliveries WHERE id = :delivery;
 
