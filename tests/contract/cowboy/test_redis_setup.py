@@ -72,6 +72,29 @@ async def test_a_full_redis_is_reported_and_answered_entries_make_room(backend):
         assert await doctor(house) == (0, {})
 
 
+@pytest.mark.parametrize("size", [300, 20_000])
+async def test_answered_entries_make_room_before_redis_refuses_a_small_write(backend, size):
+    """Producers need more memory than the daemon's poll, so they get OOM errors first."""
+    async with counting_agent(backend) as house:
+        await house.start()
+        await house.until_answered("a2a", [await house.send("a2a", "x" * size) for _ in range(3)])
+        memory = await house.admin("INFO", "memory")
+        used = memory["used_memory"] - memory["mem_not_counted_for_evict"]
+        await house.admin("CONFIG", "SET", "maxmemory", used + 150_000)
+        await house.until_answered("a2a", [await house.send("a2a", "x" * size)])
+        await until_length(house, 0)
+
+
+async def test_answered_entries_stay_while_redis_has_room(backend):
+    async with counting_agent(backend) as house:
+        await house.start()
+        await house.until_answered("a2a", [await house.send("a2a", "x" * 20_000)])
+        await house.until_status("a2a", open=0)
+        await house.until_answered("a2a", [await house.send("a2a", "next")])
+        assert await house.admin("XLEN", INBOX) == 2
+        assert await house.admin("KEYS", "*probe*") == []
+
+
 async def test_an_early_trim_keeps_an_entry_that_another_consumer_left_pending(one_backend):
     async with counting_agent(one_backend) as house:
         await house.start()

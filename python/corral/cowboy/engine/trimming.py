@@ -17,8 +17,10 @@ from corral.cowboy.engine.rollback import SQL
 from corral.cowboy.streams.connection import NotNow, Refused
 from corral.cowboy.streams.consumer import Settler
 
-# An agent's identity cannot read Redis' memory use, and Redis rejects a large entry before it
-# rejects a small probe. So this many bytes in large entries count as pressure too.
+# An agent's identity cannot read Redis' memory use, so pressure is inferred. Redis refuses a probe
+# of PROBE_BYTES before it refuses a small message. Large messages may be refused before the probe
+# is, so PRESSURE_BYTES of them count as pressure too.
+PROBE_BYTES: Final = 256 * 1024
 PRESSURE_BYTES: Final = 4 * 1024 * 1024
 LARGE_ENTRY_BYTES: Final = 32 * 1024
 PAGE_ENTRIES: Final = 256
@@ -35,6 +37,8 @@ class Trimmer:
         self._now_s = engine.shared.clock.mono_s
         self._trimmed = ZERO_ID
         self._trim_at_s = 0.0
+        self._probed = ZERO_ID  # the watermark at the last probe
+        self._probe_at_s = 0.0
         self._large_bytes = 0
         self._large_until_s = 0.0
         self._pressure_until_s = 0.0
@@ -64,6 +68,7 @@ class Trimmer:
         """Do one trim, if one is due."""
         engine = self._engine
         try:
+            await self._probe()
             if self.urgent or not self._measured:
                 await self._trim_early()
             keep_from = engine.kept_from
@@ -73,6 +78,16 @@ class Trimmer:
         except (NotNow, Refused) as fault:
             self._checked = engine.intake.watermark
             _log.warning("trim_refused", source=engine.name, code=fault.code)
+
+    async def _probe(self) -> None:
+        """Check for free memory once per trim interval, while turns are being closed."""
+        engine, now_s = self._engine, self._now_s()
+        if engine.intake.watermark <= self._probed or now_s < self._probe_at_s:
+            return
+        self._probed = engine.intake.watermark
+        self._probe_at_s = now_s + engine.config.trim_interval_ms / 1000
+        if not await self._settler.has_room(PROBE_BYTES):
+            self._pressure_until_s = now_s + engine.trim_delay_s
 
     async def _trim_early(self) -> None:
         engine, self._measured = self._engine, True

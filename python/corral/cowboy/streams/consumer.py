@@ -345,6 +345,14 @@ class Settler:
         size, ids = await self._script("oldest", keys, unpack_id(upto), count, max_bytes)
         return size, [pack_id(item) for item in ids]
 
+    async def has_room(self, size_bytes: int) -> bool:
+        """Whether Redis accepts a write of this size. Stores nothing: the key never exists."""
+        try:
+            await self._wire.call("SET", f"{self._config.fence_key}:probe", bytes(size_bytes), "XX")
+        except Full:
+            return False
+        return True
+
     async def trim(self, keep_from: bytes) -> int:
         """Drop inbox entries below this packed id; how many went."""
         return int(
