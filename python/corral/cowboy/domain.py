@@ -200,9 +200,7 @@ class Limits:
     attachments_max_bytes: int = attachments.FIELD_MAX_BYTES
 
 
-class Parsed(NamedTuple):
-    """A parsed inbox entry. `refusal` is set if it is invalid."""
-
+class _ParsedFields(NamedTuple):
     kind: Kind
     content: bytes | None
     identity: bytes | None  # digests of message_id and of the message; None without an id
@@ -213,6 +211,14 @@ class Parsed(NamedTuple):
     thread: bytes | None
     message_id: bytes | None
     traceparent: bytes | None
+
+
+class Parsed(_ParsedFields):
+    """A parsed inbox entry. `refusal` is set if it is invalid.
+
+    The attributes below are not tuple items, because callers may unpack the ten fields.
+    """
+
     attachments: bytes | None = None
     approval: bytes | None = None  # id of the permission request that this message answers
 
@@ -296,13 +302,16 @@ def _with_extras(parsed: Parsed, fields: Mapping[bytes, bytes], limits: Limits) 
     elif attached != b"[]" and not attachments.fits(attached, content, limit):
         refusal = Outcome.CONTENT_TOO_LARGE if limit else Outcome.ATTACHMENTS_INVALID
     try:
-        if refusal is None and attachments.decode(attached):
-            parsed = parsed._replace(content=content, attachments=attached)
+        has_files = refusal is None and bool(attachments.decode(attached))
     except attachments.AttachmentError:
-        refusal = Outcome.ATTACHMENTS_INVALID
+        return parsed._replace(content=None, refusal=Outcome.ATTACHMENTS_INVALID)
     if refusal is not None:
         return parsed._replace(content=None, refusal=refusal)
-    return parsed._replace(content=content, approval=approval) if approval else parsed
+    if has_files or approval:
+        parsed = parsed._replace(content=content)
+        parsed.attachments = attached if has_files else None
+        parsed.approval = approval or None
+    return parsed
 
 
 # ---------------------------------------------------------------- names

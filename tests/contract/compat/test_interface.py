@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from corral.cowboy import domain
 from corral.local import bridge_up, demo, up
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
@@ -62,6 +63,11 @@ def test_released_commands_and_flags_are_accepted():
     assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
     flags = "--seed 1 --messages 9 --json --server redis --keep k --report r --no-rooms"
     assert demo.parse(flags.split()).messages == 9
+
+
+def test_a_parsed_entry_unpacks_into_the_released_ten_fields():
+    parsed = domain.parse({b"content": b"yes", b"corral_approval": b"a1"}, domain.Limits(9, 9))
+    assert (len(parsed), parsed.content, parsed.approval) == (10, b"yes", b"a1")
 
 
 def python(*arguments):
