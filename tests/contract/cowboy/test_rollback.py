@@ -94,6 +94,41 @@ async def test_a_snapshot_restored_after_redis_came_back_empty(one_backend):
         assert len(house.starts()) == 3
 
 
+async def test_a_rollback_during_a_run_is_recorded_and_the_reply_arrives(one_backend):
+    async with House(one_backend, **slow_reclaim("a2a")) as house:
+        await house.start()
+        await house.until_state("a2a", "running")
+        await snapshot(house)
+        entry = await house.send("a2a", prompt_for(b"", action="hang"))
+
+        async def acknowledged():
+            return house.ledger_rows("SELECT ack FROM turns") == [("acked",)]
+
+        await house.until_async(acknowledged, "the entry to be acknowledged")
+        await restore(house)
+        await house.finish(entry)
+        assert await answered(house, "a2a", [entry]) == ["completed"]
+        assert await house.events("a2a") == ["redis_rolled_back"]
+        assert len(house.starts()) == 1
+
+
+async def test_explain_tells_a_lost_reply_from_a_trimmed_one(one_backend):
+    async with House(one_backend, **slow_reclaim("echo")) as house, house.inside():
+
+        async def explain(entry):
+            turn = f"{AGENT}.echo.1.{entry}"
+            return (await house.cowboy("explain", AGENT, turn, identity="operator")).out
+
+        entry = await house.send("echo", "hello")
+        await answered(house, "echo", [entry])
+        await house.admin("XTRIM", "scout:echo:outbox", "MAXLEN", 0)
+        assert "has been trimmed" in await explain(entry)
+        await house.admin("DEL", "scout:echo:outbox")
+        assert "Redis has lost" in await explain(entry)
+        await answered(house, "echo", [await house.send("echo", "in a new outbox")])
+        assert "Redis has lost" in await explain(entry)
+
+
 async def test_an_outbox_that_its_reader_trimmed_is_not_a_rollback(one_backend):
     async with House(one_backend, only=("echo",)) as house, house.inside():
         await answered(house, "echo", [await house.send("echo", "read and trimmed")])

@@ -50,7 +50,7 @@ KINDS: Final = {
     "passed_over": "times that the consumer group skipped entries",
     "below_watermark": "entries redelivered long after they ended",
     "incarnation_began": "times that Redis had lost the stream",
-    "redis_rolled_back": "times that Redis returned with older data and lacked replies",
+    "redis_rolled_back": "times that Redis returned with older data",
     "adopted": "times that a ledger took the stream over",
     "resubmitted": "messages that an operator sent again",
     "purged": "rows of ended turns that were deleted",

@@ -43,8 +43,11 @@ def has_turn(ledger: SourceLedger, incarnation: int, entry: bytes) -> bool:
     )
 
 
-def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes) -> None:
-    """Queue a notice for every turn whose outbox entry came after the packed id `last_kept`."""
+def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes, *, certain: bool) -> None:
+    """Queue a notice for every turn whose outbox entry came after the packed id `last_kept`.
+
+    A `certain` rollback is recorded even if it lost no reply, because it may have lost messages.
+    """
     book, lost = machine.book, 0
     since_ms = min(int.from_bytes(last_kept[:8], "big"), 2**63 - 1)
     for stored in turns_of(ledger.conn.execute(SQL["replied_since"], (ledger.source_id, since_ms))):
@@ -63,7 +66,7 @@ def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes) -> Non
         # This takes back the outbox's confirmation. It is the only way out of a terminal state.
         turn.state, turn.terminal_at_ms = State.REPLYING, None
         machine.reply(turn, state, outcome, detail=detail)
-    if lost:
+    if lost or certain:
         book.batch.note("redis_rolled_back", None, f"{lost} outbox entries lost")
 
 

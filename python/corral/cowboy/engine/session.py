@@ -52,6 +52,7 @@ class Session:
         self.adopt = False  # an operator accepted the consequences
         self._retry = asyncio.Event()
         self._restorable = ZERO_ID  # entries up to this id may have come back in a rollback
+        self._confirmed = 0  # the ledger sequence that Redis has confirmed to this process
         self._passed = ZERO_ID  # the last that was put on record as passed over
 
     def retry_now(self) -> None:
@@ -204,9 +205,13 @@ class Session:
         if engine.verified:  # first commit the responses that the previous connection received
             await engine.command(lambda: None)
         if last_kept is not None and found.sequence < engine.sequence:
-            await engine.command(
-                lambda: rollback.reopen_lost(engine.machine, engine.ledger, last_kept), urgent=True
-            )
+            certain = found.sequence < self._confirmed
+
+            def reopen() -> None:
+                rollback.reopen_lost(engine.machine, engine.ledger, last_kept, certain=certain)
+
+            await engine.command(reopen, urgent=True)
+        self._confirmed = 0
 
     async def _adopt(self, found: Attachment) -> None:
         """Lift this ledger over what Redis has seen, so that the stream is its own from now on."""
@@ -385,6 +390,8 @@ class Session:
             crashpoint(crashpoints.OUTBOX)
         if packet.work.acks:
             crashpoint(crashpoints.ACK)
+        if packet.work.acks or packet.work.effects:  # other writes do not wait for replicas
+            self._confirmed = packet.work.sequence
         out.sent(packet)
         later = answer.later()
         if later is not None:

@@ -22,16 +22,17 @@ async def gather(
     `outbox_id`: where the ledger says that the answer is, however long the outbox.
     """
     stream = source.stream
-    found, info, groups, pending, outbox_groups = await wire.pipeline(
+    found, info, groups, pending, outbox_groups, outbox = await wire.pipeline(
         [
             ("XRANGE", stream, entry, entry),
             ("XINFO", "STREAM", stream),
             ("XINFO", "GROUPS", stream),
             ("XPENDING", stream, GROUP, entry, entry, "1"),
             ("XINFO", "GROUPS", source.outbox),
+            ("XINFO", "STREAM", source.outbox),
         ]
     )
-    replies = (found, info, groups, pending, outbox_groups)
+    replies = (found, info, groups, pending, outbox_groups, outbox)
     faults = [r for r in replies if isinstance(r, RedisFault) and not is_absence(r)]
     readers = groups_of(outbox_groups)
     reader = readers.get(OUTBOX_GROUP)
@@ -52,8 +53,15 @@ async def gather(
         searched_all=searched_all,
         dead=(dead_id,) if dead_id else (),
         refused=tuple(sorted({fault.message for fault in faults})),
+        trimmed_upto=_trimmed_upto(pairs_of(outbox)),
     )
     return Evidence(seen, fields, dead, await _resubmitted(wire, source, entry))
+
+
+def _trimmed_upto(info: Mapping[str, Any]) -> str | None:
+    """From `XINFO STREAM`, which is empty for a stream that does not exist."""
+    whole = info.get("entries-added") == info.get("length")
+    return "0-0" if whole else _text(info["last-generated-id"])
 
 
 def _fields(reply: Any) -> Fields | None:

@@ -16,6 +16,7 @@ class Delivery(StrEnum):
     READ = "read"  # by its reader, who has not acknowledged it
     ACKNOWLEDGED = "acknowledged"
     TRIMMED = "trimmed"  # gone: readers trim what they have acknowledged
+    LOST = "lost"  # gone, but not trimmed: Redis lost it
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,7 @@ class Seen:
     searched_all: bool = True
     dead: tuple[str, ...] = ()  # ids of dead letters about it
     refused: tuple[str, ...] = ()
+    trimmed_upto: str | None = None  # no later outbox entry can have been trimmed
 
 
 @dataclass(frozen=True, slots=True)

@@ -26,6 +26,7 @@ _DELIVERY: Final[Mapping[Delivery, str]] = {
     Delivery.READ: "which its reader has read and not acknowledged",
     Delivery.ACKNOWLEDGED: "which its reader has acknowledged",
     Delivery.TRIMMED: "which has been trimmed since (readers trim what they acknowledge)",
+    Delivery.LOST: "which Redis has lost since",
 }
 
 
@@ -250,13 +251,17 @@ def _newest(turn: Mapping[str, Any], seen: Seen) -> Queued | None:
         if queued.outbox_id == recorded:
             return queued
     if recorded is not None and not seen.refused:
-        return Queued(str(recorded), str(turn["outcome"]), str(turn.get("slot")), Delivery.TRIMMED)
+        upto = seen.trimmed_upto
+        lost = upto is not None and pack_id(str(recorded).encode()) > pack_id(upto.encode())
+        delivery = Delivery.LOST if lost else Delivery.TRIMMED
+        return Queued(str(recorded), str(turn["outcome"]), str(turn.get("slot")), delivery)
     return seen.answers[-1] if seen.answers and recorded is None else None
 
 
 def _told(queued: Queued | None, turn: Mapping[str, Any]) -> str:
     if queued is not None:
-        return f"; the outbox has it as {queued.outbox_id}, {_DELIVERY[queued.delivery]}"
+        has = "had" if queued.delivery is Delivery.LOST else "has"
+        return f"; the outbox {has} it as {queued.outbox_id}, {_DELIVERY[queued.delivery]}"
     if turn.get("outbox_id"):
         return f"; the ledger records the outbox entry {turn['outbox_id']}"
     return ""
@@ -265,6 +270,8 @@ def _told(queued: Queued | None, turn: Mapping[str, Any]) -> str:
 def _follow(queued: Queued | None) -> str:
     if queued is None or queued.delivery in (Delivery.ACKNOWLEDGED, Delivery.TRIMMED):
         return "check the destination; cowboy has finished"
+    if queued.delivery is Delivery.LOST:
+        return "ask its sender whether the reply arrived: docs/runbooks/redis-lost-data.md"
     if queued.delivery is Delivery.NO_READER:
         return "start the reader of the outbox"
     return "check the reader of the outbox: the reply is queued, not delivered"
