@@ -75,6 +75,14 @@ async def test_files_rotate_at_their_size_and_the_oldest_goes(tmp_path: Path) ->
     assert before[-1] == newest[0] - 1
 
 
+async def test_a_record_cut_by_a_kill_does_not_damage_the_next(tmp_path):
+    (tmp_path / "capture.jsonl").write_text('{"kind":"exchange","requ')
+    async with Capture(tmp_path, bodies=True, file_max_bytes=100_000, files=3) as capture:
+        await capture.around(answer, dict(SEND), PEER)
+    _, whole = (tmp_path / "capture.jsonl").read_bytes().splitlines()
+    assert request_of(whole)["body"] == SEND["body"]
+
+
 async def test_a_disk_that_refuses_is_counted_and_nobody_waits(tmp_path: Path) -> None:
     blocked = tmp_path / "file"
     blocked.touch()
@@ -142,7 +150,7 @@ def test_what_is_no_admitted_send_is_skipped(line: bytes) -> None:
 
 @pytest.mark.parametrize(
     "line", [b"x", b"[]", b'{"target_repo": "shop"}', exchange(request={"op": "send"}),
-             b'{"body": "\\ud800"}', b"[" * 50_000]
+             b'{"kind": "attempt", "text": "hi"}', b'{"body": "\\ud800"}', b"[" * 50_000]
 )  # fmt: skip
 def test_garbage_is_refused_by_its_line(line: bytes) -> None:
     with pytest.raises(InvalidRequestError):

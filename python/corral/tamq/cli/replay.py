@@ -132,7 +132,7 @@ def _parse(line: bytes) -> _Message | None:
     if not isinstance(entry, dict):
         raise InvalidRequestError("the line is not a JSON object; write one object per line")
     if "body" not in entry:
-        if entry.get("kind") == "attempt":
+        if entry.get("kind") == "attempt" and "message_id" in entry:
             return None
         if entry.get("kind") == "exchange" and isinstance(entry.get("request"), dict):
             return _captured(entry["request"], entry.get("answer"))
@@ -184,6 +184,8 @@ def lines_of(data: Iterable[bytes]) -> Iterator[bytes]:
         return
     line, after_cr = b"", False
     for chunk in _as_utf8(_chunks(data)):
+        if len(line) > LINE_MAX_BYTES and b"\n" not in chunk and b"\r" not in chunk:
+            continue
         for piece in (chunk.removeprefix(b"\n") if after_cr else chunk).splitlines(keepends=True):
             line += piece[: LINE_MAX_BYTES + 1 - len(line)]
             if piece.endswith((b"\n", b"\r")):

@@ -130,9 +130,12 @@ class Capture:
         path = self._folder / FILE_NAME
         if path.exists() and path.stat().st_size + len(data) > self._file_max_bytes:
             self._rotate(path)
-        flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
+        flags = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         fd = os.open(path, flags, 0o600)
         try:
+            size = os.fstat(fd).st_size
+            if size and os.pread(fd, 1, size - 1) != b"\n":  # a kill or a full disk cut a record
+                data = b"\n" + data
             while data:
                 data = data[os.write(fd, data) :]
         finally:
