@@ -4,6 +4,7 @@ Errors name the file and the cause. They never quote a value.
 """
 
 import codecs
+import contextlib
 import json
 import os
 import re
@@ -139,10 +140,15 @@ def parse_env(text: str) -> dict[str, str]:
     """Parse `[export] NAME=value` lines with shell quoting. Other lines are ignored."""
     found = {}
     for line in text.splitlines():
-        try:
-            words = shlex.split(line, comments=True)
-        except ValueError:
-            continue
+        lexer = shlex.shlex(line, posix=True)
+        # shlex would also start a comment inside a word, and so cut a password at its `#`.
+        lexer.whitespace_split, lexer.commenters = True, ""
+        words: list[str] = []
+        with contextlib.suppress(ValueError):  # an unclosed quote, usually in a comment
+            for word in lexer:
+                if word.startswith("#"):
+                    break
+                words.append(word)
         for word in words[1:] if words[:1] == ["export"] else words[:1]:
             name, equals, value = word.partition("=")
             if equals:

@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Annotated, Any, Final, TypeVar, get_args
 
-from pydantic import BeforeValidator, SecretStr, ValidationError
+from pydantic import BeforeValidator, SecretStr, ValidationError, ValidationInfo, field_validator
 from pydantic.fields import FieldInfo
 from pydantic_settings import (
     BaseSettings,
@@ -62,6 +62,13 @@ class ServiceSettings(BaseSettings):
     model_config = SettingsConfigDict(
         extra="forbid", frozen=True, validate_default=True, hide_input_in_errors=True
     )
+
+    @field_validator("*", mode="before")
+    @classmethod
+    def _blank_path_is_unset(cls, value: object, info: ValidationInfo) -> object:
+        """`NAME=` turns an optional path off. `Path("")` would be the working directory."""
+        optional_path = cls.model_fields[str(info.field_name)].annotation == Path | None
+        return None if optional_path and value == "" else value
 
     @classmethod
     def settings_customise_sources(

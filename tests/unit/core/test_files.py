@@ -1,5 +1,7 @@
 """Configuration and secret files give the same result however an editor saved them."""
 
+from pathlib import Path
+
 import pytest
 from pydantic import SecretStr
 from pydantic_settings import SettingsConfigDict
@@ -28,6 +30,7 @@ class Sample(ServiceSettings):
 
     token: SecretStr | None = None
     mode: FileMode = 0o600
+    folder: Path | None = None
 
 
 @pytest.fixture(params=SAVED)
@@ -110,3 +113,16 @@ def test_an_invalid_file_mode_shows_the_right_form(monkeypatch, text):
     monkeypatch.setenv("SAMPLE_MODE", text)
     with pytest.raises(ConfigError, match="0660"):
         load(Sample)
+
+
+def test_a_blank_optional_path_is_not_the_working_directory(monkeypatch):
+    monkeypatch.setenv("SAMPLE_FOLDER", "")
+    assert load(Sample).folder is None
+    monkeypatch.setenv("SAMPLE_FOLDER", ".")
+    assert load(Sample).folder == Path()
+
+
+def test_an_environment_file_is_read_as_a_shell_reads_it(save):
+    text = "# it's a comment\nexport A=ab#cd\nB='#x y' # don't\n#C=1\nexport D=1 # E=2\nF='open\n"
+    found = files.parse_env(files.read_text(save("x.env", text)))
+    assert found == {"A": "ab#cd", "B": "#x y", "D": "1"}
