@@ -39,3 +39,11 @@ groups:
         annotations:
           summary: Mentions are denied at a capacity limit ({{ $labels.reason }}).
           runbook: docs/runbooks/bridge-queue-full.md
+
+      - alert: BridgeEncryptionDown
+        expr: bridge_encryption_devices_down > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The bridge cannot receive room keys; encrypted messages go unanswered.
+          runbook: docs/runbooks/bridge-encryption-down.md

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from corral.bridge.appservice import server
+from corral.bridge.encryption import metrics as encryption
 from corral.bridge.ledger import metrics as counts
 from corral.bridge.main import cli as bridge_cli
 from corral.core.metrics import Metrics
@@ -98,6 +99,7 @@ GATEWAY = Rules(
 LAST = series("bridge_last_transaction_age_seconds", {})
 TRANSACTIONS = series("bridge_transactions_total", REFUSED)
 QUEUE = series("bridge_queue_full_total", DENIED)
+DEVICES_DOWN = series("bridge_encryption_devices_down", {})
 
 
 def oldest(state: str) -> str:
@@ -117,6 +119,7 @@ BRIDGE = Rules(
         oldest("awaiting_task"): "3000x240",
         unresolved("ambiguous"): "0x240",
         QUEUE: "5x240",
+        DEVICES_DOWN: "0x240",
     },
     {
         "BridgeDown": Case(
@@ -142,6 +145,11 @@ BRIDGE = Rules(
             QUEUE, "5x120 6x120", "warning",
             "Mentions are denied at a capacity limit (queue_room_capacity_rejected).",
             "bridge-queue-full", DENIED,
+        ),
+        "BridgeEncryptionDown": Case(
+            DEVICES_DOWN, "0x120 1x120", "critical",
+            "The bridge cannot receive room keys; encrypted messages go unanswered.",
+            "bridge-encryption-down",
         ),
     },
 )  # fmt: skip
@@ -175,6 +183,7 @@ def bridge_metrics() -> Metrics:
     metrics = Metrics("bridge")
     counts.Counts(metrics)
     server.Counts(metrics)
+    encryption.Counts(metrics)
     return metrics
 
 
