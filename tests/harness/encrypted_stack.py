@@ -53,16 +53,24 @@ class FileAgent(EchoAgent):
                 ]
         return response
 
+    def finish(self):
+        """End the `slow` tasks."""
+        for task in self._tasks.values():
+            task.takes_s = 0
+
     def starts(self, text):
         return sum(text in prompt for prompt in self.prompts)
 
 
+def encryption_on(**settings):
+    """A room's `initial_state`."""
+    content = {"algorithm": "m.megolm.v1.aes-sha2", **settings}
+    return [{"type": "m.room.encryption", "content": content}]
+
+
 class Member(NioPerson):
     async def encrypted_room(self, *others, **settings):
-        content = {"algorithm": "m.megolm.v1.aes-sha2", **settings}
-        room = await self.room(
-            GHOST, initial_state=[{"type": "m.room.encryption", "content": content}]
-        )
+        room = await self.room(GHOST, initial_state=encryption_on(**settings))
         for other in others:
             ok(await self.client.room_invite(room, other.user_id))
             ok(await other.client.join(room))

@@ -59,6 +59,13 @@ def test_a_room_key_must_come_straight_from_its_sender(changes):
         room_key(to_device(), **changes)
 
 
+def test_attached_device_keys_must_be_the_senders_own():
+    assert room_key(to_device(), sender_device_keys=None).came_from(ALICE.device)
+    for keys in (identity("@alice:x").device_keys(), ALICE.device_keys() | {"signatures": {}}):
+        with pytest.raises(ValueError, match=r"another device|not signed"):
+            room_key(to_device(), sender_device_keys=keys)
+
+
 def test_a_message_is_bound_to_its_room():
     session = room_key(to_device()).session
     event = {"content": protocol.encrypt_event(ALICE.device, MEGOLM, "!a", "m.x", {"body": "hi"})}

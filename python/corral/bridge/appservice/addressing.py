@@ -203,7 +203,10 @@ class _Batch:
         reader = (*(await self._room(event["room_id"])).ghosts, *ghosts)[0]
         original = await self._lookups.event(reader, event["room_id"], original_id)
         content = as_dict(original, "content")
-        if original.get("sender") != event["sender"] or events.why_ignored(original, content):
+        # A message from before the ghost joined stays encrypted, except for its relation.
+        sealed = original.get("type") == "m.room.encrypted" and "ciphertext" in content
+        ignored = not sealed and events.why_ignored(original, content)
+        if original.get("sender") != event["sender"] or ignored:
             return []
         content = new | {"m.relates_to": as_dict(content, "m.relates_to")}
         merged = event | {"event_id": original_id, "content": content}

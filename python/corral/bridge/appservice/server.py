@@ -271,8 +271,11 @@ class Intake:
             raise _Refused(403, "M_FORBIDDEN", "the homeserver's token is wrong")
 
     async def admit_events(self, txn_id: str, received: list[Any]) -> None:
-        """Admit events that did not come in a transaction. On `CorralError`, retry."""
-        incoming = await self._understood(txn_id, json.dumps(received).encode(), received)
+        """Admit events under a `txn_id` that is derived from them. On `CorralError`, retry."""
+        incoming = await self._understood(txn_id, txn_id.encode(), received)
+        # A digest of decrypted content would let a reader of the ledger confirm a guess.
+        only_ids = [{"event_id": event.get("event_id")} for event in received]
+        incoming = replace(incoming, events=events.digests(only_ids))
         admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Committed):
             self._committed(incoming, admitted)

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Final
 from corral.bridge.encryption import crashpoints
 from corral.bridge.encryption.homeserver import REQUEST_ERRORS
 from corral.bridge.encryption.inbound import Failure, event_ids
+from corral.bridge.encryption.metrics import Counts
 from corral.bridge.encryption.outcomes import Outcome
 from corral.bridge.encryption.protocol import ENCRYPTED, Json, identifier, section
 from corral.bridge.encryption.store import SQL
@@ -25,7 +26,6 @@ from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
 from corral.core.ids import hex_id
-from corral.core.metrics import Metrics
 
 POLL_S: Final = 1.0  # new events and keys wake the queue at once
 ROOMS_AT_ONCE: Final = 8
@@ -64,7 +64,7 @@ class EventQueue:
         ledger: Ledger,
         options: Options,
         decrypt: Callable[[Json], Awaitable[Json | Failure]],
-        metrics: Metrics,
+        counts: Counts,
     ) -> None:
         self._ledger = ledger
         self._options = options
@@ -73,10 +73,7 @@ class EventQueue:
         self._draining: dict[str, bool] = {}  # by room: whether to look at it once more
         self._at_once = asyncio.Semaphore(ROOMS_AT_ONCE)
         self._started_s = time.monotonic()
-        self._waiting = metrics.gauge("encrypted_events_waiting", "Events queued for decryption")
-        self._outcomes = metrics.counter(
-            "encrypted_events", "Events of encrypted rooms, by outcome", ["outcome"]
-        )
+        self._counts = counts
 
     def wake(self) -> None:
         self._woken.set()
@@ -136,7 +133,7 @@ class EventQueue:
                 self._woken.clear()
                 with contextlib.suppress(CorralError):
                     rooms = dict(await self._ledger.fetch(SQL["waiting_rooms"]))
-                    self._waiting.set(sum(rooms.values()))
+                    self._counts.waiting.set(sum(rooms.values()))
                     for room_id in rooms:
                         if room_id not in self._draining:
                             group.create_task(self._drain(room_id, admit))
@@ -168,7 +165,13 @@ class EventQueue:
         unsigned = section(event, "unsigned")
         if isinstance(unsigned.get("age"), int):
             unsigned["age"] += int(row["waited_s"] * 1_000)
-        outcome = await self._process(event, admit)
+        try:
+            outcome = await self._process(event, admit)
+        except CorralError:
+            raise
+        except Exception as error:  # no homeserver has checked this content: do not block the room
+            _log.error("internal error in admission", **logs.fault(error))
+            outcome = Failure.MALFORMED
         if isinstance(outcome, Failure):
             if outcome is not Failure.MALFORMED and not self._overdue(row["waited_s"]):
                 return False
@@ -191,13 +194,7 @@ class EventQueue:
             if result["type"] not in ACCEPTED_TYPES:
                 return Outcome.IGNORED
             event = result
-        try:
-            await admit(_txn_id("decrypted", event), [event])
-        except CorralError:
-            raise
-        except Exception as error:  # no homeserver has checked this content: do not block the room
-            _log.error("internal error in admission", **logs.fault(error))
-            return Failure.MALFORMED
+        await admit(_txn_id("decrypted", event), [event])
         return Outcome.ADMITTED
 
     def _overdue(self, waited_s: float) -> bool:
@@ -218,7 +215,7 @@ class EventQueue:
 
     async def _finish(self, room_id: str, event_id: str, outcome: Outcome) -> None:
         if await self._ledger.fetchval(SQL["finish"], room_id, event_id, outcome.value):
-            self._outcomes.labels(outcome.value).inc()
+            self._counts.outcomes.labels(outcome.value).inc()
 
 
 def _serialised(event: Json) -> str:

@@ -22,6 +22,7 @@ SYNC_WAIT_S: Final = 30
 FEDERATION_TIMEOUT_MS: Final = 5_000
 DEVICE_NAME: Final = "Corral bridge"
 REVISION_TYPE: Final = "corral.encryption.revision"
+_VISIBLE_TO_INVITED: Final = ("invited", "shared", "world_readable")
 _ONLY_TO_DEVICE: Final = json.dumps(
     {"room": {"rooms": []}, "presence": {"types": []}, "account_data": {"types": []}}
 )
@@ -116,11 +117,30 @@ class KeyClient:
 
     async def encryption_settings(self, room_id: str) -> Json | None:
         """The content of the room's `m.room.encryption` event; None if it is not encrypted."""
-        return await self._get_optional(f"rooms/{quote(room_id, safe='')}/state/m.room.encryption/")
+        return await self._state(room_id, "m.room.encryption")
 
-    async def members(self, room_id: str) -> frozenset[str]:
-        response = await self.request(Method.GET, f"rooms/{quote(room_id, safe='')}/joined_members")
-        return frozenset(section(response, "joined"))
+    async def readers(self, room_id: str) -> frozenset[str]:
+        """The joined members, and the invited ones unless the room hides its history from them."""
+        path = f"rooms/{quote(room_id, safe='')}/members"
+        response = await self.request(Method.GET, path, None, not_membership="leave")
+        members = {
+            event["state_key"]: section(event, "content").get("membership")
+            for event in response["chunk"]
+        }
+        allowed = ["join"]
+        if "invite" in members.values():
+            history = section(await self._state(room_id, "m.room.history_visibility"))
+            if history.get("history_visibility", "shared") in _VISIBLE_TO_INVITED:
+                allowed.append("invite")
+        return frozenset(user for user, membership in members.items() if membership in allowed)
+
+    async def membership(self, room_id: str, user_id: str) -> object:
+        """None if the user has never been in the room, nor been invited or banned."""
+        return section(await self._state(room_id, "m.room.member", user_id)).get("membership")
+
+    async def _state(self, room_id: str, kind: str, key: str = "") -> Json | None:
+        room, key = quote(room_id, safe=""), quote(key, safe="")
+        return await self._get_optional(f"rooms/{room}/state/{kind}/{key}")
 
     async def revision(self) -> int:
         """The newest revision of the key state that was announced to the homeserver."""

@@ -5,25 +5,33 @@ devices are fetched for every event: a cache could include someone who has just 
 """
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
 from vodozemac import GroupSession, InboundGroupSession
 
 from corral.bridge.encryption import protocol
-from corral.bridge.encryption.homeserver import KeyClient
+from corral.bridge.encryption.homeserver import KeyClient, error_code
+from corral.bridge.encryption.metrics import Counts
 from corral.bridge.encryption.protocol import Device, Json, RoomKey
-from corral.bridge.encryption.store import DeviceState, KeyStore
+from corral.bridge.encryption.store import DeviceState, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
 from corral.bridge.errors import BridgeError
 from corral.core import logs
+from corral.core.backoff import Backoff
 
 # The specification's defaults. A room may ask for less.
 SESSION_MAX_AGE_MS: Final = 7 * 24 * 3_600 * 1_000
 SESSION_MAX_MESSAGES: Final = 100
-SHARE_RETRY_S: Final = 60.0
+# Retries for devices that had no one-time key, or whose homeserver did not respond.
+RESEND_FIRST_S: Final = 1.0
+RESEND_MAX_S: Final = 600.0
+RESEND_FOR_S: Final = 86_400.0
+RESEND_SESSIONS_MAX: Final = 100
 ROOMS_MAX: Final = 1_000  # sessions in memory, per ghost
 
 _log = logs.get(__name__)
@@ -44,8 +52,8 @@ class OutboundSession:
     megolm: GroupSession = field(default_factory=GroupSession)
     created_s: float = field(default_factory=time.monotonic)
     offers: dict[Device, Json] = field(default_factory=dict)
+    tried: set[Device] = field(default_factory=set)
     reached: set[Device] = field(default_factory=set)
-    retry_at_s: float = 0.0
 
     def rotation_reason(self, state: DeviceState | None, devices: set[Device]) -> str | None:
         """Why the session must not encrypt another message for `devices`, if so."""
@@ -65,6 +73,14 @@ class OutboundSession:
         return min(value, maximum) if isinstance(value, int) and value > 0 else maximum
 
 
+@dataclass(eq=False)
+class _Resend:
+    session: OutboundSession
+    until_s: float
+    due_s: float = 0.0
+    backoff: Backoff = field(default_factory=lambda: Backoff(RESEND_FIRST_S, RESEND_MAX_S))
+
+
 @dataclass
 class _Room:
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -81,39 +97,46 @@ class RoomEncryptor:
         store: KeyStore,
         olm: OlmSender,
         own: frozenset[str],
-        rotated: Callable[[str], None],
+        counts: Counts,
     ) -> None:
         self._client = client
         self._store = store
         self._olm = olm
         self._own = own
-        self._rotated = rotated
+        self._counts = counts
         self._rooms: dict[str, _Room] = {}
+        self._resends: deque[_Resend] = deque(maxlen=RESEND_SESSIONS_MAX)
 
     async def is_encrypted(self, room_id: str) -> bool:
         """Only a yes is remembered: a room can turn encryption on at any time, but never off."""
         return room_id in self._rooms or await self._client.encryption_settings(room_id) is not None
 
-    async def encrypt(self, room_id: str, kind: str, content: Mapping[str, Any]) -> Json:
-        """Return the encrypted content, after the homeserver has accepted its key for delivery."""
+    async def encrypt(
+        self, room_id: str, kind: str, content: Mapping[str, Any], guests: Collection[str] = ()
+    ) -> Json:
+        """Return the encrypted content, after the homeserver has accepted its key for delivery.
+
+        `guests` are users outside the room who may read this one event.
+        """
         room = self._rooms[room_id] = self._rooms.pop(room_id, _Room())
         if len(self._rooms) > ROOMS_MAX:
             del self._rooms[next(iter(self._rooms))]
         async with room.lock:
-            members, keys, state = await asyncio.gather(
-                self._client.members(room_id),
+            readers, keys, state = await asyncio.gather(
+                self._client.readers(room_id),
                 self._client.query_keys(room.members),  # usually the same as last time
                 self._store.device(self._client.user_id),
             )
-            if members - self._own != room.members:
-                room.members = members - self._own
+            members = readers.union(guests) - self._own
+            if members != room.members:
+                room.members = members
                 keys = await self._client.query_keys(room.members)
             devices = protocol.devices_in(keys, room.members)
             session = room.session
             reason = session.rotation_reason(state, devices) if session else "first"
             if session is None or reason:
                 session = room.session = await self._new_session(room_id)
-                self._rotated(str(reason))
+                self._counts.sessions.labels(str(reason)).inc()
             await self._share(room_id, session, devices)
             if not session.reached and (devices or keys.get("failures")):
                 raise NoRecipientError(f"no device in {room_id} can be sent the room key")
@@ -134,11 +157,38 @@ class RoomEncryptor:
         if new := devices - session.offers.keys():
             # Recorded before sending: even a failed request may have delivered the key.
             session.offers |= dict.fromkeys(new, protocol.room_key_event(room_id, session.megolm))
-            session.retry_at_s = 0.0
-        due = {device: session.offers[device] for device in devices - session.reached}
-        if not due or (session.reached and time.monotonic() < session.retry_at_s):
+        due = devices - session.tried if session.reached else devices
+        if not due:
             return
-        session.reached |= await self._olm.send(session.state, due)
-        session.retry_at_s = time.monotonic() + SHARE_RETRY_S
-        if missed := len(devices - session.reached):
+        await self._send_key(session, due)
+        session.tried |= due
+        if missed := len(due - session.reached):
             _log.warning("devices have no one-time keys", room_id=room_id, devices=missed)
+            if session.reached:  # otherwise the event itself is retried
+                self._resends.append(_Resend(session, time.monotonic() + RESEND_FOR_S))
+
+    async def _send_key(self, session: OutboundSession, devices: set[Device]) -> None:
+        offers = {device: session.offers[device] for device in devices}
+        reached = await self._olm.send(session.state, offers)
+        session.reached |= reached
+
+    async def resend_keys(self) -> None:
+        """Until cancelled, retry the devices that missed a key, even after its rotation."""
+        while True:
+            await asyncio.sleep(RESEND_FIRST_S)
+            for resend in list(self._resends):
+                if time.monotonic() >= resend.due_s:
+                    await self._resend(resend)
+
+    async def _resend(self, resend: _Resend) -> None:
+        session = resend.session
+        try:
+            await self._send_key(session, session.tried - session.reached)
+        except FencedError:  # the device that made the session is gone
+            resend.until_s = 0.0
+        except Exception as error:
+            _log.warning("could not send a room key; retrying", code=error_code(error))
+        resend.due_s = time.monotonic() + resend.backoff.next_s()
+        if session.tried <= session.reached or resend.due_s > resend.until_s:
+            with contextlib.suppress(ValueError):  # newer ones may have displaced it
+                self._resends.remove(resend)

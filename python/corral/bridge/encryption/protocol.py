@@ -99,17 +99,23 @@ def devices_in(response: Json, users: Iterable[str]) -> set[Device]:
     for user_id in users:
         for device_id, published in section(response, "device_keys", user_id).items():
             with contextlib.suppress(ValueError):
-                keys = section(published, "keys")
-                device = Device(
-                    identifier(published, "user_id"),
-                    identifier(published, "device_id"),
-                    identifier(keys, f"curve25519:{device_id}"),
-                    identifier(keys, f"ed25519:{device_id}"),
-                )
-                listed_as_itself = (device.user_id, device.device_id) == (user_id, device_id)
-                if listed_as_itself and device.signed(published):
+                device = _self_signed(section(published))
+                if (device.user_id, device.device_id) == (user_id, device_id):
                     found.add(device)
     return found
+
+
+def _self_signed(published: Json) -> Device:
+    device_id, keys = identifier(published, "device_id"), section(published, "keys")
+    device = Device(
+        identifier(published, "user_id"),
+        device_id,
+        identifier(keys, f"curve25519:{device_id}"),
+        identifier(keys, f"ed25519:{device_id}"),
+    )
+    if not device.signed(published):
+        raise ValueError("the device has not signed its keys")
+    return device
 
 
 @dataclass
@@ -289,7 +295,11 @@ class OlmEvent:
         session = InboundGroupSession(vodozemac.SessionKey(str(content.get("session_key"))))
         ed25519 = identifier(section(payload, "keys"), "ed25519")
         room_id = identifier(content, "room_id")
-        return RoomKey(room_id, self.sender, self.sender_key, ed25519, session)
+        key = RoomKey(room_id, self.sender, self.sender_key, ed25519, session)
+        attached = payload.get("sender_device_keys")
+        if attached is not None and not key.came_from(_self_signed(section(attached))):
+            raise ValueError("the payload carries the keys of another device")
+        return key
 
 
 # ---- Megolm: room events --------------------------------------------------------------------

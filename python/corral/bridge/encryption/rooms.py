@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any, TypeVar
 
 from corral.bridge.encryption import attachments
+from corral.bridge.encryption.homeserver import KeyClient
 from corral.bridge.encryption.inbound import Failure
 from corral.bridge.encryption.protocol import ENCRYPTED
 from corral.bridge.encryption.service import Encryption, Ghost
@@ -36,11 +37,28 @@ class EncryptingRooms(MatrixRooms):
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
     ) -> PostAnswer:
         """A retry is encrypted afresh. The transaction id still makes it one event."""
+        return await self._send(ghost, room_id, txn_id, event_type, content, None)
 
+    async def send_moved(
+        self, ghost: str, room_id: str, txn_id: str, content: Content, asked: tuple[str, str]
+    ) -> PostAnswer:
+        """The asker gets the key too: they may enter the new room only after the reply."""
+        return await self._send(ghost, room_id, txn_id, "m.room.message", content, asked)
+
+    async def _send(
+        self,
+        ghost: str,
+        room_id: str,
+        txn_id: str,
+        event_type: str,
+        content: Content,
+        asked: tuple[str, str] | None,
+    ) -> PostAnswer:
         async def encrypt(keys: Ghost) -> tuple[str, Content]:
             if not await keys.rooms.is_encrypted(room_id):
                 return event_type, content
-            return ENCRYPTED, await keys.rooms.encrypt(room_id, event_type, content)
+            guests = await _guests(keys.client, room_id, *asked) if asked else []
+            return ENCRYPTED, await keys.rooms.encrypt(room_id, event_type, content, guests)
 
         event = await self._with_keys(ghost, encrypt)
         if not isinstance(event, tuple):
@@ -89,3 +107,9 @@ class EncryptingRooms(MatrixRooms):
             return await self._call(ghost, lambda _: work(self.encryption.ghosts[ghost]))
         except CorralError as error:
             return Unreachable(error.code)
+
+
+async def _guests(client: KeyClient, room_id: str, old_room_id: str, asker: str) -> list[str]:
+    """The asker, if they are still in the old room and have yet to enter the new one."""
+    memberships = [await client.membership(room, asker) for room in (old_room_id, room_id)]
+    return [asker] if memberships == ["join", None] else []

@@ -18,6 +18,7 @@ from corral.bridge.encryption import inbound
 from corral.bridge.encryption.device import DeviceOwner
 from corral.bridge.encryption.event_queue import Admit, EventQueue, Options
 from corral.bridge.encryption.homeserver import SYNC_WAIT_S, KeyClient
+from corral.bridge.encryption.metrics import Counts
 from corral.bridge.encryption.outbound import RoomEncryptor
 from corral.bridge.encryption.protocol import Json
 from corral.bridge.encryption.store import SQL, KeyStore
@@ -82,11 +83,11 @@ class Encryption:
         self.store = key_store(settings, ledger)
         self._owners: list[DeviceOwner] = []
         own = frozenset(client.user_id for client in clients.values())
-        sessions = metrics.counter("megolm_sessions", "Outbound sessions, by cause", ["reason"])
+        counts = Counts(metrics)
         self.ghosts: dict[str, Ghost] = {}
         for agent, client in clients.items():
             olm = OlmSender(client, self.store)
-            rooms = RoomEncryptor(client, self.store, olm, own, lambda r: sessions.labels(r).inc())
+            rooms = RoomEncryptor(client, self.store, olm, own, counts)
             self.ghosts[agent] = Ghost(client, olm, rooms)
         options = Options(
             settings.encryption_queue_capacity,
@@ -94,9 +95,8 @@ class Encryption:
             lambda sender, room_id: sender in own or bool(ignores(sender, room_id)),
             lambda: min((owner.receiving_s for owner in self._owners), default=0.0),
         )
-        self.queue = EventQueue(ledger, options, self.decrypt, metrics)
-        down = metrics.gauge("encryption_devices_down", "Owned devices that cannot receive keys")
-        down.set_function(lambda: sum(not owner.receiving_s for owner in self._owners))
+        self.queue = EventQueue(ledger, options, self.decrypt, counts)
+        counts.devices_down.set_function(lambda: sum(not one.receiving_s for one in self._owners))
 
     async def check_key(self) -> None:
         """Wait for the database. Raises `WrongKeyError` if it was written with another key."""
@@ -112,7 +112,16 @@ class Encryption:
     async def run(
         self, leader: asyncio.Event, register: Callable[[str], Awaitable[object]], admit: Admit
     ) -> None:
-        """Do the leader's work whenever `leader` is set, until cancelled."""
+        """Run the background work until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            for ghost in self.ghosts.values():
+                group.create_task(ghost.rooms.resend_keys())
+            await self._lead(leader, register, admit)
+
+    async def _lead(
+        self, leader: asyncio.Event, register: Callable[[str], Awaitable[object]], admit: Admit
+    ) -> None:
+        """Own the devices and drain the queue whenever `leader` is set."""
         while True:
             await leader.wait()
             self._owners = [

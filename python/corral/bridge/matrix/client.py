@@ -150,6 +150,12 @@ class MatrixRooms:
             return await self._call(ghost, request)
         return response if isinstance(joined, Forbidden) else joined
 
+    async def send_moved(
+        self, ghost: str, room_id: str, txn_id: str, content: Content, asked: tuple[str, str]
+    ) -> PostAnswer:
+        """Send a reply after a room upgrade. `asked`: the old room, and who asked there."""
+        return await self.send(ghost, room_id, txn_id, "m.room.message", content)
+
     async def redact(self, ghost: str, room_id: str, txn_id: str, event_id: str) -> PostAnswer:
         async def request(client: ClientAPI) -> Sent:
             path = Path.v3.rooms[room_id].redact[event_id][txn_id]

@@ -82,7 +82,8 @@ NOTICES: Final[Mapping[Reason, str]] = {
     ),
     Reason.UNDECRYPTABLE: (
         "I could not decrypt this message because its key did not arrive. Please send it again. "
-        "If that fails too, reset the room's session (/discardsession in Element)."
+        "If that fails too, let your client send to unverified sessions, or reset the room's "
+        "session (/discardsession in Element)."
     ),
 }
 

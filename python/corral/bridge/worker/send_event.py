@@ -28,6 +28,7 @@ from corral.bridge.ports import (
     Uploaded,
 )
 from corral.bridge.worker.context import IN_PROCESS_PAUSE_MAX_S, Homeserver, Machine, Pauses
+from corral.bridge.worker.preflight import FRESH_JOB_S
 from corral.core import logs
 
 MESSAGE: Final = "m.room.message"
@@ -71,20 +72,24 @@ async def post(machine: Machine, txn_id: str, content: Content, *, give_back: bo
     A temporary failure releases the job (`Released`), or is `Undeliverable` without `give_back`.
     """
     job, homeserver = machine.job, machine.homeserver
-    old = (await machine.held.clocks()).since_created_s >= domain.SEARCH_AFTER_S
+    age_s = (await machine.held.clocks()).since_created_s
 
     async def send() -> Sent | Problem:
         target: _Target | Problem = _Target(job.ghost, job.room_id, content)
         if homeserver is not None:
-            target = await _locate(machine, homeserver, content, optional=not give_back)
+            target = await _locate(machine, homeserver, content, age_s, optional=not give_back)
         if not isinstance(target, _Target):
             return target
-        if old:  # the homeserver may have expired the transaction id
+        if age_s >= domain.SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
             found = await machine.rooms.find(target.ghost, target.room_id, txn_id)
             if not isinstance(found, Found):
                 return found
             if found.event_id is not None:
                 return Sent(found.event_id)
+        if homeserver is not None and target.room_id != job.room_id:
+            return await homeserver.client.send_moved(
+                target.ghost, target.room_id, txn_id, target.content, (job.room_id, job.sender)
+            )
         return await machine.rooms.send(
             target.ghost, target.room_id, txn_id, MESSAGE, target.content
         )
@@ -101,7 +106,7 @@ async def post(machine: Machine, txn_id: str, content: Content, *, give_back: bo
 
 
 async def _locate(
-    machine: Machine, homeserver: Homeserver, content: Content, *, optional: bool
+    machine: Machine, homeserver: Homeserver, content: Content, age_s: float, *, optional: bool
 ) -> _Target | Problem:
     """Find the room that has replaced the job's room, if any, and a ghost that can speak there."""
     job, directory = machine.job, homeserver.directory
@@ -118,13 +123,17 @@ async def _locate(
         room_id, room = room.successor, await directory.get(room.successor, max_age_s)
     if not isinstance(room, Room):
         return room
-    if (
-        room.encrypted
-        and not homeserver.rules.encryption
-        and job.reason is not Reason.ROOM_ENCRYPTED
-    ):
-        raise Undeliverable(Reason.ROOM_ENCRYPTED, "encryption_off")
     ghost = (*room.ghosts, job.ghost)[0] if job.reason is Reason.NOT_A_MEMBER else job.ghost
+    if not homeserver.rules.encryption and job.reason is not Reason.ROOM_ENCRYPTED:
+        encrypted = room.encrypted
+        if not encrypted and max_age_s and age_s >= FRESH_JOB_S:
+            # The transaction that would update the cached room may be delayed.
+            settings = await homeserver.client.state(ghost, room_id, "m.room.encryption")
+            if not isinstance(settings, dict):
+                return settings
+            encrypted = bool(settings)
+        if encrypted:
+            raise Undeliverable(Reason.ROOM_ENCRYPTED, "encryption_off")
     if room_id != job.room_id:
         related = as_dict(content, "m.relates_to").get("event_id")
         if not related or not isinstance(

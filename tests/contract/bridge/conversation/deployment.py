@@ -53,7 +53,7 @@ class Deployment:
     """The registration forbids appservice login, as on an OAuth homeserver. The bridge reaches
     Synapse through a proxy that records requests and can fail them."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, **changes):
         self.ports = free_port(), free_port()
         agent_url, proxy_url = (f"http://{LOOPBACK}:{port}/" for port in self.ports)
         self.agent = EchoAgent(agent_url)
@@ -72,6 +72,7 @@ class Deployment:
             "cancel_power_level": 100,
             "catch_up_interval_s": 0,
             "retry_max_s": 1,
+            **changes,
         }
         agents = {name: {"url": agent_url, **fields} for name, fields in agents.items()}
         self.stack = BridgeStack(Options(folder / "s", settings=settings, agents=agents))

@@ -128,6 +128,26 @@ async def test_no_plaintext_answer_goes_to_a_room_that_became_encrypted(bridge, 
     assert "secret" not in str(alice.messages(direct, ECHO))
 
 
+async def test_no_plaintext_answer_overtakes_the_news_of_encryption(bridge, alice, direct):
+    asked = await alice.say(direct, "slow 999 secret")
+    await alice.sees(direct, ECHO, PLACEHOLDER)
+    aged = (
+        "UPDATE bridge_delegations SET created_at = now() - '1 min'::interval WHERE event_id = $1"
+    )
+    await bridge.sql.execute(aged, asked)
+    async with bridge.sql.transaction():  # holds up the intake, and all later transactions
+        await bridge.sql.execute("SELECT FROM bridge_intake FOR UPDATE")
+        await alice.say(direct, "a note", msgtype="m.notice")
+        await bridge.until("SELECT true FROM pg_locks WHERE NOT granted")
+        settings = {"algorithm": "m.megolm.v1.aes-sha2"}
+        ok(await alice.client.room_put_state(direct, "m.room.encryption", settings))
+        bridge.finish()
+        await alice.until(lambda: "m.new_content" in str(alice.messages(direct, ECHO)), "an edit")
+    await bridge.settled(asked)
+    assert "secret" not in str(alice.messages(direct, ECHO))
+    await alice.sees(direct, ECHO, NOTICES["room_encrypted"])
+
+
 async def test_an_upgraded_ledger_warns_and_a_missing_ping_is_no_fault(bridge, blockbuster):
     blockbuster.deactivate()  # doctor is a command, not a service
     bridge.failing["/ping"] = 404, "M_UNRECOGNIZED"

@@ -13,16 +13,24 @@ import vodozemac
 from mautrix.api import Method
 from nio.crypto import SessionStore
 
+from corral.bridge.appservice import events
 from corral.bridge.domain import Reason
 from corral.bridge.encryption.service import key_clients
 from corral.bridge.matrix.api import Api, HomeserverError
-from corral.bridge.matrix.messages import NOTICES
+from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.local.servers import wait
 from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import Service
 from corral.local.stack.bridge import BRIDGE
 from tests.harness import npm
-from tests.harness.encrypted_stack import GHOST, TIMEOUT_S, Member, encrypted_stack, secret_text
+from tests.harness.encrypted_stack import (
+    GHOST,
+    TIMEOUT_S,
+    Member,
+    encrypted_stack,
+    encryption_on,
+    secret_text,
+)
 from tests.harness.nio_person import PASSWORD, ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -105,6 +113,60 @@ async def test_a_member_reads_only_replies_from_their_time_in_the_room(stack, al
         assert list(map(bob.can_decrypt, replies)) == [False, True, False]
 
 
+@pytest.mark.parametrize(("history", "readable"), [("shared", True), ("joined", False)])
+async def test_an_invited_person_reads_replies_if_the_history_is_visible(
+    stack, alice, history, readable
+):
+    async with stack.member("bob") as bob:
+        room, visibility = await alice.encrypted_room(), {"history_visibility": history}
+        ok(await alice.client.room_put_state(room, "m.room.history_visibility", visibility))
+        ok(await alice.client.room_invite(room, bob.user_id))
+        invited = await alice.ask(room)
+        ok(await bob.client.room_leave(room))
+        declined = await alice.ask(room)
+        await bob.sync(0)
+        replies = [await ciphertext_of(alice, room, one) for one in (invited, declined)]
+        assert list(map(bob.can_decrypt, replies)) == [readable, False]
+
+
+@pytest.mark.parametrize("stays", [True, False])
+async def test_an_asker_who_has_not_followed_an_upgrade_reads_only_their_reply(stack, alice, stays):
+    async with stack.member("bob") as bob, alice.raw() as raw:
+        old, text = await alice.encrypted_room(bob), secret_text()
+        ok(await alice.client.room_put_state(old, "m.room.join_rules", {"join_rule": "public"}))
+        await bob.say(old, f"slow 999 {text}", mention=[GHOST])
+        await bob.sees(old, GHOST, PLACEHOLDER)
+        upgraded = await raw.call("POST", f"/rooms/{old}/upgrade", {"new_version": "11"})
+        new = upgraded["replacement_room"]
+        await stack.until("SELECT true FROM bridge_delegations WHERE moved_to = $1", new)
+        if not stays:
+            ok(await bob.client.room_leave(old))
+        stack.agent.finish()
+        moved = await alice.sees(new, GHOST, text)
+        later = await alice.ask(new)
+        await bob.sync(0)
+        replies = [await ciphertext_of(alice, new, one) for one in (moved, later)]
+        assert list(map(bob.can_decrypt, replies)) == [stays, False]
+
+
+async def test_a_device_without_one_time_keys_gets_the_room_key_later(stack, alice):
+    async with stack.member("bob") as bob, alice.raw() as raw:
+        room = await alice.encrypted_room(bob, rotation_period_msgs=1)
+        claim = {"one_time_keys": {bob.user_id: {bob.client.device_id: "signed_curve25519"}}}
+        while (await raw.call("POST", "/keys/claim", claim))["one_time_keys"].get(bob.user_id):
+            pass
+        replies = [await ciphertext_of(alice, room, await alice.ask(room)) for _ in range(2)]
+        bob.client.olm.uploaded_key_count = 0  # matrix-nio overlooks a count of zero
+        await bob.until(lambda: all(map(bob.can_decrypt, replies)), "both room keys")
+
+
+async def test_a_new_device_asks_and_both_devices_read_the_reply(stack, alice):
+    room = await alice.encrypted_room()
+    await alice.ask(room)
+    async with second_device(stack, alice) as phone:
+        await alice.sees(room, GHOST, (await phone.ask(room))["content"]["body"])
+
+
 async def test_a_device_that_logged_out_cannot_read_later_replies(stack, alice):
     room = await alice.encrypted_room()
     async with second_device(stack, alice) as phone:
@@ -167,7 +229,35 @@ async def test_a_quoted_message_reaches_the_agent_decrypted(stack, alice):
         await alice.sees(room, GHOST, "no mention here")
 
 
+async def test_an_edit_adds_the_mention_to_a_message_from_before_the_invitation(alice):
+    room, text = await alice.room(initial_state=encryption_on()), secret_text()
+    await alice.membership(room, alice.user_id, "join")
+    original = await alice.say(room, text)
+    ok(await alice.client.room_invite(room, GHOST))
+    await alice.membership(room, GHOST, "join")
+    edit = {
+        "m.new_content": {"msgtype": "m.text", "body": f"@echo {text}"},
+        "m.relates_to": {"rel_type": "m.replace", "event_id": original},
+    }
+    await alice.say(room, f"* @echo {text}", **edit)
+    assert await alice.sees(room, GHOST, text) in alice.replies(room, original)
+
+
 # ---- incoming events ------------------------------------------------------------------------
+
+
+async def test_the_ledger_keeps_no_digest_of_decrypted_text(stack, alice):
+    async with stack.member("bob") as bob:
+        room = await alice.encrypted_room(bob)
+        said = await alice.say(room, "yes")
+    assert await stack.outcome(said) == "admitted"
+    await alice.sync(0)
+    [guess] = events.digests(
+        [one | {"room_id": room} for one in alice.messages(room, alice.user_id)]
+    )
+    query = "SELECT string_agg(t::text, '') FROM bridge_appservice_transactions AS t"
+    assert guess.event_id == said
+    assert guess.digest.hex() not in await stack.value(query)
 
 
 async def test_a_replayed_ciphertext_starts_nothing(stack, alice):

@@ -10,6 +10,7 @@ from vodozemac import Account, GroupSession, InboundGroupSession
 from corral.bridge.encryption import protocol
 from corral.bridge.encryption.event_queue import EventQueue, Options, QueueFullError
 from corral.bridge.encryption.inbound import Failure
+from corral.bridge.encryption.metrics import Counts
 from corral.bridge.encryption.service import ROOM_KEY_RETENTION
 from corral.bridge.encryption.store import SQL, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
@@ -42,7 +43,7 @@ class Queue(EventQueue):
 
     def __init__(self, ledger, *keyless, capacity=10, receiving_s=0):
         options = Options(capacity, 600, lambda *_: False, lambda: receiving_s)
-        super().__init__(ledger, options, self.decrypt, Metrics("test"))
+        super().__init__(ledger, options, self.decrypt, Counts(Metrics("test")))
         self.keyless, self.admitted = set(keyless), []
 
     async def decrypt(self, one):
@@ -84,6 +85,13 @@ async def test_downtime_does_not_count_as_waiting_for_a_key(ledger):
     await ledger.execute("UPDATE bridge_encrypted_events SET received_at = now() - '1d'::interval")
     assert await Queue(ledger, "$1", receiving_s=599).drain_until("$2") == ["$2"]
     await Queue(ledger, "$1", receiving_s=600).drain_until("$1")
+    assert await ledger.fetchval(SQL["event"], "$1") == "undecryptable"
+
+
+async def test_an_internal_error_in_decryption_does_not_block_the_room(ledger):
+    queue = Queue(ledger)
+    await queue.store([event("$1", unexpected=True), event("$2")])
+    await queue.drain_until("$2")
     assert await ledger.fetchval(SQL["event"], "$1") == "undecryptable"
 
 
