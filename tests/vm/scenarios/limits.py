@@ -22,6 +22,8 @@ with subtest("the kernel has the limits"):
 
 for limit, script in (
     ("memory limit", "exec dd if=/dev/zero of=/dev/null bs=300M count=1"),
+    # Each of these processes is smaller than the runner.
+    ("memory limit", "for _ in {1..16}; do dd if=/dev/zero of=/dev/null bs=16M & done; wait -n"),
     ("task limit", "for _ in {1..64}; do sleep 600 & done"),
 ):
     with subtest(f"the notice names the {limit}, and the next run works"):

@@ -171,6 +171,7 @@ def _child(
         )
         if cgroup is not None:
             cgroups.join(cgroup)
+        _yield_to_oom_killer()
         if os.read(_BARRIER_FD, 1) != GO:
             os._exit(_NEVER_WENT_STATUS)
         if cwd is not None:
@@ -182,6 +183,12 @@ def _child(
         with contextlib.suppress(OSError):
             os.write(failure, _FAILURE.pack(error_number))
         os._exit(_START_FAILED_STATUS)
+
+
+def _yield_to_oom_killer() -> None:
+    """At a memory limit, have the kernel kill a run's process even if the runner is larger."""
+    with contextlib.suppress(OSError):
+        Path("/proc/self/oom_score_adj").write_bytes(b"500")
 
 
 @functools.cache
