@@ -2,7 +2,7 @@
 { config, lib, ... }:
 let
   cfg = config.services.a2a-bridge;
-  cowboy = config.services.cowboy;
+  inherit (config.services) cowboy;
   derived = import ./derived.nix { inherit lib config; };
   agents = import ../cowboy/derived.nix {
     inherit lib;
@@ -46,9 +46,9 @@ let
 
   # Another process with a generated key could not read the shared key state.
   sharedKey = problemIf (
-    cfg.encryption.enable && cfg.encryption.keyFile == null && !takesTransactions
+    cfg.encryption.enable && cfg.encryption.keyFile == null && isSecondWorker
   ) "encryption.keyFile" "is required on a second worker; all workers must use the same key";
-  takesTransactions = cfg.settings.takes_transactions != false;
+  isSecondWorker = cfg.settings.takes_transactions != null && !cfg.settings.takes_transactions;
 
   tokens =
     problemIf (cfg.asTokenFile != null && cfg.asTokenFile == cfg.hsTokenFile) "hsTokenFile"

@@ -8,9 +8,10 @@ let
 
   servesClients =
     listener:
-    listener.type or "http" == "http"
+    # On a Unix socket, `port` and `tls` are null.
+    listener.port or null != null
+    && listener.type or "http" == "http"
     && !(listener.tls or false)
-    && listener.port or null != null
     && lib.any (resource: lib.elem "client" resource.names) listener.resources;
 
   listenerUrl =

@@ -34,34 +34,43 @@ let
     };
   };
 
+  # Whether one definition turns a setting on. NixOS's NAT, which `egress` itself enables, defines
+  # the sysctl with priority 99.
   isOn =
     value:
-    lib.elem value [
-      true
-      1
-      "1"
-    ];
+    if lib.isAttrs value then
+      value.priority or 0 != 99 && value.condition or true && isOn (value.content or false)
+    else
+      lib.elem (toString value) (lib.splitString " " "1 yes true on ipv4 both");
+  setsAny = names: set: lib.any (name: isOn (set.${name} or false)) names;
   enabled = path: lib.attrByPath (lib.splitString "." "${path}.enable") false config;
+
+  networkd = config.systemd.network or { };
+  networkdSections = map (unit: unit.networkConfig or { }) (
+    lib.attrValues (networkd.networks or { }) ++ [ networkd.config or { } ]
+  );
 
   forwardsForOthers =
     lib.remove config.services.cowboy.namespace.name nat.internalInterfaces != [ ]
     || nat.internalIPs != [ ]
     || nat.forwardPorts or [ ] != [ ]
-    || isOn (config.boot.kernel.sysctl."net.ipv4.ip_forward" or false)
-    # NAT sets this variable too, but with a priority, so only the host's own definition matches.
-    || lib.any (
-      set: isOn (set."net.ipv4.conf.all.forwarding" or false)
-    ) options.boot.kernel.sysctl.definitions
-    || lib.elem (config.services.tailscale.useRoutingFeatures or "none") [
-      "server"
-      "both"
-    ]
+    || lib.any (setsAny [
+      "net.ipv4.conf.all.forwarding"
+      "net.ipv4.ip_forward"
+    ]) options.boot.kernel.sysctl.definitions
+    || lib.any (setsAny [
+      "IPForward"
+      "IPMasquerade"
+      "IPv4Forwarding"
+    ]) networkdSections
+    # These enable forwarding at run time.
     || lib.any enabled [
       "services.k3s"
-      "virtualisation.docker"
+      "services.rke2"
       "virtualisation.incus"
       "virtualisation.libvirtd"
       "virtualisation.podman"
+      "virtualisation.waydroid"
     ];
 in
 {
@@ -95,8 +104,8 @@ in
       type = types.bool;
       default = !forwardsForOthers;
       defaultText = lib.literalMD ''
-        true, unless the host has other NAT rules, a forwarding sysctl, Tailscale routing, Docker,
-        Podman, Incus, libvirt or k3s
+        true, unless the host has other NAT rules, enables forwarding by sysctl (as Docker and
+        Tailscale routing do) or in networkd, or runs Podman, Incus, libvirt, Waydroid, k3s or RKE2
       '';
       example = false;
       description = ''

@@ -16,9 +16,15 @@ FILES = """lib.mapAttrs (_: name: config.environment.etc.${name}.source.text) {
   sources = "cowboy/a/sources.json";
 }"""
 
+FORWARDING = 'boot.kernel.sysctl."net.ipv4.conf.all.forwarding"'
+# The stub has no networkd.
+NETWORKD = """
+  imports = [ { options.systemd.network = lib.mkOption { type = lib.types.anything; }; } ];
+  systemd.network.%s;"""
+
 
 def host(text):
-    return f"[ {PRESET} {{ {text} }} ]"
+    return f"[ {PRESET} ({{ lib, ... }}: {{ {text} }}) ]"
 
 
 def files(runner, more=""):
@@ -29,6 +35,7 @@ def files(runner, more=""):
 
 def listeners(addresses, tls="false"):
     return host(f"""services.matrix-synapse.settings.listeners = [
+      {{ path = "/run/s"; port = null; tls = null; resources = [ {{ names = [ "client" ]; }} ]; }}
       {{ port = 8448; tls = false; resources = [ {{ names = [ "federation" ]; }} ]; }}
       {{ port = 8118; tls = {tls}; bind_addresses = [ {addresses} ];
          resources = [ {{ names = [ "client" ]; }} ]; }} ];""")
@@ -106,7 +113,15 @@ def test_a_preset_expands_and_can_be_extended(name):
         ("", True),
         ('networking.nat.internalInterfaces = [ "wg0" ];', False),
         ('boot.kernel.sysctl."net.ipv4.ip_forward" = 1;', False),
-        ('boot.kernel.sysctl."net.ipv4.conf.all.forwarding" = true;', False),
+        (f"{FORWARDING} = true;", False),
+        (f"{FORWARDING} = lib.mkForce true;", False),
+        (f"{FORWARDING} = lib.mkOverride 98 true;", False),  # as Docker's module does
+        (f"{FORWARDING} = lib.mkOverride 99 true;", True),  # as NAT does
+        (f"{FORWARDING} = lib.mkIf false true;", True),
+        (f"{FORWARDING} = lib.mkDefault false;", True),
+        (NETWORKD % 'networks.lan.networkConfig.IPMasquerade = "ipv4"', False),
+        (NETWORKD % 'networks.lan.networkConfig.IPMasquerade = "ipv6"', True),
+        (NETWORKD % "config.networkConfig.IPv4Forwarding = true", False),
     ],
 )
 def test_forwarding_is_restricted_unless_the_host_is_a_router(more, restricted):
