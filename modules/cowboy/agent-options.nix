@@ -81,7 +81,7 @@ in
     };
     resources = {
       memoryMax = mkOption {
-        type = types.nullOr (types.strMatching "[1-9][0-9]*[MGT]|([1-9][0-9]?|100)%");
+        type = types.nullOr (types.strMatching "[1-9][0-9]*([.][0-9]+)?[MGT]|([1-9][0-9]?|100)%");
         default = "80%";
         example = "4G";
         description = ''

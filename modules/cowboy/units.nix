@@ -211,7 +211,11 @@ in
 {
   config = lib.mkIf cfg.enable {
     services.corral.watchedSecrets = each (
-      agent: _: { ${derived.serviceName (names.daemonUnit agent)} = redisClient.files; }
+      agent: options: {
+        ${derived.serviceName (names.daemonUnit agent)} = redisClient.files;
+        ${derived.serviceName (names.runnerUnit agent)} =
+          options.environmentFiles ++ lib.attrValues options.credentials;
+      }
     );
     environment.etc = each etc;
     environment.systemPackages = [ cfg.package ];

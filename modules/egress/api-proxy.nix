@@ -73,27 +73,12 @@ let
     };
   };
 
-  # codex-acp has no variable for the base URL alone.
-  codexConfig =
-    api:
-    builtins.toJSON {
-      model_provider = "proxy";
-      model_providers.proxy = {
-        name = "proxy";
-        base_url = api.baseUrl;
-        env_key = api.keyVariable;
-      };
-    };
+  files =
+    api: { key = api.keyFile; } // lib.optionalAttrs (api.caFile != null) { ca = "${api.caFile}"; };
 
   units =
     { api, unit, ... }@proxy:
     {
-      "cowboy-runner-${proxy.agent}".environment = {
-        # Nix omits an attribute whose name is null.
-        ${api.baseUrlVariable} = api.baseUrl;
-        ${api.keyVariable} = "corral-dummy-key";
-      }
-      // lib.optionalAttrs (api.name == "openai") { CODEX_CONFIG = codexConfig api; };
       ${unit} = {
         description = "API proxy ${api.name} of agent ${proxy.agent}";
         wantedBy = [ "multi-user.target" ];
@@ -103,7 +88,7 @@ let
         environment = {
           HOME = "/tmp";
           KEY_FILE = api.keyFile;
-          SETTINGS = "${pkgs.writeText "${unit}.json" (builtins.toJSON (settings proxy))}";
+          SETTINGS = pkgs.writeText "${unit}.json" (builtins.toJSON (settings proxy));
         };
         script = builtins.readFile ../common/read-secret.sh + builtins.readFile ./api-proxy.sh;
         serviceConfig = import ./hardening.nix // {
@@ -111,10 +96,7 @@ let
           # The socket's default mode differs between Caddy versions.
           ExecStartPost = "${pkgs.coreutils}/bin/chmod 0660 ${proxy.target}";
           Group = "corral-api";
-          LoadCredential = [
-            "key:${api.keyFile}"
-          ]
-          ++ lib.optional (api.caFile != null) "ca:${api.caFile}";
+          LoadCredential = lib.mapAttrsToList (name: file: "${name}:${file}") (files api);
           RuntimeDirectory = unit;
           RuntimeDirectoryMode = "0750";
           Restart = "always";
@@ -124,14 +106,23 @@ let
     };
 
   # assertions.nix reports a missing URL.
-  proxies = lib.filter (proxy: proxy.api.url != null) derived.apis;
+  hasUrl = api: api.url != null;
+  proxies = lib.filter (proxy: hasUrl proxy.api) derived.apis;
+
+  runner = agent: {
+    "cowboy-runner-${agent}".environment = import ./clients.nix { inherit lib; } (
+      lib.filterAttrs (_: hasUrl) cfg.agents.${agent}.apis
+    );
+  };
 in
 {
   config = lib.mkIf (cfg.enable && proxies != [ ]) {
     users.groups.corral-api = { };
-    systemd.services = lib.mkMerge (map units proxies);
+    systemd.services = lib.mkMerge (
+      map units proxies ++ map runner (lib.unique (lib.catAttrs "agent" proxies))
+    );
     services.corral.watchedSecrets = lib.listToAttrs (
-      map (proxy: lib.nameValuePair proxy.unit [ proxy.api.keyFile ]) proxies
+      map (proxy: lib.nameValuePair proxy.unit (lib.attrValues (files proxy.api))) proxies
     );
   };
 }

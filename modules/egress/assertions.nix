@@ -13,7 +13,7 @@ let
     ++ map (relay: {
       option = "${relay.option}.port";
       value = relay.port;
-    }) derived.relays
+    }) derived.guarded
   );
 
   unknownServices = lib.concatMap (
@@ -36,12 +36,26 @@ let
       + "remove the file from the agents' credentials and environmentFiles"
     )
   ) derived.apis;
+
+  # With other addresses the route fails, and Redis stops with the namespace.
+  veth =
+    let
+      number = address: lib.foldl' (sum: octet: sum * 256 + lib.toInt octet) 0 (octets address);
+      octets = lib.splitString ".";
+      host = number cfg.namespace.hostAddress;
+      inside = number cfg.namespace.insideAddress;
+      isPair = host != inside && host / 4 == inside / 4 && lib.mod (lib.max host inside) 4 != 3;
+    in
+    lib.optional (cfg.namespace.egress != [ ] && !isPair) (
+      "services.cowboy.namespace.insideAddress: must be the other host address in the /30 of "
+      + "hostAddress, as in 10.213.0.1 and 10.213.0.2"
+    );
 in
 {
   config.assertions = lib.mkIf cfg.enable (
     map (message: {
       assertion = false;
       inherit message;
-    }) (ports ++ unknownServices ++ apis)
+    }) (ports ++ unknownServices ++ apis ++ veth)
   );
 }

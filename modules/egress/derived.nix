@@ -31,17 +31,18 @@ rec {
     }) (lib.attrValues agents.${agent}.apis)
   ) (lib.attrNames agents);
 
-  hostServices = lib.filter (relay: relay.users != [ ]) (
-    map (service: {
-      inherit (service) port;
-      id = "host-${service.name}";
-      option = "services.cowboy.hostServices.${service.name}";
-      users = map (agent: agent.user) (
-        lib.filter (agent: lib.elem service.name agent.hostServices) (lib.attrValues agents)
-      );
-      target = "${service.address}:${toString service.port}";
-    }) (lib.attrValues cfg.hostServices)
-  );
+  hostServices = map (service: {
+    inherit (service) address name port;
+    id = "host-${service.name}";
+    option = "services.cowboy.hostServices.${service.name}";
+    users = map (agent: agent.user) (
+      lib.filter (agent: lib.elem service.name agent.hostServices) (lib.attrValues agents)
+    );
+    target = "${service.address}:${toString service.port}";
+  }) (lib.attrValues cfg.hostServices);
 
-  relays = proxies ++ apis ++ hostServices;
+  # The firewall also guards a service that no agent lists, so that doctor can show the denials.
+  guarded = proxies ++ apis ++ hostServices;
+  relays = lib.filter (relay: relay.users != [ ]) guarded;
+  hasAllowances = guarded != [ ] || cfg.namespace.egress != [ ];
 }

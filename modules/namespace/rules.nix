@@ -2,26 +2,47 @@
 { lib, cfg }:
 let
   inherit (cfg.namespace) egress name;
-  inherit (import ../egress/derived.nix { inherit lib cfg; }) relays;
+  inherit (import ../egress/derived.nix { inherit lib cfg; }) guarded hasAllowances;
   lines = lib.concatMapStrings (rule: "    ${rule}\n");
 
   allow = entry: "ip daddr ${entry.address} ${entry.protocol} dport ${toString entry.port} accept";
   responses = lib.optional (egress != [ ]) "ct state established,related accept";
 
   # Only the first packet of a connection is checked, because later ones may have no owner.
+  connects = "tcp flags & (syn | ack) == syn";
+
+  # Only the relay's own address is accepted: another agent could listen on [::1] at that port.
   guard =
     relay:
     let
-      connect = "oif lo tcp dport ${toString relay.port} tcp flags & (syn | ack) == syn";
+      match = "tcp dport ${toString relay.port} ${connects}";
     in
-    map (user: ''${connect} meta skuid "${user}" accept'') relay.users
-    ++ [ "${connect} reject with tcp reset" ];
+    map (user: ''ip daddr 127.0.0.1 ${match} meta skuid "${user}" accept'') relay.users
+    ++ [ "oif lo ${match} goto deny" ];
 
-  output = lib.concatMap guard relays ++ [ "oif lo accept" ] ++ responses ++ map allow egress;
+  output =
+    lib.concatMap guard guarded
+    ++ [ "oif lo accept" ]
+    ++ responses
+    ++ map allow egress
+    ++ lib.optional (egress != [ ]) "${connects} goto deny";
+
+  # `corral doctor` lists this set.
+  deny = lib.optionalString hasAllowances ''
+    table inet cowboy {
+      set denied {
+        typeof meta skuid . ip daddr . tcp dport; flags dynamic, timeout; timeout 24h; size 1024;
+      }
+      chain deny {
+        update @denied { meta skuid . ip daddr . tcp dport }
+        reject with tcp reset
+      }
+    }
+  '';
 in
 {
   inside = ''
-    table inet cowboy {
+    ${deny}table inet cowboy {
       chain input {
         type filter hook input priority 0; policy drop;
         iif lo accept

@@ -9,8 +9,8 @@ digest() { sha256sum | cut -d ' ' -f 1; }
 
 while read -r unit file; do
   stamp=$RUNTIME_DIRECTORY/$(printf '%s %s' "$unit" "$file" | digest)
-  if [ ! -s "$file" ]; then
-    echo "$file is missing or empty; not restarting $unit" >&2
+  if [ ! -f "$file" ] || [ ! -s "$file" ]; then
+    echo "$file is missing, empty or not a regular file; not restarting $unit" >&2
     touch "$stamp"
     continue
   fi

@@ -18,7 +18,8 @@ def evaluate(text):
     ("option", "good", "bad"),
     [
         (ADDRESS, "203.0.113.255/32", ["203.0.113.700", "203.0.113.0/33", "203.0.113.08"]),
-        (ADDRESS % "10.1.1.1" + '; namespace.hostAddress = "%s"', "10.0.0.1", ["10.0.0.256"]),
+        (ADDRESS % "10.1.1.1" + '; namespace.hostAddress = "%s"', "169.254.77.1", ["10.0.0.256"]),
+        ('agents.a.resources.memoryMax = "%s"', "1.5G", ["1.5", "4 GB", "101%"]),
         (HOST, "*.A-1.test:65535", ["*", "https://a.test", "a.test:65536", "a.test\\n.*"]),
         (URL, "https://a.test:8443/v1/", ["http://a.test", "https://u:p@a.test", "https://a/{x}"]),
         ('agents.a.apis.openai.keyFile = "%s"', "/run/key", ["/nix/store/key"]),
@@ -45,6 +46,13 @@ def test_a_malformed_value_is_refused(option, good, bad):
         (
             'agents.a.sources.s.runner.permissions = "deny"',
             "agents.a.sources.s.runner.permissions: applies only to",
+        ),
+        *(
+            (
+                ADDRESS % "10.1.1.1" + f'; namespace.hostAddress = "{address}"',
+                "namespace.insideAddress: must be the other host address",
+            )
+            for address in ("10.0.0.1", "169.254.77.2", "169.254.77.3", "169.254.77.5")
         ),
         ('redis.external.caFile = "/etc/ca"', "redis.external.caFile: requires a rediss URL"),
         ("redis.external.minReplicas = 1", "redis.external.minReplicas: requires"),

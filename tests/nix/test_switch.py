@@ -36,6 +36,7 @@ CHANGES = {
     'cowboy.agents.a.apis.openai.url = "https://b.test/v1"': ("corral-api-a_openai", ""),
     'cowboy.agents.b.hostServices = [ "model" ]': ("", "cowboy-ns"),
     'cowboy.namespace.egress = [ { address = "203.0.113.7"; port = 443; } ]': ("", "cowboy-ns"),
+    "cowboy.hostServices.other.port = 8080": ("", "cowboy-ns"),
     'cowboy.redis.maxmemory = "1gb"': ("redis-cowboy", ""),
     'cowboy.agents.c.runner.kind = "echo"': (
         f"{BRIDGE} a2a-gateway cowboy-a cowboy-b cowboy-secrets redis-cowboy",

@@ -181,7 +181,7 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
     import asyncio
 
     from corral import programs
-    from corral.overview import host, units
+    from corral.overview import egress, host, units
     from corral.overview.lines import Line, lines_of
 
     here, variables, of_modules = _here(chosen)
@@ -199,8 +199,8 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
             for line in lines_of(one.name, said)
         ]
 
-    checks = (units.examine, host.examine) if of_modules and command == "doctor" else ()
-    of_host = [line for check in checks for line in check(variables, within_s)]
+    checks = (units, host, egress) if of_modules and command == "doctor" else ()
+    of_host = [line for check in checks for line in check.examine(variables, within_s)]
     return of_host + asyncio.run(ask_all())
 
 

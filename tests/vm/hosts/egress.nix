@@ -14,10 +14,14 @@ in
 {
   imports = lib.singleton (
     import ../secret-store.nix {
-      names = [ "api-key" ];
+      names = [
+        "api-key"
+        "token"
+      ];
       units = [
         "corral-api-a_openai.service"
         "corral-api-a_anthropic.service"
+        "cowboy-runner-b.service"
         "mock-upstream.service"
       ];
     }
@@ -26,6 +30,12 @@ in
   services.cowboy = {
     enable = true;
     hostServices.model.port = 11434;
+    hostServices.unlisted.port = 8443;
+    # The scenario creates a namespace with this address.
+    namespace.egress = lib.singleton {
+      address = "192.0.2.2";
+      port = 8080;
+    };
     agents = {
       a = shell // {
         egress.allowedHosts = [
@@ -46,6 +56,7 @@ in
       };
       b = shell // {
         egress.allowedHosts = [ "b.mock.test" ];
+        credentials.token = "/run/secrets/token";
       };
     };
   };

@@ -42,6 +42,21 @@ def assert_key_is_added() -> None:
     assert last == f"api.mock.test /v1/models Bearer {key}", last
 
 
+def add_network(name: str, prefix: str) -> None:
+    """Create a namespace at PREFIX.2 with a web server, whose gateway is this host."""
+    server = "python3 -m http.server --directory /usr/share/doc"
+    machine.succeed(
+        f"ip netns add {name}",
+        f"ip link add {name} type veth peer name uplink netns {name}",
+        f"ip address add {prefix}.1/24 dev {name} && ip link set {name} up",
+        f"ip -n {name} address add {prefix}.2/24 dev uplink && ip -n {name} link set uplink up",
+        f"ip -n {name} route add default via {prefix}.1",
+    )
+    for port in (8080, 8081):
+        machine.succeed(f"systemd-run -p NetworkNamespacePath=/run/netns/{name} {server} {port}")
+        machine.wait_until_succeeds(f"curl -fsS http://{prefix}.2:{port}/")
+
+
 with subtest("control: the host reaches every mock name"):
     machine.succeed(f"sed -i '$a 127.0.0.1 {NAMES}' /etc/hosts")
     for unit in UNITS:
@@ -60,6 +75,9 @@ with subtest("an agent reaches its allowed names and no other"):
     assert REFUSED in curl("a", "--noproxy '*' https://a.mock.test/")
     assert curl("a", MODEL) == "reached"
 
+with subtest("the kernel would kill a run before its runner"):
+    assert run("a", "cat /proc/self/oom_score_adj") == "500"
+
 with subtest("another agent cannot use that allowance"):
     proxy, base_url = run("a", "echo $HTTPS_PROXY $OPENAI_BASE_URL").split()
     assert curl("b", "https://b.mock.test/") == "reached"
@@ -67,6 +85,34 @@ with subtest("another agent cannot use that allowance"):
     for arguments in (f"-x {proxy} https://a.mock.test/", f"{base_url}/models", MODEL):
         assert REFUSED in curl("b", arguments), arguments
     assert "Permission denied" in run("b", f"stat /run/{API}/socket")
+    assert REFUSED in curl("b", "--noproxy '*' https://127.0.0.1:8443/")
+
+with subtest("another agent cannot pose as a host service on [::1]"):
+    impostor = "python3 -m http.server --bind ::1 11434"
+    inside = "-p NetworkNamespacePath=/run/netns/cowboy-ns"
+    machine.succeed(f"systemd-run --unit impostor --uid b {inside} {impostor}")
+    machine.wait_until_succeeds("ip netns exec cowboy-ns ss -ltn | grep -F '[::1]:11434'")
+    assert curl("a", "http://localhost:11434/") == "reached"
+    machine.succeed("systemctl stop impostor")
+
+with subtest("the host forwards the namespace's allowed connections, and nothing else"):
+    add_network("wan", "192.0.2")
+    add_network("lan", "198.51.100")
+    # NixOS's NAT does this.
+    machine.succeed("sysctl -w net.ipv4.ip_forward=1")
+    assert "Directory listing" in curl("b", "http://192.0.2.2:8080/")
+    assert REFUSED in curl("b", "http://192.0.2.2:8081/")
+    through = "ip netns exec lan curl -fsS http://192.0.2.2:8080/"
+    assert machine.execute(f"{through} --connect-timeout 2")[0] == 28
+    machine.succeed("nft delete table ip cowboy", through)
+
+with subtest("doctor lists the connections that the firewall denied"):
+    report = machine.execute("corral doctor --timeout 200")[1]
+    assert "firewall b" in report, report
+    (firewall,) = [line for line in report.splitlines() if "firewall b" in line]
+    for denied in ("agents.a.egress", "agents.a.apis.openai", "hostServices.model"):
+        assert denied in firewall, report
+    assert "127.0.0.1:8443 (services.cowboy.hostServices.unlisted), 192.0.2.2:8081" in firewall
 
 with subtest("the upstream gets the key, and a run cannot find it"):
     assert_key_is_added()
@@ -111,6 +157,26 @@ with subtest("doctor lists denials and a rotated key, which the next activation 
     machine.wait_for_unit(f"{API}.service")
     assert_key_is_added()
     machine.fail(f"journalctl -b -o export | grep -aE '{KEY}'")
+
+with subtest("a rotated credential of the runs restarts only that agent's runner"):
+    before = pid("cowboy-runner-b")
+    machine.succeed("new-secrets token")
+    assert "/run/secrets/token changed" in machine.fail("corral doctor --timeout 200")
+    machine.succeed("systemctl start multi-user.target")
+    machine.wait_until_fails(f"test -e /proc/{before}")
+    token = machine.succeed(f"grep -oE '{KEY}' /run/secrets/token").strip()
+    assert token in run("b", "cat $CREDENTIALS_DIRECTORY/token")
+    assert pid("cowboy-runner-a") == runner
+
+with subtest("doctor reports a readable API key and a stopped host service"):
+    assert "API key" not in report
+    machine.succeed("chmod 0755 /run/secrets.d /run/secrets/; chmod 0644 /run/secrets/api-key")
+    machine.succeed("systemctl stop mock-upstream")
+    report = machine.fail("corral doctor --timeout 200")
+    assert "api-key is readable by users other than root" in report, report
+    assert "127.0.0.1:11434 is unreachable" in report, report
+    machine.succeed("chmod 0700 /run/secrets.d; systemctl start mock-upstream")
+    machine.wait_until_succeeds(f"curl -fsS {MODEL}")
 
 with subtest("changed rules reload without a restart"):
     before = pid("corral-egress-a")

@@ -1,0 +1,117 @@
+"""Doctor checks of the agents' network access on NixOS: denials, host services and API keys."""
+
+import json
+import pwd
+import re
+import socket
+import stat
+import subprocess
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from corral.overview.lines import Line
+
+CONFIG: Final = Path("/etc/cowboy")
+CONNECT_TIMEOUT_S: Final = 2.0
+DENIALS_SHOWN_MAX: Final = 5
+# Agents choose the URL, so only its host and port are shown.
+_DENIAL: Final = re.compile(
+    r'Proxying refused on filtered url "(http://)?(?:[^/"@\n]*@)?([A-Za-z0-9.:\[\]-]{1,260})'
+)
+_JOURNAL: Final = ("journalctl", "--since=-24h", "--lines=10000", "--output=cat", "--no-pager")
+
+
+def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
+    """Run the checks for the allowances in modules/egress/inventory.nix. Blocks."""
+    inventory = CONFIG / "allowances.json"
+    if not inventory.exists():
+        return []
+    allowances = json.loads(inventory.read_text(encoding="utf-8"))
+
+    def output(*argv: str) -> str | None:
+        try:
+            return subprocess.check_output(
+                argv, env=variables, stderr=subprocess.DEVNULL, timeout=within_s
+            ).decode(errors="replace")
+        except (OSError, subprocess.SubprocessError):
+            return None
+
+    lines = []
+    for agent in sorted(file.parent.name for file in CONFIG.glob("*/egress.filter")):
+        log = output(*_JOURNAL, f"--unit=corral-egress-{agent}")
+        lines.append(_unread(f"egress {agent}", "journal") if log is None else denials(agent, log))
+    listing = output(*allowances["list_denied"])
+    if listing is None:
+        lines.append(_unread("firewall", "namespace's firewall"))
+    else:
+        lines += rejections(listing, allowances["options"])
+    lines += [host_service(**service) for service in allowances["services"]]
+    return [*lines, *exposed_keys(allowances["key_files"])]
+
+
+def denials(agent: str, log: str) -> Line:
+    """Summarise the denied requests in the log of an agent's egress proxy."""
+    counts = Counter("".join(found) for found in _DENIAL.findall(log))
+    if not counts:
+        return Line("host", f"egress {agent}", "ok", "no denied requests in 24 hours")
+    top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(DENIALS_SHOWN_MAX))
+    hint = f"to allow HTTPS to a host, add it to services.cowboy.agents.{agent}.egress.allowedHosts"
+    return Line("host", f"egress {agent}", "warn", f"denied in 24 hours: {top}", hint)
+
+
+def rejections(listing: str, options: Mapping[str, str]) -> Iterator[Line]:
+    """List by user the connections in the firewall's set `denied`, given as `nft --json` prints it.
+
+    `options` maps each relay's address to the option that declares it.
+    """
+    targets = defaultdict(list)
+    for item in json.loads(listing)["nftables"]:
+        for element in item.get("set", {}).get("elem", []):
+            uid, address, port = element["elem"]["val"]["concat"]
+            target = f"{address}:{port}"
+            targets[uid].append(f"{target} ({options[target]})" if target in options else target)
+    for uid, found in targets.items():
+        shown = ", ".join(sorted(found)[:DENIALS_SHOWN_MAX])
+        more = len(found) - DENIALS_SHOWN_MAX
+        text = f"denied in 24 hours: {shown}" + (f" and {more} more" if more > 0 else "")
+        hint = "to allow a destination, add it to the agent's hostServices or egress.allowedHosts"
+        yield Line("host", f"firewall {_user(uid)}", "warn", text, hint)
+
+
+def host_service(name: str, address: str, port: int) -> Line:
+    """Connect to a host service, as its relay does."""
+    try:
+        socket.create_connection((address, port), CONNECT_TIMEOUT_S).close()
+    except OSError as error:
+        text = f"{address}:{port} is unreachable: {error.strerror or error}"
+        hint = f"start the service, or correct services.cowboy.hostServices.{name}"
+        return Line("host", f"service {name}", "bad", text, hint)
+    return Line("host", f"service {name}", "ok", f"{address}:{port} accepts connections")
+
+
+def exposed_keys(files: Sequence[str]) -> Iterator[Line]:
+    """Report each API key that a user other than root can read, since a run then could."""
+    for name in files:
+        try:
+            file = Path(name).resolve()
+            own = file.stat()
+            reachable = all(folder.stat().st_mode & stat.S_IXOTH for folder in file.parents)
+        except OSError:
+            continue  # The check of the secret files reports it.
+        if reachable and (own.st_uid != 0 or own.st_mode & stat.S_IROTH):
+            text = f"{name} is readable by users other than root, which may include agents"
+            yield Line("host", "API key", "bad", text, "give it the owner root and mode 0400")
+
+
+def _unread(check: str, source: str) -> Line:
+    text = f"not checked: the {source} could not be read"
+    return Line("host", check, "warn", text, "run the command as root")
+
+
+def _user(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
