@@ -2,33 +2,35 @@
 # needs a copy of the registration.
 { lib, pkgs, ... }:
 {
-  services.corral.enable = true;
+  services = {
+    corral.enable = true;
 
-  services.cowboy.agents.scout = {
-    runner = {
-      kind = "exec";
-      command = [
-        "tr"
-        "a-z"
-        "A-Z"
-      ];
+    cowboy.agents.scout = {
+      runner = {
+        kind = "exec";
+        command = [
+          "tr"
+          "a-z"
+          "A-Z"
+        ];
+      };
+      path = [ pkgs.coreutils ];
     };
-    path = [ pkgs.coreutils ];
-  };
 
-  services.a2a-gateway.agents.scout.description = "Says it louder.";
+    a2a-gateway.agents.scout.description = "Says it louder.";
 
-  services.a2a-bridge = {
-    homeserver = {
-      url = "https://matrix.example.org";
-      domain = "example.org";
+    a2a-bridge = {
+      homeserver = {
+        url = "https://matrix.example.org";
+        domain = "example.org";
+      };
+      database = {
+        createLocally = false;
+        urlFile = "/run/secrets/bridge-database";
+      };
+      agents.scout.display_name = "Scout";
+      settings.listen_host = "192.0.2.7";
     };
-    database = {
-      createLocally = false;
-      urlFile = "/run/secrets/bridge-database";
-    };
-    agents.scout.display_name = "Scout";
-    settings.listen_host = "192.0.2.7";
   };
 
   networking.firewall.allowedTCPPorts = [ 29331 ];

@@ -28,26 +28,28 @@ in
     where a runner needs it. The preset sets only defaults'';
 
   config = mkIf services.corral.enable {
-    services.cowboy.enable = mkDefault true;
+    services = {
+      cowboy.enable = mkDefault true;
 
-    services.tamq.users = tamqOf;
+      tamq.users = tamqOf;
 
-    services.a2a-gateway = {
-      enable = mkDefault true;
-      agents = mapAttrs (_: _: mkDefault { }) derived.agents;
-      clients = mkIf bridge.enable { ${client} = mkDefault { }; };
-    };
+      a2a-gateway = {
+        enable = mkDefault true;
+        agents = mapAttrs (_: _: mkDefault { }) derived.agents;
+        clients = mkIf bridge.enable { ${client} = mkDefault { }; };
+      };
 
-    services.a2a-bridge = {
-      enable = mkDefault true;
-      agents = mkIf (bridge.enable && gateway.enable) (
-        mapAttrs (agent: _: {
-          url = mkDefault (urlOf agent);
-          tokenFile = mkIf (isHere agent) (mkDefault gateway.clients.${client}.tokenPath);
-          # The gateway deduplicates messages.
-          idempotent = mkDefault true;
-        }) gateway.agents
-      );
+      a2a-bridge = {
+        enable = mkDefault true;
+        agents = mkIf (bridge.enable && gateway.enable) (
+          mapAttrs (agent: _: {
+            url = mkDefault (urlOf agent);
+            tokenFile = mkIf (isHere agent) (mkDefault gateway.clients.${client}.tokenPath);
+            # The gateway deduplicates messages.
+            idempotent = mkDefault true;
+          }) gateway.agents
+        );
+      };
     };
   };
 }

@@ -4,35 +4,37 @@
 {
   imports = [ ./both.nix ];
 
-  # cowboy, the gateway with every agent, the bridge.
-  services.corral.enable = true;
+  services = {
+    # cowboy, the gateway with every agent, the bridge.
+    corral.enable = true;
 
-  services.cowboy.agents.scout = {
-    runner = {
-      kind = "exec";
-      command = [
-        "tr"
-        "a-z"
-        "A-Z"
-      ];
+    cowboy.agents.scout = {
+      runner = {
+        kind = "exec";
+        command = [
+          "tr"
+          "a-z"
+          "A-Z"
+        ];
+      };
+      path = [ pkgs.coreutils ];
     };
-    path = [ pkgs.coreutils ];
-  };
 
-  services.a2a-gateway = {
-    # A proxy forwards this address to the gateway's Unix socket.
-    listen = [ "192.0.2.20:8080" ];
-    clients.bridge.tokenFile = "/run/secrets/gateway-bridge";
-  };
-
-  services.a2a-bridge = {
-    database = {
-      createLocally = false;
-      # postgresql://a2a-bridge:PASSWORD@192.0.2.10/a2a-bridge
-      urlFile = "/run/secrets/bridge-database";
+    a2a-gateway = {
+      # A proxy forwards this address to the gateway's Unix socket.
+      listen = [ "192.0.2.20:8080" ];
+      clients.bridge.tokenFile = "/run/secrets/gateway-bridge";
     };
-    # Synapse sends transactions only to the bridge on its own host.
-    settings.takes_transactions = false;
+
+    a2a-bridge = {
+      database = {
+        createLocally = false;
+        # postgresql://a2a-bridge:PASSWORD@192.0.2.10/a2a-bridge
+        urlFile = "/run/secrets/bridge-database";
+      };
+      # Synapse sends transactions only to the bridge on its own host.
+      settings.takes_transactions = false;
+    };
   };
 
   networking.firewall.interfaces.wg0.allowedTCPPorts = [ 8080 ];

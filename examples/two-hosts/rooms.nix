@@ -4,19 +4,43 @@
 {
   imports = [ ./both.nix ];
 
-  services.a2a-bridge.enable = true;
+  services = {
+    a2a-bridge.enable = true;
 
-  services.postgresql = {
-    enableTCPIP = true;
-    # The remote worker uses a password. The local one uses the Unix socket.
-    authentication = ''
-      host a2a-bridge a2a-bridge 192.0.2.20/32 scram-sha-256
-    '';
-    settings = {
-      # Close the sessions of a host that lost power after one minute.
-      tcp_keepalives_idle = 30;
-      tcp_keepalives_interval = 10;
-      tcp_keepalives_count = 3;
+    postgresql = {
+      enableTCPIP = true;
+      # The remote worker uses a password. The local one uses the Unix socket.
+      authentication = ''
+        host a2a-bridge a2a-bridge 192.0.2.20/32 scram-sha-256
+      '';
+      settings = {
+        # Close the sessions of a host that lost power after one minute.
+        tcp_keepalives_idle = 30;
+        tcp_keepalives_interval = 10;
+        tcp_keepalives_count = 3;
+      };
+    };
+
+    matrix-synapse = {
+      enable = true;
+      settings = {
+        server_name = "example.org";
+        database.name = "sqlite3";
+        registration_shared_secret_path = "/var/lib/matrix-synapse/registration-secret";
+        listeners = [
+          {
+            type = "http";
+            port = 8008;
+            tls = false;
+            # The second process of the bridge posts answers, too.
+            bind_addresses = [
+              "127.0.0.1"
+              "192.0.2.10"
+            ];
+            resources = [ { names = [ "client" ]; } ];
+          }
+        ];
+      };
     };
   };
 
@@ -31,27 +55,6 @@
     '';
   };
 
-  services.matrix-synapse = {
-    enable = true;
-    settings = {
-      server_name = "example.org";
-      database.name = "sqlite3";
-      registration_shared_secret_path = "/var/lib/matrix-synapse/registration-secret";
-      listeners = [
-        {
-          type = "http";
-          port = 8008;
-          tls = false;
-          # The second process of the bridge posts answers, too.
-          bind_addresses = [
-            "127.0.0.1"
-            "192.0.2.10"
-          ];
-          resources = [ { names = [ "client" ]; } ];
-        }
-      ];
-    };
-  };
   # The private network may come up after Synapse.
   boot.kernel.sysctl."net.ipv4.ip_nonlocal_bind" = 1;
 

@@ -49,25 +49,27 @@ in
       description = "Directory of the sockets, the ACL file and the operator's environment.";
     };
 
-    metrics.directory = mkOption {
-      type = types.nullOr (types.strMatching "/[A-Za-z0-9._/-]+");
-      default = null;
-      example = "/var/lib/node-exporter-text-files";
-      description = ''
-        Directory for node exporter textfile metrics, writable by the group `corral-metrics`. Unset:
-        no metrics.
+    metrics = {
+      directory = mkOption {
+        type = types.nullOr (types.strMatching "/[A-Za-z0-9._/-]+");
+        default = null;
+        example = "/var/lib/node-exporter-text-files";
+        description = ''
+          Directory for node exporter textfile metrics, writable by the group `corral-metrics`.
+          Unset: no metrics.
+        '';
+      };
+
+      rules = optionTypes.ourFile ../../monitoring/cowboy.rules.yml ''
+        Alert rules on these metrics, each with a runbook:
+        `services.prometheus.ruleFiles = [ config.services.cowboy.metrics.rules ];`
+      '';
+
+      dashboard = optionTypes.ourFile ../../monitoring/cowboy.dashboard.json ''
+        A dashboard of these metrics for Grafana: the `options.path` of a provider in
+        `services.grafana.provision.dashboards.settings`.
       '';
     };
-
-    metrics.rules = optionTypes.ourFile ../../monitoring/cowboy.rules.yml ''
-      Alert rules on these metrics, each with a runbook:
-      `services.prometheus.ruleFiles = [ config.services.cowboy.metrics.rules ];`
-    '';
-
-    metrics.dashboard = optionTypes.ourFile ../../monitoring/cowboy.dashboard.json ''
-      A dashboard of these metrics for Grafana: the `options.path` of a provider in
-      `services.grafana.provision.dashboards.settings`.
-    '';
 
     operator.environmentFile = mkOption {
       type = types.path;

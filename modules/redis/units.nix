@@ -3,7 +3,7 @@
 let
   cfg = config.services.cowboy;
   derived = import ../cowboy/derived.nix { inherit lib cfg; };
-  settings = derived.topology.redis.settings;
+  inherit (derived.topology.redis) settings;
 
   # Options of nixpkgs' module; the other settings are written as they are.
   own = [
@@ -17,7 +17,7 @@ in
     services.redis.servers.cowboy = {
       enable = true;
       bind = lib.mkDefault "127.0.0.1";
-      port = cfg.redis.port;
+      inherit (cfg.redis) port;
       # A socket in a directory can be reached from every network namespace.
       unixSocket = lib.mkDefault null;
       appendOnly = lib.mkDefault true;

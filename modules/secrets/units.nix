@@ -100,76 +100,78 @@ in
       external.sentinelPasswordFile
     ];
 
-    # Several units write below these, so none of them owns them.
-    systemd.tmpfiles.settings."10-cowboy" = {
-      ${paths.runtime}.d = {
-        mode = "0755";
-        user = "root";
-        group = "root";
+    systemd = {
+      # Several units write below these, so none of them owns them.
+      tmpfiles.settings."10-cowboy" = {
+        ${paths.runtime}.d = {
+          mode = "0755";
+          user = "root";
+          group = "root";
+        };
+        ${paths.state}.d = {
+          mode = "0755";
+          user = "root";
+          group = "root";
+        };
+        ${cfg.secrets.directory}.d = {
+          mode = "0700";
+          user = "root";
+          group = "root";
+        };
       };
-      ${paths.state}.d = {
-        mode = "0755";
-        user = "root";
-        group = "root";
-      };
-      ${cfg.secrets.directory}.d = {
-        mode = "0700";
-        user = "root";
-        group = "root";
-      };
-    };
 
-    systemd.services.cowboy-secrets = {
-      description = "Generate Redis passwords and the ACL";
-      wantedBy = [ "multi-user.target" ];
-      # A restart propagates to dependent units. A stop and a start would leave them stopped.
-      stopIfChanged = false;
-      restartTriggers = [
-        acl
-        table
-      ];
-      unitConfig.RequiresMountsFor = [ cfg.secrets.directory ];
-      inherit environment script;
-      serviceConfig = hardening // {
-        Type = "oneshot";
-        RemainAfterExit = true;
-        ReadWritePaths = [
-          paths.runtime
-          cfg.secrets.directory
+      services.cowboy-secrets = {
+        description = "Generate Redis passwords and the ACL";
+        wantedBy = [ "multi-user.target" ];
+        # A restart propagates to dependent units. A stop and a start would leave them stopped.
+        stopIfChanged = false;
+        restartTriggers = [
+          acl
+          table
         ];
+        unitConfig.RequiresMountsFor = [ cfg.secrets.directory ];
+        inherit environment script;
+        serviceConfig = hardening // {
+          Type = "oneshot";
+          RemainAfterExit = true;
+          ReadWritePaths = [
+            paths.runtime
+            cfg.secrets.directory
+          ];
+        };
       };
-    };
 
-    # Applies a password file that was replaced or deleted.
-    systemd.paths.cowboy-rotate = {
-      description = "Watch the Redis password files";
-      wantedBy = [ "multi-user.target" ];
-      # By default a path unit is started before all services: that of the secrets, too.
-      unitConfig.DefaultDependencies = false;
-      after = [ derived.units.secrets ];
-      before = [ "shutdown.target" ];
-      conflicts = [ "shutdown.target" ];
-      pathConfig.PathChanged = files;
-    };
-    systemd.services.cowboy-rotate = {
-      description = "Apply changed Redis passwords";
-      # The path unit misses a switched symlink, so this also runs at each activation.
-      wantedBy = [ "multi-user.target" ];
-      after = [ derived.units.secrets ];
-      environment = environment // {
-        RESTART = derived.units.secrets;
-        HELD = "/run/cowboy-rotate/held";
+      # Applies a password file that was replaced or deleted.
+      paths.cowboy-rotate = {
+        description = "Watch the Redis password files";
+        wantedBy = [ "multi-user.target" ];
+        # By default a path unit is started before all services: that of the secrets, too.
+        unitConfig.DefaultDependencies = false;
+        after = [ derived.units.secrets ];
+        before = [ "shutdown.target" ];
+        conflicts = [ "shutdown.target" ];
+        pathConfig.PathChanged = files;
       };
-      path = [ config.systemd.package ];
-      inherit script;
-      serviceConfig = hardening // {
-        Type = "oneshot";
-        # After a kill, it resumes from the HELD file.
-        Restart = "on-abnormal";
-        RuntimeDirectory = "cowboy-rotate";
-        RuntimeDirectoryPreserve = "yes";
+      services.cowboy-rotate = {
+        description = "Apply changed Redis passwords";
+        # The path unit misses a switched symlink, so this also runs at each activation.
+        wantedBy = [ "multi-user.target" ];
+        after = [ derived.units.secrets ];
+        environment = environment // {
+          RESTART = derived.units.secrets;
+          HELD = "/run/cowboy-rotate/held";
+        };
+        path = [ config.systemd.package ];
+        inherit script;
+        serviceConfig = hardening // {
+          Type = "oneshot";
+          # After a kill, it resumes from the HELD file.
+          Restart = "on-abnormal";
+          RuntimeDirectory = "cowboy-rotate";
+          RuntimeDirectoryPreserve = "yes";
+        };
+        startLimitIntervalSec = 0;
       };
-      startLimitIntervalSec = 0;
     };
   };
 }

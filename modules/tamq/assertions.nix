@@ -2,7 +2,7 @@
 { config, lib, ... }:
 let
   cfg = config.services.tamq;
-  cowboy = config.services.cowboy;
+  inherit (config.services) cowboy;
   derived = import ./derived.nix { inherit lib cfg; };
   agents = import ../cowboy/derived.nix {
     inherit lib;

@@ -35,7 +35,7 @@ let
 
   # An option, or none, of a tree of options.
   at = path: options: own.attrByPath path null options;
-  isOption = own.isOption;
+  inherit (own) isOption;
 
   # [ { path; type; default; } … ], those of submodules, too.
   described =

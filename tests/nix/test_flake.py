@@ -45,7 +45,7 @@ def edit(file: str, old: str, new: str) -> Callable[[Path], None]:
     ("plant", "reason"),
     [
         pytest.param(
-            edit("examples/single-host.nix", "services.corral", "services.coral"),
+            edit("examples/single-host.nix", "corral.enable", "coral.enable"),
             r"The option `services\.coral' does not exist",
             id="an example's option",
         ),
@@ -123,10 +123,9 @@ def test_a_template_gives_a_host_with_encryption_and_the_overlay(pristine, tmp_p
     new.mkdir()
     sops.mkdir()
     (sops / "flake.nix").write_text(SOPS_STUB)
-    # `nix flake init` cannot read a template from a relocated store.
-    output = f"(import {pristine}/flake.nix).outputs {{ self = toString {pristine}; nixpkgs = 0; }}"
-    path = nix.evaluate(f"toString ({output}).templates.{template}.path", readable=[pristine])
-    shutil.copytree(path, new, dirs_exist_ok=True)
+    # `nix flake init` cannot read from a relocated store, so this one has its own store directory.
+    own = f"local?store={tmp_path}/own/store&state={tmp_path}/own/state&log={tmp_path}/own/log"
+    flake.run(new, store, "init", "--store", own, "--template", f"path:{pristine}#{template}")
     found = flake.run(
         *(new, store, "--json", "path:.#nixosConfigurations.corral", *flake.WITH_SHIM),
         *("--override-input", "corral", f"path:{pristine}"),

@@ -7,7 +7,7 @@
   ...
 }:
 let
-  postgresql = config.services.postgresql;
+  inherit (config.services) postgresql;
   synapse = config.services.matrix-synapse;
 
   url = (import ../../modules/bridge/derived.nix { inherit lib config; }).synapseUrl;

@@ -90,6 +90,6 @@ in
   users = builtins.mapAttrs (_: user) config.users.users;
   groups = builtins.mapAttrs (_: g: { inherit (g) gid members; }) config.users.groups;
   tmpfiles = config.systemd.tmpfiles.rules ++ settings;
-  sysctl = config.boot.kernel.sysctl;
+  inherit (config.boot.kernel) sysctl;
   packages = map toString packages;
 }

@@ -42,47 +42,51 @@ in
       }
     ];
 
-    systemd.services.sample = {
-      description = "a sample";
-      wantedBy = [ "multi-user.target" ];
-      after = [ "sample-first.service" ];
-      requires = [ "sample-first.service" ];
-      path = [ pkgs.iproute2 ] ++ cfg.packages;
-      environment.SAMPLE = "a b";
-      script = "exec cat /etc/sample/sample.json";
-      restartTriggers = [ config.environment.etc."sample/sample.json".source ];
-      startLimitIntervalSec = 0;
-      serviceConfig = {
-        User = "sample";
-        Restart = "always";
-        RestartSec = "100ms";
-        ReadWritePaths = [
-          "/run/sample"
-          "/var/lib/sample"
-        ];
-      }
-      // cfg.extra;
-    };
-    systemd.services.sample-first = {
-      script = "true";
-      serviceConfig = {
-        Type = "oneshot";
-        RemainAfterExit = true;
+    systemd = {
+      services.sample = {
+        description = "a sample";
+        wantedBy = [ "multi-user.target" ];
+        after = [ "sample-first.service" ];
+        requires = [ "sample-first.service" ];
+        path = [ pkgs.iproute2 ] ++ cfg.packages;
+        environment.SAMPLE = "a b";
+        script = "exec cat /etc/sample/sample.json";
+        restartTriggers = [ config.environment.etc."sample/sample.json".source ];
+        startLimitIntervalSec = 0;
+        serviceConfig = {
+          User = "sample";
+          Restart = "always";
+          RestartSec = "100ms";
+          ReadWritePaths = [
+            "/run/sample"
+            "/var/lib/sample"
+          ];
+        }
+        // cfg.extra;
+      };
+      services.sample-first = {
+        script = "true";
+        serviceConfig = {
+          Type = "oneshot";
+          RemainAfterExit = true;
+        };
+      };
+
+      tmpfiles.settings."10-sample"."/run/sample".d = {
+        mode = "0755";
+        user = "sample";
       };
     };
 
-    systemd.tmpfiles.settings."10-sample"."/run/sample".d = {
-      mode = "0755";
-      user = "sample";
+    environment = {
+      etc."sample/sample.json".source = checked;
+      etc."sample/own" = {
+        text = "mine\n";
+        mode = "0400";
+        user = "sample";
+      };
+      systemPackages = [ (pkgs.writeShellScriptBin "sample" "cat ${./module.nix}") ];
     };
-
-    environment.etc."sample/sample.json".source = checked;
-    environment.etc."sample/own" = {
-      text = "mine\n";
-      mode = "0400";
-      user = "sample";
-    };
-    environment.systemPackages = [ (pkgs.writeShellScriptBin "sample" "cat ${./module.nix}") ];
 
     users.users.sample = {
       isSystemUser = true;

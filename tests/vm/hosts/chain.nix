@@ -4,19 +4,21 @@
 {
   imports = [ ../rooms.nix ];
 
-  services.corral.enable = true;
-  # The bridge comes by the socket; nixpkgs would open a port on loopback, too.
-  services.postgresql.settings.listen_addresses = lib.mkForce "";
+  services = {
+    corral.enable = true;
+    # The bridge comes by the socket; nixpkgs would open a port on loopback, too.
+    postgresql.settings.listen_addresses = lib.mkForce "";
 
-  services.cowboy = {
-    metrics.directory = "/var/lib/metrics";
-    agents.scout = {
-      path = [ (import ../agent.nix { inherit pkgs; }) ];
-      runner = {
-        kind = "exec";
-        command = [ "corral-demo-agent" ];
-        turn_timeout_s = 600;
-        environment.DEMO_EFFECTS = "/var/lib/cowboy-agents/scout/effects.jsonl";
+    cowboy = {
+      metrics.directory = "/var/lib/metrics";
+      agents.scout = {
+        path = [ (import ../agent.nix { inherit pkgs; }) ];
+        runner = {
+          kind = "exec";
+          command = [ "corral-demo-agent" ];
+          turn_timeout_s = 600;
+          environment.DEMO_EFFECTS = "/var/lib/cowboy-agents/scout/effects.jsonl";
+        };
       };
     };
   };

@@ -12,26 +12,33 @@ let
   };
 in
 {
-  services.cowboy.enable = true;
+  services = {
+    cowboy = {
+      enable = true;
 
-  services.cowboy.agents.scout = {
-    path = [ agent ];
-    sources.a2a.runner = runner "scout";
-    sources.chat = {
-      ack = "reply";
-      on_interrupt = "resume";
-      runner = runner "scout";
+      agents.scout = {
+        path = [ agent ];
+        sources = {
+          a2a.runner = runner "scout";
+          chat = {
+            ack = "reply";
+            on_interrupt = "resume";
+            runner = runner "scout";
+          };
+          echo.runner.kind = "echo";
+        };
+      };
+
+      # Beside it, to see that they are kept apart.
+      agents.smith.sources.echo.runner.kind = "echo";
     };
-    sources.echo.runner.kind = "echo";
+
+    tamq.users = {
+      alice = { };
+      bob = { };
+    };
   };
 
-  # Beside it, to see that they are kept apart.
-  services.cowboy.agents.smith.sources.echo.runner.kind = "echo";
-
-  services.tamq.users = {
-    alice = { };
-    bob = { };
-  };
   users.users = {
     alice.isNormalUser = true;
     bob.isNormalUser = true;

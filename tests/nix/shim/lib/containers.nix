@@ -29,7 +29,7 @@ let
         else
           a // { elem = both; };
     };
-    getSubModules = elem.getSubModules;
+    inherit (elem) getSubModules;
     nestedTypes.elemType = elem;
   };
 
@@ -179,7 +179,7 @@ rec {
           else
             elemType.merge loc defs;
         emptyValue.value = null;
-        getSubOptions = elemType.getSubOptions;
+        inherit (elemType) getSubOptions;
         substSubModules = m: nullOr (elemType.substSubModules m);
       }
       // elements "nullOr" (payload: nullOr payload.elem) { } elemType

@@ -9,12 +9,8 @@ lib: rec {
       toString value
     else if builtins.isString value then
       value
-    else if value == true then
-      "true"
-    else if value == false then
-      "false"
-    else if value == null then
-      "null"
+    else if builtins.isBool value || value == null then
+      builtins.toJSON value
     else
       throw (
         "generators.mkValueStringDefault: ${builtins.typeOf value} not supported: "

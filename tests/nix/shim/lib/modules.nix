@@ -99,7 +99,7 @@ let
     // {
       value = if option ? apply then option.apply value else value;
       inherit (merged) isDefined;
-      highestPrio = merged.defsFinal'.highestPrio;
+      inherit (merged.defsFinal') highestPrio;
       definitions = map (d: d.value) merged.defsFinal;
       definitionsWithLocations = merged.defsFinal;
       files = map (d: d.file) merged.defsFinal;
@@ -305,7 +305,7 @@ let
       config = removeAttrs merged [ "_module" ] // {
         inherit (tree.config) _module;
       };
-      options = tree.options;
+      inherit (tree) options;
       whole = {
         _type = "configuration";
         inherit class options;

@@ -139,7 +139,7 @@ rec {
           inherit (option) loc;
           name = showOption option.loc;
           description = option.description or null;
-          declarations = option.declarations;
+          inherit (option) declarations;
           internal = option.internal or false;
           inherit visible;
           readOnly = option.readOnly or false;

@@ -153,7 +153,7 @@ let
             if both == null then throw "Cannot merge definitions of `${showOption loc}'." else both
           ) (builtins.head defs).value (builtins.tail defs);
     };
-    anything = container.anything;
+    inherit (container) anything;
 
     bool = scalar "bool" "boolean" builtins.isBool;
     int = scalar "int" "signed integer" builtins.isInt;

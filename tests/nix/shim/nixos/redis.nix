@@ -103,10 +103,8 @@ let
         mkKeyValue = lib.generators.mkKeyValueDefault {
           mkValueString =
             value:
-            if value == true then
-              "yes"
-            else if value == false then
-              "no"
+            if builtins.isBool value then
+              (if value then "yes" else "no")
             else
               lib.generators.mkValueStringDefault { } value;
         } " ";

@@ -78,15 +78,17 @@ in
   };
 
   config = {
-    systemd.globalEnvironment = {
-      LOCALE_ARCHIVE = "${pkgs.glibcLocales}/lib/locale/locale-archive";
-      TZDIR = "${pkgs.tzdata}/share/zoneinfo";
+    systemd = {
+      globalEnvironment = {
+        LOCALE_ARCHIVE = "${pkgs.glibcLocales}/lib/locale/locale-archive";
+        TZDIR = "${pkgs.tzdata}/share/zoneinfo";
+      };
+      units = builtins.listToAttrs units;
+      timers = lib.mapAttrs (_: service: {
+        wantedBy = [ "timers.target" ];
+        timerConfig.OnCalendar = service.startAt;
+      }) (lib.filterAttrs (_: service: service.enable && service.startAt != [ ]) cfg.services);
     };
-    systemd.units = builtins.listToAttrs units;
-    systemd.timers = lib.mapAttrs (_: service: {
-      wantedBy = [ "timers.target" ];
-      timerConfig.OnCalendar = service.startAt;
-    }) (lib.filterAttrs (_: service: service.enable && service.startAt != [ ]) cfg.services);
     environment.systemPackages = [ cfg.package ];
     warnings =
       lib.concatMap (

@@ -1,14 +1,7 @@
 # A unit's options -> its text. Keys are sorted; a list is a key repeated.
 { lib, environment }:
 let
-  value =
-    x:
-    if x == true then
-      "true"
-    else if x == false then
-      "false"
-    else
-      toString x;
+  value = x: if builtins.isBool x then builtins.toJSON x else toString x;
   section =
     keys:
     lib.concatStrings (

@@ -7,19 +7,35 @@
     ../../two.nix
   ];
 
-  services.a2a-bridge.enable = true;
+  services = {
+    a2a-bridge.enable = true;
 
-  services.postgresql = {
-    enableTCPIP = true;
-    authentication = ''
-      host a2a-bridge a2a-bridge 192.168.1.1/32 scram-sha-256
-    '';
-    settings = {
-      tcp_keepalives_idle = 30;
-      tcp_keepalives_interval = 10;
-      tcp_keepalives_count = 3;
+    postgresql = {
+      enableTCPIP = true;
+      authentication = ''
+        host a2a-bridge a2a-bridge 192.168.1.1/32 scram-sha-256
+      '';
+      settings = {
+        tcp_keepalives_idle = 30;
+        tcp_keepalives_interval = 10;
+        tcp_keepalives_count = 3;
+      };
     };
+
+    matrix-synapse.settings.listeners = [
+      {
+        type = "http";
+        port = 8008;
+        tls = false;
+        bind_addresses = [
+          "127.0.0.1"
+          "192.168.1.2"
+        ];
+        resources = [ { names = [ "client" ]; } ];
+      }
+    ];
   };
+
   systemd.services.postgresql-setup = {
     serviceConfig.LoadCredential = [ "bridge:/run/given/bridge-database-password" ];
     postStart = ''
@@ -34,18 +50,6 @@
     before = requiredBy;
   };
 
-  services.matrix-synapse.settings.listeners = [
-    {
-      type = "http";
-      port = 8008;
-      tls = false;
-      bind_addresses = [
-        "127.0.0.1"
-        "192.168.1.2"
-      ];
-      resources = [ { names = [ "client" ]; } ];
-    }
-  ];
   boot.kernel.sysctl."net.ipv4.ip_nonlocal_bind" = 1;
 
   networking.firewall.allowedTCPPorts = [
