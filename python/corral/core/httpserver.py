@@ -10,12 +10,13 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, cast
 
-from aiohttp import web
+from aiohttp import StreamReader, web
 
 from corral.core.errors import CorralError
 from corral.core.weblog import wire_logger
 
 READ_BYTES: Final = 32 * 1024  # per system call; bounds the memory used by a burst of uploads
+HEADERS_MAX_BYTES: Final = 32 * 1024  # aiohttp alone would buffer a megabyte per connection
 UPLOAD_MIN_BYTES_PER_S: Final = 16 * 1024
 _BUSY: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\n"
@@ -190,6 +191,8 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
         self._serving: web.BaseRequest | None = None
         self._header_timer: asyncio.TimerHandle | None = None
         self._write_timer: asyncio.TimerHandle | None = None
+        self._body: StreamReader | None = None  # of the newest request
+        self._header_bytes = 0
 
     @property
     def waits_for_client(self) -> bool:
@@ -216,6 +219,19 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
         if self._serving is None:
             self._expect_headers()
         self.data_received(bytes(self._owner.buffer[:nbytes]))
+
+    def data_received(self, data: bytes) -> None:
+        """Count data that yields neither a request nor body bytes: headers and trailers."""
+        before = self._parsed()
+        super().data_received(data)
+        if self._messages:
+            self._body = self._messages[-1][1]
+        self._header_bytes = self._header_bytes + len(data) if self._parsed() == before else 0
+        if self._header_bytes > HEADERS_MAX_BYTES:
+            self.drop()
+
+    def _parsed(self) -> tuple[int, int]:
+        return self._request_count, getattr(self._body, "total_bytes", 0)
 
     def pause_writing(self) -> None:
         super().pause_writing()

@@ -71,6 +71,16 @@ async def test_incomplete_headers_time_out(site, sent):
     assert await reader.read() == b""
 
 
+@pytest.mark.parametrize("start", [b"", b"Transfer-Encoding: chunked\r\n\r\n1\r\nx\r\n0\r\n"])
+async def test_oversized_headers_and_trailers_are_not_buffered(site, start):
+    await site.start()
+    head, line = b"POST / HTTP/1.1\r\nHost: x\r\n", b"A: %s\r\n" % (b"a" * 4_000)
+    assert await status(await site.connect(head + line * 8 + b"\r\n")) == 200
+    reader, _ = await site.connect(head + start + line * 40)
+    with contextlib.suppress(ConnectionError):
+        assert await asyncio.wait_for(reader.read(), 30) == b""
+
+
 async def test_header_timeout_spares_a_slow_handler_and_applies_to_the_next_request(site):
     await site.start(header_timeout_s=0.5)
     slow = await site.post(b"hold")
