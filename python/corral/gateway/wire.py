@@ -33,6 +33,7 @@ OMITTED_KEY: Final = "urn:corral:a2a:attachments-omitted:1"
 REPLY_ARTIFACT: Final = "reply"
 
 _VERSION: Final = re.compile(r"(1\.0|0\.3)(\.[0-9]+)?|1")
+_PROTO_INTEGER: Final = re.compile(r"([0-9]{1,10})(\.0)?")  # ProtoJSON allows "2" and 2.0
 _PAGE_TOKEN: Final = re.compile("(1[0-9]{27})?")
 # In the order of the protobuf enum, whose numbers ProtoJSON accepts too.
 _STATE_NAMES: Final = (
@@ -140,7 +141,8 @@ def envelope(body: bytes) -> Envelope:
         raise ParseError("the body is not valid JSON") from None
     if not isinstance(call, dict) or call.get("jsonrpc") != "2.0":
         raise InvalidRequestError("not a JSON-RPC 2.0 request")
-    request_id, method, params = call.get("id"), call.get("method"), call.get("params", {})
+    request_id, method, params = call.get("id"), call.get("method"), call.get("params")
+    params = {} if params is None else params
     good_id = request_id is None or isinstance(request_id, str | int)
     if not good_id or isinstance(request_id, bool) or not isinstance(method, str):
         raise InvalidRequestError("a request needs a method, and an id that is text or a number")
@@ -234,7 +236,9 @@ def _listing(params: dict[str, Any], limits: Limits) -> Listing:
     token, since = params.get("pageToken") or "", params.get("statusTimestampAfter")
     if not isinstance(token, str) or not _PAGE_TOKEN.fullmatch(token):
         raise InvalidParamsError("pageToken is invalid; start again from the first page")
-    state = _state_name(params.get("status") or 0)
+    status = params.get("status") or 0
+    # The JavaScript SDK sends this word when its caller sets no filter.
+    state = _state_name(0 if status == "UNRECOGNIZED" else status)
     return Listing(
         count=min(_count(params, "pageSize", 50) or 50, limits.page_max),
         token=token,
@@ -276,6 +280,8 @@ def _count(holder: dict[str, Any], name: str, default: int) -> int:
     value = holder.get(name)
     if value is None:
         return default
+    if isinstance(value, str | float) and (whole := _PROTO_INTEGER.fullmatch(str(value))):
+        value = int(whole[1])
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
         raise InvalidParamsError(f"{name} must be a number, 0 or more")
     return min(value, 2**31)

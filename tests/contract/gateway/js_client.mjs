@@ -1,5 +1,6 @@
 // The JavaScript A2A SDK's client, 1.x or 0.3: node js_client.mjs NPM_PREFIX URL TOKEN
 // Streams one message with a file, and prints the content of each artifact part that comes back.
+// With 1.x, it then lists the task.
 import { createRequire } from "node:module";
 
 const [prefix, url, token] = process.argv.slice(2);
@@ -21,3 +22,4 @@ for await (const received of client.sendMessageStream(request, options)) {
     console.log(part.text ?? part.raw ?? part.file.bytes);
   }
 }
+if (client.listTasks && (await client.listTasks({}, options)).totalSize !== 1) process.exit(1);

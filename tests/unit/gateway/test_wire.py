@@ -256,3 +256,12 @@ def test_same_message_has_the_same_ids() -> None:
     assert domain.task_id("ann", "m") == domain.task_id("ann", "m")
     assert domain.task_id("ann", "m") != domain.task_id("bob", "m")
     assert domain.task_id("ann", "m") != domain.context_id("ann", "m")
+
+
+@pytest.mark.parametrize(("params", "count"), [
+    (None, 20), ({"status": "UNRECOGNIZED"}, 20), ({"pageSize": "2"}, 2), ({"pageSize": 2.0}, 2),
+])  # fmt: skip
+def test_other_spellings_of_an_unfiltered_listing(params, count):
+    body = {"jsonrpc": "2.0", "id": 1, "method": "ListTasks", "params": params}
+    listing = wire.read(wire.envelope(json.dumps(body).encode()), "1.0", LIMITS).listing
+    assert (listing.state, listing.count) == (None, count)
