@@ -6,6 +6,7 @@ from typing import Any
 
 from corral.bridge.domain import CONTROL_TERMINAL, ENDS, Reason, State
 from corral.bridge.incoming import Mention
+from corral.bridge.ports import TaskState
 from tests.harness.bridge_cases import BESIDE
 from tests.harness.bridge_world import Event, World
 
@@ -17,6 +18,7 @@ ENDINGS: Mapping[str, frozenset[Reason]] = {
     "artifacts": frozenset({Reason.ANSWERED}),
     "down": frozenset({Reason.ANSWERED}),
     "ask": frozenset({Reason.ANSWERED}),
+    "show": frozenset({Reason.ANSWERED}),
     "slow": frozenset({Reason.ANSWERED}),
     "quiz": frozenset({Reason.ANSWERED}),
     "stream": frozenset({Reason.ANSWERED}),
@@ -65,6 +67,8 @@ def violations(
     for row in rows:
         text = by_event[row["event_id"]].text if row["event_id"] in by_event else ""
         found += _row(row, text, canceled=row["event_id"] in cancelled)
+        if row["event_id"] in cancelled:
+            found += _cancel(row, text, world, controls)
     found += [
         f"control {one['kind']} is {one['state']}, payload {one['payload']!r}"
         for one in controls
@@ -111,6 +115,27 @@ def _row(row: Any, text: str, *, canceled: bool) -> list[str]:
     if any(row[column] is not None for column in ("prompt", "result", "artifacts")):
         found.append(f"{name}: content is left")
     return found
+
+
+def _cancel(row, text, world, controls):
+    """The room and the agent agree on a cancellation. A quiz is cancelled while it waits for an
+    answer, so that must succeed unless a kill interrupted the call."""
+    name, reason = row["event_id"], Reason(row["reason"])
+    states = [
+        task.state
+        for task in world.agent.tasks.values()
+        if task.submission.message_id == row["a2a_message_id"]
+    ]
+    if (TaskState.CANCELED in states) != (reason is Reason.TASK_CANCELED):
+        return [f"{name} ended {reason.value}, and its task is {' '.join(states) or 'missing'}"]
+    if reason is Reason.CANCELED and states:
+        return [f"{name} was started, though the room was told that it was not"]
+    interrupted = any(
+        (one["kind"], one["state"]) == ("cancel", "ambiguous") and one["job_id"] == row["job_id"]
+        for one in controls
+    )
+    lost = text.startswith("quiz") and reason is Reason.ANSWERED and not interrupted
+    return [f"{name}: its cancellation was lost"] if lost else []
 
 
 def _agent(world: World, rows: Sequence[Any]) -> list[str]:
@@ -176,7 +201,7 @@ def answer_to(text: str) -> str:
     match word:
         case "reply":
             return rest
-        case "ask":
+        case "ask" | "show":
             return f"{rest}: {ANSWER}"
         case "slow" | "quiz":
             number, _, said = rest.partition(" ")

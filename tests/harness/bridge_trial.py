@@ -36,12 +36,13 @@ OPEN_MAX = 120  # paced below the capacity
 LOOK_EVERY_S = 0.02
 TELL_EVERY_S = 30.0
 START_S = 120.0
-CANCELLED = ("task 1.5 {n}", "slow 0.5 {n}", "quiz 3 {n}")
+CANCELLED = ("task 1.5 {n}", "slow 0.5 {n}")  # at a random time
+INTERRUPTED = "quiz 3 {n}"  # cancelled at one of its questions, which is then answered too
 TWICE_SHARE = 0.25  # of the questions get two answers in one transaction
 TEXTS = (
     "reply {n}", "reply {n}", "task 0.05 {n}", "task 0.4 {n}", "task 0.8 {n}", "artifacts 1 {n}",
     "down 1 {n}", "fail", "progress 0.6 {n}", "ask {n}", "slow 0.3 {n}", "quiz 2 {n}",
-    "stream 0.6 {n}", *CANCELLED,
+    "stream 0.6 {n}", "show {n}", INTERRUPTED, *CANCELLED,
 )  # fmt: skip
 FAULTS = ("one", "two", "both", "postgres", "pause")
 FAULT_WEIGHTS = (30, 30, 15, 15, 10)
@@ -228,6 +229,12 @@ class Run:
             for one, text in zip(self.mentions, self.texts, strict=True)
             if text in CANCELLED
         }
+        questions_left = {
+            one.event_id: rng.randint(1, 3)
+            for one, text in zip(self.mentions, self.texts, strict=True)
+            if text == INTERRUPTED
+        }
+        asker_of: dict[str, str] = {}
         began: dict[str, float] = {}
         looked = 0
         while True:
@@ -235,7 +242,12 @@ class Run:
             new = self.world.rooms.events[looked:]
             looked += len(new)
             for event in new:
+                asker_of[event.event_id] = event.content["reply_to"]
                 if event.text.startswith("QUESTION "):
+                    if (name := asker_of[event.content["reply_to"]]) in questions_left:
+                        questions_left[name] -= 1
+                        if not questions_left[name]:
+                            await self.cancel(name, event.room_id)
                     answers += 1
                     root, reply = str(event.content["thread"]), f"$answer{answers}"
                     replies = [
@@ -248,9 +260,11 @@ class Run:
             for name, (one, after_s) in list(due.items()):
                 if time.monotonic() >= began.get(name, time.monotonic()) + after_s:
                     del due[name]
-                    self.cancelled.add(name)
-                    cancel = Cancel(f"$cancel-{name[1:]}", one.room_id, ALICE, name, 0)
-                    await self.workers[0].deliver(cancel)
+                    await self.cancel(name, one.room_id)
+
+    async def cancel(self, name, room_id):
+        self.cancelled.add(name)
+        await self.workers[0].deliver(Cancel(f"$cancel-{name[1:]}", room_id, ALICE, name, 0))
 
     # ------------------------------------------------------------ the faults
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from corral.bridge.domain import ENDS, Reason
-from corral.bridge.ports import Submission
+from corral.bridge.ports import Submission, TaskState
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import chaos_bridge
 from tests.harness.bridge_judge import violations
@@ -34,6 +34,7 @@ class Ended:
     rows: list[dict[str, Any]] = field(default_factory=list)
     controls: list[dict[str, Any]] = field(default_factory=list)
     cancelled: frozenset[str] = frozenset()
+    texts: tuple[str, ...] = TEXTS
 
     def __post_init__(self) -> None:
         reasons = (Reason.ANSWERED, Reason.ANSWERED, Reason.ANSWERED, Reason.TASK_FAILED)
@@ -55,7 +56,7 @@ class Ended:
         asyncio.run(self.world.rooms.send("scout", "!room", txn, "m.room.message", content))
 
     def judged(self) -> list[str]:
-        mentions = [mention(f"m{n}", text=text, room="!room") for n, text in enumerate(TEXTS)]
+        mentions = [mention(f"m{n}", text=text, room="!room") for n, text in enumerate(self.texts)]
         return violations(mentions, self.cancelled, self.world, self.rows, self.controls)
 
 
@@ -124,6 +125,15 @@ def test_who_is_cancelled_may_have_been_done_before() -> None:
     ended.rows[1] |= {"reason": "task_canceled", "state": "denied"}
     assert ended.judged() == ["$m1 (task 0 one) ended task_canceled"]
     ended.cancelled = frozenset({"$m1"})
+    assert ended.judged() == ["$m1 ended task_canceled, and its task is working"]
+    ended.world.agent.tasks["t1"].state = TaskState.CANCELED
+    assert ended.judged() == []
+
+
+def test_a_cancellation_at_a_question_must_succeed_unless_it_was_interrupted() -> None:
+    ended = Ended(cancelled=frozenset({"$m2"}), texts=(*TEXTS[:2], "quiz 1 two", TEXTS[3]))
+    assert ended.judged() == ["$m2: its cancellation was lost"]
+    ended.controls.append({"kind": "cancel", "state": "ambiguous", "payload": None, "job_id": 2})
     assert ended.judged() == []
 
 
