@@ -80,7 +80,7 @@ let
       "room"
       "thread"
     ]) "thread" "Scope of one conversation. Unset: the room.";
-    subscribe = setting types.bool false "Whether to subscribe to tasks. Unset: only with A2A 1.0.";
+    subscribe = setting types.bool false "Whether to subscribe to tasks. Unset: autodetected.";
     answer_max_bytes = count 16777216 "Maximum size of one response from this agent.";
     reconcile = flag "After a lost call, look for the task in the agent's list.";
     idempotent = flag ''

@@ -12,6 +12,7 @@ word of a message is what the agent does:
 | `message` | answers with a message, without a task |
 | `ask` | asks for input, and completes with what it is given |
 | `chunks`, `history`, `thought` | replies in chunks, only in the history, after a thought |
+| `tokens` | streams the rest as status messages, then completes with it, as Strands does |
 | `form` | asks for input with a data part |
 | `files` | replies with the attached files' names and contents |
 | `large` | completes with a file of 6.5 MB |
@@ -66,7 +67,7 @@ class Scripted(AgentExecutor):  # type: ignore[misc]  # not installed where type
         await updater.start_work()
         if word == "files":
             rest = " ".join(file_text(part) for part in context.message.parts[1:])
-        if word in {"chunks", "history", "thought", "large"}:
+        if word in {"chunks", "tokens", "history", "thought", "large"}:
             await self._produce(word, rest, updater)
             await updater.complete()
         else:
@@ -78,6 +79,11 @@ class Scripted(AgentExecutor):  # type: ignore[misc]  # not installed where type
         elif word == "thought":
             thought = text_part("Hmm. ", metadata={"adk_thought": True})
             await updater.add_artifact([thought, text_part(rest)])
+        elif word == "tokens":
+            for token in rest.split():
+                await updater.start_work(text_message(updater, f"{token} "))
+                await asyncio.sleep(0.2)
+            await updater.add_artifact([text_part(rest)])
         elif word == "large":
             await updater.add_artifact([file_part(bytes(6_500_000))])
         else:

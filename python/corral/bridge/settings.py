@@ -48,7 +48,8 @@ class AgentSettings(BaseModel):
     task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
     subscribe: bool | None = Field(
         default=None,
-        description="Subscribe to tasks if the card offers streaming. Unset: only with A2A 1.0.",
+        description="Subscribe to tasks if the card offers streaming. Unset: yes, except with the "
+        "Python SDK 0.3.",
     )
     answer_max_bytes: int = Field(
         default=8 * 1024 * 1024,

@@ -67,7 +67,8 @@ class HttpAgents:
             subscribe = self._caller.target(agent).subscribe
             if subscribe is None:
                 # The Python SDK 0.3 stores each appended chunk again for every subscriber.
-                subscribe = found.version is Version.V1_0
+                # Its cards are recognisable by their alphabetical order.
+                subscribe = found.version is Version.V1_0 or not found.card.alphabetical
             return Card(
                 name=found.card.name,
                 protocol=found.version.value,
@@ -111,10 +112,17 @@ class HttpAgents:
 
     async def get(self, agent: str, task_id: str) -> GetAnswer:
         """Fetch the task. Its history is requested only if the reply may be there."""
-        answer = await self._get(agent, task_id, history=False)
+        answer = await self._get(agent, task_id, history=0)
+        if isinstance(answer, Task) and responses.may_stream_text(answer.view):
+            recent = await self._get(agent, task_id, history=requests.RECENT_HISTORY_MESSAGES)
+            if not isinstance(recent, Task):
+                return answer
+            if recent.view.state is answer.view.state:
+                return recent
+            answer = await self._get(agent, task_id, history=0)  # its reply may be longer
         if not isinstance(answer, Task) or not responses.needs_history(answer.view):
             return answer
-        full = await self._get(agent, task_id, history=True)
+        full = await self._get(agent, task_id, history=requests.REPLY_HISTORY_MESSAGES)
         usable = answer.view.artifacts or answer.view.state is not TaskState.COMPLETED
         refused = full == Unreachable(INVALID_PARAMS_CODE) or isinstance(full, TaskGone)
         return answer if refused or (usable and full == Unreachable(TOO_LARGE_CODE)) else full
@@ -123,7 +131,7 @@ class HttpAgents:
         """Implements `corral.bridge.ports.Subscriptions`."""
         await self._caller.subscribe(agent, task_id, lambda event: changed(responses.stops(event)))
 
-    async def _get(self, agent: str, task_id: str, *, history: bool) -> GetAnswer:
+    async def _get(self, agent: str, task_id: str, *, history: int) -> GetAnswer:
         answer = await self._caller.call(
             agent,
             lambda endpoint: requests.get(endpoint.version, task_id, history=history),

@@ -7,7 +7,7 @@ servers publish both in one document.
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from corral.bridge.a2a import responses
@@ -53,6 +53,7 @@ class AgentCard:
     required: tuple[str, ...] = ()
     streaming: bool = False
     turn_timeout_s: float | None = None
+    alphabetical: bool = field(default=False, compare=False)  # the order of the document's keys
 
     def choose(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -88,6 +89,7 @@ def parse(body: bytes) -> AgentCard:
         idempotent_for_s=_seconds(extensions, IDEMPOTENT_URI, RETENTION_PARAMETER),
         streaming=isinstance(capabilities, dict) and capabilities.get("streaming") is True,
         turn_timeout_s=_seconds(extensions, TURN_TIMEOUT_URI, "turnTimeoutSeconds"),
+        alphabetical=_is_alphabetical(card),
         required=tuple(
             one["uri"]
             for one in extensions
@@ -105,6 +107,12 @@ def version_of(declared: str) -> Version | None:
     if major == 1:
         return Version.V1_0
     return Version.V0_3 if major == 0 and minor in {2, 3} else None
+
+
+def _is_alphabetical(card: dict[str, Any]) -> bool:
+    """Judged by required keys only, because a proxy may append others."""
+    keys = [key for key in card if key in {"capabilities", "description", "name", "skills"}]
+    return keys == sorted(keys)
 
 
 def _interfaces(card: dict[str, Any]) -> Iterator[Interface]:

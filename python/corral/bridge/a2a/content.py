@@ -24,30 +24,43 @@ NO_QUESTION: Final = "The agent needs more input."
 
 _QUOTATION_MIN_CHARS: Final = 40  # a shorter text may occur inside another by chance
 _TOKEN_MAX_CHARS: Final = 4
+_SENTENCE_ENDS: Final = (".", "!", "?", ":", "…")
 _SEARCH_MAX_CHARS: Final = 16_000  # keeps a result with thousands of artifacts cheap
 _GENERATED_NAME: Final = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
 
 
-def are_chunks(pieces: Sequence[str]) -> bool:
-    """Whether separate messages or artifacts look like one text that was cut at any position."""
-    seams = [(left, right) for left, right in itertools.pairwise(pieces) if left and right]
-    if any(left[-1] == " " or right[0] in " ,;!?" or right == "." for left, right in seams):
+def are_chunks(pieces: Sequence[str], blanks: str = " \n") -> bool:
+    """Whether separate messages or artifacts look like one text that was cut at any position.
+
+    Separate texts do not meet at one of `blanks`.
+    """
+    seams = list(itertools.pairwise(filter(None, pieces)))
+    if any(a[-1] in blanks or b[0] in f"{blanks},;!?" or b == "." for a, b in seams):
         return True
     # The tokens of one word or number.
     if len(seams) > 1 and all(
-        max(len(left), len(right)) <= _TOKEN_MAX_CHARS and not right[0].isupper()
-        for left, right in seams
+        max(len(a), len(b)) <= _TOKEN_MAX_CHARS and a[-1] != "%" and not b[0].isupper()
+        for a, b in seams
     ):
+        return True
+    # One sentence: it starts with a capital, and the pieces after a cut do not.
+    in_word = sum(a[-1].isalpha() and b[0].islower() for a, b in seams)
+    if in_word and seams[0][0][0].isupper() and (in_word > 1 or seams[-1][1][-1] in ".!?"):
         return True
     # Chinese, Japanese and Thai have no spaces to go by.
     uncased = [{unicodedata.category(c) for c in (a[-1], b[0])} == {"Lo"} for a, b in seams]
     return sum(uncased) > 1
 
 
+def may_be_chunk(text: str) -> bool:
+    """Whether a status message could be a piece of a streamed reply. A phrase is not."""
+    return bool(text) and not (text[0].isupper() and " " in text and text == text.strip(" "))
+
+
 def message_text(parts: Sequence[str]) -> str:
     """Concatenate the text parts of a message. Whole sentences each get a line."""
     sentences = all(
-        left.endswith((".", "!", "?", ":")) and right[:1].isupper()
+        left.endswith(_SENTENCE_ENDS) and right[:1].isupper()
         for left, right in itertools.pairwise(parts)
     )
     return ("\n" if sentences else "").join(parts)
@@ -55,10 +68,10 @@ def message_text(parts: Sequence[str]) -> str:
 
 def history_text(messages: Sequence[str]) -> str:
     """The reply in consecutive agent messages: all chunks, or else the last message."""
-    *earlier, last = [one for one in messages if one] or [""]
-    repeated = "".join(earlier).rstrip().endswith(last.strip()) and " " in last.strip()
-    cumulative = bool(earlier) and all(last.startswith(one) for one in earlier)
-    return "".join(messages) if are_chunks(messages) and not (repeated or cumulative) else last
+    pieces = [one for one in messages if one] or [""]
+    if _is_cumulative(pieces) or _ends_with_repeat(pieces) or not are_chunks(pieces):
+        return pieces[-1]
+    return _concatenated(pieces)
 
 
 def compose(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifact, ...]]:
@@ -121,12 +134,44 @@ def _merged(artifacts: Sequence[Artifact]) -> Iterator[Artifact]:
     for (is_text, _), group in itertools.groupby(artifacts, _stream):
         run = list(group)
         pieces = [one.text or "" for one in run]
-        if is_text and (are_chunks(pieces) or len({one.artifact_id for one in run}) == 1):
-            # Some frameworks end a stream with the whole text.
-            whole = len(pieces) > 2 and "".join(pieces[:-1]).strip() == pieces[-1].strip()
-            yield replace(run[0], text=pieces[-1] if whole else "".join(pieces))
+        numbered = len({_name(one) for one in run}) > 1  # "Option 1" may well end with a newline
+        if not is_text:
+            yield from run
+        elif not numbered and _is_cumulative(pieces):
+            yield run[-1]
+        elif are_chunks(pieces, " " if numbered else " \n") or _have_one_id(run):
+            text = _concatenated(pieces[:-1] if _ends_with_repeat(pieces) else pieces)
+            yield replace(run[0], text=text)
         else:
             yield from run
+
+
+def _have_one_id(artifacts: Sequence[Artifact]) -> bool:
+    return len({one.artifact_id for one in artifacts}) == 1
+
+
+def _is_cumulative(pieces: Sequence[str]) -> bool:
+    """Whether each piece is the text so far, not an addition to it."""
+    grows = all(later.startswith(earlier) for earlier, later in itertools.pairwise(pieces))
+    return grows and len(pieces[-1]) > _TOKEN_MAX_CHARS
+
+
+def _ends_with_repeat(pieces: Sequence[str]) -> bool:
+    """Whether the last piece repeats several before it. Some frameworks end a stream that way."""
+    last = pieces[-1].strip()
+    before = next((one.strip() for one in reversed(pieces[:-1]) if one.strip()), last)
+    longer = len(last) > max(len(before), _TOKEN_MAX_CHARS)
+    return longer and "".join(pieces[:-1]).rstrip().endswith(last)
+
+
+def _concatenated(pieces: Sequence[str]) -> str:
+    """Join chunks. Whole sentences before the first, such as "Let me check.", stay apart."""
+    apart = 0
+    for left, right in itertools.pairwise(pieces):
+        if not (left.endswith(_SENTENCE_ENDS) and right[:1].isupper()):
+            break
+        apart += 1
+    return "\n\n".join([*pieces[:apart], "".join(pieces[apart:])])
 
 
 def _stream(artifact: Artifact) -> tuple[bool, str]:

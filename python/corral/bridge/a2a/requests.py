@@ -14,6 +14,7 @@ OUTPUT_MODES: Final = ("text/plain", "text/markdown", "application/json", "image
 LIST_PAGE_SIZE: Final = 100  # the most that 1.0 allows
 LIST_HISTORY_MESSAGES: Final = 100
 REPLY_HISTORY_MESSAGES: Final = 100_000  # some servers omit the history unless given a length
+RECENT_HISTORY_MESSAGES: Final = 8
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"
 
 _TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
@@ -84,11 +85,10 @@ def _file_part(version: Version, file: Artifact) -> dict[str, Any]:
     return {"kind": "file", "file": fields}
 
 
-def get(version: Version, task_id: str, *, history: bool = False) -> Request:
-    """Request a task with its artifacts, and optionally its history."""
+def get(version: Version, task_id: str, *, history: int = 0) -> Request:
+    """Request a task with its artifacts, and its last `history` messages."""
     method = "GetTask" if version is Version.V1_0 else "tasks/get"
-    length = REPLY_HISTORY_MESSAGES if history else 0
-    return Request(method, {"id": task_id, "historyLength": length})
+    return Request(method, {"id": task_id, "historyLength": history})
 
 
 def subscribe(version: Version, task_id: str) -> Request:

@@ -25,6 +25,9 @@ _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}\Z", re.ASCII)
 _STATES: Final = {state.value: state for state in TaskState}
 _RUNNING: Final = (TaskState.SUBMITTED, TaskState.WORKING)
 _THOUGHT: Final = ("thought", "thoughts", "thinking", "reasoning")
+# Not `enable_thinking` or `include_thoughts`, which describe the model that wrote a reply.
+_THOUGHT_FLAG: Final = re.compile(r".*thought|(.*[/:.])?(.*is_?)?(thoughts|thinking|reasoning)")
+_TOOL_USE: Final = re.compile(r"(function|tool)[-_]?(call|use|response|result)")
 _BINARY: Final = "application/octet-stream"
 
 
@@ -116,7 +119,9 @@ def view(
     message = status.get("message")
     message = message if isinstance(message, dict) and not _is_thought(message) else {}
     text, attached = _content(message.get("parts"), content.STATUS, "")
-    artifacts = [one for found in _dicts(task.get("artifacts")) for one in _artifacts(found)]
+    given = [one for one in _dicts(task.get("artifacts")) if not _is_thought(one)]
+    given = _without_tool_use(given, concluded=bool(text.strip()) or state in _RUNNING)
+    artifacts = [one for found in given for one in _artifacts(found)]
     found = TaskView(
         task_id=_ident(task.get("id")),
         context_id=_context(task, context_id),
@@ -126,7 +131,20 @@ def view(
         status_id=_label(message.get("messageId"), ID_MAX_CHARS),
         status_time=_label(status.get("timestamp"), NAME_MAX_CHARS),
     )
-    return _with_history(found, task.get("history")) if needs_history(found) else found
+    replies = _replies(task.get("history"))
+    if may_stream_text(found):
+        earlier = [_content(one.get("parts"), content.STATUS, "")[0] for one in replies]
+        is_chunk = text != text.strip(" ") or content.are_chunks([*earlier, text], " ")
+        return replace(found, text="") if is_chunk else found
+    return _with_history(found, replies) if replies and needs_history(found) else found
+
+
+def may_stream_text(task: TaskView) -> bool:
+    """Whether a running task's status may be a chunk of its reply, which is no progress report.
+
+    The messages before it in the history decide.
+    """
+    return task.state in _RUNNING and content.may_be_chunk(task.text)
 
 
 def needs_history(task: TaskView) -> bool:
@@ -138,23 +156,40 @@ def needs_history(task: TaskView) -> bool:
     return not task.text.strip() and not any(one.text for one in task.artifacts)
 
 
-def _with_history(task: TaskView, history: object) -> TaskView:
-    """Use the agent's messages since the last user message in place of the status message."""
+def _replies(history: object) -> list[dict[str, Any]]:
+    """The agent's messages since the last user message."""
     replies: list[dict[str, Any]] = []
     for message in _dicts(history):
         if message.get("role") not in ("ROLE_AGENT", "agent"):
             replies.clear()
         elif not _is_thought(message):
             replies.append(message)
-    if not replies:
-        return task
+    return replies
+
+
+def _with_history(task: TaskView, replies: list[dict[str, Any]]) -> TaskView:
+    """Use `replies` in place of the status message. Data before the last one is not a result."""
     read = [_content(one.get("parts"), content.STATUS, "") for one in replies]
+    files = [one for _, others in read[:-1] for one in others if not one.structured]
     return replace(
         task,
         text=content.history_text([text for text, _ in read]),
-        artifacts=(*read[-1][1], *task.artifacts),
+        artifacts=(*files, *read[-1][1], *task.artifacts),
         status_id=_label(replies[-1].get("messageId"), ID_MAX_CHARS),
     )
+
+
+def _without_tool_use(artifacts: list[dict[str, Any]], *, concluded: bool) -> list[dict[str, Any]]:
+    """Drop the tool calls and results that led to a text. Those after it may be the reply."""
+    kept = []
+    for artifact in reversed(artifacts):
+        parts = []
+        for part in reversed(list(_dicts(artifact.get("parts")))):
+            if not (concluded and "data" in part and any(map(_TOOL_USE.fullmatch, _types(part)))):
+                parts.append(part)
+            concluded = concluded or (bool(part.get("text")) and not _is_thought(part))
+        kept.append(artifact | {"parts": parts[::-1]})
+    return kept[::-1]
 
 
 def stops(event: bytes) -> bool:
@@ -174,14 +209,24 @@ def _is_thought(holder: dict[str, Any]) -> bool:
 
     There is no standard marker. Frameworks use a flag such as `adk_thought`, or a type.
     """
-    metadata = holder.get("metadata")
-    for key, value in metadata.items() if isinstance(metadata, dict) else ():
-        name = key.lower()
-        if name.endswith(_THOUGHT) and value in (True, "true"):
-            return True
-        if name.endswith(("type", "kind")) and isinstance(value, str) and value.lower() in _THOUGHT:
-            return True
-    return holder.get("thought") is True
+    flags = (key for key, value in _metadata(holder) if value is True or value == "true")
+    return (
+        holder.get("thought") is True
+        or any(map(_THOUGHT_FLAG.fullmatch, flags))
+        or any(one in _THOUGHT for one in _types(holder))
+    )
+
+
+def _types(holder: dict[str, Any]) -> Iterator[str]:
+    """The values of metadata keys such as `type` and `adk_type`."""
+    for key, value in _metadata(holder):
+        if key.endswith(("type", "kind")) and isinstance(value, str):
+            yield value.lower()
+
+
+def _metadata(holder: dict[str, Any]) -> Iterator[tuple[str, object]]:
+    if isinstance(metadata := holder.get("metadata"), dict):
+        yield from ((key[-NAME_MAX_CHARS:].lower(), value) for key, value in metadata.items())
 
 
 def listed(result: dict[str, Any]) -> tuple[list[dict[str, Any]], str]:
@@ -225,8 +270,6 @@ def _dicts(value: object) -> Iterator[dict[str, Any]]:
 
 def _artifacts(artifact: dict[str, Any]) -> Iterator[Artifact]:
     """One for all its text, then one for each other part."""
-    if _is_thought(artifact):
-        return
     ident = _label(artifact.get("artifactId"), ID_MAX_CHARS) or "artifact"
     name = _label(artifact.get("name"), NAME_MAX_CHARS)
     text, others = _content(artifact.get("parts"), ident, name, "".join)

@@ -105,7 +105,7 @@ class Target:
     answer_max_bytes: int = 8 * 1024 * 1024
     idempotent: bool = False
     task_timeout_s: float | None = None  # only compared with the card, by `card_checks`
-    subscribe: bool | None = None  # None: only with protocol 1.0
+    subscribe: bool | None = None  # None: unless the server looks like the Python SDK 0.3
 
 
 def read_token(path: Path) -> bytes:

@@ -36,8 +36,10 @@ def compare(job: Job, controls: Sequence[Control], view: TaskView) -> Verdict:
     answers = {one.state for one in current if one.kind is ControlKind.CONTINUATION}
     if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other(job, view):
         return Verdict.NEW
-    identified = bool(view.status_id or view.status_time)
     same_time = view.status_time == (job.question_time or "")
+    if job.question_time and content.output(view) and not (same_text or same_time):
+        return Verdict.NEW  # a later status without a message: the question is in an artifact
+    identified = bool(view.status_id or view.status_time)
     certain = ControlState.APPLIED in answers and identified and same_time
     return Verdict.DOUBTFUL if same_text and not certain else Verdict.UNCHANGED
 

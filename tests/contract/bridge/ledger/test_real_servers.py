@@ -5,10 +5,12 @@ import pytest
 from corral.bridge.a2a import content
 from corral.bridge.ports import Artifact
 from tests.contract.bridge.a2a.kit import agents, begun, rested
+from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import mention
 from tests.contract.bridge.ledger.test_following import ANSWERED, answer, questions
 from tests.contract.bridge.ledger.test_with_agents import bridged
 from tests.harness.a2a_peers import fasta2a_agent, js_agent, sdk_agent
+from tests.harness.bridge_world import World
 
 SERVERS = {
     "python-1": lambda: sdk_agent("1"),
@@ -62,6 +64,23 @@ async def test_the_stream_wakes_a_worker_that_would_poll_in_an_hour(one_target, 
     async with bridged(one_target, peer.url, subscribe=True) as bridge:
         await bridge.receive(mention("a", text="chunks The capital is Paris."))
         assert await bridge.quiet() == [ANSWERED]
+
+
+async def test_only_the_python_sdk_0_3_is_not_subscribed_to(peer, request):
+    async with agents(peer.url) as found:
+        card = await found.card("scout")
+    assert card.streams is (request.node.callspec.params["peer"] != "python-0.3")
+
+
+@pytest.mark.parametrize("release", ["1", "0.3"])
+async def test_tokens_in_status_messages_are_not_posted_as_progress(one_target, release):
+    with sdk_agent(release) as peer:
+        async with agents(peer.url) as found:
+            bridge = Bridge(one_target, World(agent=found), placeholder_after_s=0.0)
+            async with bridge:
+                await bridge.receive(mention("a", text="tokens It is Paris, on the Seine."))
+                assert await bridge.quiet() == [ANSWERED]
+    assert bridge.world.rooms.said() == ["It is Paris, on the Seine."]
 
 
 async def test_an_oversized_result_is_named(one_target):

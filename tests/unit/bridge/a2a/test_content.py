@@ -14,6 +14,8 @@ CHUNKS = ("The cap", "ital is", " Par", "is.")
 WHOLE = "The capital is Paris."
 UUID = "7d3f0c1e-52a4-4b8e-9c55-0a1b2c3d4e5f"
 THOUGHT = {"text": "Hmm. ", "metadata": {"adk_thought": True}}
+CALL = {"data": {"name": "weather"}, "metadata": {"adk_type": "function_call"}}
+RESULT = {"data": "Sunny", "metadata": {"adk_type": "function_response"}}
 USER = {"role": "ROLE_USER", "parts": [{"text": "question"}]}
 
 
@@ -45,6 +47,23 @@ def reply(**task):
     ({"artifacts": apart("1", "0", "0")}, "100"),
     ({"history": [USER, *apart("Par", "i", "s")]}, "Paris"),
     ({"artifacts": apart("Rome", "Oslo", "Bern")}, "Rome\n\nOslo\n\nBern"),
+    ({"artifacts": apart("The cap", "ital is Paris.")}, WHOLE),
+    ({"artifacts": apart("Supercali", "fragilis", "ticexpi")}, "Supercalifragilisticexpi"),
+    ({"artifacts": apart("The", "The capital", WHOLE)}, WHOLE),
+    ({"artifacts": apart("```\n", "x\n", "x\n", "```")}, "```\nx\nx\n```"),
+    ({"artifacts": apart("Let me see.", *CHUNKS, WHOLE)}, f"Let me see.\n\n{WHOLE}"),
+    ({"artifacts": apart("Paris\n", "Paris\n")}, "Paris\n"),
+    ({"artifacts": [parts("a\n", name="Plan 1"), parts("b", name="Plan 2", artifactId="b")]},
+     "Plan 1:\na\n\n\nPlan 2:\nb"),
+    ({"history": [USER, *apart("- one\n", "- two\n", "- three")]}, "- one\n- two\n- three"),
+    ({"history": [USER, *apart("The cap", "ital is Paris.")]}, WHOLE),
+    ({"history": [USER, *apart("Searching...", *CHUNKS)]}, f"Searching...\n\n{WHOLE}"),
+    ({"history": [USER, *apart("Working", "echo: hello")]}, "echo: hello"),
+    ({"artifacts": [parts("Paris", metadata={"enable_thinking": True, "reasoning": 1})]}, "Paris"),
+    ({"artifacts": [parts("Hmm", metadata={"isThinking": True}), parts("Paris")]}, "Paris"),
+    ({"artifacts": apart(CALL, RESULT, "Paris")}, "Paris"),
+    ({"artifacts": apart(CALL, RESULT), "message": parts("Paris")}, "Paris"),
+    ({"artifacts": apart(CALL, "Look:", RESULT)}, "Look:\n\nSunny"),
     ({"artifacts": apart("Paris", "Rome")}, "Paris\n\nRome"),
     ({"artifacts": [parts("\ud83d", "\ude00")]}, "😀"),
     ({"artifacts": [parts("7", name="min"), parts("7", name="max")]}, "min:\n7\n\nmax:\n7"),
@@ -73,6 +92,24 @@ def test_an_artifact_is_whole_wherever_it_is_cut(cuts):
     text = "Use System.Console:\n\n  ha ha ha"
     pieces = [text[a:b] for a, b in itertools.pairwise([0, *sorted(cuts), len(text)])]
     assert reply(artifacts=[parts(*pieces)]) == (text, ())
+
+
+def test_a_file_in_the_history_is_kept_though_text_follows_it():
+    picture = {"raw": "aGk=", "mediaType": "image/png"}
+    text, files = reply(history=[USER, parts(picture, RESULT), parts("Here it is.")])
+    assert (text, [one.data for one in files]) == ("Here it is.", [b"hi"])
+
+
+@pytest.mark.parametrize(("earlier", "status", "shown"), [
+    (CHUNKS[:2], " Par", ""), (CHUNKS[:3], "is", ""), (CHUNKS, "Calling a tool", "Calling a tool"),
+    (["10%", "20%"], "30%", "30%"), (["reading\n"], "writing\n", "writing\n"), ([], "busy", "busy"),
+])  # fmt: skip
+def test_a_streamed_token_is_not_progress(earlier, status, shown):
+    assert view("working", parts(status), history=[USER, *apart(*earlier)]).text == shown
+
+
+def test_tool_use_is_not_partial_output():
+    assert content.output(view("working", artifacts=apart("Let me see.", CALL))) == "Let me see."
 
 
 def test_what_does_not_fit_becomes_a_file_with_a_readable_name():
