@@ -6,7 +6,15 @@ import itertools
 import pytest
 
 from corral.bridge.incoming import Continuation
-from corral.bridge.ports import MayHaveLeft, Refused, TaskState, Unreachable
+from corral.bridge.ports import (
+    Artifact,
+    MayHaveLeft,
+    Refused,
+    Task,
+    TaskState,
+    TaskView,
+    Unreachable,
+)
 from corral.bridge.worker.context import AgentPolicy
 from corral.bridge.worker.questions import STILL_WAITING
 from corral.local.servers.wait import until_true
@@ -139,6 +147,29 @@ async def test_a_question_stored_without_its_identity_is_not_repeated(bridge):
     await answer(bridge)
     assert await bridge.quiet() == [ANSWERED]
     assert bridge.world.rooms.said() == ["color: blue", QUESTION]
+
+
+async def test_a_second_question_may_come_in_an_artifact(bridge):
+    agent, state = bridge.world.agent, TaskState.INPUT_REQUIRED
+    views = [
+        TaskView("t", "c", state, "which one?", status_id="q1", status_time="1"),
+        TaskView("t", "c", state, "", (Artifact("a", "", text="what size?"),), status_time="2"),
+        TaskView("t", "c", TaskState.COMPLETED, "done"),
+    ]
+
+    async def get(*_):
+        return Task(views[len(agent.sends) - 1])
+
+    async def send(submission):
+        agent.sends.append(submission)
+        return await get()
+
+    agent.send, agent.get = send, get
+    await bridge.receive(mention("a"))
+    for number in (1, 2):
+        await answer(bridge, question=number)
+    assert await bridge.quiet() == [ANSWERED]
+    assert bridge.world.rooms.said() == ["done", QUESTION, "QUESTION what size?"]
 
 
 async def test_a_direct_reply_commits_with_its_answer(one_target):
