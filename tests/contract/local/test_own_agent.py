@@ -97,6 +97,15 @@ def test_status_ignores_a_stopped_deployment_while_another_runs(reachable):
         assert shell.run("status").stdout.endswith(" 0 failed\n")
 
 
+def test_a_directory_with_spaces_and_url_characters_works(reachable):
+    ready_to_start()
+    shell = Shell(reachable / "my café #1")
+    shell.folder.mkdir(mode=0o755)
+    with shell.up("--bridge", "--", "rev"):
+        assert shell.say("stressed") == "desserts"
+        assert shell.run("doctor").stdout.endswith(" 0 failed\n")
+
+
 def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
     shell, agent = Shell(reachable), IMPORT_ROOT / "corral/local/agents/acp_scripted.py"
     with shell.up("--acp", "--", sys.executable, str(agent), str(reachable)):

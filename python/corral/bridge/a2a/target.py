@@ -27,7 +27,7 @@ class Address:
 
     @classmethod
     def parse(cls, url: str) -> "Address":
-        """`http://…`, `https://…`, or `unix:/path/of/socket:/path/of/url`.
+        """`http://…`, `https://…`, or `unix:/path/of/socket:/path/of/url`, percent-encoded.
 
         `ConfigError` when it is none of these, or holds a user, a password or a fragment.
         """
@@ -37,7 +37,7 @@ class Address:
             socket, _, path = url.removeprefix("unix:").partition(":")
             if not socket.startswith("/"):
                 raise ConfigError("a socket's URL must be unix:/path/of/socket:/path/of/url")
-            return cls("http://localhost", f"/{path.lstrip('/')}", socket)
+            return cls("http://localhost", f"/{path.lstrip('/')}", urllib.parse.unquote(socket))
         try:
             parts = urllib.parse.urlsplit(url)
             host, port = parts.hostname, parts.port

@@ -17,6 +17,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from corral.core.errors import UnavailableError
 from corral.local import hints
@@ -129,14 +130,16 @@ class PostgresServer(ServerProcess):
 
     def dsn(self, database: str = "postgres") -> str:
         """A connection URL for this server, as its superuser."""
-        return f"postgresql://{SUPERUSER}@/{database}?host={self.socket_dir}&port={PORT}"
+        return (
+            f"postgresql://{SUPERUSER}@/{database}?host={quote(str(self.socket_dir))}&port={PORT}"
+        )
 
     def argv(self) -> list[str]:
         """The command line of the server, for a supervisor that starts it itself."""
         return tethered(self._postgres(), self._user)
 
     def _postgres(self) -> list[str]:
-        settings = {**self._settings, "unix_socket_directories": str(self.socket_dir)}
+        settings = {**self._settings, "unix_socket_directories": f'"{self.socket_dir}"'}
         options = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
         return [str(self._bin / "postgres"), "-D", str(self.data), *options]
 

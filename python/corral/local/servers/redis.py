@@ -11,6 +11,7 @@ import contextlib
 import functools
 import hashlib
 import importlib.util
+import json
 import os
 import re
 import secrets
@@ -133,6 +134,11 @@ def find_server(kind: str | None = None) -> tuple[str, Path]:
     )
 
 
+def _quoted(path: Path) -> str:
+    """Quote a path for Redis' configuration file, which otherwise splits it at spaces."""
+    return json.dumps(str(path), ensure_ascii=False)
+
+
 class RedisServer(ServerProcess):
     """A server with a private directory, a Unix socket, an ACL file and `appendfsync always`.
 
@@ -172,9 +178,9 @@ class RedisServer(ServerProcess):
         settings = {
             **BASE_SETTINGS,
             **self._settings,
-            "unixsocket": str(self.socket),
-            "dir": str(self.directory),
-            "aclfile": str(self.acl_file),
+            "unixsocket": _quoted(self.socket),
+            "dir": _quoted(self.directory),
+            "aclfile": _quoted(self.acl_file),
         }
         write_private(self.config_file, "".join(f"{k} {v}\n" for k, v in settings.items()))
 

@@ -83,4 +83,5 @@ async def at(mono_s: float) -> None:
 
 
 def _too_late(what: str, timeout_s: float, last: object) -> WaitTimeoutError:
-    return WaitTimeoutError(f"waited {timeout_s:g} s for {what}; last seen: {last!r:.200}")
+    seen = "" if last is None or last is False else f"; last seen: {last!r:.200}"
+    return WaitTimeoutError(f"waited {timeout_s:g} s for {what}{seen}")

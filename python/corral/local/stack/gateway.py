@@ -5,6 +5,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
 import aiohttp
 
@@ -50,7 +51,7 @@ class Front:
             "socket": str(self.socket),
             "socket_mode": 0o600,
             "state_dir": str(self.folder),
-            "redis_url": f"unix://{topology.redis_socket}",
+            "redis_url": topology.redis_url,
             "agents": agents,
             "clients": {CLIENT: str(self.token_file)},
         }
@@ -63,7 +64,7 @@ class Front:
         """The agents as the bridge's settings have them: messages may be sent again."""
         return {
             agent: {
-                "url": f"unix:{self.socket}:/a2a/{agent}/",
+                "url": f"unix:{quote(str(self.socket))}:/a2a/{agent}/",
                 "display_name": agent.capitalize(),
                 "token_file": str(self.token_file),
                 "idempotent": True,

@@ -20,7 +20,7 @@ def operator_variables(deployment: Deployment) -> dict[str, str]:
         "COWBOY_CONFIG_DIR": str(topology.config_dir),
         "COWBOY_STATE_DIR": str(topology.state_dir),
         "COWBOY_RUNTIME_DIR": str(topology.runtime_dir),
-        "COWBOY_REDIS_URL": f"unix://{topology.redis_socket}",
+        "COWBOY_REDIS_URL": topology.redis_url,
         "COWBOY_REDIS_USERNAME": OPERATOR,
         "COWBOY_REDIS_PASSWORD_FILE": str(topology.credential_file(credential)),
     }

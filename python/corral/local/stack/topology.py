@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import quote
 
 import corral
 from corral.core.errors import ConfigError, UnavailableError
@@ -144,6 +145,10 @@ class Topology:
         return self.base / "logs"
 
     @property
+    def redis_url(self) -> str:
+        return f"unix://{quote(str(self.redis_socket))}"
+
+    @property
     def redis_socket(self) -> Path:
         return self._absolute(self.rendered["redis"]["socket"])
 
@@ -196,7 +201,7 @@ class Topology:
             identity = self.rendered["agents"][agent]["identity"]
             credential = self.rendered["identities"][identity]["credential"]
             variables |= {
-                "COWBOY_REDIS_URL": f"unix://{self.redis_socket}",
+                "COWBOY_REDIS_URL": self.redis_url,
                 "COWBOY_REDIS_PASSWORD_FILE": str(self.credential_file(credential)),
                 "COWBOY_REDIS_PROTOCOL": str(protocol),
             }
