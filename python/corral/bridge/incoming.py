@@ -66,6 +66,7 @@ class Cancel:
     """A request to cancel the job of `target`, which is a request or a ghost's event.
 
     `by_power`: the sender's power level allows cancelling other people's jobs.
+    `otherwise`: the notice to post if there is nothing to cancel.
     """
 
     event_id: str
@@ -74,6 +75,7 @@ class Cancel:
     target: str
     position: int
     by_power: bool = False
+    otherwise: "RoomNotice | None" = None
 
 
 @dataclass(frozen=True, slots=True)

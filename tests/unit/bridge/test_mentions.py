@@ -17,6 +17,7 @@ SIZE = 7_500  # characters; eight times that is what an event can hold
 HOSTILE = {
     "dots": "a.",
     "markdown links": "[a](",
+    "nested labels": "[a[b]\\",
     "code": "`` `",
     "letters": "a",
     "base64": "QUJ+DE/x-y.",
@@ -147,3 +148,16 @@ def test_every_plain_form_of_a_pill_is_removed(body):
 )
 def test_a_name_typed_without_a_pill(body, listed, named):
     assert bool(find(body, **{"m.mentions": {"user_ids": listed}}).users) is named
+
+
+@pytest.mark.parametrize(
+    ("body", "label", "prompt"),
+    [
+        (f"[Scout [bot]](https://matrix.to/#/{SCOUT}): look", "Scout [bot]", "look"),
+        (rf"[Scout \[bot](https://matrix.to/#/{SCOUT}) look", "Scout [bot", "look"),
+        ("Scout\N{FULLWIDTH COMMA}look", "Scout", "look"),
+        ("now Scout should scout", "Scout", "now Scout should scout"),
+    ],
+)
+def test_only_the_pill_is_removed(body, label, prompt):
+    assert find(body, f"{PILL}{label}</a>").text == prompt

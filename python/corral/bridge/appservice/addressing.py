@@ -6,7 +6,7 @@ The first row that applies wins:
 | message | goes to |
 | --- | --- |
 | mentions agents, or is edited to | those agents |
-| replies to a ghost's message | that agent |
+| replies to a ghost's message, and does not start with another person's name | that agent |
 | is in a thread where its sender asked an agent, and is not meant for another person | that agent |
 | is in a room of one person and one ghost | that agent |
 | is a command | the room's agents |
@@ -14,9 +14,10 @@ The first row that applies wins:
 docs/how-to/talk-to-an-agent.md describes the same rules for users.
 """
 
+import re
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Final
 
@@ -52,6 +53,7 @@ COMMANDS: Final = {
 }
 DELIVERY_WINDOW_MAX_S: Final = 86_400.0
 CLOCK_MARGIN_S: Final = 3_600.0
+_NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
 
 
 @dataclass(frozen=True)
@@ -102,13 +104,13 @@ class _Batch:
     async def resolve(self, classified: Sequence[Classified]) -> tuple[Classified, ...]:
         for one in classified:
             if isinstance(one, Mention):
-                self._results.append(await self._request(one, self._received[one.position]))
+                self._results += await self._mentioned(one, self._received[one.position])
             elif isinstance(one, Continuation | Ignored):
                 reason = one.reason if isinstance(one, Ignored) else "no_mention"
                 found = await self._reconsider(self._received[one.position], one.position, reason)
                 self._results += found or [Ignored(one.event_id, reason, one.position)]
             elif isinstance(one, Cancel):
-                self._results += await self._pointless_cancel(one) or [one]
+                self._results.append(await self._with_notice(one))
             else:
                 self._results.append(one)
         return tuple(self._results)
@@ -116,6 +118,8 @@ class _Batch:
     async def _reconsider(self, event: Any, position: int, reason: str) -> Sequence[Classified]:
         if reason in {"no_mention", "not_text"}:
             return await self._unmentioned(event, events.message_of(event, position))
+        if reason == "other_type" and (message := events.as_message(event)):
+            return await self._unmentioned(message, events.message_of(message, position))
         if reason == "edit":
             return await self._edited(event, position)
         if reason == "encrypted" and event.get(UNDECRYPTABLE) and self._rules.encryption:
@@ -131,30 +135,40 @@ class _Batch:
 
     # ------------------------------------------------------------ finding the agent
 
+    async def _mentioned(self, request: Mention, event: dict[str, Any]) -> list[Classified]:
+        """In a direct chat, another agent's name inside a sentence is only the topic."""
+        if "@" in request.text and request.text == events.message_of(event, 0).body.strip():
+            partner = await self._direct_partner(event)
+            if partner and request.ghost not in partner:
+                request.ghost, request.direct = partner[0], request.thread_root is None
+        return await self._requests(request, event)
+
     async def _unmentioned(self, event: dict[str, Any], message: Message) -> list[Classified]:
         text, direct = message.body.strip(), False
         ghosts = await self._replied_to(message) or await self._thread_agent(message)
         if not ghosts:
-            room = await self._room(message.room_id)
-            since_ms = room.direct_since_ms
-            direct = since_ms is not None and since_ms <= (
-                as_int(event.get("origin_server_ts")) or 0
-            )
-            if direct:
-                ghosts = room.ghosts
-            elif text.lower() in COMMANDS:
-                refusal = self._policy.access_refusal
-                usable = [
-                    one for one in room.ghosts if not refusal(message.sender, message.room_id, one)
-                ]
-                ghosts = usable[: None if text.lower() == "!new" else 1] or room.ghosts[:1]
-        requests = [message.to(ghost, text) for ghost in ghosts]
-        for request in requests:
-            request.direct = direct and message.thread_root is None
-        return [await self._request(request, event) for request in requests]
+            ghosts = await self._direct_partner(event)
+            direct = bool(ghosts) and message.thread_root is None
+        if not ghosts and (command := COMMANDS.get(text.lower())):
+            usable = await self._usable(message.room_id, message.sender)
+            ghosts = usable if command is NoticeKind.NEW else usable[:1]
+            ghosts = ghosts or (await self._room(message.room_id)).ghosts[:1]
+        found = []
+        for ghost in ghosts:
+            found += await self._requests(replace(message.to(ghost, text), direct=direct), event)
+        return found
+
+    async def _direct_partner(self, event: dict[str, Any]) -> Sequence[str]:
+        room = await self._room(event["room_id"])
+        since_ms, sent_ms = room.direct_since_ms, as_int(event.get("origin_server_ts")) or 0
+        return room.ghosts if since_ms is not None and since_ms <= sent_ms else ()
+
+    async def _usable(self, room_id: str, sender: str) -> list[str]:
+        ghosts = (await self._room(room_id)).ghosts
+        return [one for one in ghosts if not self._policy.access_refusal(sender, room_id, one)]
 
     async def _replied_to(self, message: Message) -> Sequence[str]:
-        if message.reply_to is None or self._names_a_person(message):
+        if message.reply_to is None or mentions.opens_with_person(message.content, message.body):
             return []
         links = await self._links(message.room_id)
         for link in links:
@@ -166,12 +180,15 @@ class _Batch:
 
     async def _thread_agent(self, message: Message) -> Sequence[str]:
         root = message.thread_root
-        if root is None or self._names_a_person(message):
+        if root is None or mentions.opens_with_person(message.content, message.body):
             return []
         links = [one for one in await self._links(message.room_id) if one.asker == message.sender]
         ghost = next((link.ghost for link in reversed(links) if link.event_id == root), None)
         ghost = ghost or self._ghosts.by_user.get(await self._unrecorded_author(links, root))
         if ghost is None:
+            return []
+        asking = any(link.asking and link.ghost == ghost for link in links)
+        if set(mentions.linked_users(message.content)) - {message.sender} and not asking:
             return []
         if message.reply_to is not None:
             target = await self._lookups.event(ghost, message.room_id, message.reply_to)
@@ -187,33 +204,45 @@ class _Batch:
                 return as_id(event.get("sender")) or ""
         return ""
 
-    def _names_a_person(self, message: Message) -> bool:
-        return any(user != message.sender for user in mentions.linked_users(message.content))
-
     async def _edited(self, event: dict[str, Any], position: int) -> list[Classified]:
         """The job takes the original's event id, so a message runs once however it is edited."""
         new = as_dict(event, "content", "m.new_content")
         original_id = as_id(as_dict(event, "content", "m.relates_to").get("event_id"))
         if original_id is None or events.why_ignored(event, new):
             return []
-        found = mentions.find(new, mentions.reply_text(new, storable(new["body"])), self._ghosts)
-        if not found.users:
+        text = mentions.reply_text(new, storable(new["body"]))
+        users = mentions.find(new, text, self._ghosts).users
+        if not users:
             return []
-        ghosts = [self._ghosts.by_user[user] for user in found.users]
-        reader = (*(await self._room(event["room_id"])).ghosts, *ghosts)[0]
+        reader = (*(await self._room(event["room_id"])).ghosts, self._ghosts.by_user[users[0]])[0]
+        # An original from before the ghost's invitation may be unreadable.
         original = await self._lookups.event(reader, event["room_id"], original_id)
         content = as_dict(original, "content")
         # A message from before the ghost joined stays encrypted, except for its relation.
         sealed = original.get("type") == "m.room.encrypted" and "ciphertext" in content
         ignored = not sealed and events.why_ignored(original, content)
-        if original.get("sender") != event["sender"] or ignored:
+        if original and (original.get("sender") != event["sender"] or ignored):
             return []
         content = new | {"m.relates_to": as_dict(content, "m.relates_to")}
         merged = event | {"event_id": original_id, "content": content}
         message = events.message_of(merged, position)
-        return [await self._request(message.to(ghost, found.text), merged) for ghost in ghosts]
+        found, results = mentions.find(content, text, self._ghosts), []
+        for user in found.users:
+            request = message.to(self._ghosts.by_user[user], found.text)
+            results += await self._mentioned(request, merged)
+        return results
 
     # ------------------------------------------------------------ completing the request
+
+    async def _requests(self, request: Mention, event: dict[str, Any]) -> list[Classified]:
+        """Text after `!new` is the first request of the new conversation."""
+        new = _NEW_WITH_TEXT.match(request.text)
+        if new:
+            request.text, request.may_answer = request.text[new.end() :], False
+        result = await self._request(request, event)
+        if new and result is request:
+            return [_notice(NoticeKind.NEW, request), request]
+        return [result]
 
     async def _request(self, request: Mention, event: dict[str, Any]) -> Classified:
         content, command = event["content"], COMMANDS.get(request.text.lower())
@@ -235,12 +264,14 @@ class _Batch:
             and not await self._add_quote(request, request.reply_to, content)
         ):
             return Ignored(request.event_id, "no_mention", request.position)
+        if allowed and command is None and request.thread_root and not request.reply_to:
+            await self._add_thread_root(request, request.thread_root)
         [verdict] = self._policy.judge([request], self._now_s)
         if allowed and request.attachments and (reason := self._rules.refusal(request.attachments)):
             return Refusal(request, reason)
         if verdict is not request:
             # The ledger lets a rate-limited message answer a question, which a command must not.
-            request.may_answer = command is None
+            request.may_answer &= command is None
             return verdict
         if request.ghost in self._rules.per_thread:
             request.context_key = await self._thread_context(request)
@@ -263,6 +294,21 @@ class _Batch:
         request.attachments += files
         return True
 
+    async def _add_thread_root(self, request: Mention, root_id: str) -> None:
+        """Show an agent the message that a thread is about, when it is first asked there."""
+        links = await self._links(request.room_id)
+        if any((link.event_id, link.ghost) == (root_id, request.ghost) for link in links):
+            return
+        root = await self._lookups.event(request.ghost, request.room_id, root_id)
+        latest = await self._lookups.latest_content(request.ghost, request.room_id, root)
+        author = as_id(root.get("sender")) or ""
+        if "body" not in latest or self._ghosts.by_user.get(author) == request.ghost:
+            return
+        request.quote = quotes.quote(author, latest)
+        files = request.attachments + quotes.attachments(latest)
+        if not self._rules.refusal(files):
+            request.attachments = files
+
     async def _thread_context(self, request: Mention) -> str:
         """A thread or reply on an agent's answer continues the context of that answer."""
         anchor = request.thread_root or request.reply_to
@@ -278,18 +324,21 @@ class _Batch:
             return None
         link = min(mine, key=lambda one: (one.ghost != request.ghost, not one.asking))
         return Cancel(
-            request.event_id, request.room_id, request.sender, link.request or "", request.position
-        )
+            request.event_id, request.room_id, request.sender, link.request or "", request.position,
+            otherwise=_notice(NoticeKind.NOTHING_TO_CANCEL, request),
+        )  # fmt: skip
 
-    async def _pointless_cancel(self, cancel: Cancel) -> list[Classified]:
-        """Reply to `!cancel` from someone who has nothing to cancel. A reaction gets no reply."""
+    async def _with_notice(self, cancel: Cancel) -> Cancel:
+        """Prepare the reply to a `!cancel` that has no effect. A reaction gets no reply."""
         event = self._received[cancel.position]
-        if cancel.by_power or event["type"] != "m.room.message":
-            return []
-        if await self._open_requests(cancel.room_id, cancel.sender):
-            return []
-        message = events.message_of(event, cancel.position)._replace(body=CANCEL_WORD)
-        return await self._unmentioned(event, message)
+        if event["type"] != "m.room.message":
+            return cancel
+        mine = await self._open_requests(cancel.room_id, cancel.sender)
+        ghosts = [link.ghost for link in mine] or await self._usable(cancel.room_id, cancel.sender)
+        if not ghosts:
+            return cancel
+        command = events.message_of(event, cancel.position).to(ghosts[0], CANCEL_WORD)
+        return replace(cancel, otherwise=_notice(NoticeKind.NOTHING_TO_CANCEL, command))
 
     async def _open_requests(self, room_id: str, sender: str) -> list[Link]:
         return [one for one in await self._links(room_id) if one.request and one.asker == sender]
@@ -298,11 +347,7 @@ class _Batch:
         room = await self._room(request.room_id)
         if room.known and request.ghost not in room.ghosts:
             return request  # the worker reports that the agent is not a member
-        return RoomNotice(
-            ids.room_notice("command", request.event_id, request.ghost), kind, request.room_id,
-            request.ghost, request.sender, request.event_id, request.thread_root,
-            request.context_key or request.room_id, request.position,
-        )  # fmt: skip
+        return _notice(kind, request)
 
     # ------------------------------------------------------------ lookups
 
@@ -331,6 +376,14 @@ class _Batch:
             for one in self._results
             if isinstance(one, Mention) and one.room_id == room_id
         ]
+
+
+def _notice(kind: NoticeKind, command: Mention) -> RoomNotice:
+    return RoomNotice(
+        ids.room_notice("command", command.event_id, command.ghost), kind, command.room_id,
+        command.ghost, command.sender, command.event_id, command.thread_root,
+        command.context_key or command.room_id, command.position,
+    )  # fmt: skip
 
 
 def _ids(objects: Sequence[Any], key: str) -> set[str]:

@@ -40,6 +40,8 @@ from corral.core.text import storable
 ID_MAX_BYTES: Final = fields.ID_MAX_BYTES
 CANCEL_WORD: Final = "!cancel"
 CANCEL_REACTION: Final = "\N{CROSS MARK}"
+STICKER: Final = "m.sticker"
+POLL: Final = "org.matrix.msc3381.poll.start"
 TRACEPARENT_KEY: Final = "corral.traceparent"
 _EMOJI_STYLE: Final = "\N{VARIATION SELECTOR-16}"
 _TEXT_TYPES: Final = frozenset({"m.text", "m.emote"})
@@ -153,6 +155,18 @@ def _canonical(value: object) -> str:
         return _ENCODER.encode(value)
     except RecursionError:
         return "nested too deeply"
+
+
+def as_message(event: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return a sticker as an image, and a poll as its fallback text."""
+    content = event["content"]
+    if event["type"] == STICKER:
+        content = content | {"msgtype": "m.image"}
+    elif event["type"] == POLL:
+        content = content | {"msgtype": "m.text", "body": content.get("org.matrix.msc1767.text")}
+    else:
+        return None
+    return None if why_ignored(event, content) else {**event, "content": content}
 
 
 # ---- one event ------------------------------------------------------------------------------

@@ -1,7 +1,7 @@
 """Find the ghosts that a message mentions, and remove the mention from its text. No I/O.
 
-`m.mentions` comes first. A typed `@name` also counts if it leads or the list is empty, because
-clients list only pills there. Older clients send no `m.mentions`; then pills and names count.
+`m.mentions` comes first. Clients list only pills there, so a typed `@name` also counts unless a
+person is mentioned before it. Older clients send no `m.mentions`; then pills and names count.
 Names inside quotations, code and links never do.
 
 This runs in the event loop on untrusted text, so every pattern takes linear time.
@@ -29,7 +29,11 @@ _FALLBACK_AUTHOR: Final = re.compile(r"> (?:\* )?<(@[^\s<>]{1,255})>")
 _NOT_SPOKEN: Final = re.compile(r"^ {0,3}>.*+|```(?s:.*?)(?:```|\Z)|`[^`\n]*+`", re.MULTILINE)
 _OWN_QUOTATION: Final = re.compile(r"(?:>.*+\n)++\n++")
 # Element X writes a pill into the plain body as a Markdown link.
-_MARKDOWN_LINK: Final = re.compile(r"\[([^\[\]\n]{1,255}+)\]\(<?([^\s()<>]{1,600}+)>?\)")
+_MARKDOWN_LINK: Final = re.compile(
+    r"\[((?:\\.|[^\[\]\n]|\[[^\[\]\n]{0,255}+\]){1,255}+)\]\(<?([^\s()<>]{1,600}+)>?\)"
+)
+_TYPED_ADDRESS: Final = re.compile(r"@[\w.=+-]++(?::\S++)?[:,]?\s++\S")
+_SEPARATOR: Final = "[:,\N{FULLWIDTH COLON}\N{FULLWIDTH COMMA}\N{IDEOGRAPHIC COMMA}]"
 FORMATTED_MAX: Final = 65_536  # characters; a whole event has no more bytes
 LABEL_MAX: Final = 255  # characters of a link's label
 LABELS_MAX: Final = 16  # different labels that are taken for an address in front
@@ -64,26 +68,58 @@ class Mentioned(NamedTuple):
 def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
     """`body` is the message's text without its reply fallback."""
     pills = _pills(content)
-    if "m.mentions" not in content:
-        named = [user for user, _ in pills] or _in_text(body, ghosts)
-    else:
-        named = _authoritative(content["m.mentions"])
-        # A reply lists the quoted author, whoever it is meant for.
-        if not named or ("m.relates_to" in content and not pills):
-            named = _in_text(body, ghosts, typed_only=True) or named
-        elif ghosts.by_user.keys().isdisjoint(named):
-            # FluffyChat makes a pill of `@name?`, but lists a name only if no punctuation follows.
-            named += [user for user, label in pills if label.startswith("@") and label != user]
-    if named and body.startswith("@") and ghosts.by_user.keys().isdisjoint(named):
-        word = body.split(maxsplit=1)[0]
-        if not pills or word in content["formatted_body"]:  # the room sees only the HTML
-            named = _in_text(word, ghosts)
+    named = _named(content, body, pills, ghosts)
     users = tuple(dict.fromkeys([user for user in named if user in ghosts.by_user]))
     if not users:
         return Mentioned((), body.strip())
     labels = tuple(dict.fromkeys([label.strip() for user, label in pills if user in users]))
     names = tuple(ghosts.names.get(ghosts.by_user[user], "") for user in users)
     return Mentioned(users, _unaddressed(body, users, labels[:LABELS_MAX], names))
+
+
+def _named(
+    content: Mapping[str, Any], body: str, pills: list[tuple[str, str]], ghosts: Ghosts
+) -> list[str]:
+    linked, modern = [user for user, _ in pills], "m.mentions" in content
+    listed = _authoritative(content["m.mentions"]) if modern else linked or _in_text(body, ghosts)
+    agents = [user for user in listed if user in ghosts.by_user]
+    # A reply lists the quoted author, whoever it is meant for.
+    reply = modern and bool(content.get("m.relates_to"))
+    if written := [user for user in agents if user in linked or not reply]:
+        return written
+    if not listed or (reply and not pills):
+        typed = _in_text(body, ghosts, typed_only=True)
+    else:
+        typed = _typed_beside_others(content, body, pills, ghosts)
+    return typed or ([] if agents and opens_with_person(content, body) else agents)
+
+
+def _typed_beside_others(
+    content: Mapping[str, Any], body: str, pills: list[tuple[str, str]], ghosts: Ghosts
+) -> list[str]:
+    """Find the ghosts that are missing from a list of other users."""
+    # FluffyChat makes a pill of `@name?`, but lists a name only if no punctuation follows.
+    unlisted = [user for user, label in pills if label.startswith("@") and label != user]
+    if not ghosts.by_user.keys().isdisjoint(unlisted):
+        return unlisted
+    first_word = len(body.split(maxsplit=1)[0]) if body.startswith("@") else 0
+    first_pill = body.find(pills[0][1]) if pills else 0
+    typed = _in_text(body[: max(first_word, first_pill)], ghosts, typed_only=True)
+    if not typed or not pills:
+        return typed
+    shown = _in_text(_TAG.sub(" ", content["formatted_body"]), ghosts, typed_only=True)
+    return [user for user in typed if user in shown]  # the room sees only the HTML
+
+
+def opens_with_person(content: Mapping[str, Any], body: str) -> bool:
+    """Whether a message that names no ghost starts with a mention and goes on: `Bob: look`."""
+    text = (_MARKDOWN_LINK.sub(r"\1", body) if "](" in body else body).strip()
+    bare = text.lstrip("@[")
+    for _, label in _pills(content)[:1]:
+        name = label.strip().lstrip("@[")
+        if name and bare.startswith(name):
+            return any(one.isalnum() for one in bare[len(name) :])
+    return _TYPED_ADDRESS.match(text) is not None
 
 
 def linked_users(content: Mapping[str, Any]) -> list[str]:
@@ -198,29 +234,28 @@ def _user_of(href: str) -> str | None:
 # ---- names in the text ----------------------------------------------------------------------
 
 
-def _name(localparts: Iterable[str], server_name: str) -> str:
-    return rf"@(?P<local>{_any_of(localparts)})(?::{re.escape(server_name)})?"
-
-
 def _in_text(body: str, ghosts: Ghosts, *, typed_only: bool = False) -> list[str]:
-    """Find `@scout`, `@scout:server`, and a leading `scout:` or `scout,`.
+    """Find `@scout`, `@scout:server`, and a leading `scout:` or `scout,`; also by display name.
 
     `typed_only` requires the `@`, and reads a full user id inside a sentence as a reference.
     """
-    if (typed_only and "@" not in body) or not (by_local := ghosts.localparts()):
+    if (typed_only and "@" not in body) or not ghosts.by_user:
         return []
+    by_name = {ghosts.names.get(key, "").lower(): user for user, key in ghosts.by_user.items()}
+    by_name |= ghosts.localparts()
     shown = _LINK.sub(" ", _NOT_SPOKEN.sub(" ", _unescaped(body))).lstrip()
-    pattern = rf"{_BEFORE}{_name(by_local, ghosts.server_name)}{_AFTER}"
+    name = f"(?P<name>{_any_of(by_name)})"
+    pattern = rf"{_BEFORE}@{name}(?::{re.escape(ghosts.server_name)})?{_AFTER}"
     named = [
-        found["local"]
+        found["name"]
         for found in re.finditer(pattern, shown, re.IGNORECASE)
         if not (typed_only and found.start() and ":" in found[0])
     ]
-    front = re.match(rf"({_any_of(by_local)})[:,](?:\s|$)", shown, re.IGNORECASE)
+    front = re.match(rf"{name}[:,](?:\s|$)", shown, re.IGNORECASE)
     if front and not typed_only:
         named.insert(0, front[1])
     # Case-insensitive matching also accepts letters such as the long s, which name nobody.
-    return [by_local[name.lower()] for name in named if name.lower() in by_local]
+    return [by_name[one.lower()] for one in named if one.lower() in by_name]
 
 
 def _unaddressed(
@@ -252,10 +287,10 @@ def _address_patterns(
     """Return patterns for the first mention, for those that follow it, and for a trailing one."""
     bare = {user[1:].partition(":")[0] for user in users} | set(filter(None, labels + names))
     typed = _any_of({*users, *(f"@{name}" for name in bare), *(f"@[{name}]" for name in bare)})
-    certain = f"{typed}|{_any_of(labels)}"
+    certain = f"{typed}|(?-i:{_any_of(labels)})"
     server = _any_of({user.partition(":")[2] for user in users})
     # A bare name needs its colon: `scout ahead` may be the request itself.
-    punctuated = rf"(?:{typed}|{_any_of(bare)})(?!:(?:{server}))(?:\s*+[:,]\s*|$)"
+    punctuated = rf"(?:{typed}|{_any_of(bare)})(?!:(?:{server}))(?:\s*+{_SEPARATOR}\s*|$)"
     further = certain if len(users) > 1 else typed
     patterns = (
         *(rf"(?:{one})\s++(?![:,]\s)|{punctuated}" for one in (certain, further)),

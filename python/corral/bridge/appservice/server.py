@@ -239,7 +239,7 @@ class Intake:
     def _committed(self, incoming: Incoming, committed: Committed) -> None:
         for answer in committed.answers:
             self._policy.refund(answer, self._options.clock())
-        if any(isinstance(one, RoomNotice) for one in incoming.classified):
+        if any(isinstance(one, RoomNotice | Cancel) for one in incoming.classified):
             self._noticed()
         meanings = Counter(
             one.reason if isinstance(one, Ignored | Refusal) else type(one).__name__.lower()

@@ -32,7 +32,9 @@ ROOMS_AT_ONCE: Final = 8
 NOTICE_INTERVAL: Final = timedelta(minutes=1)  # per sender and room
 OUTAGE_WAITS: Final = 20  # the wait for a key is this many times longer while keys cannot arrive
 # The homeserver cannot authorise what it cannot read, so an encrypted redaction has no effect.
-ACCEPTED_TYPES: Final = frozenset({"m.room.message", "m.reaction"})
+ACCEPTED_TYPES: Final = frozenset(
+    {"m.room.message", "m.reaction", "m.sticker", "org.matrix.msc3381.poll.start"}
+)
 
 Admit = Callable[[str, list[Any]], Awaitable[object]]
 

@@ -346,6 +346,8 @@ class _Planner:
             if named and allowed and job.room_id == cancel.room_id:
                 done |= self._cancel_job(job, cancel)
         self._plan.ignored += not done
+        if cancel.otherwise and not done:
+            self._plan.notices.append(cancel.otherwise)
 
     def _cancel_job(self, job: OpenJob, cancel: Cancel) -> bool:
         if job.state is State.PENDING and not job.leased:

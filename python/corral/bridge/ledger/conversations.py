@@ -70,7 +70,7 @@ async def _apply(connection: Any, notice: RoomNotice, plan: Plan) -> None:
     """Jobs are locked before contexts, in the same order as a worker locks them."""
     if notice.kind is NoticeKind.NEW:
         rename = notice.context_key, notice.ghost, f"{notice.context_key}\n{notice.notice_id}"
-        later = [job.job_id for job in plan.jobs if job.mention.position > notice.position]
+        later = [job.job_id for job in plan.jobs if job.mention.position >= notice.position]
         await connection.execute(SQL["retire_jobs"], *rename, later)
         await connection.execute(SQL["retire_context"], *rename)
     elif notice.kind is NoticeKind.MOVED:

@@ -18,12 +18,12 @@ _TEXTS: Final[Mapping[str, str]] = {
         "mention. To show me a message or file, reply to it and mention me.\n\n"
         "- `!agents`: list the agents you can use\n"
         "- `!status`: show this room's open requests\n"
-        "- `!new`: start a new conversation\n"
+        "- `!new`: start a new conversation (your first message may follow it)\n"
         "- `!cancel`: cancel your request (or react to it with \N{CROSS MARK})\n"
         "- `!help`: show this text"
     ),
     NoticeKind.NEW: "Started a new conversation with {name}.",
-    NoticeKind.NOTHING_TO_CANCEL: "You have no open request in this room.",
+    NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
     NoticeKind.ENCRYPTED: NOTICES[Reason.ROOM_ENCRYPTED],
 }
 _STATES: Final = {

@@ -13,6 +13,7 @@ _FILTER: Final = (
 ONLY_INVITES: Final = _FILTER % '{"types":[]}'
 ONLY_MESSAGES: Final = _FILTER % (
     '{"types":["m.room.message","m.room.encrypted","m.reaction","m.room.redaction",'
+    '"m.sticker","org.matrix.msc3381.poll.start",'
     '"m.room.member","m.room.encryption","m.room.tombstone"],"limit":100}'
 )
 

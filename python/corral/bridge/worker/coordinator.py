@@ -21,6 +21,7 @@ from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.jobs import Held, Job
 from corral.bridge.ledger.metrics import Counts
 from corral.bridge.ledger.worker_lock import SQL, Session, dead_workers
+from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import (
     Agents,
     AuthFailed,
@@ -309,8 +310,14 @@ class Coordinator:
         txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
         where = Place(room_id, row["event_id"], row["thread_root"])
         content = self._sides.contents.notice(where, row["notice_pending"], our_id=txn_id)
-        rooms = self._sides.rooms
+        rooms, homeserver = self._sides.rooms, self._sides.homeserver
         answer = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
+        if isinstance(answer, Forbidden) and homeserver is not None:
+            room = await homeserver.directory.get(room_id)
+            if not isinstance(room, Room):
+                return room
+            if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
+                return await rooms.send(room.ghosts[0], room_id, txn_id, MESSAGE, content)
         if isinstance(answer, Forbidden) and isinstance(await rooms.join(ghost, room_id), Joined):
             answer = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
         return answer

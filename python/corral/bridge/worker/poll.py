@@ -15,7 +15,7 @@ from corral.bridge.ports import (
     TaskView,
     Unreachable,
 )
-from corral.bridge.worker import controls, questions, submit
+from corral.bridge.worker import controls, preflight, questions, submit
 from corral.bridge.worker.context import Machine, Released
 from corral.bridge.worker.progress import Progress
 from corral.bridge.worker.questions import Verdict
@@ -124,6 +124,9 @@ async def _beside(machine: Machine, age_s: float) -> None:
 
 async def for_input(machine: Machine) -> None:
     """Handle `awaiting_input`: post the question, send the answer, or release the job to wait."""
+    if await preflight.removed(machine):
+        await submit.give_up(machine, Reason.NOT_A_MEMBER)
+        return
     try:
         if machine.job.primary_event_id is None:
             await controls.placeholder(machine)

@@ -40,6 +40,15 @@ async def refusal(machine: Machine, age_s: float) -> Reason | None:
     return await load_files(machine, job.attachments)
 
 
+async def removed(machine: Machine) -> bool:
+    """Whether the ghost has been removed from the room since its job started."""
+    homeserver = machine.homeserver
+    if homeserver is None:
+        return False
+    room = await _room(machine, homeserver, MAX_AGE_S if homeserver.follows_rooms() else 0.0)
+    return room.known and machine.job.ghost not in room.ghosts
+
+
 async def load_files(machine: Machine, stored: str | None) -> Reason | None:
     """Download attachments into `machine.files`, or return why that is not possible."""
     machine.files, homeserver = (), machine.homeserver

@@ -134,7 +134,9 @@ async def _locate(
             encrypted = bool(settings)
         if encrypted:
             raise Undeliverable(Reason.ROOM_ENCRYPTED, "encryption_off")
-    if room_id != job.room_id:
+    if ghost != job.ghost and "m.new_content" in content:
+        content = messages.standalone(content)  # only its author can edit the placeholder
+    elif room_id != job.room_id:
         related = as_dict(content, "m.relates_to").get("event_id")
         if not related or not isinstance(
             await homeserver.client.event(ghost, room_id, related), dict

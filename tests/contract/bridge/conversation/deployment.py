@@ -61,7 +61,11 @@ class Deployment:
         (folder / "echo.png").write_bytes(avatar())
         agents = {
             "echo": {"display_name": "Echo", "avatar": str(folder / "echo.png")},
-            "scribe": {"context": "thread", "description": "Takes notes."},
+            "scribe": {
+                "display_name": "Note Taker",
+                "context": "thread",
+                "description": "Takes notes.",
+            },
             "vault": {"allowed_senders": ["@alice-*"], "allowed_inviters": ["@alice-*"]},
         }
         settings = {name: BridgeSettings.model_fields[name].default for name in RATES} | {

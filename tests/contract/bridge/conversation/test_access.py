@@ -160,3 +160,21 @@ async def test_an_upgraded_ledger_warns_and_a_missing_ping_is_no_fault(bridge, b
         await bridge.sql.execute("UPDATE bridge_access SET open_by_default = false")
     assert (found["access"].code, found["delivery"].level) == ("access_open", "ok")
     assert "access_open" in bridge.log()
+
+
+async def test_a_kicked_agent_gets_no_answer_and_frees_the_room(bridge, alice, group):
+    ok(await alice.client.room_invite(group, SCRIBE))
+    await alice.membership(group, SCRIBE, "join")
+    await alice.say(group, "@echo ask Deploy?")
+    question = await alice.sees(group, ECHO, "Deploy?")
+    ok(await alice.client.room_kick(group, ECHO))
+    await bridge.settled(await alice.say(group, "yes", reply_to=question["event_id"]))
+    assert bridge.prompts() == ["ask Deploy?"]
+    notice = await alice.sees(group, SCRIBE, NOTICES["not_a_member"])
+    assert "m.new_content" not in notice["content"]
+
+
+async def test_a_member_posts_the_refusal_of_an_absent_agent(bridge, bob, group):
+    await bridge.settled(await bob.say(group, "@vault open"))
+    await bob.sync(0)
+    assert shown(bob.messages(group, ECHO)[-1])["body"] == NOTICES["sender_not_allowed"]

@@ -1,17 +1,32 @@
 """Every ordinary way to address an agent reaches it, and nothing else does."""
 
+import nio
 import pytest
 
 from corral.bridge.ledger.database import Target
 from corral.bridge.matrix.messages import NOTICES
 from corral.local.servers import wait
-from tests.contract.bridge.conversation.deployment import (
-    ECHO,
-)
+from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE
 from tests.harness import postgres
 from tests.harness.nio_person import TIMEOUT_S, ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+def pill(template, user, label):
+    """The arguments of `say` for a text with a pill at `{}`, as Element writes it."""
+    link = f'<a href="https://matrix.to/#/{user}">{label}</a>'
+    return {
+        "body": template.format(label),
+        "format": "org.matrix.custom.html",
+        "formatted_body": template.format(link),
+    }
+
+
+def edit(original, **new):
+    content = {"msgtype": "m.text", "m.mentions": {}} | new
+    relation = {"rel_type": "m.replace", "event_id": original}
+    return {"body": f"* {new['body']}", "m.new_content": content, "m.relates_to": relation}
 
 
 async def test_a_direct_chat_needs_no_mention_and_fits_the_rate_limits(bridge, alice, direct):
@@ -85,11 +100,7 @@ async def test_a_direct_chat_ends_when_a_third_person_is_invited(bridge, alice, 
 async def test_an_edit_that_adds_the_mention_runs_once(bridge, alice, bob, group):
     original = await alice.say(group, "check it")
     for person, text in ((bob, "not his"), (alice, "check it"), (alice, "check it twice")):
-        fields = {
-            "m.new_content": {"msgtype": "m.text", "body": f"@echo {text}", "m.mentions": {}},
-            "m.relates_to": {"rel_type": "m.replace", "event_id": original},
-        }
-        await bridge.settled(await person.say(group, f"* @echo {text}", **fields))
+        await bridge.settled(await person.say(group, **edit(original, body=f"@echo {text}")))
     assert bridge.prompts() == ["check it"]
     answer = await alice.sees(group, ECHO, "check it")
     assert answer["content"]["m.relates_to"] == {"m.in_reply_to": {"event_id": original}}
@@ -170,3 +181,80 @@ async def test_a_direct_message_outlasts_a_failing_client_api(bridge, alice, dir
     )
     bridge.failing.clear()
     await alice.sees(direct, ECHO, "still here")
+
+
+async def test_a_reply_to_an_answer_can_be_meant_for_someone_else(bridge, alice, bob, group):
+    ok(await alice.client.room_invite(group, SCRIBE))
+    await alice.membership(group, SCRIBE, "join")
+    await alice.say(group, "@echo first")
+    answer = (await alice.sees(group, ECHO, "first"))["event_id"]
+    both = {"reply_to": answer, "mention": [ECHO, bob.user_id]}
+    for_bob = await alice.say(group, **pill("{}: look", bob.user_id, "Bob"), **both)
+    fixed = pill("{}: look!", bob.user_id, "Bob") | {"m.mentions": {"user_ids": both["mention"]}}
+    await alice.say(group, **edit(for_bob, **fixed))
+    await alice.say(group, f"@{bob.name} look", reply_to=answer, mention=[ECHO])
+    await alice.say(group, f"@{bob.name} look", thread=answer)
+    await alice.say(group, **pill("assign it to {}", bob.user_id, "Bob"), **both)
+    await alice.say(group, **pill("tell {}", bob.user_id, "Bob"), reply_to=answer)
+    noted = pill("{}: note it", SCRIBE, "Note Taker")
+    await bridge.settled(await alice.say(group, **noted, reply_to=answer, mention=[ECHO, SCRIBE]))
+    asked = [prompt.splitlines()[0] for prompt in bridge.prompts()]
+    assert asked == ["first", "assign it to Bob", "tell Bob", "note it"]
+    await alice.sees(group, SCRIBE, "note it")
+
+
+async def test_a_direct_message_may_start_with_a_persons_name(bridge, alice, direct):
+    welcome = alice.messages(direct, ECHO)[0]["event_id"]
+    await alice.say(direct, "@bob is on leave", reply_to=welcome, mention=[ECHO])
+    await alice.sees(direct, ECHO, "@bob is on leave")
+
+
+async def test_the_answer_to_a_question_may_name_a_person(bridge, alice, bob, group):
+    asked = await alice.say(group, "@echo ask Who reviews it?")
+    await alice.sees(group, ECHO, "Who reviews it?")
+    for template in ("{}: can you?", "{} "):
+        said = pill(template, bob.user_id, "Bob")
+        last = await alice.say(group, **said, thread=asked, mention=[bob.user_id])
+    await bridge.settled(last)
+    assert bridge.prompts() == ["ask Who reviews it?", "Bob"]
+
+
+async def test_a_typed_display_name_and_a_name_before_a_pill_count(bridge, alice, bob, group):
+    ok(await alice.client.room_invite(group, SCRIBE))
+    await alice.membership(group, SCRIBE, "join")
+    await alice.say(group, "@Note Taker minutes, please")
+    await alice.send(group, {"msgtype": "m.text", "body": "Note Taker: from Hydrogen"})
+    for template in ("{}: try @echo", "hey @echo, is {} right?"):
+        last = await alice.say(group, **pill(template, bob.user_id, "Bob"), mention=[bob.user_id])
+    await bridge.settled(last)
+    assert bridge.prompts() == ["minutes, please", "from Hydrogen", "hey @echo, is Bob right?"]
+
+
+async def test_an_edit_reaches_an_agent_that_cannot_read_the_original(bridge, alice):
+    hidden = {"type": "m.room.history_visibility", "content": {"history_visibility": "invited"}}
+    room = await alice.room(initial_state=[hidden], preset=nio.RoomPreset.private_chat)
+    original = await alice.say(room, "check it")
+    ok(await alice.client.room_invite(room, ECHO))
+    await alice.membership(room, ECHO, "join")
+    for text in ("check it", "check it twice"):
+        await bridge.settled(await alice.say(room, **edit(original, body=f"@echo {text}")))
+    await alice.sees(room, ECHO, "check it")
+    assert bridge.prompts() == ["check it"]
+
+
+async def test_a_sticker_or_poll_in_a_direct_chat_is_answered(bridge, alice, direct, group):
+    url = await alice.upload(b"png", "image/png")
+    sticker = {"body": "thumbs up", "url": url, "info": {"mimetype": "image/png"}}
+    poll = {"org.matrix.msc1767.text": "Lunch?\n1. Yes\n2. No"}
+    for room in (group, direct):
+        await alice.send(room, sticker, "m.sticker")
+        await bridge.settled(await alice.send(room, poll, "org.matrix.msc3381.poll.start"))
+    assert [(one.text, one.files) for one in bridge.received] == [
+        ("thumbs up", [("thumbs up", "image/png", b"png")]),
+        ("Lunch?\n1. Yes\n2. No", []),
+    ]
+
+
+async def test_a_direct_message_may_be_about_another_agent(bridge, alice, direct):
+    await bridge.settled(await alice.say(direct, "what does @scribe do?"))
+    await alice.sees(direct, ECHO, "what does @scribe do?")

@@ -88,3 +88,22 @@ async def test_the_context_is_per_room_or_per_thread(bridge, alice, ghost):
     first, second, more = (one.context for one in bridge.received)
     assert first == more
     assert (first == second) is (ghost == ECHO)
+
+
+async def test_the_first_request_in_a_thread_carries_its_root(bridge, alice, bob, group):
+    error = await bob.say(group, "E42")
+    await alice.say(group, "@echo explain this", thread=error)
+    await alice.say(group, "@echo briefly", thread=error)
+    archive = await send_file(bob, group, b"PK", "application/zip")
+    await bridge.settled(await alice.say(group, "@echo hello", thread=archive))
+    quote = f"\n\nQuoted message from {bob.user_id}:\n> "
+    assert bridge.prompts() == [f"explain this{quote}E42", "briefly", f"hello{quote}a.txt"]
+
+
+async def test_text_after_new_starts_the_new_conversation(bridge, alice, direct):
+    for text in ("before", "!new another topic", "after"):
+        last = await alice.say(direct, text)
+    await bridge.settled(last)
+    assert bridge.prompts() == ["before", "another topic", "after"]
+    before, first, after = (one.context for one in bridge.received)
+    assert before != first == after

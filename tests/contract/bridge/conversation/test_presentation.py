@@ -176,3 +176,11 @@ async def test_partial_output_is_replaced_by_a_long_answer_with_whole_fences(bri
     assert len(parts) > 1
     assert all(part["body"].count("```") == 2 for part in parts)
     assert sum(part["formatted_body"].count("print(1 &lt; 2)") for part in parts) == 3_000
+
+
+async def test_a_cancel_without_effect_gets_a_reason(bridge, alice, direct):
+    done = await alice.say(direct, "done")
+    await bridge.settled(done)
+    await bridge.settled(await alice.say(direct, "!cancel", reply_to=done))
+    await alice.sync(0)
+    assert "You have no open" in shown(alice.messages(direct, ECHO)[-1])["body"]
