@@ -29,7 +29,8 @@ _ROOM_PING: Final = re.compile(r"@(?=room\b)", re.IGNORECASE)
 
 PLACEHOLDER: Final = "Working on it …"
 FAILED: Final = "The agent reports that it failed."
-HOW_TO_ANSWER: Final = "(Answer in this thread.)"
+HOW_TO_ANSWER: Final = "(Reply to this message to answer.)"
+QUESTION_ENDINGS: Final = (HOW_TO_ANSWER, "(Answer in this thread.)")  # also release 0.1's
 WAITING_SIGN: Final = "\N{HOURGLASS WITH FLOWING SAND}"
 SHORTENED: Final = "[The answer is longer than what is shown.]"
 

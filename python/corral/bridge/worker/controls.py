@@ -12,7 +12,7 @@ from corral.bridge.domain import OPTIONAL, ControlKind, ControlState, State
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Control
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
-from corral.bridge.matrix.messages import HOW_TO_ANSWER
+from corral.bridge.matrix.messages import QUESTION_ENDINGS
 from corral.bridge.ports import (
     AuthFailed,
     Canceled,
@@ -195,7 +195,7 @@ async def _misdirected(machine: Machine, control: Control) -> bool:
     if target == asked[-1].event_id:
         return False
     quoted = await _event(machine, target)
-    is_question = str(as_dict(quoted, "content").get("body")).endswith(HOW_TO_ANSWER)
+    is_question = str(as_dict(quoted, "content").get("body")).endswith(QUESTION_ENDINGS)
     return is_question and quoted.get("sender") == question.get("sender")
 
 
