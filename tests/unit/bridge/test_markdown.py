@@ -61,3 +61,15 @@ def test_a_notification_names_only_the_asker():
     [content] = RoomContents().answer(PLACE, "@room @bob:corral.test", failed=False, our_id="i")
     assert content["m.mentions"] == {"user_ids": [PLACE.notify]}
     assert "@room" not in content["body"]
+
+
+@pytest.mark.parametrize(
+    ("text", "kept"),
+    [
+        ("**Sources**\n\n[1]: https://a.test", "[1]: https://a.test"),
+        ("| a | b |\n|-|-|\n| `int | None` | last |", "int | None</code></td>\n<td>last"),
+        ("| a | b |\r\n|-|-|\r\n| `x \\| y` | `z` |", "x | y</code></td>\n<td><code>z"),
+    ],
+)
+def test_rendering_drops_no_text(text, kept):
+    assert kept in to_html(text)

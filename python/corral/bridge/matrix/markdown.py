@@ -16,6 +16,8 @@ FENCE_LINE_MAX: Final = 100  # characters; a longer opening line is not repeated
 _NESTING_MAX: Final = 20
 _FENCE_INDENT_MAX: Final = 3
 _MARKUP: Final = re.compile(r"[*_`~\[<>#|]|^ {0,3}(?:[-+=\t]|\d{1,9}[.)])|^ {4}", re.MULTILINE)
+_CODE_SPAN: Final = re.compile(r"(?<!`)(`++)[^`]++\1")
+_PIPE: Final = re.compile(r"(?<!\\)\|")
 _SCHEMES: Final = ("https:", "http:", "ftp:", "mailto:", "magnet:")
 _PLAIN: Final = frozenset({"paragraph_open", "paragraph_close", "inline", "text", "softbreak"})
 _ATTRIBUTES: Final = frozenset({"href", "start"})
@@ -38,7 +40,8 @@ def _parser() -> "MarkdownIt":
             return url.lower().startswith(_SCHEMES)
 
     options = {"html": False, "breaks": True, "xhtmlOut": False, "maxNesting": _NESTING_MAX}
-    return Parser("commonmark", options).enable(["table", "strikethrough"])
+    # Link definitions stay text: a list of sources that nothing refers to would vanish.
+    return Parser("commonmark", options).enable(["table", "strikethrough"]).disable("reference")
 
 
 def to_html(text: str) -> str | None:
@@ -46,7 +49,7 @@ def to_html(text: str) -> str | None:
     if not _MARKUP.search(text):
         return None
     parser = _parser()
-    blocks = parser.parse(text)
+    blocks = _parse(text)
     tokens = [one for block in blocks for one in (block, *(block.children or ()))]
     too_deep = any(block.level >= _NESTING_MAX - 1 for block in blocks)  # the parser drops text
     if too_deep or all(token.type in _PLAIN for token in tokens):
@@ -54,6 +57,18 @@ def to_html(text: str) -> str | None:
     for token in tokens:
         _restrict(token)
     return str(parser.renderer.render(blocks, parser.options, {})).strip()
+
+
+def _parse(text: str) -> list["Token"]:
+    """Keep `a | b` in a table's code span in one cell; the parser drops a row's surplus cells."""
+    blocks = _parser().parse(text)
+    rows = [block.map[0] for block in blocks if block.type == "tr_open" and block.map]
+    if not rows or "`" not in text:
+        return blocks
+    lines = re.split(r"\r\n?|\n", text)
+    for row in rows:
+        lines[row] = _CODE_SPAN.sub(lambda span: _PIPE.sub(r"\\|", span[0]), lines[row])
+    return _parser().parse("\n".join(lines))
 
 
 def _restrict(token: "Token") -> None:

@@ -87,4 +87,5 @@ async def test_catch_up_finds_a_lost_direct_message_and_revives_nothing(
         await wait.until_true(lambda: lost in str(swallowed), TIMEOUT_S, "the transaction")
     await bridge.settled(lost)
     async with bridge.bridge_down(catch_up_interval_s=0):
-        assert bridge.prompts() == ["asked", "lost"]
+        quote = f"Quoted message from {alice.user_id}:\n> lunch?"
+        assert bridge.prompts() == [f"asked\n\n{quote}", "lost"]
