@@ -157,6 +157,15 @@ def test_a_mistake_is_named_before_anything_starts(line, error, tmp_path, monkey
 
 
 @pytest.mark.quick
+def test_a_script_with_windows_line_endings_gets_a_warning(tmp_path, capsys):
+    script = tmp_path / "agent"
+    script.write_bytes(b"#!/bin/sh\r\ncat\r\n")
+    script.chmod(0o700)
+    OwnAgent({"command": [str(script)]}, "/").check()
+    assert "Windows line endings" in capsys.readouterr().err
+
+
+@pytest.mark.quick
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_env_files_are_read_as_people_save_them(encoding, tmp_path):
     file = tmp_path / "env"

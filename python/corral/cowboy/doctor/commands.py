@@ -36,7 +36,7 @@ def check(sources: Mapping[str, SourceConfig], search_path: str | None) -> Itera
 
 def _program_problem(program: str, path: str | None) -> tuple[str, str] | None:
     if found := shutil.which(program, path=path or DEFAULT_PATH):
-        return _interpreter_problem(found)
+        return interpreter_problem(found)
     first = (program.split() or [""])[0]
     if "=" in first and not first.startswith("/"):
         return "it starts with a variable assignment", "move the variable to runner.environment"
@@ -64,7 +64,8 @@ def _file_problem(program: Path) -> tuple[str, str] | None:
     return None if mode & 0o111 else (f"{program} is not executable", "run chmod +x on it")
 
 
-def _interpreter_problem(program: str) -> tuple[str, str] | None:
+def interpreter_problem(program: str) -> tuple[str, str] | None:
+    """Return the problem with a script's #! line and its fix, or None."""
     try:
         if not Path(program).is_file():
             return f"{program} is not a file", _INSTALL

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
 from corral.cowboy import presets
+from corral.cowboy.doctor.commands import interpreter_problem
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
 
@@ -61,7 +62,9 @@ class OwnAgent:
         if not Path(self.directory).is_dir():
             raise ConfigError(f"the agent's working directory {self.directory} does not exist")
         program = self.runner["command"][0]
-        if shutil.which(program, path=self.environment().get("PATH")):
+        if found := shutil.which(program, path=self.environment().get("PATH")):
+            if problem := interpreter_problem(found):
+                print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
             return
         hint = "install it, or give its path"
         if Path(program).is_file():
