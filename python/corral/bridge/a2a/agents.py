@@ -123,7 +123,8 @@ class HttpAgents:
         if not isinstance(answer, Task) or not responses.needs_history(answer.view):
             return answer
         full = await self._get(agent, task_id, history=requests.REPLY_HISTORY_MESSAGES)
-        usable = answer.view.artifacts or answer.view.state is not TaskState.COMPLETED
+        view = answer.view
+        usable = view.text.strip() or view.artifacts or view.state is not TaskState.COMPLETED
         refused = full == Unreachable(INVALID_PARAMS_CODE) or isinstance(full, TaskGone)
         return answer if refused or (usable and full == Unreachable(TOO_LARGE_CODE)) else full
 

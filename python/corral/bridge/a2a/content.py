@@ -57,6 +57,12 @@ def may_be_chunk(text: str) -> bool:
     return bool(text) and not (text[0].isupper() and " " in text and text == text.strip(" "))
 
 
+def may_be_last_chunk(text: str) -> bool:
+    """Whether a text looks like the end of a sentence that began elsewhere."""
+    continues = text.startswith((" ", ",", ".", "!", "?"))
+    return continues or (text[:1].islower() and text.endswith((".", "!", "?")))
+
+
 def message_text(parts: Sequence[str]) -> str:
     """Concatenate the text parts of a message. Whole sentences each get a line."""
     sentences = all(

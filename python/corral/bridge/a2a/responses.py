@@ -133,10 +133,12 @@ def view(
     )
     replies = _replies(task.get("history"))
     if may_stream_text(found):
-        earlier = [_content(one.get("parts"), content.STATUS, "")[0] for one in replies]
+        earlier = _texts_before(found, replies)
         is_chunk = text != text.strip(" ") or content.are_chunks([*earlier, text], " ")
         return replace(found, text="") if is_chunk else found
-    return _with_history(found, replies) if replies and needs_history(found) else found
+    if not replies or not needs_history(found):
+        return found
+    return _with_earlier_chunks(found, replies) if text.strip() else _with_history(found, replies)
 
 
 def may_stream_text(task: TaskView) -> bool:
@@ -148,12 +150,13 @@ def may_stream_text(task: TaskView) -> bool:
 
 
 def needs_history(task: TaskView) -> bool:
-    """Whether the task has stopped without text, so its reply or question may be in the history."""
+    """Whether the task has stopped, and its reply or question may be in the history."""
     if task.state is TaskState.INPUT_REQUIRED:
         return not content.status_text(task)
     if task.state not in {TaskState.COMPLETED, TaskState.FAILED, TaskState.REJECTED}:
         return False
-    return not task.text.strip() and not any(one.text for one in task.artifacts)
+    is_tail = task.state is TaskState.COMPLETED and content.may_be_last_chunk(task.text)
+    return (is_tail or not task.text.strip()) and not any(one.text for one in task.artifacts)
 
 
 def _replies(history: object) -> list[dict[str, Any]]:
@@ -177,6 +180,20 @@ def _with_history(task: TaskView, replies: list[dict[str, Any]]) -> TaskView:
         artifacts=(*files, *read[-1][1], *task.artifacts),
         status_id=_label(replies[-1].get("messageId"), ID_MAX_CHARS),
     )
+
+
+def _with_earlier_chunks(task: TaskView, replies: list[dict[str, Any]]) -> TaskView:
+    """Complete a status message that is the last chunk of a stream."""
+    earlier = _texts_before(task, replies)
+    if task.text.startswith(" ") or content.are_chunks(earlier, " "):
+        return replace(task, text=content.history_text([*earlier, task.text]))
+    return task
+
+
+def _texts_before(task: TaskView, replies: list[dict[str, Any]]) -> list[str]:
+    """Some servers have the status message in the history too."""
+    others = (one for one in replies if one.get("messageId") != task.status_id)
+    return [_content(one.get("parts"), content.STATUS, "")[0] for one in others]
 
 
 def _without_tool_use(artifacts: list[dict[str, Any]], *, concluded: bool) -> list[dict[str, Any]]:
