@@ -112,6 +112,22 @@ async def test_a_rollback_during_a_run_is_recorded_and_the_reply_arrives(one_bac
         assert len(house.starts()) == 1
 
 
+async def test_a_write_that_redis_refused_is_not_a_rollback(one_backend):
+    quiet = {"reclaim_idle_ms": 600_000, "block_ms": 5_000}  # so that the reply is refused first
+    async with House(one_backend, only=("a2a",), changes={"a2a": quiet}) as house:
+        await house.start()
+        entry = await house.send("a2a", prompt_for(b"", action="hang"))
+        await house.until(house.starts, "the agent to start")
+        await house.until_quiet("a2a")
+        await house.admin("CONFIG", "SET", "min-replicas-to-write", 1)
+        await house.finish(entry)
+        await house.until_status("a2a", healthy=False, turns={"replying": 1})
+        await house.admin("CLIENT", "KILL", "USER", "agent-scout")
+        await house.admin("CONFIG", "SET", "min-replicas-to-write", 0)
+        assert await answered(house, "a2a", [entry]) == ["completed"]
+        assert await house.events("a2a") == []
+
+
 async def test_explain_tells_a_lost_reply_from_a_trimmed_one(one_backend):
     async with House(one_backend, **slow_reclaim("echo")) as house, house.inside():
 

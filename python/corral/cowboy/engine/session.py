@@ -390,10 +390,11 @@ class Session:
             crashpoint(crashpoints.OUTBOX)
         if packet.work.acks:
             crashpoint(crashpoints.ACK)
-        if packet.work.acks or packet.work.effects:  # other writes do not wait for replicas
-            self._confirmed = packet.work.sequence
         out.sent(packet)
         later = answer.later()
+        # Only acknowledgements and outbox entries wait for the replicas.
+        if later is None and (packet.work.acks or packet.work.effects):
+            self._confirmed = packet.work.sequence
         if later is not None:
             self._not_now(later)
         elif self.state in ("redis_full", "not_now"):
