@@ -110,6 +110,13 @@ def is_rendering(shown: str, text: str) -> bool:
     return _is_within(shown, whole) and _is_within(squeeze(_JOINED_TO.sub("", text)), shown)
 
 
+def is_rendered_end(shown: str, text: str) -> bool:
+    """Like `is_rendering`, but the start of the text may have scrolled out of sight."""
+    whole = squeeze(text)
+    lossy = dict.fromkeys(ord(one[-1]) for one in _JOINED_TO.findall(text))
+    return whole.translate(lossy).endswith(shown.translate(lossy)) and _is_within(shown, whole)
+
+
 def _is_within(part: str, whole: str) -> bool:
     """Whether the characters of `part` are in `whole` in this order."""
     rest = iter(whole)

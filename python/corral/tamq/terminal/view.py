@@ -19,7 +19,7 @@ from corral.tamq.terminal import composer
 from corral.tamq.terminal.base import Ready
 from corral.tamq.terminal.profiles import Layout, Profile
 from corral.tamq.terminal.screen import Line, Screen
-from corral.tamq.terminal.text import Paste, is_rendering, squeeze
+from corral.tamq.terminal.text import Paste, is_rendered_end, is_rendering, squeeze
 
 # Blanks between the cursor and what a shell shows at the right edge (zsh's RPROMPT).
 RIGHT_PROMPT_GAP = 4
@@ -46,18 +46,18 @@ class View:
 
     def shows(self, paste: Paste) -> bool:
         """Whether the composer holds exactly this text, or as much of its end as can be seen."""
-        whole, end = squeeze(paste.text), squeeze(paste.end)
+        end = squeeze(paste.end)
         if any(is_rendering(text, paste.text) for text in self.texts):
             return True
         return self.tall and any(
-            len(text) > len(end) and text.endswith(end) and whole.endswith(text)
+            len(text) > len(end) and text.endswith(end) and is_rendered_end(text, paste.text)
             for text in self.texts
         )
 
     def overflows(self, paste: Paste) -> bool:
         """Whether nothing is seen but the end of this text: its beginning was scrolled away."""
-        whole, end = squeeze(paste.text), squeeze(paste.end)
-        return len(self.filled) > len(end) and whole.endswith(self.filled)
+        filled = self.filled
+        return len(filled) > len(squeeze(paste.end)) and is_rendered_end(filled, paste.text)
 
     def covered(self, paste: Paste) -> bool:
         """Whether this text, just typed and not entered, is above the empty line at the cursor."""

@@ -73,6 +73,20 @@ def test_our_paste_is_recognised_unless_text_follows_it(name):
     assert not is_ours(*recorded(name, "]", "]x"))
 
 
+def test_a_scrolled_paste_is_recognised_although_tmux_cut_an_emoji_short():
+    family = "\u200d".join("👨👩👧👦")
+    paste = render(replace(wake_of("paste-501"), body=f"{BODIES['501']} {family}"))
+
+    def shows(drawn):
+        view = look(*recorded("claude-code:paste-501", "[end of", f"{drawn} [end of"))
+        assert view.tall
+        return view.shows(paste)
+
+    assert shows(family[:-1])
+    assert not shows(f"{family}x")
+    assert not shows("")
+
+
 @pytest.mark.parametrize("name", [name for name in RECORDINGS if ":quoting" in name])
 @pytest.mark.parametrize(
     "text",
