@@ -134,6 +134,9 @@ async def test_attachments_progress_and_cancel(lab, agent):
         notes = {"name": "notes.txt", "base64": base64.b64encode(b"WORD-attached").decode()}
         reply = await chat.say("read this", corral_attachments=json.dumps([notes]))
         assert reply.content.endswith(b"remembered: attached"), await chat.output(reply)
+        archive = {"name": "a.zip", "media_type": "application/zip", "base64": "UEsDBAAA/w=="}
+        reply = await chat.say("and this", corral_attachments=json.dumps([archive]))
+        assert reply.content.endswith(b"remembered: attached"), await chat.output(reply)
         entry = await chat.send("LINES20 HOLD{{never}}")
         assert (await chat.entries(entry, "progress"))[-1].content
         await chat.say(None, kind="cancel", cancels=entry)

@@ -13,6 +13,7 @@ from corral.local.agents.acp_scripted import PIXEL_PNG
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.agents import Chat, house_with, lines, scripted
 from tests.contract.kit import PAIRS, House
+from tests.harness import irregular_acp_agent
 from tests.harness.armed import alive
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -80,6 +81,23 @@ async def test_an_answer_overtakes_messages_that_wait_for_it(chat):
     waiting = [await chat.send("one"), await chat.send("yes", sender="bob")]
     assert (await chat.answer(await chat.reply(asked), "yes")).content == b"ran lint"
     assert [(await chat.reply(one)).content for one in waiting] == [b"echo: one", b"echo: yes"]
+
+
+async def test_a_message_behind_a_question_does_not_hold_up_other_channels(tmp_path):
+    async with house_with(scripted(tmp_path), turns_concurrent_max=1) as house:
+        await house.start()
+        chat = Chat(house)
+        question = await chat.say("run slow")
+        waiting = await chat.send("stop the server later")  # not an answer, despite its first word
+        assert (await Chat(house).say("hello")).content == b"echo: hello"
+        assert (await chat.answer(question, "yes")).content == b"ran slow"
+        assert (await chat.reply(waiting)).content == b"echo: stop the server later"
+
+
+async def test_the_person_is_told_that_only_their_no_reached_the_agent(chat):
+    reply = await chat.answer(await chat.say("run rm"), "no, use ls")
+    assert b"did not get the rest" in reply.content
+    assert reply.content.endswith(b"denied rm")
 
 
 @pytest.mark.quick
@@ -167,6 +185,19 @@ async def test_no_answer_in_time_means_deny(tmp_path):
         await house.until(lambda: lines(tmp_path / "denied") == ["late", "later"], "the denials")
         assert (await chat.answer(question, "yes")).outcome == "approval_expired"
         assert lines(tmp_path / "ran") == []
+
+
+@pytest.mark.parametrize("habit", ["late", "locked", "resume"])
+async def test_irregular_agents_keep_their_conversation(tmp_path, habit):
+    command = [sys.executable, "-IS", irregular_acp_agent.__file__, str(tmp_path), habit]
+    async with house_with({"kind": "acp", "command": command}) as house:
+        await house.start()
+        chat = Chat(house)
+        assert (await chat.say("one")).content == b"one;"
+        assert (await chat.say("exit")).outcome == "exit_nonzero"
+        assert (await chat.say("two")).content == b"one;two;"
+        denied = await chat.say("always")
+        assert denied.content.endswith(b"could not be allowed just once.)\n\none;two;reject_once;")
 
 
 async def test_programs_that_do_not_speak_acp_get_notices():

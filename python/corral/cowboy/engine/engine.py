@@ -90,7 +90,7 @@ class Engine:
         A source that others wait for gives up what exceeds its share as its runs end.
         """
         shared, mine = self.shared, self.machine
-        others = shared.busy() - len(mine.book.busy)
+        others = shared.busy() - mine.book.slots_used
         waiting = sum(m is not mine and m.runner_up and bool(m.book.ready) for m in shared.machines)
         share = max(shared.turns_concurrent_max // (waiting + 1), 1)
         left = shared.turns_concurrent_max - others
@@ -263,7 +263,7 @@ class Engine:
         machine, book, intake, ledger = self.machine, self.machine.book, self.intake, self.ledger
         ledger.use(conn)
         start = (intake.incarnation, intake.watermark, intake.last_taken)
-        busy = len(book.busy)
+        busy = book.slots_used
         batch = book.begin(self.shared.clock.wall_ms())
         book.due(batch.now_ms)
         for event in events:
@@ -288,7 +288,7 @@ class Engine:
             for lane in book.parked
             if lane not in self.out.fetching and intake.room(lane)
         }
-        return Tick(sequence, book.orders, batch.points, fetch, len(book.busy) < busy)
+        return Tick(sequence, book.orders, batch.points, fetch, book.slots_used < busy)
 
     def _purge(self, now_ms: int) -> None:
         """Now and then delete tombstones that are old enough, a bounded number at a time."""

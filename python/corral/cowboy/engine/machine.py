@@ -28,11 +28,14 @@ from corral.cowboy.domain import (
     State,
 )
 from corral.cowboy.engine.open_turns import Batch, Book, retry_delay_ms
-from corral.cowboy.runner.protocol import RunOutcome, RunPhase, RunResult
+from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, RunOutcome, RunPhase, RunResult
 from corral.cowboy.turn import Turn
 
 # The runner could not start a run, for a reason that passes.
-NO_ROOM = ("system_refused", "runs_max", "results_held_max", "other_attempt_not_over", "agent_busy")
+NO_ROOM = (
+    "system_refused", "runs_max", "results_held_max", "other_attempt_not_over",
+    AGENT_BUSY, CHANNEL_BUSY,
+)  # fmt: skip
 NO_ROOM_RETRY_MS = 1_000
 
 
@@ -112,7 +115,7 @@ class Machine:
         # Answers need no slot: they start no process, and every slot may be waiting for one.
         while self.runner_up and self.asks_permission and (answer := book.next_answer()):
             self.dispatch(answer)
-        while self.runner_up and len(book.busy) < min(
+        while self.runner_up and book.slots_used < min(
             self.config.turns_concurrent_max, self.slots_left()
         ):
             turn = book.next_waiting()
@@ -156,6 +159,7 @@ class Machine:
             self.book.orders.kill.append((turn_id, attempt))
             return
         self.book.refusals.pop(turn.row, None)
+        self.book.behind_question.discard(turn.row)
         if turn.id in self.book.cancels:
             if self._perhaps_woken(turn):  # only a run that goes withdraws its wake
                 self.book.orders.go.append((turn_id, attempt))
@@ -182,6 +186,10 @@ class Machine:
                 self.book.prepare_again.append((at_ms, turn))
                 if reason.startswith("system_refused"):
                     self.book.refusals[turn.row] = reason
+                if reason == CHANNEL_BUSY:
+                    self.book.behind_question.add(turn.row)
+                else:
+                    self.book.behind_question.discard(turn.row)
             return
         if self._perhaps_woken(turn):
             self.interrupt(turn)

@@ -68,6 +68,7 @@ class Book:
         self.by_id: dict[str, Turn] = {}
         self.queues: dict[bytes, deque[Turn]] = {}
         self.busy: dict[bytes, Turn] = {}
+        self.behind_question: set[int] = set()  # rows in `busy` that wait for a person's answer
         self.ready: deque[bytes] = deque()
         self.parked: dict[bytes, int] = {}
         self.cancels: dict[str, list[Turn]] = {}  # target turn id -> cancel turns that wait
@@ -127,6 +128,11 @@ class Book:
 
     # ------------------------------------------------------------ channel queues
 
+    @property
+    def slots_used(self) -> int:
+        """One person's unanswered question must not keep other channels waiting."""
+        return len(self.busy) - len(self.behind_question)
+
     def lane_size(self, lane: bytes) -> int:
         """Count a channel's waiting and running turns, excluding parked ones."""
         queue = self.queues.get(lane)
@@ -161,6 +167,7 @@ class Book:
         if self.busy.get(turn.lane) is turn:
             del self.busy[turn.lane]
             self.refusals.pop(turn.row, None)
+            self.behind_question.discard(turn.row)
             if self.queues.get(turn.lane):
                 self.ready.append(turn.lane)
 

@@ -29,7 +29,7 @@ class Shared:
     slot_freed: Callable[[], None] = lambda: None
 
     def busy(self) -> int:
-        return sum(len(machine.book.busy) for machine in self.machines)
+        return sum(machine.book.slots_used for machine in self.machines)
 
 
 @dataclass(slots=True)

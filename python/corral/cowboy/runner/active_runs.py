@@ -12,6 +12,8 @@ from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.runner.outcome import Cause
 from corral.cowboy.runner.protocol import (
+    AGENT_BUSY,
+    CHANNEL_BUSY,
     Finished,
     Forget,
     Go,
@@ -176,7 +178,7 @@ class RunBook:
             raise RefusedError("results_held_max")
 
     def _refuse(self, request: PrepareRequest, reason: str) -> None:
-        log = _log.debug if reason == "agent_busy" else _log.warning  # ordinary queueing
+        log = _log.debug if reason in (AGENT_BUSY, CHANNEL_BUSY) else _log.warning
         log("run_refused", turn_id=request.turn, source=request.source, reason=reason)
         self._send(Refused(request.turn, request.attempt, reason))
 

@@ -31,6 +31,8 @@ REPLY_MAX_BYTES_LIMIT = 8 * 1024 * 1024
 TURN_MAX_CHARS = 160
 ATTEMPT_MAX = 1_000_000
 QUERY_MAX_TURNS = 1_000
+# Refusals that are ordinary queueing for an ACP agent.
+AGENT_BUSY, CHANNEL_BUSY = "agent_busy", "channel_busy"
 
 _TURN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~-]*\Z")
 

@@ -145,8 +145,8 @@ class Starter:
         pool = self._pools.get(request.source)
         if pool is None:
             raise RefusedError("channels_dir_unusable: not set")
-        if pool.must_wait(request):
-            raise RefusedError("agent_busy")
+        if reason := pool.obstacle(request):
+            raise RefusedError(reason)
         # Validate now: after `go` it is too late to refuse.
         agent_environment(pool.plan, self._agent, request, "")
         attachments.decode(request.attachments)

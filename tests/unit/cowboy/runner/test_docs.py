@@ -60,6 +60,7 @@ def test_reasons_of_refusals(page: str) -> None:
     )
     raised = set(re.findall(r'RefusedError\(f?"(\w+)', source))
     raised |= set(re.findall(r'_refuse\(request, f"(\w+)', source))
+    raised |= {protocol.AGENT_BUSY, protocol.CHANNEL_BUSY}
     assert set(rows(page, "`refused.reason`")) == raised
 
 

@@ -1,5 +1,6 @@
 """Permission requests: the question shown to a person, and the meaning of their answer."""
 
+import difflib
 import json
 import re
 from collections.abc import Mapping
@@ -9,9 +10,13 @@ from corral.cowboy.attachments import Attachment
 
 SHOWN_MAX_CHARS = 4000
 ANSWER_MAX_BYTES = 512
+DIFF_LINE_PAIRS_MAX = 25_000_000  # difflib is quadratic, and it blocks the runner
 
-_YES = frozenset({"yes", "y", "approve", "approved", "allow", "ok", "okay", "👍", "✅"})
-_NO = frozenset({"no", "n", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
+_YES = frozenset(
+    {"yes", "y", "yep", "yeah", "approve", "approved", "allow", "ok", "okay", "👍", "✅"}
+)
+_NO = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
+_COURTESIES = frozenset({"", "please", "thanks"})
 _EMOJI_MODIFIERS = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
 
 
@@ -20,13 +25,25 @@ def decision(answer: bytes, agent: str) -> bool | None:
 
     Only a bare yes approves. "Yes, but not in /etc" sets a condition that nobody would enforce.
     """
-    text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
-    mention = rf"\A(@\S+|{re.escape(agent)}[:,]?)\s+"
-    text = re.sub(mention, "", text.casefold().strip())
-    words = [word for word in re.split(r"[\s.,:!*]+", text) if word not in {"", "please"}]
+    words = _words(answer, agent)
     if words and words[0] in _NO:
         return False
-    return True if words and _YES.issuperset(words) and len(answer) <= ANSWER_MAX_BYTES else None
+    return True if is_bare(answer, agent) else None
+
+
+def is_bare(answer: bytes, agent: str) -> bool:
+    """Whether the answer is a yes or a no and says nothing else."""
+    words = set(_words(answer, agent))
+    return bool(words) and (words <= _YES or words <= _NO) and len(answer) <= ANSWER_MAX_BYTES
+
+
+def _words(answer: bytes, agent: str) -> list[str]:
+    """Drop courtesies and mentions of the agent. "@bob ok" is meant for somebody else."""
+    text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
+    name = re.escape(agent)
+    mention = rf"(?<!\S)@([\w.-]*[._-])?{name}(:\S*|,)?(?!\S)|\A{name}[:,]?\s"
+    text = re.sub(mention, "", text.casefold().strip())
+    return [word for word in re.split(r"[\s.,:!*]+", text) if word not in _COURTESIES]
 
 
 def option(options: object, kind: str) -> str | None:
@@ -55,20 +72,30 @@ def question(tool_call: Mapping[str, Any], left_s: float) -> tuple[str, list[Att
 
 
 def _details(tool_call: Mapping[str, Any]) -> str:
-    lines = [str(tool_call.get("title") or tool_call.get("kind") or "unnamed tool")]
+    tool = tool_call.get("name") or tool_call.get("kind")  # a title may be only a file's path
+    lines = [": ".join(map(str, filter(None, [tool, tool_call.get("title")]))) or "unnamed tool"]
     arguments, content = tool_call.get("rawInput"), tool_call.get("content")
     if arguments:
         lines.append(json.dumps(arguments, indent=2, ensure_ascii=False))
     for item in content if isinstance(content, list) else ():
         match item:
-            case {"type": "diff", "path": str(path), "newText": str(new)}:
-                lines.append(f"New text in {path}:\n{new}")
+            case {"type": "diff", "path": str(path)}:
+                old, new = (str(item.get(key) or "") for key in ("oldText", "newText"))
+                lines += [f"Changes to {path}:", *_diff(old, new)]
             case {"content": {"text": str(text)}} if not arguments:
                 lines.append(text)
     if not arguments and tool_call.get("locations"):
         lines.append(json.dumps(tool_call["locations"], ensure_ascii=False))
     # Control and bidirectional characters could make a command look like another one.
     return re.sub(r"[^\n\t -~]", _visible, "\n".join(lines))
+
+
+def _diff(old: str, new: str) -> list[str]:
+    """Return the changed lines. Some agents send the whole file, before and after."""
+    before, after = (text.split("\n") if text else [] for text in (old, new))
+    if len(before) * len(after) > DIFF_LINE_PAIRS_MAX:
+        return [*(f"-{line}" for line in before), *(f"+{line}" for line in after)]
+    return list(difflib.unified_diff(before, after, lineterm=""))[2:]
 
 
 def _visible(found: re.Match[str]) -> str:

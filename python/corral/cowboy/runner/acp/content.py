@@ -8,6 +8,7 @@ import base64
 import codecs
 import contextlib
 import mimetypes
+import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -19,12 +20,16 @@ from corral.cowboy.runner.plan import OutputRules
 from corral.cowboy.runner.protocol import PrepareRequest
 
 EMBEDDED_MAX_BYTES = 64 * 1024
+IMAGE_MAX_BYTES = 3 * 1024 * 1024  # model APIs refuse 5 MB of base64
 PROGRESS_MAX_BYTES = 4096
 ACTIVITY_MAX_CHARS = 200
 OPEN_TOOL_CALLS_MAX = 64
 
-_MODEL_IMAGES = frozenset({"image/png", "image/jpeg", "image/gif", "image/webp"})
-_TOOL_FIELDS = ("title", "kind", "rawInput", "content", "locations")
+_MODEL_IMAGES = re.compile(
+    rb"(?P<png>\x89PNG\r\n)|(?P<jpeg>\xff\xd8\xff)|(?P<gif>GIF8[79]a)|(?P<webp>RIFF.{4}WEBP)",
+    re.DOTALL,
+)
+_TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
 _RESUMED = "An earlier attempt at this message was interrupted. Part of it may already be done."
 
 
@@ -47,14 +52,19 @@ def prompt_blocks(
 def _file_block(
     attachment: Attachment, path: Path, capabilities: Mapping[str, object]
 ) -> dict[str, object]:
+    """A part that the model refuses stays in the session, and then every later prompt fails."""
     body, uri = attachment.body, path.as_uri()
-    typed = {"mimeType": attachment.media_type} if attachment.media_type else {}
-    if attachment.media_type in _MODEL_IMAGES and capabilities.get("image"):
-        return {"type": "image", "data": base64.b64encode(body).decode(), **typed}
+    image = _MODEL_IMAGES.match(body)  # senders mislabel images
+    if image and capabilities.get("image") and len(body) <= IMAGE_MAX_BYTES:
+        data = base64.b64encode(body).decode()
+        return {"type": "image", "data": data, "mimeType": f"image/{image.lastgroup}"}
     if capabilities.get("embeddedContext") and len(body) <= EMBEDDED_MAX_BYTES and 0 not in body:
+        typed = {"mimeType": attachment.media_type} if attachment.media_type else {}
         with contextlib.suppress(UnicodeDecodeError):
             return {"type": "resource", "resource": {"uri": uri, "text": body.decode(), **typed}}
-    return {"type": "resource_link", "uri": uri, "name": path.name, "size": len(body), **typed}
+    # Given a `mimeType`, opencode uploads the file to the model, whatever its type.
+    described = {"description": attachment.media_type} if attachment.media_type else {}
+    return {"type": "resource_link", "uri": uri, "name": path.name, "size": len(body), **described}
 
 
 class Transcript:
@@ -63,6 +73,7 @@ class Transcript:
     def __init__(self, rules: OutputRules) -> None:
         self.text = bytearray()
         self.files: list[Attachment] = []
+        self.has_answer = False  # the text is more than blanks and the runner's notes
         self._rules = rules
         self._tool_calls: dict[str, dict[str, Any]] = {}
         self._new_paragraph = False
@@ -99,8 +110,11 @@ class Transcript:
     def tool_call(self, update: Mapping[str, Any]) -> dict[str, Any]:
         """Merge an update into its tool call. A permission request may carry only the call's id."""
         key = str(update.get("toolCallId"))
-        changed = {name: update[name] for name in _TOOL_FIELDS if update.get(name)}
-        call = self._tool_calls.pop(key, {}) | changed
+        call = {name: update[name] for name in _TOOL_FIELDS if update.get(name)}
+        earlier = self._tool_calls.pop(key, {})
+        # Some models give every call the same id. A new call must not show an old one's arguments.
+        if update.get("toolCallId") and update.get("sessionUpdate") != "tool_call":
+            call = earlier | call
         if update.get("status") not in ("completed", "failed"):
             self._tool_calls[key] = call
         if len(self._tool_calls) > OPEN_TOOL_CALLS_MAX:
@@ -116,6 +130,7 @@ class Transcript:
     def _add_block(self, block: object) -> None:
         match block:
             case {"type": "text", "text": str(text)}:
+                self.has_answer |= bool(text.strip())
                 self._add_text(text)
             case {"type": "image" | "audio" as kind, "data": data, "mimeType": str(media_type)}:
                 name = f"{kind}{mimetypes.guess_extension(media_type) or ''}"

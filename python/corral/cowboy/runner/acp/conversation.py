@@ -28,8 +28,11 @@ if TYPE_CHECKING:
 
 ACP_VERSION = 1
 AUTH_REQUIRED = -32000
+RESOURCE_NOT_FOUND = -32002
 CANCEL_GRACE_S = 3.0
 REPLAY_QUIET_S = 0.3
+REPLAY_LATE_QUIET_S = 2.0
+LOAD_RETRY_DELAYS_S = (0.5, 2.0)
 PERMISSIONS_PENDING_MAX = 64
 # Codex and Gemini CLI use a key from their environment only after `authenticate` selects it.
 API_KEY_METHODS = {
@@ -52,6 +55,10 @@ class AgentError(Exception):
 
 class LoginRequiredError(AgentError):
     """The agent has no usable credentials."""
+
+
+class NotFoundError(AgentError):
+    """The agent does not have the session or file that a request names."""
 
 
 @dataclass(slots=True, eq=False)
@@ -182,15 +189,14 @@ class Conversation:
             raise AgentError(RunOutcome.START_FAILED, f"it does not speak ACP {ACP_VERSION}")
         capabilities = _object(hello.get("agentCapabilities"))
         self._prompt_capabilities = _object(capabilities.get("promptCapabilities"))
-        can_load = bool(capabilities.get("loadSession"))
         try:
-            await self._load_or_create(can_load)
+            await self._load_or_create(capabilities)
         except LoginRequiredError:
             method = self._api_key_method(hello.get("authMethods"))
             if method is None:
                 raise
             await self._call("authenticate", methodId=method)
-            await self._load_or_create(can_load)
+            await self._load_or_create(capabilities)
         if self._plan.mode is not None:
             await self._call("session/set_mode", sessionId=self._session_id, modeId=self._plan.mode)
 
@@ -202,9 +208,9 @@ class Conversation:
                 return name
         return None
 
-    async def _load_or_create(self, can_load: bool) -> None:
+    async def _load_or_create(self, capabilities: dict[str, Any]) -> None:
         stored = self._channel.session_id()
-        if stored and can_load and await self._load_session(stored):
+        if stored and await self._restore(stored, capabilities):
             self._session_id = stored
         else:
             self._session_id = await self._new_session()
@@ -222,19 +228,38 @@ class Conversation:
         crashpoint(crashpoints.SESSION_COMMITTED)
         return session_id
 
-    async def _load_session(self, stored: str) -> bool:
-        try:
-            await self._call("session/load", sessionId=stored, cwd=str(self._cwd), mcpServers=[])
-        except LoginRequiredError:
-            raise  # the session may be intact, so keep its id
-        except AgentError:
-            return False
-        # ACP puts the replay before the response. Tolerate an agent that is still replaying.
-        seen = -1
-        while seen != self._updates_ignored:
+    async def _restore(self, stored: str, capabilities: dict[str, Any]) -> bool:
+        if capabilities.get("loadSession"):
+            if loaded := await self._reopen("session/load", stored):
+                await self._skip_replay()
+            return loaded
+        can_resume = _object(capabilities.get("sessionCapabilities")).get("resume") is not None
+        return can_resume and await self._reopen("session/resume", stored)
+
+    async def _reopen(self, method: str, stored: str) -> bool:
+        """Retry an error that may pass, such as a locked database: a new session is for good."""
+        for delay_s in (0, *LOAD_RETRY_DELAYS_S):
+            await asyncio.sleep(delay_s)
+            try:
+                await self._call(method, sessionId=stored, cwd=str(self._cwd), mcpServers=[])
+            except LoginRequiredError:
+                raise  # the session may be intact, so keep its id
+            except NotFoundError:
+                break
+            except AgentError:
+                continue
+            return True
+        return False
+
+    async def _skip_replay(self) -> None:
+        """ACP puts the replay before the response. Wait out an agent that sends it afterwards."""
+        quiet_s = REPLAY_QUIET_S if self._updates_ignored else REPLAY_LATE_QUIET_S
+        while True:
             seen = self._updates_ignored
-            await asyncio.sleep(REPLAY_QUIET_S)
-        return True
+            await asyncio.sleep(quiet_s)
+            if seen == self._updates_ignored:
+                return
+            quiet_s = REPLAY_LATE_QUIET_S
 
     async def _call(self, method: str, **params: object) -> dict[str, Any]:
         from acp import RequestError
@@ -250,7 +275,8 @@ class Conversation:
                 raise LoginRequiredError(
                     outcome, "it needs a login or an API key", diagnosis
                 ) from error
-            raise AgentError(outcome, f"{method} failed", diagnosis) from error
+            kind = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
+            raise kind(outcome, f"{method} failed", diagnosis) from error
 
     # ------------------------------------------------------------ messages from the agent
 
@@ -275,6 +301,8 @@ class Conversation:
         options = request.get("options")
         # Never `allow_always`: it would approve later requests that nobody was shown.
         chosen = approvals.option(options, "allow_once")
+        if chosen is None and self._plan.permissions != "deny":
+            self.transcript.note("A request was denied because it could not be allowed just once.")
         if chosen is None or not await self._is_allowed(_object(request.get("toolCall"))):
             self.denied = True
             chosen = approvals.option(options, "reject_once")

@@ -11,7 +11,7 @@ from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.launcher import Launcher
 from corral.cowboy.runner.plan import AcpPlan
-from corral.cowboy.runner.protocol import PrepareRequest
+from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest
 
 _log = logs.get("cowboy.runner")
 
@@ -33,20 +33,21 @@ class Pool:
         """Pids that only their own conversation may reap."""
         return {one.process.pid for one in (*self._open.values(), *self._closing) if one.process}
 
-    def must_wait(self, request: PrepareRequest) -> bool:
-        """Whether the turn's channel is occupied, or it needs a process and none can be freed."""
+    def obstacle(self, request: PrepareRequest) -> str | None:
+        """Return the refusal if the channel is occupied or no process can be freed, else None."""
         if self._is_stale_answer(request):
-            return False
+            return None
         found = self._open.get(request.session)
         if found is None:
-            return len(self._open) >= self.plan.processes_max and self._oldest_idle() is None
+            full = len(self._open) >= self.plan.processes_max and self._oldest_idle() is None
+            return AGENT_BUSY if full else None
         if found not in self._unclaimed:
-            return True
+            return CHANNEL_BUSY
         if found.question is None or request.approval is not None:
-            return False
+            return None
         # A yes without the id decides nothing, but its sender should hear that now.
-        unclear = approvals.decision(request.prompt, self.agent) is None
-        return unclear or request.sender != found.asker
+        misplaced = request.sender == found.asker and approvals.is_bare(request.prompt, self.agent)
+        return None if misplaced else CHANNEL_BUSY
 
     def claim(self, request: PrepareRequest) -> Conversation | None:
         """Reserve the conversation of a turn that need not wait. None for a stale answer."""

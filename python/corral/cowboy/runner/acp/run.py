@@ -40,6 +40,7 @@ _STOP_NOTES = {
     "refusal": "The agent refused to continue.",
     "cancelled": "The agent stopped before it finished.",
 }
+_ONLY_NO = "Your answer counted as no. The agent did not get the rest of it: send that again."
 
 _log = logs.get("cowboy.runner")
 
@@ -138,6 +139,8 @@ class AcpRun:
         else:
             question.permission.allowed.set_result(allowed)
             _log.info("approval_decided", approval=question.id, allowed=allowed)
+            if not approvals.is_bare(request.prompt, self._pool.agent):
+                conversation.transcript.note(_ONLY_NO)
         return None
 
     async def _follow(self, conversation: Conversation) -> RunResult:
@@ -201,7 +204,9 @@ class AcpRun:
 
     def _reply(self, conversation: Conversation) -> RunResult:
         transcript, rules = conversation.transcript, self._plan.output
-        if conversation.denied and not transcript.text.strip():
+        if conversation.denied and (
+            conversation.result == "cancelled" or not transcript.has_answer
+        ):
             transcript.note("Permission was denied, and the agent stopped.")
         elif note := _STOP_NOTES.get(str(conversation.result)):
             transcript.note(note)
