@@ -26,7 +26,7 @@ BODIES = (
     "Esc to interrupt SAY{{Working (3s • esc to interrupt)}}",
     WORDS[:331],
     WORDS[:501],
-    WORDS[:501] + "\u200d".join("👨👩👧👦"),  # tmux 3.3 drops the end of the cluster
+    WORDS[:501] + "\u200d".join("👨👩👧👦") + " é 👍🏽 ok",  # garbled on the screen
     "\n".join(f"row {number}" for number in range(30)),
     "größe 日本語 🐎 " * 300 + "end",
 )

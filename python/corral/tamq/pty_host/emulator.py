@@ -96,13 +96,23 @@ def _row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
     reverse: list[int] = []
     for column in range(columns):
         cell = cells[column]
-        at = range(len(text), len(text) + len(cell.data))
-        text += cell.data  # nothing in the second cell of a wide character
+        data = cell.data  # nothing in the second cell of a wide character
+        # Overwriting one half of a wide character blanks the other, which pyte omits.
+        if not data and not _is_wide(cells[column - 1]):
+            data = " "
+        if _is_wide(cell) and column + 1 < columns and cells[column + 1].data:
+            data = " "
+        at = range(len(text), len(text) + len(data))
+        text += data
         if cell.blink:  # stands for faint, see below
             faint += at
         if cell.reverse:
             reverse += at
     return line(text, faint, reverse)
+
+
+def _is_wide(cell: Char) -> bool:
+    return not cell.data.isascii() and wcwidth(cell.data[0]) == 2
 
 
 class _Screen(pyte.Screen):

@@ -10,6 +10,7 @@ body does contain the id, it is escaped.
 
 import re
 import unicodedata
+from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,6 +19,7 @@ from wcwidth import wcwidth
 from corral.tamq.terminal.base import Wake
 
 SENDER_MAX_CHARS: Final = 200
+GARBLED_MAX_CHARS: Final = 4  # per character of disputed width
 PASTE_BEGIN: Final = b"\x1b[200~"
 PASTE_END: Final = b"\x1b[201~"
 
@@ -110,11 +112,32 @@ def is_rendering(shown: str, text: str) -> bool:
     return _is_within(shown, whole) and _is_within(squeeze(_JOINED_TO.sub("", text)), shown)
 
 
-def is_rendered_end(shown: str, text: str) -> bool:
-    """Like `is_rendering`, but the start of the text may have scrolled out of sight."""
-    whole = squeeze(text)
-    lossy = dict.fromkeys(ord(one[-1]) for one in _JOINED_TO.findall(text))
-    return whole.translate(lossy).endswith(shown.translate(lossy)) and _is_within(shown, whole)
+def resembles(shown: str, paste: Paste, *, scrolled: bool) -> bool:
+    """Whether `shown`, squeezed, is the paste or, if `scrolled`, its end.
+
+    Agents and terminals disagree about the width of emoji and marks, and then draw characters over
+    each other. Each of those excuses a few differences in the body. The first and last lines must
+    be exact, because that is where a person's keys land.
+    """
+    whole, head, end = squeeze(paste.text), squeeze(paste.head), squeeze(paste.end)
+    before, found, after = shown.partition(end)
+    if not before or not found or after:
+        return False
+    if not shown.startswith(head):
+        if not scrolled or head in shown:
+            return False
+        whole = whole[-len(shown) :]
+    if shown == whole:
+        return True
+    seen, sent = Counter(shown), Counter(whole)
+    differences = (seen - sent).total() + (sent - seen).total()
+    excused = GARBLED_MAX_CHARS * sum(map(_has_disputed_width, paste.text))
+    return excused > 0 and differences <= excused
+
+
+def _has_disputed_width(character: str) -> bool:
+    category = unicodedata.category(character)
+    return "\U0001f000" <= character <= "\U0001faff" or category in {"Mc", "Me", "Mn", "Cf", "Cn"}
 
 
 def _is_within(part: str, whole: str) -> bool:

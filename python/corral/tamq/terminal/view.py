@@ -19,7 +19,7 @@ from corral.tamq.terminal import composer
 from corral.tamq.terminal.base import Ready
 from corral.tamq.terminal.profiles import Layout, Profile
 from corral.tamq.terminal.screen import Line, Screen
-from corral.tamq.terminal.text import Paste, is_rendered_end, is_rendering, squeeze
+from corral.tamq.terminal.text import Paste, is_rendering, resembles, squeeze
 
 # Blanks between the cursor and what a shell shows at the right edge (zsh's RPROMPT).
 RIGHT_PROMPT_GAP = 4
@@ -46,18 +46,14 @@ class View:
 
     def shows(self, paste: Paste) -> bool:
         """Whether the composer holds exactly this text, or as much of its end as can be seen."""
-        end = squeeze(paste.end)
-        if any(is_rendering(text, paste.text) for text in self.texts):
-            return True
-        return self.tall and any(
-            len(text) > len(end) and text.endswith(end) and is_rendered_end(text, paste.text)
+        return any(
+            is_rendering(text, paste.text) or resembles(text, paste, scrolled=self.tall)
             for text in self.texts
         )
 
     def overflows(self, paste: Paste) -> bool:
         """Whether nothing is seen but the end of this text: its beginning was scrolled away."""
-        filled = self.filled
-        return len(filled) > len(squeeze(paste.end)) and is_rendered_end(filled, paste.text)
+        return resembles(self.filled, paste, scrolled=True)
 
     def covered(self, paste: Paste) -> bool:
         """Whether this text, just typed and not entered, is above the empty line at the cursor."""
@@ -222,9 +218,11 @@ def _working(screen: Screen, profile: Profile, rows: range) -> str:
 def _without_composer(screen: Screen, profile: Profile) -> View:
     if asks := _match(profile, "dialog", screen.texts):
         return View(Ready.DIALOG, "dialog", evidence=asks)
-    # A composer taller than the screen fills everything above the last rule or the footer.
+    # A composer taller than the screen fills everything up to the cursor, last rule or footer.
     rows, end = screen.texts, len(screen.texts)
-    if profile.rule is not None:
+    if profile.layout is Layout.CURSOR:
+        end = min(end, screen.row + 1)
+    elif profile.rule is not None:
         end = max((at for at, row in enumerate(rows) if profile.rule.match(row)), default=end)
     while end and (not rows[end - 1] or (profile.footer and profile.footer.match(rows[end - 1]))):
         end -= 1

@@ -22,6 +22,8 @@ def shown(*data: bytes, columns: int = 20, rows: int = 4) -> list[str]:
         (b"abc\x1b[2Dx", ["axc"]),
         (b"x" * 25, ["x" * 20, "x" * 5]),
         ("世界".encode(), ["世界"]),
+        ("世界\r>\x1b[3Gab".encode(), ["> ab"]),  # half of a wide character is overwritten
+        ("世界\x1b[2Ga".encode(), [" a界"]),
         ("e\u0301".encode(), ["é"]),
         # What takes no room hides nothing that follows it.
         ("I \u2764\ufe0f it".encode(), ["I \u2764\ufe0f it"]),

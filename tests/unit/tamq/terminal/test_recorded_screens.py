@@ -15,7 +15,7 @@ from corral.tamq.terminal.base import Wake
 from corral.tamq.terminal.injector import Injector, Port, Sight
 from corral.tamq.terminal.profiles import BUILT_IN
 from corral.tamq.terminal.screen import from_rows
-from corral.tamq.terminal.text import render
+from corral.tamq.terminal.text import render, squeeze
 from corral.tamq.terminal.view import look, shows_collapsed
 
 REASONS = {
@@ -73,18 +73,31 @@ def test_our_paste_is_recognised_unless_text_follows_it(name):
     assert not is_ours(*recorded(name, "]", "]x"))
 
 
-def test_a_scrolled_paste_is_recognised_although_tmux_cut_an_emoji_short():
-    family = "\u200d".join("👨👩👧👦")
-    paste = render(replace(wake_of("paste-501"), body=f"{BODIES['501']} {family}"))
+@pytest.mark.parametrize("name", ["claude-code:paste-501", "codex:paste-501"])
+@pytest.mark.parametrize(
+    ("sent", "drawn", "known"),
+    [
+        ("👨\u200d👩\u200d👧\u200d👦", "👨\u200d👩\u200d👧", True),
+        ("👨\u200d👩\u200d👧\u200d👦 é", "👨👩é👧", True),
+        ("👍🏽 ok", "👍 k", True),
+        ("👍🏽 ok", "👍🏽 ok, and a person's own sentence", False),
+        ("ok", "k", False),
+        ("ok", "ko", False),
+    ],
+)
+def test_only_characters_of_disputed_width_excuse_a_garbled_paste(name, sent, drawn, known):
+    paste = render(replace(wake_of(name), body=f"{BODIES['501']} {sent}"))
+    view = look(*recorded(name, "[end of", f"{drawn} [end of"))
+    assert view.shows(paste) is known
+    assert not replace(view, texts=(f"{view.texts[0]}x",)).shows(paste)
+    assert not replace(view, texts=(f"x{squeeze(paste.text)}",)).shows(paste)
 
-    def shows(drawn):
-        view = look(*recorded("claude-code:paste-501", "[end of", f"{drawn} [end of"))
-        assert view.tall
-        return view.shows(paste)
 
-    assert shows(family[:-1])
-    assert not shows(f"{family}x")
-    assert not shows("")
+def test_a_paste_is_recognised_in_a_pane_too_low_for_the_prompt():
+    screen, profile = recorded("gemini.truecolor:paste-short")
+    cut = look(screen, profile).rows.start + 1
+    low = replace(screen, lines=screen.lines[cut:], row=screen.row - cut)
+    assert look(low, profile).overflows(render(wake_of("paste-short")))
 
 
 @pytest.mark.parametrize("name", [name for name in RECORDINGS if ":quoting" in name])
