@@ -36,6 +36,8 @@ _SEQUENCE: Final = re.compile(
 _UNFINISHED: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*|[P\]X^_][^\x07\x1b\x9c]*\x1b?|[ -/]*)$")
 _CONTROL: Final = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|[\x00-\x1f\x7f-\x9f]")
 _TITLE: Final = re.compile(r"\x1b\][02];([^\x07\x1b\x9c]{0,1024})")
+# Programs count a joined emoji as one glyph, and never erase what is drawn beyond that.
+_JOINED_EMOJI: Final = re.compile("(?<=\u200d)[\u2190-\u2bff\U0001f000-\U0001faff]")
 _PIECES: Final = re.compile(r"(?=\x1b)")
 
 
@@ -126,11 +128,12 @@ class _Screen(pyte.Screen):
     def draw(self, data: str) -> None:
         if not data:
             return
-        self._drawn = data[-1]
+        before, self._drawn = self._drawn, data[-1]
         plain = data.isascii() and data.isprintable() and self.g0_charset is LAT1_MAP
         if plain and self.charset == 0 and DECAWM in self.mode and IRM not in self.mode:
             self._draw_plain(data)
         else:
+            data = _JOINED_EMOJI.sub("", before + data)[1:]
             for drawn, group in itertools.groupby(data, _advances):
                 part = "".join(group)
                 super().draw(part) if drawn else self._combine(part)

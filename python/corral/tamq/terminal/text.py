@@ -123,14 +123,16 @@ def resembles(shown: str, paste: Paste, *, scrolled: bool) -> bool:
     before, found, after = shown.partition(end)
     if not before or not found or after:
         return False
-    if not shown.startswith(head):
-        if not scrolled or head in shown:
-            return False
-        whole = whole[-len(shown) :]
+    cut = not shown.startswith(head)
+    if cut and (not scrolled or head in shown):
+        return False
+    sent = set(whole)  # a symbol from an earlier message may never have been erased
+    shown = "".join(one for one in shown if one in sent or unicodedata.category(one) != "So")
+    whole = whole[-len(shown) :] if cut else whole
     if shown == whole:
         return True
-    seen, sent = Counter(shown), Counter(whole)
-    differences = (seen - sent).total() + (sent - seen).total()
+    seen, expected = Counter(shown), Counter(whole)
+    differences = (seen - expected).total() + (expected - seen).total()
     excused = GARBLED_MAX_CHARS * sum(map(_has_disputed_width, paste.text))
     return excused > 0 and differences <= excused
 

@@ -22,6 +22,7 @@ def shown(*data: bytes, columns: int = 20, rows: int = 4) -> list[str]:
         (b"abc\x1b[2Dx", ["axc"]),
         (b"x" * 25, ["x" * 20, "x" * 5]),
         ("世界".encode(), ["世界"]),
+        ("👨\u200d👩\u200d👧\x1b[3Ga".encode(), ["👨a"]),
         ("世界\r>\x1b[3Gab".encode(), ["> ab"]),  # half of a wide character is overwritten
         ("世界\x1b[2Ga".encode(), [" a界"]),
         ("e\u0301".encode(), ["é"]),

@@ -81,6 +81,7 @@ def test_our_paste_is_recognised_unless_text_follows_it(name):
         ("👨\u200d👩\u200d👧\u200d👦 é", "👨👩é👧", True),
         ("👍🏽 ok", "👍 k", True),
         ("👍🏽 ok", "👍🏽 ok, and a person's own sentence", False),
+        ("ok", "ok 👧", True),  # left over from an earlier message
         ("ok", "k", False),
         ("ok", "ko", False),
     ],
