@@ -40,8 +40,8 @@ SLOW = (
 # Stores, protocols and command lines: the places where a library's version matters.
 OLDEST = (
     "unit/(backup|bridge|core|gateway|overview)/",
-    "unit/cowboy/(cli|config|engine/test_store|runner/test_protocol)",
-    "unit/tamq/(?!test_stateful)",
+    "unit/cowboy/(cli|config|doctor|explain|engine/test_store|runner/test_protocol)",
+    "unit/tamq/(?!delivery/test_stateful)",
     "contract/cowboy/(streams/test_consumer.py|test_ledger.py|test_operator_commands.py)",
     "contract/tamq/test_(commands|contract|mcp).py",
     "contract/bridge/(appservice/|ledger/test_(admission|schema).py)",

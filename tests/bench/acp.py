@@ -11,7 +11,7 @@ import acp
 from acp.schema import TextContentBlock
 
 from tests.contract.agents import house_with, scripted
-from tests.harness.agent_lab import AGENTS, AgentLab
+from tests.harness.agents.lab import AGENTS, AgentLab
 
 MODEL_MS = 200
 TARGET_RATIO = 1.2

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.bench.contenders import Contender
+from tests.bench.inbound.contenders import Contender
 from tests.bench.stand import CHANNELS, Stand, milliseconds, usage
 
 RUN_TIMEOUT_S = 180

@@ -7,7 +7,7 @@ import argparse
 import statistics
 from dataclasses import dataclass
 
-from tests.bench.contenders import Contender
+from tests.bench.inbound.contenders import Contender
 from tests.bench.stand import Stand, milliseconds
 from tests.harness.replication import ReplicatedRedis
 

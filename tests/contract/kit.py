@@ -20,7 +20,7 @@ from typing import Any, Self, TypeVar
 from corral.core.settings import load
 from corral.cowboy.config import SourceConfig, parse_sources
 from corral.cowboy.daemon.service import Daemon
-from corral.cowboy.runner import processes
+from corral.cowboy.runner.supervision import processes
 from corral.cowboy.settings import CowboySettings
 from corral.cowboy.streams.connection import Wire, connection_to
 from corral.local.checker.evidence import Effect
@@ -39,7 +39,7 @@ from tests.contract.streams import (
     only_answer,
 )
 from tests.harness.armed import read_hits
-from tests.harness.trial import QUICK, Trial, launch_for
+from tests.harness.inbound.trial import QUICK, Trial, launch_for
 
 __all__ = [
     "AGENT",

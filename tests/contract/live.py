@@ -14,7 +14,7 @@ from corral.local.stack.topology import Topology
 from corral.tamq.errors import UnavailableTamqError
 from tests.contract.kit import AGENT
 from tests.crash.tamq_kit import Armed
-from tests.harness import live_session
+from tests.harness.agents import live_session
 
 PATIENCE_S = 60.0
 

@@ -24,8 +24,8 @@ from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Coordinator, Sides
 from corral.core import logs
 from tests.harness import armed
-from tests.harness.bridge_plants import PLANTS
-from tests.harness.bridge_world import Contents, Remote
+from tests.harness.bridge.mutations import PLANTS
+from tests.harness.bridge.world import Contents, Remote
 
 
 def agents_of(config: dict[str, Any]) -> Agents:

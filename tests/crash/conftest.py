@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from tests.harness.chain_live import World, live_world
-from tests.harness.homeserver import ready_to_start
-from tests.harness.pool import Pool, default_jobs
-from tests.harness.trial import Result, Trial
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.chain.live import World, live_world
+from tests.harness.inbound.pool import Pool, default_jobs
+from tests.harness.inbound.trial import Result, Trial
 
 KEEP_IN = Path(__file__).parents[2] / ".corral" / "crash"
 RESULT_TIMEOUT_S = 900.0

@@ -5,7 +5,7 @@ import pytest
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from tests.contract.agents import Chat, house_with, lines, scripted
 from tests.harness.armed import alive
-from tests.harness.boundaries import ACP
+from tests.harness.inbound.boundaries import ACP
 
 
 def in_turn(points):

@@ -4,9 +4,9 @@ import pytest
 
 from tests import suites
 from tests.crash.conftest import Trials
-from tests.harness import boundaries
 from tests.harness.armed import known_points
-from tests.harness.trial import Trial
+from tests.harness.inbound import boundaries
+from tests.harness.inbound.trial import Trial
 
 
 @pytest.mark.parametrize("trial", boundaries.trials(), ids=lambda trial: trial.name)

@@ -12,10 +12,10 @@ from corral.bridge.ledger.database import Target
 from corral.local.servers.postgres import PostgresServer, find_postgres
 from tests.harness import postgres
 from tests.harness.armed import known_points
-from tests.harness.bridge_cases import ASK, KILLS, REPLY, TASK, Kill, Person, problems
-from tests.harness.bridge_plants import PLANTS
-from tests.harness.bridge_process import BridgeProcess, over
-from tests.harness.bridge_world import World
+from tests.harness.bridge.cases import ASK, KILLS, REPLY, TASK, Kill, Person, problems
+from tests.harness.bridge.mutations import PLANTS
+from tests.harness.bridge.process import BridgeProcess, over
+from tests.harness.bridge.world import World
 
 
 @pytest.fixture(scope="module")

@@ -28,8 +28,8 @@ from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Op
 from corral.local.stack.topology import passable_base
 from tests.harness import postgres
 from tests.harness.armed import read_hits
-from tests.harness.bridge_process import over
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.process import over
 
 TIMEOUT_S = 120.0
 LONG = "word " * 6_000  # two events

@@ -21,9 +21,9 @@ from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.kit import mention
 from tests.harness import postgres
 from tests.harness.armed_process import PATIENCE_S
-from tests.harness.bridge_process import BridgeProcess, over
-from tests.harness.bridge_process import ledger as read_ledger
-from tests.harness.bridge_world import World
+from tests.harness.bridge.process import BridgeProcess, over
+from tests.harness.bridge.process import ledger as read_ledger
+from tests.harness.bridge.world import World
 
 LEASE_S = 3.0
 

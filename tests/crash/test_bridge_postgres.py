@@ -23,7 +23,7 @@ from corral.local.servers.wait import WaitTimeoutError, at
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import incoming
 from tests.harness import postgres
-from tests.harness.bridge_cases import (
+from tests.harness.bridge.cases import (
     ASK,
     CANCEL,
     CROWD,
@@ -40,8 +40,8 @@ from tests.harness.bridge_cases import (
     Person,
     problems,
 )
-from tests.harness.bridge_process import ledger as read_ledger
-from tests.harness.bridge_process import over
+from tests.harness.bridge.process import ledger as read_ledger
+from tests.harness.bridge.process import over
 from tests.harness.pg_proxy import PgProxy
 
 # The driver forgets connections whose server was killed while they began.

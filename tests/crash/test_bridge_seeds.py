@@ -1,8 +1,8 @@
 """Two workers of the bridge under random kills: fixed seeds, and one new one."""
 
-from tests.harness.bridge_trial import Trial
-from tests.harness.chaos_bridge import arms, run_trials
-from tests.harness.pool import default_jobs
+from tests.harness.bridge.chaos import arms, run_trials
+from tests.harness.bridge.trial import Trial
+from tests.harness.inbound.pool import default_jobs
 
 FIXED_SEEDS = (7, 8)
 

@@ -17,9 +17,9 @@ from corral.local.stack.bridge import BRIDGE, ghost_of
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
 from tests.contract.agents import lines
-from tests.harness.chain_stack import AGENT, PATIENCE_S, ChainStack
-from tests.harness.homeserver import ready_to_start
-from tests.harness.nio_person import NioPerson, ok, shown
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.nio_person import NioPerson, ok, shown
+from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 GHOST = ghost_of(AGENT)

@@ -22,9 +22,9 @@ from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.local.stack.gateway import GATEWAY
 from tests.harness import postgres
 from tests.harness.armed import known_points
-from tests.harness.boundaries import ACP
-from tests.harness.chain_cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, beside
-from tests.harness.chain_judge import (
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.chain.cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, beside
+from tests.harness.chain.checker import (
     ANSWER,
     ASKED,
     COMPLETE,
@@ -47,8 +47,8 @@ from tests.harness.chain_judge import (
     quiet,
     tasks_rest,
 )
-from tests.harness.chain_stack import PATIENCE_S, ChainStack
-from tests.harness.homeserver import ready_to_start
+from tests.harness.chain.stack import PATIENCE_S, ChainStack
+from tests.harness.inbound.boundaries import ACP
 
 
 @dataclass(frozen=True)

@@ -28,9 +28,9 @@ from corral.local.servers.postgres import find_postgres
 from corral.local.stack import bridge, cowboy, gateway
 from corral.local.stack.bridge import BRIDGE
 from corral.local.stack.cowboy import DAEMON, RUNNER
-from tests.harness.chain_cases import GATE, PLAIN, Case, Talk
-from tests.harness.chain_stack import AGENT, PATIENCE_S, ChainStack
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.chain.cases import GATE, PLAIN, Case, Talk
+from tests.harness.chain.stack import AGENT, PATIENCE_S, ChainStack
 
 MAJOR = 15  # Debian's, whose programs make dumps
 SYSTEMCTL = "#!/bin/sh\nfor u in $*; do case $u in -*|show) ;; *) echo inactive ;; esac; done\n"

@@ -12,8 +12,8 @@ import pytest
 from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE
 from corral.local.stack.cowboy import DAEMON
 from corral.local.stack.gateway import GATEWAY, SOURCE
-from tests.harness.chain_live import KINDS, World
-from tests.harness.chain_stack import AGENT
+from tests.harness.chain.live import KINDS, World
+from tests.harness.chain.stack import AGENT
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(900)]
 

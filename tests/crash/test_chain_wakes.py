@@ -14,8 +14,7 @@ from corral.local.stack.cowboy import DAEMON, RUNNER
 from corral.tamq import crashpoints as tamq
 from corral.tamq.terminal import crashpoints as terminal
 from tests.harness.armed import known_points
-from tests.harness.boundaries import LIVE_SESSION, owner
-from tests.harness.chain_judge import (
+from tests.harness.chain.checker import (
     ANSWER,
     COMPLETE,
     UNASKED,
@@ -26,7 +25,8 @@ from tests.harness.chain_judge import (
     judge_the_whole,
     quiet,
 )
-from tests.harness.chain_live import KINDS, World
+from tests.harness.chain.live import KINDS, World
+from tests.harness.inbound.boundaries import LIVE_SESSION, owner
 
 TAMQ = "tamq"
 UNWOKEN = Stands("turn", "tamq is unreachable: ")
@@ -55,8 +55,8 @@ ELSEWHERE = {
     terminal.TYPING: "of `tamq run`, which is the session: test_tamq_sessions.py",
     terminal.PASTED: "of `tamq run`, which is the session: test_tamq_sessions.py",
     terminal.SUBMITTED: "of `tamq run`, which is the session: test_tamq_sessions.py",
-    "core.sqlite.commit.before": "beside the points of each commit: test_sqlite_kill.py",
-    "core.sqlite.commit.after": "beside the points of each commit: test_sqlite_kill.py",
+    "core.sqlite.commit.before": "beside the points of each commit: sqlite/test_kills.py",
+    "core.sqlite.commit.after": "beside the points of each commit: sqlite/test_kills.py",
 }
 
 

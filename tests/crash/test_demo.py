@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from corral.local.stack.topology import base_environment
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
 
 BOUND_S = 240
 PARTS = ("mentions", "wakes")

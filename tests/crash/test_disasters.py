@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from corral.cowboy.runner import processes
+from corral.cowboy.runner.supervision import processes
 from corral.local.checker.evidence import Evidence
 from corral.local.checker.inbound import reconcile
 from corral.local.checker.ledger import read_effects
@@ -23,8 +23,8 @@ from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
 from corral.local.stack.plan import Planned
 from corral.local.stack.workload import send_all
-from tests.harness import boundaries
-from tests.harness.trial import Trial, edit_for, launch_for
+from tests.harness.inbound import boundaries
+from tests.harness.inbound.trial import Trial, edit_for, launch_for
 
 QUIET_S = 30.0
 SOURCES = ("a2a", "chat")

@@ -17,7 +17,7 @@ from corral.local.servers import wait
 from corral.local.servers.encrypting_client import EncryptingPerson
 from corral.local.servers.matrix_client import shown
 from corral.local.stack.bridge import BRIDGE, POSTGRES
-from tests.harness.encrypted_stack import GHOST, TIMEOUT_S, encrypted_stack, secret_text
+from tests.harness.bridge.encrypted_stack import GHOST, TIMEOUT_S, encrypted_stack, secret_text
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -7,8 +7,8 @@ import pytest
 
 from corral.bridge.domain import Reason
 from tests.crash.conftest import KEEP_IN
-from tests.harness.send_sides import ThroughGateway
-from tests.harness.send_trial import Result, Trial, run_trial
+from tests.harness.bridge.send_sides import ThroughGateway
+from tests.harness.bridge.send_trial import Result, Trial, run_trial
 
 
 def judged(trial: Trial) -> Result:

@@ -15,7 +15,7 @@ from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.kit import PAIRS, House, only_answer
 from tests.contract.live import PATIENCE_S, Live, turn_of
-from tests.harness.boundaries import LIVE_SESSION, owner
+from tests.harness.inbound.boundaries import LIVE_SESSION, owner
 
 TAMQ = "tamq"
 LOOK_S = 0.05

@@ -21,7 +21,7 @@ from corral.local.servers.postgres import SUPERUSER, find_postgres
 from corral.local.servers.wait import at, until_true
 from corral.local.stack.topology import passable_base
 from tests.harness import postgres
-from tests.harness.bridge_trial import Run, Trial
+from tests.harness.bridge.trial import Run, Trial
 from tests.harness.replication import FAILOVERS, PATIENCE_S, PostgresNode
 
 JOBS_PER_FAILOVER = 15

@@ -18,8 +18,8 @@ from corral.local.servers.matrix_client import shown
 from corral.local.stack.bridge import ghost_of
 from corral.local.stack.cowboy import REDIS, RUNNER
 from tests.contract.agents import Chat, house_with, lines
-from tests.harness.agent_lab import AGENTS, DUMMY_KEY, MODEL_URL, PACKAGES, AgentLab, home_files
-from tests.harness.chain_stack import AGENT, PATIENCE_S, VERBS, ChainStack
+from tests.harness.agents.lab import AGENTS, DUMMY_KEY, MODEL_URL, PACKAGES, AgentLab, home_files
+from tests.harness.chain.stack import AGENT, PATIENCE_S, VERBS, ChainStack
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

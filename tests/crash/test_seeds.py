@@ -5,8 +5,8 @@ import pytest
 from corral.local.servers.redis import find_servers
 from tests.crash.conftest import Trials
 from tests.harness.armed import known_points
-from tests.harness.draw import draw
-from tests.harness.trial import Trial
+from tests.harness.inbound.draw import draw
+from tests.harness.inbound.trial import Trial
 
 # 1012: a session that ended between a tick and its fetch left parked turns for ever.
 KEPT = (1012,)

@@ -5,8 +5,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pytest
 
 from tests.harness.armed import known_points
-from tests.harness.pool import default_jobs
-from tests.harness.tamq import SESSIONS, Result, Trial, draw, run_trial
+from tests.harness.inbound.pool import default_jobs
+from tests.harness.tamq.trial import SESSIONS, Result, Trial, draw, run_trial
 
 FIXED_SEEDS = (1, 2, 3, 4, 5, 26)  # 26: set back by a day while it was down
 

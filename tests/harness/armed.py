@@ -215,10 +215,10 @@ def main(argv: Sequence[str], cli: Callable[[], object] | None = None) -> None:
     if cli is None:
         cli = importlib.import_module(f"corral.{options.program}.main").cli
     if options.plant:
-        from tests.harness import plants
+        from tests.harness.inbound import mutations
 
         for name in options.plant:
-            plants.plant(name)
+            mutations.plant(name)
     if options.blockbuster:
         from blockbuster import BlockBuster
 

@@ -10,7 +10,7 @@ from corral.core import crashpoints
 from tests.lint import links, repository, rules
 
 # Tests wait for a condition. These files are no tests but agents that are scripted to be slow.
-MAY_SLEEP = frozenset({"tests/harness/a2a_fasta2a.py", "tests/harness/a2a_sdk.py"})
+MAY_SLEEP = frozenset({"tests/harness/a2a/fasta2a_agent.py", "tests/harness/a2a/sdk_agent.py"})
 
 # The modules that set up connections, and begin and end transactions.
 OWN_TRANSACTIONS = {

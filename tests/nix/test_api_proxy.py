@@ -13,7 +13,7 @@ from corral.local.servers.wait import until
 from tests.contract.agents import Chat, house_with
 from tests.crash.test_real_agents import share_channels
 from tests.harness import conda
-from tests.harness.agent_lab import MODEL_PORT, AgentLab, write
+from tests.harness.agents.lab import MODEL_PORT, AgentLab, write
 from tests.nix import hosts
 
 KEY = "sk-real&key/0123456789"

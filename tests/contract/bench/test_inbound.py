@@ -1,8 +1,8 @@
 """The benchmark, in small: every part of it that needs no other environment runs and measures."""
 
-from tests.bench import growth, pace
-from tests.bench.contenders import BARE, COWBOY, NAIVE
 from tests.bench.figures import fresh_backlog
+from tests.bench.inbound import growth, pace
+from tests.bench.inbound.contenders import BARE, COWBOY, NAIVE
 
 FEW = 300
 # Enough for CPU time, which the kernel counts in hundredths of a second.

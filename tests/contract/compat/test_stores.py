@@ -17,7 +17,7 @@ from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
 from tests.crash.tamq_kit import Armed, Pane
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
 from tests.lint.repository import ROOT
 
 pytestmark = pytest.mark.full

@@ -14,9 +14,9 @@ from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from tests.contract.gateway.kit import AGENTS, CLIENTS, gateway, settle
 from tests.harness import npm
-from tests.harness.a2a_peers import RELEASES, ROOT, sdk_python
+from tests.harness.a2a.peers import RELEASES, ROOT, sdk_python
 
-PROGRAM = ROOT / "tests" / "harness" / "a2a_sdk_client.py"
+PROGRAM = ROOT / "tests" / "harness" / "a2a" / "sdk_client.py"
 
 
 @pytest.fixture(params=RELEASES)

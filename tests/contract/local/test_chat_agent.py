@@ -13,8 +13,8 @@ import pytest
 
 from corral.local.agents import chat
 from tests.contract.local.kit import Shell, visible_replies
-from tests.harness.homeserver import ready_to_start
-from tests.harness.model_server import llama_server
+from tests.harness.agents.model_server import llama_server
+from tests.harness.bridge.homeserver import ready_to_start
 
 
 @contextmanager

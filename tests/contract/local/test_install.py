@@ -18,7 +18,7 @@ from corral.local.servers.ports import free_port
 from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
 from tests.contract.local.test_chat_agent import completion, model_api
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
 from tests.lint import repository
 
 PIP = [sys.executable, "-I", "-m", "pip", "--quiet"]

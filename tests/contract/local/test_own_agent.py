@@ -14,7 +14,7 @@ from corral.local.stack import lifecycle
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
 
 AGENT = """#!/bin/sh
 case $(cat) in

@@ -15,7 +15,7 @@ from corral.tamq.terminal.profiles import usual
 from tests.contract.kit import PAIRS, House, only_answer
 from tests.contract.live import Live
 from tests.contract.tamq.terminal.panes import Tmux
-from tests.harness.agent_lab import AGENTS, AgentLab
+from tests.harness.agents.lab import AGENTS, AgentLab
 
 pytestmark = pytest.mark.timeout(1200)  # the first test may have to install the agents
 

@@ -8,7 +8,7 @@ import pytest
 from corral.bridge.appservice import events
 from corral.bridge.incoming import Mention
 from corral.local.servers.matrix_client import shown
-from tests.bench import bridge, bridge_rates, bridge_report, bridge_rooms, bridge_stand, bridge_work
+from tests.bench.bridge import intake, jobs, main, report, rooms, stand
 from tests.bench.report import MIB
 
 
@@ -37,7 +37,7 @@ def figures(**changes: Any) -> dict[str, Any]:
         "load_after": 2.0,
         "disk": {"append_and_fsync_per_s": 5000.0, "sqlite_full_commits_per_s": 2500.0},
         "throughput": {
-            "contenders": bridge_rates.middle(rounds()), "ratios": bridge_rates.ratios(rounds()),
+            "contenders": intake.middle(rounds()), "ratios": intake.ratios(rounds()),
             "peak_bytes": 90 * MIB,
         },
         "when_full": {"idle": 70 * MIB, "resident": 80 * MIB, "peak": 90 * MIB},
@@ -60,7 +60,7 @@ def figures(**changes: Any) -> dict[str, Any]:
 
 
 def test_ratios_are_taken_within_rounds() -> None:
-    found = bridge_rates.ratios(rounds())
+    found = intake.ratios(rounds())
     assert found["1 of bare insert"] == pytest.approx(0.41)
     assert found["100 of bare insert"] == pytest.approx(0.42)
     assert found["100 of plain mautrix"] == pytest.approx(2.1)
@@ -68,7 +68,7 @@ def test_ratios_are_taken_within_rounds() -> None:
 
 
 def test_the_first_tenth_of_the_transactions_is_not_counted() -> None:
-    found = bridge_rates.summed([9.0, 9.0, *[0.01] * 18], 100, cpu_s=0.2)
+    found = intake.summed([9.0, 9.0, *[0.01] * 18], 100, cpu_s=0.2)
     assert found["transactions_per_s"] == pytest.approx(100)
     assert found["events_per_s"] == pytest.approx(10_000)
     assert found["max_ms"] == pytest.approx(10)
@@ -76,20 +76,20 @@ def test_the_first_tenth_of_the_transactions_is_not_counted() -> None:
 
 
 def test_the_first_tenth_of_a_drain_is_not_counted() -> None:
-    assert bridge_work.rate([0.0, *(5 + n / 10 for n in range(19))]) == pytest.approx(10)
+    assert jobs.rate([0.0, *(5 + n / 10 for n in range(19))]) == pytest.approx(10)
 
 
 def test_what_is_in_its_bounds_and_what_is_not(capsys: pytest.CaptureFixture[str]) -> None:
-    found = bridge_report.judge(figures())
+    found = report.judge(figures())
     assert all(one["kept"] and one["reached"] for one in found.values())
-    assert len(found) == len(bridge_report.BOUNDS)
+    assert len(found) == len(report.BOUNDS)
     slow = figures(growth={"claim_ratio": 1.31, "admission_ratio": 9.0})
     slow["rooms"]["load_s"] = 26.0
-    found = bridge_report.judge(slow)
+    found = report.judge(slow)
     missed = {name for name, one in found.items() if not one["kept"]}
     assert missed == {"claim, in a large ledger"}
     assert not found["10 x 10 mentions, s"]["reached"]
-    bridge_report.show(slow | {"bounds": found})
+    report.show(slow | {"bounds": found})
     assert "MISSED" in capsys.readouterr().out
 
 
@@ -102,10 +102,10 @@ def test_check_fails_past_a_bound(
     async def measured(*_: Any) -> dict[str, Any]:
         return slow
 
-    monkeypatch.setattr(bridge, "measure", measured)
-    assert bridge.main(["--json"]) == 0
+    monkeypatch.setattr(main, "measure", measured)
+    assert main.main(["--json"]) == 0
     assert json.loads(capsys.readouterr().out)["after_a_kill_s"]["max"] == 2.5
-    assert bridge.main(["--check"]) == 1
+    assert main.main(["--check"]) == 1
 
 
 @pytest.mark.parametrize(
@@ -113,16 +113,16 @@ def test_check_fails_past_a_bound(
 )
 def test_wrong_options_are_refused(wrong: list[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
-        bridge.options(wrong)
+        main.options(wrong)
 
 
 def test_what_is_put_are_mentions_each_with_an_event_of_its_own() -> None:
-    given = [one for batch in bridge_rates.batches("name", 100, 2) for one in batch]
-    classified = events.classify(given, bridge_rates.USERS)
+    given = [one for batch in intake.batches("name", 100, 2) for one in batch]
+    classified = events.classify(given, intake.USERS)
     assert all(isinstance(one, Mention) and one.text == "hello" for one in classified)
     assert len({one["event_id"] for one in given}) == 200
-    assert {len(row) for row in bridge_rates.rows_of(given)} == {11}
-    assert json.loads(bridge_stand.body(given))["events"] == given
+    assert {len(row) for row in intake.rows_of(given)} == {11}
+    assert json.loads(stand.body(given))["events"] == given
 
 
 @pytest.mark.parametrize(
@@ -134,12 +134,12 @@ def test_what_is_put_are_mentions_each_with_an_event_of_its_own() -> None:
     ],
 )
 def test_an_answer_is_read_to_its_end(answer: bytes, expected: bool) -> None:
-    assert bridge_stand.whole(answer) is expected
+    assert stand.whole(answer) is expected
 
 
 def test_an_edit_says_what_it_is_then() -> None:
     edit = {"content": {"body": "* new", "m.new_content": {"body": "new"}}}
     assert shown(edit) == "new"
     assert shown({"content": {}}) == ""
-    assert bridge_rooms.answer_to("slow 2 answer 7") == "answer 7"
-    assert bridge_rooms.answer_to("alone 1") == "alone 1"
+    assert rooms.answer_to("slow 2 answer 7") == "answer 7"
+    assert rooms.answer_to("alone 1") == "alone 1"

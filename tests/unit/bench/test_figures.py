@@ -6,8 +6,9 @@ from typing import Any
 
 import pytest
 
-from tests.bench import inbound, report
+from tests.bench import report
 from tests.bench.figures import Run, disk, percentiles
+from tests.bench.inbound import main
 from tests.bench.stand import CONTENT_BYTES, message, milliseconds, usage
 
 MIB = 1024 * 1024
@@ -49,7 +50,7 @@ def test_ratios_are_taken_within_rounds_and_against_the_best_library() -> None:
         }
         for bare, cowboy in ((100, 50), (1000, 100), (200, 100))
     ]
-    found = inbound.ratios(rounds)
+    found = main.ratios(rounds)
     assert {name: found[name] for name in ("of_bare", "of_naive", "of_best_peer")} == {
         "of_bare": 0.5,
         "of_naive": 10.0,
@@ -61,7 +62,7 @@ def test_cpu_time_is_that_of_process_and_server_and_of_the_cheapest_library() ->
     def spent(cpu_us: float, server_cpu_us: float) -> Run:
         return Run(1.0, cpu_us, server_cpu_us, 1, 1)
 
-    found = inbound.ratios(
+    found = main.ratios(
         [
             {
                 "bare loop": spent(30, 20),
@@ -75,7 +76,7 @@ def test_cpu_time_is_that_of_process_and_server_and_of_the_cheapest_library() ->
 
 
 def test_a_ratio_without_its_other_half_is_not_there() -> None:
-    assert inbound.ratios([{"cowboy": run(1)}, {"bare loop": run(1)}]) == {}
+    assert main.ratios([{"cowboy": run(1)}, {"bare loop": run(1)}]) == {}
 
 
 def test_percentiles_are_of_all_values() -> None:
@@ -150,5 +151,5 @@ def test_a_wrong_command_line_is_refused(
     arguments: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     with pytest.raises(SystemExit):
-        inbound.options(arguments)
+        main.options(arguments)
     assert "./corral bench inbound" in capsys.readouterr().err

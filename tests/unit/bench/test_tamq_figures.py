@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from tests.bench import queue_report, tamq
-from tests.bench.load import Load
+from tests.bench.tamq import main, report
+from tests.bench.tamq.load import Load
 
 MIB = 1024 * 1024
 
@@ -35,7 +35,7 @@ def figures(**changes: Any) -> dict[str, Any]:
         "load_before": 1.0,
         "load_after": 2.0,
         "disk": {"append_and_fsync_per_s": 5000.0, "sqlite_full_commits_per_s": 2500.0},
-        "throughput": {"contenders": tamq.middle(rounds()), "ratios": tamq.ratios(rounds())},
+        "throughput": {"contenders": main.middle(rounds()), "ratios": main.ratios(rounds())},
         "after_a_kill_s": {"median": 0.7, "max": 0.9, "cpu_median": 0.5},
         "growth": {
             "messages": 10, "file_mib": 1.0, "send_ratio": 1.1, "send_ratio_of_time": 1.0,
@@ -45,7 +45,7 @@ def figures(**changes: Any) -> dict[str, Any]:
 
 
 def test_ratios_are_taken_within_rounds() -> None:
-    found = tamq.ratios(rounds())
+    found = main.ratios(rounds())
     assert found["1 of litequeue"] == pytest.approx(0.6)
     assert found["64 of litequeue"] == pytest.approx(3.2)
     assert found["8 of persist-queue"] == pytest.approx(3.0)
@@ -53,22 +53,22 @@ def test_ratios_are_taken_within_rounds() -> None:
 
 
 def test_what_is_in_its_bounds_and_what_is_not(capsys: pytest.CaptureFixture[str]) -> None:
-    found = queue_report.judge(figures())
+    found = report.judge(figures())
     assert all(one["kept"] and one["reached"] for one in found.values())
-    assert len(found) == len(queue_report.BOUNDS)
+    assert len(found) == len(report.BOUNDS)
     slow = figures(growth={"send_ratio": 1.31, "claim_ratio": 1.3}, after_a_kill_s={"max": 1.5})
-    found = queue_report.judge(slow)
+    found = report.judge(slow)
     missed = {name for name, one in found.items() if not one["kept"]}
     assert missed == {"send, in a large queue"}
     assert not found["SIGKILL to next message, s"]["reached"]
-    queue_report.show(slow | {"bounds": found})
+    report.show(slow | {"bounds": found})
     assert "MISSED" in capsys.readouterr().out
 
 
 def test_a_figure_that_only_has_a_goal_is_never_missed() -> None:
     given = figures()
     given["throughput"]["contenders"]["TAMQ"]["1"]["p50_ms"] = 9.0
-    one = queue_report.judge(given)["… p50, ms"]
+    one = report.judge(given)["… p50, ms"]
     assert (one["kept"], one["reached"]) == (True, False)
 
 
@@ -76,16 +76,16 @@ def test_check_fails_past_a_bound(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     slow = figures(after_a_kill_s={"max": 2.5})
-    monkeypatch.setattr(tamq, "measure", lambda *_: slow)
-    assert tamq.main(["--json"]) == 0
+    monkeypatch.setattr(main, "measure", lambda *_: slow)
+    assert main.main(["--json"]) == 0
     assert json.loads(capsys.readouterr().out)["after_a_kill_s"]["max"] == 2.5
-    assert tamq.main(["--check"]) == 1
+    assert main.main(["--check"]) == 1
 
 
 @pytest.mark.parametrize("wrong", [["--operations", "99"], ["--rounds", "0"], ["--nonsense"]])
 def test_wrong_options_are_refused(wrong: list[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
-        tamq.options(wrong)
+        main.options(wrong)
 
 
 def test_the_first_tenth_of_a_load_is_not_counted() -> None:

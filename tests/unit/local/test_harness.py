@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from corral.local.stack.topology import base_environment
-from tests.harness import boundaries, draw
 from tests.harness.armed import Arm, alive, known_points, read_hits
+from tests.harness.inbound import boundaries, draw
 
 POINTS = sorted(known_points())
 

@@ -28,7 +28,7 @@ from corral.cowboy.runner.protocol import (
     RunState,
 )
 from corral.cowboy.runner.starter import RefusedError, Run, Started, Starter, source_of
-from corral.cowboy.runner.store import RecordPhase, RecordStore, RunRecord
+from corral.cowboy.runner.supervision.store import RecordPhase, RecordStore, RunRecord
 
 PREPARE_RECEIVED = register("runner.prepare.received", "a prepare arrived, nothing was forked")
 PREPARED_RECORDED = register("runner.prepared.recorded", "the child waits, its record is written")

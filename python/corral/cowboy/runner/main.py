@@ -17,16 +17,17 @@ from pathlib import Path
 from corral.core import logs, sockets
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
-from corral.cowboy.runner import cgroup as cgroups
-from corral.cowboy.runner import processes, protocol
+from corral.cowboy.runner import protocol
 from corral.cowboy.runner.active_runs import RunBook
-from corral.cowboy.runner.cgroup import CgroupRoot
 from corral.cowboy.runner.plan import Plan
 from corral.cowboy.runner.protocol import Welcome
-from corral.cowboy.runner.recovery import recover
 from corral.cowboy.runner.server import RunnerServer, lock
 from corral.cowboy.runner.starter import Starter
-from corral.cowboy.runner.store import RecordStore
+from corral.cowboy.runner.supervision import cgroup as cgroups
+from corral.cowboy.runner.supervision import processes
+from corral.cowboy.runner.supervision.cgroup import CgroupRoot
+from corral.cowboy.runner.supervision.recovery import recover
+from corral.cowboy.runner.supervision.store import RecordStore
 
 EXIT_OK = 0
 EXIT_INTERNAL = 70

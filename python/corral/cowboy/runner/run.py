@@ -10,8 +10,6 @@ from pathlib import PurePath
 
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.attachments import AttachmentError
-from corral.cowboy.runner import spawn
-from corral.cowboy.runner.containment import Containment
 from corral.cowboy.runner.directories import OutputTooLargeError, TurnFiles
 from corral.cowboy.runner.outcome import (
     TAIL_MAX_BYTES,
@@ -30,7 +28,9 @@ from corral.cowboy.runner.protocol import (
     RunPhase,
     RunResult,
 )
-from corral.cowboy.runner.spawn import Child
+from corral.cowboy.runner.supervision import spawn
+from corral.cowboy.runner.supervision.containment import Containment
+from corral.cowboy.runner.supervision.spawn import Child
 from corral.cowboy.runner.tasks import watched
 
 RUN_OVER = register("runner.run.over", "a run is proven gone, its result is not held yet")

@@ -10,9 +10,7 @@ from corral.core import logs
 from corral.cowboy import attachments
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.run import AcpRun
-from corral.cowboy.runner.cgroup import CgroupRoot
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
-from corral.cowboy.runner.launcher import Launcher
 from corral.cowboy.runner.plan import (
     AcpPlan,
     EchoPlan,
@@ -25,7 +23,9 @@ from corral.cowboy.runner.plan import (
 )
 from corral.cowboy.runner.protocol import PrepareRequest, Progress
 from corral.cowboy.runner.run import EchoRun, ExecRun
-from corral.cowboy.runner.store import RecordStore, RunRecord
+from corral.cowboy.runner.supervision.cgroup import CgroupRoot
+from corral.cowboy.runner.supervision.launcher import Launcher
+from corral.cowboy.runner.supervision.store import RecordStore, RunRecord
 from corral.cowboy.runner.wake import TamqRun
 
 RUNS_MAX = 1024

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.harness.a2a_peers import Peer, scripted_agent
+from tests.harness.a2a.peers import Peer, scripted_agent
 from tests.harness.fault_proxy import FaultProxy, Place
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from corral.bridge.ports import AuthFailed, Card, Task
 from tests.contract.bridge.a2a.kit import AGENT, agents, begun, submission
-from tests.harness.a2a_peers import Peer, scripted_agent
+from tests.harness.a2a.peers import Peer, scripted_agent
 from tests.harness.fault_proxy import Fault, FaultProxy, Place
 
 RIGHT, WRONG = "right-and-secret", "wrong-and-secret"

@@ -13,7 +13,7 @@ from corral.bridge.a2a.transport import Answer, Limits, NoAnswer, Transport
 from corral.bridge.ports import MayHaveLeft, NeverLeft, Refused, Task, Unreachable
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.a2a.kit import AGENT, WAIT_S, agents, submission
-from tests.harness.a2a_peers import Peer
+from tests.harness.a2a.peers import Peer
 from tests.harness.fault_proxy import Fault, FaultProxy, Place
 
 Proxied = tuple[FaultProxy, str]

@@ -5,7 +5,7 @@ import pytest
 from corral.bridge.ports import MayHaveLeft, Refused, Reply, Task, TaskGone, TaskState, Unreachable
 from corral.local.agents.a2a_script import GARBAGE
 from tests.contract.bridge.a2a.kit import AGENT, agents, begun, rested, submission, view
-from tests.harness.a2a_peers import Peer
+from tests.harness.a2a.peers import Peer
 
 EXPECTED = {
     "html": "a2a_answer_not_json",

@@ -8,7 +8,7 @@ import pytest
 from corral.bridge.a2a.card import IDEMPOTENT_URI
 from corral.bridge.ports import Card, MayHaveLeft
 from tests.contract.bridge.a2a.kit import AGENT, agents, submission, view
-from tests.harness.a2a_peers import Peer, scripted_agent
+from tests.harness.a2a.peers import Peer, scripted_agent
 from tests.harness.fault_proxy import Fault, FaultProxy, Place
 
 

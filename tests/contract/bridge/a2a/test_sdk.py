@@ -19,7 +19,7 @@ from corral.bridge.ports import (
     Unsupported,
 )
 from tests.contract.bridge.a2a.kit import AGENT, agents, begun, rested, settled, submission, view
-from tests.harness.a2a_peers import Peer, sdk_agent
+from tests.harness.a2a.peers import Peer, sdk_agent
 
 SETUPS = {
     "1.x": ("1", False, None),

@@ -14,7 +14,7 @@ from aiohttp import web
 from corral.local.a2a_agent import Options, Server
 from corral.local.agents.a2a_tasks import Agent
 from corral.local.stack.topology import base_environment
-from tests.harness.a2a_peers import sdk_python
+from tests.harness.a2a.peers import sdk_python
 
 # In the SDK's environment, which has a library for certificates. Arguments: folder, name.
 MAKE = """

@@ -13,7 +13,7 @@ import pytest
 
 from corral.bridge.incoming import Cancel
 from corral.core.errors import StorageError
-from tests.harness.homeserver import Endpoint, Recording, registration
+from tests.harness.bridge.homeserver import Endpoint, Recording, registration
 
 TOKEN = registration(1).hs_token
 GOOD = {"Authorization": f"Bearer {TOKEN}"}

@@ -7,8 +7,8 @@ import pytest_asyncio
 
 from corral.local.stack.topology import passable_base
 from tests.contract.bridge.conversation.deployment import ECHO, Deployment
-from tests.harness.homeserver import ready_to_start
-from tests.harness.nio_person import NioPerson, ok
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.nio_person import NioPerson, ok
 
 
 @pytest_asyncio.fixture(scope="package", loop_scope="session")

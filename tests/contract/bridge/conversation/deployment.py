@@ -18,7 +18,7 @@ from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.stack.bridge import BRIDGE, BridgeStack, Options, ghost_of
 from tests.crash.test_bridge_matrix_kills import Killed
-from tests.harness.nio_person import TIMEOUT_S
+from tests.harness.bridge.nio_person import TIMEOUT_S
 
 ECHO, SCRIBE, VAULT = map(ghost_of, ("echo", "scribe", "vault"))
 ATTACHMENT_MAX_BYTES = 1_000

@@ -8,7 +8,7 @@ from corral.bridge.matrix.messages import NOTICES
 from corral.local.servers import wait
 from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE
 from tests.harness import postgres
-from tests.harness.nio_person import TIMEOUT_S, ok
+from tests.harness.bridge.nio_person import TIMEOUT_S, ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -13,7 +13,7 @@ from tests.contract.bridge.conversation.deployment import (
     VAULT,
     avatar,
 )
-from tests.harness.nio_person import TIMEOUT_S, ok, shown
+from tests.harness.bridge.nio_person import TIMEOUT_S, ok, shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

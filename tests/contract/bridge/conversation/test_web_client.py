@@ -14,7 +14,7 @@ import pytest
 
 from tests.contract.bridge.conversation.deployment import ECHO
 from tests.harness import npm
-from tests.harness.nio_person import PASSWORD, ok
+from tests.harness.bridge.nio_person import PASSWORD, ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

@@ -16,8 +16,8 @@ from tests.contract.bridge.conversation import (
     test_presentation,
 )
 from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE, Deployment
-from tests.harness.encrypted_stack import Member, encryption_on
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.encrypted_stack import Member, encryption_on
+from tests.harness.bridge.homeserver import ready_to_start
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 

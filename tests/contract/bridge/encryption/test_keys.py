@@ -23,7 +23,7 @@ from corral.local.servers.ports import free_port
 from corral.local.servers.supervisor import Service
 from corral.local.stack.bridge import BRIDGE
 from tests.harness import npm
-from tests.harness.encrypted_stack import (
+from tests.harness.bridge.encrypted_stack import (
     GHOST,
     TIMEOUT_S,
     Member,
@@ -31,7 +31,7 @@ from tests.harness.encrypted_stack import (
     encryption_on,
     secret_text,
 )
-from tests.harness.nio_person import PASSWORD, ok
+from tests.harness.bridge.nio_person import PASSWORD, ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -1,4 +1,4 @@
-"""A bridge in this loop: the real ledger and machine, the other sides by `bridge_world`."""
+"""A bridge in this loop: the real ledger and machine, with a scripted agent and rooms."""
 
 import asyncio
 import contextlib
@@ -15,7 +15,7 @@ from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Coordinator, Sides
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.kit import incoming
-from tests.harness.bridge_world import Contents, World
+from tests.harness.bridge.world import Contents, World
 
 PATIENCE_S = 60.0
 QUICK: Mapping[str, Any] = {

@@ -23,7 +23,7 @@ from corral.core.metrics import Metrics
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
-from tests.harness.bridge_world import Contents
+from tests.harness.bridge.world import Contents
 
 WORD = "zanzibar"
 

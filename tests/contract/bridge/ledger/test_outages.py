@@ -14,7 +14,7 @@ from corral.bridge.ports import PostAnswer, SendAnswer, Submission, TooLarge, Un
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import mention
-from tests.harness.bridge_world import Contents
+from tests.harness.bridge.world import Contents
 
 LATE = "UPDATE bridge_delegations SET reply_pending_at = reply_pending_at - interval '3 days'"
 EARLY = "UPDATE bridge_delegations SET created_at = created_at - interval '3 days'"

@@ -9,8 +9,8 @@ from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import mention
 from tests.contract.bridge.ledger.test_following import ANSWERED, answer, questions
 from tests.contract.bridge.ledger.test_with_agents import bridged
-from tests.harness.a2a_peers import fasta2a_agent, js_agent, sdk_agent
-from tests.harness.bridge_world import World
+from tests.harness.a2a.peers import fasta2a_agent, js_agent, sdk_agent
+from tests.harness.bridge.world import World
 
 SERVERS = {
     "python-1": lambda: sdk_agent("1"),

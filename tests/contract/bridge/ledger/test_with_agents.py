@@ -18,8 +18,8 @@ from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import mention
 from tests.contract.gateway.kit import CLIENTS, gateway
-from tests.harness.a2a_peers import RELEASES, Peer, scripted_agent, sdk_agent
-from tests.harness.bridge_world import Agent, World
+from tests.harness.a2a.peers import RELEASES, Peer, scripted_agent, sdk_agent
+from tests.harness.bridge.world import Agent, World
 from tests.harness.fault_proxy import Fault, FaultProxy, Place
 
 IDEMPOTENT = AgentPolicy(idempotent=True)

@@ -18,7 +18,7 @@ from corral.bridge.ledger.worker_lock import Process, dead_workers
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, mention
-from tests.harness.bridge_world import World
+from tests.harness.bridge.world import World
 
 
 async def two(target: Target, stack: AsyncExitStack, **policy: Any) -> tuple[Bridge, Bridge]:

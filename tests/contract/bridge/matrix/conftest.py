@@ -16,7 +16,7 @@ from corral.local.servers.ports import free_port
 from corral.local.servers.postgres import PostgresServer, find_postgres
 from corral.local.servers.synapse import Options, Synapse, find_python
 from tests.harness import postgres
-from tests.harness.homeserver import (
+from tests.harness.bridge.homeserver import (
     Endpoint,
     Ledgered,
     Recording,

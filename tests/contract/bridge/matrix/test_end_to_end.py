@@ -19,7 +19,7 @@ from corral.local.stack.bridge import BRIDGE, SERVER_NAME, BridgeStack, Options
 from corral.local.stack.cowboy import DAEMON, REDIS
 from corral.local.stack.gateway import GATEWAY
 from corral.local.stack.topology import passable_base
-from tests.harness.homeserver import ready_to_start
+from tests.harness.bridge.homeserver import ready_to_start
 
 TIMEOUT_S = 120.0
 GHOST = f"@{AGENT_NAME}:{SERVER_NAME}"

@@ -8,8 +8,8 @@ import pytest
 from corral.local.stack.bridge import BridgeStack, Options
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import passable_base
-from tests.harness.homeserver import ready_to_start
-from tests.harness.nio_person import NioPerson, shown
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.nio_person import NioPerson, shown
 
 RUNNER = {
     "kind": "exec",

@@ -23,7 +23,7 @@ from corral.local.servers.ports import LOOPBACK, free_port
 from corral.local.servers.postgres import PostgresServer
 from corral.local.servers.synapse import Synapse
 from tests.contract.bridge.ledger.kit import incoming, mention
-from tests.harness.homeserver import AGENTS, Endpoint, Holding, held_back, registration
+from tests.harness.bridge.homeserver import AGENTS, Endpoint, Holding, held_back, registration
 
 TIMEOUT_S = 60.0
 

@@ -6,7 +6,7 @@ from corral.core.errors import StorageError
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Person
 from corral.local.servers.synapse import Synapse
-from tests.harness.homeserver import SERVER_NAME, Endpoint, delivered, restart_delivered
+from tests.harness.bridge.homeserver import SERVER_NAME, Endpoint, delivered, restart_delivered
 
 SCOUT = f"@scout:{SERVER_NAME}"
 TIMEOUT_S = 60.0

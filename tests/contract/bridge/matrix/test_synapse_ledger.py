@@ -18,7 +18,7 @@ from corral.local.servers.matrix_client import Person
 from corral.local.servers.postgres import PostgresServer
 from corral.local.servers.synapse import Synapse
 from tests.contract.bridge.matrix.test_synapse_intake import SCOUT, said_max, used_twice
-from tests.harness.homeserver import (
+from tests.harness.bridge.homeserver import (
     Endpoint,
     Holding,
     Ledgered,

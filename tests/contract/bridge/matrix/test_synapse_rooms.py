@@ -26,7 +26,13 @@ from corral.bridge.ports import (
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, Person
 from corral.local.servers.synapse import Options, Synapse
-from tests.harness.homeserver import Endpoint, Recording, client_options, held_back, registration
+from tests.harness.bridge.homeserver import (
+    Endpoint,
+    Recording,
+    client_options,
+    held_back,
+    registration,
+)
 
 TIMEOUT_S = 60.0
 LONGEST_PAUSE_MS = 512_000

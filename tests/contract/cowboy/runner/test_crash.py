@@ -14,7 +14,7 @@ from corral.core import crashpoints
 from corral.cowboy.runner.main import RunnerOptions
 from corral.cowboy.runner.protocol import Event, Finished, Forget, Go, Prepared, RunPhase, RunState
 from corral.local.servers.wait import until
-from tests.harness.boundaries import ACP, LIVE_SESSION
+from tests.harness.inbound.boundaries import ACP, LIVE_SESSION
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.world import (
     ROOT,

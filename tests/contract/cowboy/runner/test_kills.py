@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from corral.cowboy.runner import cgroup, processes
 from corral.cowboy.runner.protocol import (
     Finished,
     Go,
@@ -19,9 +18,10 @@ from corral.cowboy.runner.protocol import (
     RunResult,
     RunState,
 )
+from corral.cowboy.runner.supervision import cgroup, processes
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
-from tests.unit.cowboy.runner.trees import HIDDEN, STAY, TREES, Families, in_cgroup
+from tests.unit.cowboy.runner.supervision.trees import HIDDEN, STAY, TREES, Families, in_cgroup
 from tests.unit.cowboy.runner.world import WAIT_S, World, shell, wait_lines
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.cowboy.runner import processes, protocol
+from corral.cowboy.runner import protocol
 from corral.cowboy.runner.protocol import (
     Finished,
     Forget,
@@ -26,6 +26,7 @@ from corral.cowboy.runner.protocol import (
     RunState,
 )
 from corral.cowboy.runner.server import CONNECTIONS_MAX
+from corral.cowboy.runner.supervision import processes
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.launch import Program

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from corral.cowboy.runner import cgroup, processes
 from corral.cowboy.runner.protocol import Finished, Go, RunPhase
+from corral.cowboy.runner.supervision import cgroup, processes
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
-from tests.unit.cowboy.runner.trees import HIDDEN, STAY, TREES, Families, in_cgroup
+from tests.unit.cowboy.runner.supervision.trees import HIDDEN, STAY, TREES, Families, in_cgroup
 from tests.unit.cowboy.runner.world import WAIT_S, World, shell, wait_gone
 
 

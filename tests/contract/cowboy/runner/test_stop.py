@@ -8,7 +8,7 @@ import pytest
 from corral.cowboy.runner.protocol import Go, RunPhase
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
-from tests.unit.cowboy.runner.trees import STAY
+from tests.unit.cowboy.runner.supervision.trees import STAY
 from tests.unit.cowboy.runner.world import WAIT_S, World, prepare_request, shell, wait_lines
 
 

@@ -14,7 +14,7 @@ from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT
 from corral.cowboy.runner.protocol import Event, Request, RunOutcome, RunPhase
 from corral.cowboy.runner.server import CONNECTIONS_MAX
 from corral.cowboy.runner.starter import FDS_PER_RUN, RUNS_MAX
-from corral.cowboy.runner.store import RunRecord
+from corral.cowboy.runner.supervision.store import RunRecord
 from tests.unit.cowboy.runner.world import ROOT, prepare_request
 
 assert RunnerOptions.__module__  # what is imported here registers every crash point

@@ -2,9 +2,9 @@
 
 import pytest
 
-from corral.cowboy.runner.cgroup import LimitEvents
 from corral.cowboy.runner.outcome import diagnosed
 from corral.cowboy.runner.protocol import RunResult
+from corral.cowboy.runner.supervision.cgroup import LimitEvents
 
 KILLED = RunResult("exit_nonzero", b"", "signal 9", True)
 REPLIED = RunResult("completed", b"fine", "", True)

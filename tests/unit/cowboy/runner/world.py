@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from corral.core.errors import StorageError
-from corral.cowboy.runner import cgroup, processes, protocol
+from corral.cowboy.runner import protocol
 from corral.cowboy.runner.frames import FrameSplitter
 from corral.cowboy.runner.protocol import (
     Event,
@@ -32,8 +32,9 @@ from corral.cowboy.runner.protocol import (
     RunState,
     Welcome,
 )
-from corral.cowboy.runner.recovery import leftovers
-from corral.cowboy.runner.store import RecordStore
+from corral.cowboy.runner.supervision import cgroup, processes
+from corral.cowboy.runner.supervision.recovery import leftovers
+from corral.cowboy.runner.supervision.store import RecordStore
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner.launch import Launch, Program
 

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from corral.tamq.terminal import detect, profiles
-from tests.harness.agent_lab import write_script
+from tests.harness.agents.lab import write_script
 
 
 @pytest.mark.parametrize(

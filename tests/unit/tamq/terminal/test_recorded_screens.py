@@ -1,4 +1,4 @@
-"""Readiness on screens recorded from the agent versions in `tests.harness.agent_lab`.
+"""Readiness on screens recorded from the agent versions in `tests.harness.agents.lab`.
 
 A file in screens/ is named after its profile. Each screen starts with `=== NAME ROW COLUMN TITLE`.
 Its rows are from `tmux capture-pane -e`, after a `|`, without colours and with ␛ for Escape.

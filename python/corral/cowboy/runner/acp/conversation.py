@@ -15,11 +15,11 @@ from corral.cowboy.runner.acp import approvals, crashpoints
 from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
 from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.directories import Channel, remove_tree
-from corral.cowboy.runner.launcher import Launcher
 from corral.cowboy.runner.outcome import End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
-from corral.cowboy.runner.store import RecordPhase
+from corral.cowboy.runner.supervision.launcher import Launcher
+from corral.cowboy.runner.supervision.store import RecordPhase
 from corral.cowboy.runner.tasks import watched
 
 # The SDK is slow to import and makes every fork dearer, so only runners that need it load it.

@@ -9,9 +9,9 @@ from corral.core.clock import mono_s
 from corral.cowboy.runner.acp import approvals
 from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.directories import Channel
-from corral.cowboy.runner.launcher import Launcher
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest
+from corral.cowboy.runner.supervision.launcher import Launcher
 
 _log = logs.get("cowboy.runner")
 

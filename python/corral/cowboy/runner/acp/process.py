@@ -5,10 +5,10 @@ import contextlib
 import os
 from collections.abc import Callable
 
-from corral.cowboy.runner import spawn
-from corral.cowboy.runner.launcher import Launched
 from corral.cowboy.runner.outcome import TAIL_MAX_BYTES, End
-from corral.cowboy.runner.store import RecordStore
+from corral.cowboy.runner.supervision import spawn
+from corral.cowboy.runner.supervision.launcher import Launched
+from corral.cowboy.runner.supervision.store import RecordStore
 
 MESSAGE_MAX_BYTES = 32 * 1024 * 1024
 EXIT_GRACE_S = 2.0  # for the agent to save its session after end of input

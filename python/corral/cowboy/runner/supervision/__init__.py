@@ -1,0 +1,1 @@
+"""Start an agent's processes, contain them, and verify that they have exited."""

@@ -1,0 +1,69 @@
+"""Fork a contained process and record it, so that the next runner can kill it."""
+
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from corral.cowboy.runner.supervision import cgroup, spawn
+from corral.cowboy.runner.supervision.containment import (
+    CgroupContainment,
+    Containment,
+    GroupContainment,
+    Strays,
+)
+from corral.cowboy.runner.supervision.store import RecordPhase, RecordStore, RunRecord
+from corral.cowboy.runner.supervision.verify_exit import Scanner
+
+
+class Launched(NamedTuple):
+    child: spawn.Child
+    containment: Containment
+    record: RunRecord
+
+
+class Launcher:
+    """Starts the processes of exec runs and of ACP agents."""
+
+    def __init__(self, store: RecordStore, boot: str, root: cgroup.CgroupRoot | None) -> None:
+        self.store = store
+        self.limits = cgroup.LimitEvents.of_this_process()
+        self._nofile_soft, self.nofile_hard = spawn.raise_nofile_limit()
+        self._boot = boot
+        self._root = root
+        self._scanner = Scanner(os.getpid())
+        self._strays = Strays()
+
+    def record(self, turn: str, attempt: int, token: str) -> RunRecord:
+        """Return an unsaved record that has no process yet."""
+        return RunRecord(turn, attempt, 0, 0, 0, token, None, self._boot, RecordPhase.PREPARED)
+
+    def launch(
+        self,
+        record: RunRecord,
+        command: Sequence[str],
+        environment: Mapping[bytes, bytes],
+        cwd: Path | None = None,
+    ) -> Launched:
+        """Fork a child that waits at its barrier. Raises `OSError` and leaves nothing behind."""
+        path = None if self._root is None else self._root.create(record.token)
+        child: spawn.Child | None = None
+        try:
+            child = spawn.spawn(command, environment, path, self._nofile_soft, cwd)
+            record = record._replace(
+                pid=child.pid,
+                start_ticks=child.start_ticks,
+                pgid=child.pid,
+                cgroup=None if path is None else str(path),
+            )
+            self.store.save(record)
+        except OSError:
+            if child is not None:
+                spawn.abandon(child)
+            if path is not None:
+                cgroup.removed(path)
+            raise
+        if path is not None:
+            return Launched(child, CgroupContainment(child.pid, path, self._strays), record)
+        group = GroupContainment(child.pid, child.start_ticks, record.token, self._scanner)
+        return Launched(child, group, record)

@@ -1,0 +1,268 @@
+"""Run the real Codex, Claude Code, Gemini CLI and opencode against a scripted model.
+
+The agents and the model share a network namespace that has only loopback, and a mount namespace
+with a private /tmp and /run. They get a fresh home, a clean environment and a dummy key. Corral
+stays outside and starts them through `AgentLab.command`.
+"""
+
+import contextlib
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from corral.local.servers.tether import tethered
+from corral.local.servers.wait import until
+from tests.harness import npm
+from tests.lint.repository import ROOT
+
+PACKAGES = {
+    "codex": "@openai/codex@0.177.3",
+    "claude": "@anthropic-ai/claude-code@2.1.358",
+    "gemini": "@google/gemini-cli@0.72.0",
+    "opencode": "opencode-ai@1.19.5",
+    "codex-acp": "@agentclientprotocol/codex-acp@2.13.0",
+    "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.49.0",  # the last for Node.js 20
+}
+ACP_COMMANDS = {
+    "codex": ("codex-acp",),
+    "claude": ("claude-agent-acp",),
+    "gemini": ("gemini", "--acp"),
+    "opencode": ("opencode", "acp"),
+}
+AGENTS = tuple(ACP_COMMANDS)
+MODEL_PORT = 8099  # always free: the namespace is new
+MODEL_URL = f"http://127.0.0.1:{MODEL_PORT}"
+DUMMY_KEY = "dummy-key"
+HIDDEN = ("/tmp", "/run", "/etc/claude-code", "/etc/codex", "/etc/gemini-cli", "/etc/opencode")
+
+ENVIRONMENT = {
+    "LANG": "C.UTF-8",
+    "SHELL": "/bin/bash",
+    "TERM": "xterm-256color",
+    "NO_BROWSER": "1",
+    "npm_config_offline": "true",
+    "SCRIPTED_API_KEY": DUMMY_KEY,
+    "INITIAL_AGENT_MODE": "workspace-write",
+    "ANTHROPIC_API_KEY": DUMMY_KEY,
+    "ANTHROPIC_BASE_URL": MODEL_URL,
+    "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC": "1",
+    "GEMINI_API_KEY": DUMMY_KEY,
+    "GOOGLE_GEMINI_BASE_URL": MODEL_URL,
+    "OPENCODE_DISABLE_AUTOUPDATE": "1",
+    "OPENCODE_DISABLE_DEFAULT_PLUGINS": "1",
+    "OPENCODE_DISABLE_MODELS_FETCH": "1",
+}
+
+
+def install():
+    """Return the npm prefix with all programs, installing it on first use."""
+    return npm.prefix("agents", *PACKAGES.values())
+
+
+def home_files(work):
+    """Configure each agent to use the scripted model, trust `work` and ask before a command."""
+    codex = {
+        "model": "scripted",
+        "model_provider": "scripted",
+        "model_providers.scripted.name": "scripted",
+        "model_providers.scripted.base_url": f"{MODEL_URL}/v1",
+        "model_providers.scripted.env_key": "SCRIPTED_API_KEY",
+        "model_providers.scripted.wire_api": "responses",
+        "analytics.enabled": False,
+        "check_for_update_on_startup": False,
+        f'projects."{work}".trust_level': "trusted",
+    }
+    provider = {
+        "npm": "@ai-sdk/openai-compatible",
+        "models": {"model": {}},
+        "options": {"apiKey": DUMMY_KEY, "baseURL": f"{MODEL_URL}/v1"},
+    }
+    return {
+        ".codex/config.toml": "".join(f"{k} = {json.dumps(v)}\n" for k, v in codex.items()),
+        ".claude.json": {
+            "customApiKeyResponses": {"approved": [DUMMY_KEY]},
+            "hasCompletedOnboarding": True,
+            "projects": {work: {"hasTrustDialogAccepted": True}},
+            "theme": "dark",
+        },
+        ".claude/settings.json": {
+            "permissions": {"defaultMode": "default", "disableAutoMode": "disable"}
+        },
+        ".gemini/settings.json": {
+            "general": {"enableAutoUpdate": False},
+            "model": {"name": "gemini-2.5-flash"},
+            "privacy": {"usageStatisticsEnabled": False},
+            "security": {"auth": {"selectedType": "gemini-api-key"}},
+        },
+        ".gemini/trustedFolders.json": {work: "TRUST_FOLDER"},
+        ".config/opencode/opencode.json": {
+            "enabled_providers": ["scripted"],
+            "model": "scripted/model",
+            "permission": {"bash": "ask"},
+            "provider": {"scripted": provider},
+        },
+    }
+
+
+def write(path, content):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(content if isinstance(content, str) else json.dumps(content))
+
+
+def write_script(path, *lines):
+    write(path, "\n".join(["#!/bin/bash", *lines, ""]))
+    path.chmod(0o755)
+
+
+def system_tool(name):
+    found = shutil.which(name, path=f"{os.environ['PATH']}:/usr/sbin:/sbin")
+    assert found, f"{name} is missing: install util-linux, iproute2 and Node.js"
+    return found
+
+
+class AgentLab(contextlib.ExitStack):
+    """The namespaces and the model. `share` lists folders under /tmp that agents may see."""
+
+    def __init__(self, share=()):
+        super().__init__()
+        self.prefix = install()
+        self.root = Path(tempfile.mkdtemp(prefix="lab", dir="/tmp"))  # short, for socket paths
+        self.callback(shutil.rmtree, self.root, ignore_errors=True)
+        self.home, self.work = self.root / "home", self.root / "shop"
+        self.launchers = self.root / "launchers"
+        self._log = self.root / "model/requests.jsonl"
+        self._shared = [self.root, ROOT, self.prefix, sys.prefix, sys.base_prefix, *share]
+        folders = [self.root / "bin", self.prefix / "node_modules/.bin", "/usr/bin", "/bin"]
+        self._environment = ENVIRONMENT | {
+            "HOME": str(self.home),
+            "PATH": ":".join(map(str, folders)),
+            "TMPDIR": str(self.root / "tmp"),
+        }
+
+    def __enter__(self):
+        try:
+            self._write_files()
+            self._write_launchers(self._start_model())
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def command(self, *argv):
+        """Return a command line that becomes `argv` inside, in the caller's working directory.
+
+        Of the caller's environment, only CORRAL_*, COWBOY_* and TAMQ_* are kept.
+        """
+        return [str(self.root / "enter"), *map(str, argv)]
+
+    def acp(self, agent):
+        return self.command(*ACP_COMMANDS[agent])
+
+    def release(self, gate):
+        """Let a reply continue past `HOLD{{gate}}`."""
+        self._log.with_name(gate).touch()
+
+    def prompts(self, part=""):
+        """Return the user messages containing `part` that the model was asked to answer."""
+        return self._requests("user", part)
+
+    def tool_results(self, part=""):
+        return self._requests("tool", part)
+
+    def processes(self):
+        """Return the ids of all live processes in the lab's network namespace."""
+        inside = []
+        for link in Path("/proc").iterdir():
+            with contextlib.suppress(OSError):
+                if link.name.isdigit() and os.path.samestat((link / "ns/net").stat(), self._netns):
+                    inside.append(int(link.name))
+        return inside
+
+    def _requests(self, role, part):
+        *complete, _ = self._log.read_text().split("\n")
+        entries = map(json.loads, complete)
+        return [one["text"] for one in entries if one["role"] == role and part in one["text"]]
+
+    def _write_files(self):
+        for folder in ("model", "tmp"):
+            (self.root / folder).mkdir()
+        subprocess.run(["git", "init", "--quiet", self.work], check=True, capture_output=True)
+        for name, content in home_files(str(self.work)).items():
+            write(self.home / name, content)
+        # Codex runs commands in a login shell, which resets PATH.
+        write(self.home / ".profile", f"PATH={shlex.quote(self._environment['PATH'])}\n")
+        for name in ("tamq", "cowboy"):
+            program = shlex.join([*self._python(), "-m", f"corral.{name}.main"])
+            write_script(self.root / "bin" / name, f'exec {program} "$@"')
+        (self.root / "bin/node").symlink_to(system_tool("node"))
+
+    def _python(self):
+        return ["env", f"PYTHONPATH={ROOT / 'python'}:{ROOT}", sys.executable]
+
+    def _mounts(self):
+        """Shell commands that hide the host's folders and bind the shared ones back."""
+        paths = sorted({Path(one).resolve() for one in self._shared})
+        covered = [one for one in paths if any(map(one.is_relative_to, HIDDEN))]
+        kept = list(enumerate((shlex.quote(str(one)) for one in covered), start=10))
+        yield from (f"exec {fd}<{path}" for fd, path in kept)
+        yield from (f"mount -n -t tmpfs tmpfs {one}" for one in HIDDEN if Path(one).is_dir())
+        for fd, path in kept:
+            yield f"mkdir -p {path}; mount -n -c --bind /proc/self/fd/{fd} {path}"
+
+    def _start_model(self):
+        model = [
+            *self._python(),
+            "-m",
+            "tests.harness.agents.scripted_model",
+            str(self._log.parent),
+        ]
+        write_script(
+            self.root / "start",
+            "set -e",
+            f"{system_tool('ip')} link set lo up",
+            *self._mounts(),
+            f"exec {shlex.join(model)} {MODEL_PORT}",
+        )
+        user = ["--map-root-user"] if os.geteuid() else []
+        argv = [system_tool("unshare"), *user, "--net", "--mount", str(self.root / "start")]
+        errors = self.root / "model/stderr"
+        with errors.open("w") as log:
+            process = subprocess.Popen(tethered(argv), env=self._environment, stderr=log)
+        self.callback(process.wait)
+        self.callback(process.kill)
+        until(lambda: self._log.exists() or process.poll() is not None, 60, "the scripted model")
+        assert process.poll() is None, errors.read_text()
+        # While this descriptor is open, no other namespace can get the same inode.
+        handle = os.open(f"/proc/{process.pid}/ns/net", os.O_RDONLY)
+        self.callback(os.close, handle)
+        self._netns = os.fstat(handle)
+        assert os.getpid() not in self.processes()
+        self.callback(until, self._kill_remaining, 60, "the agents to exit")
+        return process.pid
+
+    def _kill_remaining(self):
+        remaining = self.processes()
+        for pid in remaining:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        return not remaining
+
+    def _write_launchers(self, pid):
+        user = "--user --preserve-credentials" if os.geteuid() else ""
+        write_script(
+            self.root / "enter",
+            "for name in $(compgen -e); do",
+            '  case $name in CORRAL_* | COWBOY_* | TAMQ_* | PWD) ;; *) unset "$name" ;; esac',
+            "done",
+            "export " + shlex.join(f"{k}={v}" for k, v in self._environment.items()),
+            f'exec {system_tool("nsenter")} -t {pid} {user} --net --mount env -C "$PWD" "$@"',
+        )
+        for name in PACKAGES:
+            program = self.command(self.prefix / "node_modules/.bin" / name)
+            write_script(self.launchers / name, f'exec {shlex.join(program)} "$@"')

@@ -1,0 +1,206 @@
+"""What is asked of the bridge while something is killed, and what must be true in the end.
+
+Whatever is killed: no message leaves twice, nothing is executed twice, every mention is told its
+end once, and nothing of what was said is left in the ledger. How a job ends depends on the point.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from corral.bridge import crashpoints
+from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL, Limits
+from corral.bridge.incoming import Cancel, Classified, Continuation
+from corral.local.servers.wait import at, until_true
+from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
+from tests.harness.armed_process import PATIENCE_S
+from tests.harness.bridge.world import World
+
+End = tuple[str, str]
+ANSWERED: Final = ("delivered", "answered")
+UNCERTAIN: Final = ("ambiguous", "call_uncertain")
+CANCELED: Final = ("denied", "task_canceled")
+FULL: Final = ("denied", "queue_room_capacity_rejected")
+BESIDE: Final = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
+
+
+@dataclass(frozen=True)
+class Case:
+    """Mentions in one room, the person's part, and the ends when nothing is killed."""
+
+    name: str
+    texts: tuple[str, ...]
+    ends: tuple[End, ...]
+    said: tuple[str, ...]  # without questions and progress
+    policy: Mapping[str, Any] = field(default_factory=dict)
+    answers: bool = False
+    cancels: bool = False
+    crowds: bool = False  # the second mention comes, and is refused, while the first is worked on
+
+
+REPLY = Case("reply", ("reply hello",), (ANSWERED,), ("hello",))
+TWO = Case("two", ("reply one", "reply two"), (ANSWERED,) * 2, ("one", "two"))
+TASK = Case("task", ("task 0.4 done",), (ANSWERED,), ("done",))
+DOWN = Case("down", ("down 1 up",), (ANSWERED,), ("up",))
+LONG = Case(
+    "long", ("progress 1.5 done",), (ANSWERED,), ("done",),
+    {"placeholder_after_s": 0.0, "pin": True},
+)  # fmt: skip
+PARTS = Case(
+    "parts", ("artifacts 2 a|b",), (ANSWERED,), ("a", "b", "ARTIFACT file-0", "ARTIFACT file-1")
+)
+ASK = Case("ask", ("ask color",), (ANSWERED,), ("color: blue",), answers=True)
+SLOW = Case(
+    "slow", ("slow 4 color",), (ANSWERED,), ("color: blue",),
+    {"reconcile_timeout_s": 60.0}, answers=True,
+)  # fmt: skip
+DIRECT = Case("direct", ("direct color",), (ANSWERED,), ("color: blue",), answers=True)
+SHOW = Case("show", ("show color",), (ANSWERED,), ("color: blue", "ARTIFACT diff"), answers=True)
+QUIZ = Case("quiz", ("quiz 2 color",), (ANSWERED,), ("color: blue: blue",), answers=True)
+STREAM = Case("stream", ("stream 0.4 done",), (ANSWERED,), ("done",), {"placeholder_after_s": 0.0})
+CANCEL = Case("cancel", ("task inf done",), (CANCELED,), ("NOTICE task_canceled",), cancels=True)
+CROWD = Case(
+    "crowd", ("task inf done", "reply never"), (ANSWERED, FULL),
+    ("NOTICE queue_room_capacity_rejected", "done"),
+    {"limits": Limits(room_queue_capacity=1)}, crowds=True,
+)  # fmt: skip
+
+
+@dataclass(frozen=True)
+class Kill:
+    """A point, the case that passes it, and how that ends if the bridge dies there."""
+
+    point: str
+    case: Case
+    ends: tuple[End, ...] | None = None  # None: as if nothing had been killed
+    nth: int = 1
+
+    @property
+    def name(self) -> str:
+        return f"{self.point.removeprefix('bridge.')}-{self.case.name}"
+
+
+KILLS: Final = (
+    Kill(crashpoints.INTAKE, TWO),
+    Kill(crashpoints.CLAIMING, TASK),
+    Kill(crashpoints.CLAIMED, REPLY),
+    Kill(crashpoints.PREPARED, REPLY, (UNCERTAIN,)),
+    Kill(crashpoints.CALLED, TASK, (UNCERTAIN,)),
+    Kill(crashpoints.NEVER_LEFT, DOWN),
+    Kill(crashpoints.TASK, TASK),
+    Kill(crashpoints.POLLED, TASK, nth=2),
+    Kill(crashpoints.RESULT, TASK),
+    Kill(crashpoints.REPLY_SENT, REPLY),
+    Kill(crashpoints.REPLY, PARTS),
+    Kill(crashpoints.PLACEHOLDER_SENT, LONG),
+    Kill(crashpoints.PLACEHOLDER, LONG),
+    Kill(crashpoints.PROGRESS_SENT, LONG),
+    Kill(crashpoints.PIN_SENT, LONG),
+    Kill(crashpoints.UNPIN_SENT, LONG),
+    Kill(crashpoints.EDIT_SENT, LONG),
+    Kill(crashpoints.PART_SENT, PARTS, nth=2),
+    Kill(crashpoints.PART, PARTS, nth=2),
+    Kill(crashpoints.FINISHING, TWO),
+    Kill(crashpoints.FINISHED, TWO),
+    Kill(crashpoints.DENIED, CROWD),
+    Kill(crashpoints.NOTICE_SENT, CROWD),
+    Kill(crashpoints.ASKED, ASK),
+    Kill(crashpoints.QUESTION, ASK),
+    Kill(crashpoints.QUESTION_SENT, ASK),
+    Kill(crashpoints.CONTROL_PREPARED, ASK, nth=2),  # the continuation; the question was the first
+    Kill(crashpoints.ANSWER_CALLED, ASK),
+    Kill(crashpoints.ANSWER_CALLED, SLOW),
+    Kill(crashpoints.ANSWER_CALLED, QUIZ),
+    Kill(crashpoints.PART_SENT, SHOW),
+    Kill(crashpoints.RESULT, DIRECT),
+    Kill(crashpoints.PARTIAL_SENT, STREAM),
+    Kill(crashpoints.CONTROLLED, CANCEL),
+    Kill(crashpoints.CONTROL_PREPARED, CANCEL, (ANSWERED,)),
+    Kill(crashpoints.CANCEL_CALLED, CANCEL),
+)
+
+Deliver = Callable[[Classified], Awaitable[object]]
+
+
+class Person:
+    """Who mentions, answers questions and cancels, by what is seen in the room."""
+
+    def __init__(self, case: Case, world: World, deliver: Deliver) -> None:
+        self._case = case
+        self._world = world
+        self._deliver = deliver
+
+    async def run(self) -> None:
+        """Ends when there is nothing left to say; questions are answered as long as it runs."""
+        agent = self._world.agent
+        for number, text in enumerate(self._case.texts):
+            if number and self._case.crowds:
+                await until_true(lambda: agent.gets > 0, PATIENCE_S, "a poll")
+            await self._deliver(mention(f"m{number}", text=text))
+        if self._case.crowds:
+            await until_true(lambda: bool(self._world.rooms.events), PATIENCE_S, "the refusal")
+            agent.finish()
+        if self._case.cancels:
+            await self._cancel()
+        if self._case.answers:
+            await self._answer()
+
+    async def _cancel(self) -> None:
+        agent = self._world.agent
+        # Else a kill at the intake could find the worker at a boundary of its own.
+        async with agent.during_a_poll():
+            await self._deliver(Cancel("$cancel", ROOM, ALICE, "$m0", 0))
+            # A worker does its controls before each poll: who polls on is not going to cancel.
+            agent.finish(after_polls=2)
+
+    async def _answer(self) -> None:
+        answered: set[str] = set()
+        while True:
+            await at(time.monotonic() + 0.02)
+            for event in list(self._world.rooms.events):
+                if event.text.startswith("QUESTION ") and event.event_id not in answered:
+                    answered.add(event.event_id)
+                    root = str(event.content["thread"])
+                    reply = f"$answer{len(answered)}"
+                    await self._deliver(Continuation(reply, ROOM, ALICE, root, "blue", 0))
+
+
+def problems(
+    case: Case, ends: tuple[End, ...], world: World, rows: list[Any], controls: list[Any]
+) -> list[str]:
+    """What is wrong in the end."""
+    found = [f"{row['event_id']} is {row['state']}" for row in rows if row["state"] not in TERMINAL]
+    if (got := tuple((row["state"], row["reason"]) for row in rows)) != ends:
+        found.append(f"ended as {got}, not {ends}")
+    for row in rows:
+        left = [name for name in ("prompt", "result", "artifacts") if row[name] is not None]
+        found += [f"{row['event_id']}: {name} is left in the ledger" for name in left]
+    found += [
+        f"control {one['kind']} is {one['state']}, payload {one['payload']!r}"
+        for one in controls
+        if one["state"] not in CONTROL_TERMINAL or one["payload"] is not None
+    ]
+    for what, calls in (("left", world.agent.sends), ("executed", world.agent.begun)):
+        often = Counter(one.message_id for one in calls)
+        found += [f"{ident[:8]} {what} {n} times" for ident, n in often.items() if n > 1]
+    if (most := Counter(world.agent.cancels).most_common(1)) and most[0][1] > 1:
+        found.append(f"cancelled {most[0][1]} times")
+    said = [one for one in world.rooms.said() if not one.startswith(BESIDE[:2])]
+    wanted = list(case.said)
+    if ends != case.ends:
+        wanted = ["NOTICE call_uncertain" if end == UNCERTAIN else "done" for end in ends]
+    if said != wanted:
+        found.append(f"the room has {said}, not {wanted}")
+    for kind in ("QUESTION", "PROGRESS"):
+        posted = sum(one.text.startswith(kind) for one in world.rooms.events)
+        planned = sum(one["kind"] == kind.lower() for one in controls)
+        if posted > planned:
+            found.append(f"{posted} events for {planned} controls: {kind}")
+    txns = [(one.room_id, one.txn_id) for one in world.rooms.events]
+    if len(txns) != len(set(txns)):
+        found.append("a transaction id made two events")
+    if world.rooms.pinned.get(ROOM):
+        found.append("the placeholder is pinned still")
+    return found

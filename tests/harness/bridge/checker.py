@@ -1,0 +1,209 @@
+"""What must be true of the ledger, the agent and the rooms, whatever was killed meanwhile."""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from corral.bridge.domain import CONTROL_TERMINAL, ENDS, Reason, State
+from corral.bridge.incoming import Mention
+from corral.bridge.ports import TaskState
+from tests.harness.bridge.cases import BESIDE
+from tests.harness.bridge.world import Event, World
+
+# What a mention does (see `Agent`), by its first word, and how that ends when nothing is killed.
+ENDINGS: Mapping[str, frozenset[Reason]] = {
+    "reply": frozenset({Reason.ANSWERED}),
+    "task": frozenset({Reason.ANSWERED}),
+    "progress": frozenset({Reason.ANSWERED}),
+    "artifacts": frozenset({Reason.ANSWERED}),
+    "down": frozenset({Reason.ANSWERED}),
+    "ask": frozenset({Reason.ANSWERED}),
+    "show": frozenset({Reason.ANSWERED}),
+    "slow": frozenset({Reason.ANSWERED}),
+    "quiz": frozenset({Reason.ANSWERED}),
+    "stream": frozenset({Reason.ANSWERED}),
+    "fail": frozenset({Reason.TASK_FAILED}),
+}
+# Somebody cancels it: at once, in the middle, or too late.
+CANCELLED = frozenset({Reason.ANSWERED, Reason.TASK_CANCELED, Reason.CANCELED})
+# A call was under way when the worker was killed; a room was full.
+AT_ANY_TIME = frozenset({Reason.CALL_UNCERTAIN, Reason.ROOM_QUEUE_FULL})
+ANSWER = "blue"  # to every question
+UNDELIVERED = Reason.ANSWER_NOT_DELIVERED.value
+
+
+def told_once(event: Event) -> bool:
+    """Whether an event is the one visible end of a mention, or the placeholder that became it."""
+    return not _beside(event) and "edits" not in event.content
+
+
+def told(world: World) -> Counter[str]:
+    """How many ends each mention has in its room."""
+    return Counter(str(e.content["reply_to"]) for e in world.rooms.events if told_once(e))
+
+
+def finished(world: World) -> set[str]:
+    """The mentions that have their final reply or notice. A placeholder is neither."""
+    return {
+        e.content["reply_to"]
+        for e in world.rooms.events
+        if not (_beside(e) or e.text == "PLACEHOLDER" or e.content.get("corral.partial"))
+    }
+
+
+def violations(
+    mentions: Sequence[Mention],
+    cancelled: frozenset[str],
+    world: World,
+    rows: Sequence[Any],
+    controls: Sequence[Any],
+) -> list[str]:
+    """`cancelled`: the events that somebody wanted to cancel."""
+    rows = [row for row in rows if row["reason"] != UNDELIVERED]
+    found = _answers(world, rows, controls)
+    by_event = {one.event_id: one for one in mentions}
+    if sorted(row["event_id"] for row in rows) != sorted(by_event):
+        found.append("jobs and mentions differ")
+    for row in rows:
+        text = by_event[row["event_id"]].text if row["event_id"] in by_event else ""
+        found += _row(row, text, canceled=row["event_id"] in cancelled)
+        if row["event_id"] in cancelled:
+            found += _cancel(row, text, world, controls)
+    found += [
+        f"control {one['kind']} is {one['state']}, payload {one['payload']!r}"
+        for one in controls
+        if one["state"] not in CONTROL_TERMINAL or one["payload"] is not None
+    ]
+    return found + _agent(world, rows) + _rooms(world, rows, controls, by_event)
+
+
+def _answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list[str]:
+    """Each answer is applied to its own question or gets a notice. No question is repeated,
+    except after an answer whose outcome is unknown."""
+    found = []
+    events = world.rooms.events
+    notices = Counter(e.content["reply_to"] for e in events if e.text.endswith(UNDELIVERED))
+    begun = {one.message_id for one in world.agent.begun}
+    answers = [one for one in controls if one["kind"] == "continuation"]
+    for one in answers:
+        outcomes = notices[one["source_event"]] + (one["message_id"] in begun)
+        if outcomes > 1 or (not outcomes and one["state"] != "ambiguous"):
+            found.append(f"answer {one['source_event']} has {outcomes} outcomes")
+    posted = Counter(e.content["reply_to"] for e in events if e.text.startswith("QUESTION "))
+    unknown = Counter(one["job_id"] for one in answers if one["state"] == "ambiguous")
+    by_message = {row["a2a_message_id"]: row for row in rows}
+    for task in world.agent.tasks.values():
+        if (row := by_message.get(task.submission.message_id)) is None:
+            continue
+        count = posted[row["primary_event_id"]]
+        if not task.answers <= count <= max(task.questions, 1) + unknown[row["job_id"]]:
+            found.append(f"{row['event_id']}: {count} questions for {task.answers} answers")
+        named = [one.question_id for one in world.agent.begun if one.task_id == task.task_id]
+        if named != [f"q{number + 1}" for number in range(len(named))]:
+            found.append(f"{row['event_id']}: answers were bound to {named}")
+    return found
+
+
+def _row(row: Any, text: str, *, canceled: bool) -> list[str]:
+    name, reason = row["event_id"], Reason(row["reason"])
+    fine = CANCELLED if canceled else ENDINGS.get(text.partition(" ")[0], frozenset())
+    found = []
+    if reason not in fine | AT_ANY_TIME:
+        found.append(f"{name} ({text}) ended {reason.value}")
+    if State(row["state"]) is not ENDS[reason]:
+        found.append(f"{name} is {row['state']} for {reason.value}")
+    if any(row[column] is not None for column in ("prompt", "result", "artifacts")):
+        found.append(f"{name}: content is left")
+    return found
+
+
+def _cancel(row, text, world, controls):
+    """The room and the agent agree on a cancellation. A quiz is cancelled while it waits for an
+    answer, so that must succeed unless a kill interrupted the call."""
+    name, reason = row["event_id"], Reason(row["reason"])
+    states = [
+        task.state
+        for task in world.agent.tasks.values()
+        if task.submission.message_id == row["a2a_message_id"]
+    ]
+    if (TaskState.CANCELED in states) != (reason is Reason.TASK_CANCELED):
+        return [f"{name} ended {reason.value}, and its task is {' '.join(states) or 'missing'}"]
+    if reason is Reason.CANCELED and states:
+        return [f"{name} was started, though the room was told that it was not"]
+    interrupted = any(
+        (one["kind"], one["state"]) == ("cancel", "ambiguous") and one["job_id"] == row["job_id"]
+        for one in controls
+    )
+    lost = text.startswith("quiz") and reason is Reason.ANSWERED and not interrupted
+    return [f"{name}: its cancellation was lost"] if lost else []
+
+
+def _agent(world: World, rows: Sequence[Any]) -> list[str]:
+    """No message left twice or was executed twice; each room in the order of its mentions."""
+    found = []
+    for what, calls in (("left", world.agent.sends), ("begun", world.agent.begun)):
+        often = Counter(one.message_id for one in calls)
+        found += [f"{ident[:8]} {what} {n} times" for ident, n in often.items() if n > 1]
+    often = Counter(world.agent.cancels)
+    found += [f"{task} was cancelled {n} times" for task, n in often.items() if n > 1]
+    numbers = {row["a2a_message_id"]: (row["room_id"], row["seq"]) for row in rows}
+    last: dict[str, int] = {}
+    for one in world.agent.begun:
+        if one.task_id is not None:  # an answer to a question
+            continue
+        room, number = numbers.get(one.message_id, ("", 0))
+        if number < last.get(room, 0):
+            found.append(f"order in {room}: {number} after {last[room]}")
+        last[room] = number
+        if not number:
+            found.append(f"{one.message_id[:8]} was invented")
+    return found
+
+
+def _rooms(
+    world: World, rows: Sequence[Any], controls: Sequence[Any], by_event: Mapping[str, Mention]
+) -> list[str]:
+    """One visible end for each mention: the answer, or the notice."""
+    events, count = world.rooms.events, told(world)
+    found = [f"{name} was told {count[name]} times" for name in by_event if count[name] != 1]
+    found += [f"{name} was told, and nobody asked" for name in count if name not in by_event]
+    shown = {str(e.content.get("edits", e.event_id)): e for e in events}
+    found += [
+        f"{event.content['reply_to']} has a placeholder still"
+        for event in shown.values()
+        if event.text == "PLACEHOLDER" or event.content.get("corral.partial")
+    ]
+    texts = {str(e.content["reply_to"]): e.text for e in shown.values() if not _beside(e)}
+    for row in rows:
+        mention = by_event.get(row["event_id"])
+        if mention is not None and row["reason"] == Reason.ANSWERED.value:
+            wanted = answer_to(mention.text)
+            if texts.get(row["event_id"]) != wanted:
+                found.append(
+                    f"{row['event_id']} got {texts.get(row['event_id'])!r}, not {wanted!r}"
+                )
+    for kind in ("QUESTION", "PROGRESS"):
+        posted = sum(event.text.startswith(kind) for event in events)
+        planned = sum(one["kind"] == kind.lower() for one in controls)
+        if posted > planned:
+            found.append(f"{posted} events for {planned} controls: {kind}")
+    found += [f"{room} has a pin still" for room, pins in world.rooms.pinned.items() if pins]
+    return found
+
+
+def _beside(event: Event) -> bool:
+    return event.text.startswith((*BESIDE, f"NOTICE {UNDELIVERED}"))
+
+
+def answer_to(text: str) -> str:
+    """What the room is told when the agent did what it was asked."""
+    word, _, rest = text.partition(" ")
+    match word:
+        case "reply":
+            return rest
+        case "ask" | "show":
+            return f"{rest}: {ANSWER}"
+        case "slow" | "quiz":
+            number, _, said = rest.partition(" ")
+            return said + f": {ANSWER}" * (int(number) if word == "quiz" else 1)
+    return rest.partition(" ")[2]
