@@ -13,7 +13,7 @@ from corral.local.agents.acp_scripted import PIXEL_PNG
 from corral.local.stack.cowboy import DAEMON, RUNNER
 from tests.contract.agents import Chat, house_with, lines, scripted
 from tests.contract.kit import PAIRS, House
-from tests.harness import irregular_acp_agent
+from tests.harness.agents import irregular_acp_agent
 from tests.harness.armed import alive
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
