@@ -186,7 +186,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="./corral bench end-to-end", allow_abbrev=False)
     parser.add_argument("--mentions", type=int, default=100, help="one at a time")
     parser.add_argument("--quick", action="store_true", help="one at a time alone")
-    parser.add_argument("--check", action="store_true", help="exit 1 past a bound")
+    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
     if options.mentions < 2:

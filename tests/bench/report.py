@@ -90,7 +90,7 @@ def show(figures: Mapping[str, Any]) -> None:
 def show_bounds(bounds: Mapping[str, Mapping[str, Any]]) -> None:
     """As a table."""
     if bounds:
-        print(f"\n{'figure':<28}{'value':>8}{'goal':>7}{'bound':>7}")
+        print(f"\n{'figure':<28}{'value':>8}{'goal':>7}{'limit':>7}")
     for name, one in bounds.items():
         word = "" if one["reached"] else "  short of the goal" if one["kept"] else "  MISSED"
         bound = "" if one["bound"] is None else f"{one['bound']:.2f}"

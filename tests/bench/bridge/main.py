@@ -32,9 +32,9 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--jobs", type=int, default=1_000_000, help="that have ended, in the large")
     parser.add_argument("--alone", type=int, default=20, help="mentions one at a time")
-    parser.add_argument("--quick", action="store_true", help="throughput alone")
+    parser.add_argument("--quick", action="store_true", help="measure only throughput")
     parser.add_argument("--no-synapse", action="store_true", help="without the load in rooms")
-    parser.add_argument("--check", action="store_true", help="exit 1 past a bound")
+    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
     found = parser.parse_args(arguments)
     least = {"transactions": 100, "rounds": 1, "kills": 1, "jobs": 100, "alone": 2}

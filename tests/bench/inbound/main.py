@@ -36,8 +36,8 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--pace", type=int, default=500, help="messages per second")
     parser.add_argument("--turns", type=int, default=1_000_000, help="in the large ledger")
-    parser.add_argument("--quick", action="store_true", help="throughput alone")
-    parser.add_argument("--check", action="store_true", help="exit 1 past a bound")
+    parser.add_argument("--quick", action="store_true", help="measure only throughput")
+    parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
     found = parser.parse_args(arguments)
     for name in ("messages", "rounds", "kills", "pace", "turns"):

@@ -36,7 +36,7 @@ async def test_version_mismatch_is_named(tmp_path: Path, says: str, speaks: str)
     [finding] = found.findings
     assert finding.code == "card_version_mismatch"
     assert finding.severity is Severity.WARNING
-    assert f"says {says} and the agent speaks {speaks}" in finding.text
+    assert f"declares {says} and the agent speaks {speaks}" in finding.text
     assert found.protocol == speaks
 
 
