@@ -40,7 +40,7 @@ def main(arguments: Sequence[str]) -> int:
     told = logging.INFO if options.serve else logging.WARNING
     logging.basicConfig(level=told, format="corral: %(message)s")
     if options.serve:
-        # While a page is being written its faults are told, and the others are shown.
+        # Not strict: a preview logs a page's errors and keeps serving.
         serve(str(CONFIG), dev_addr=f"127.0.0.1:{options.serve}", strict=False)
         return 0
     place = options.dir.absolute()
@@ -61,7 +61,7 @@ def is_empty(place: Path) -> bool:
 
 
 def put(place: Path) -> None:
-    """Builds the site, and then takes it to its place."""
+    """Build the site in a temporary folder, then move it to `place`."""
     place.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=place.parent, prefix=f".{place.name}-") as scratch:
         new = Path(scratch) / "new"

@@ -13,8 +13,8 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 log = logging.getLogger("mkdocs.hooks.corral")
 
 
-class SourceFile(File):  # type: ignore[misc]  # MkDocs says nothing of its types
-    """A page that is called as the file that it shows, so that links to the file lead to it."""
+class SourceFile(File):  # type: ignore[misc]  # MkDocs is untyped
+    """A page that shows a source file. It has the file's name, so links to the file resolve."""
 
     def is_documentation_page(self) -> bool:
         return True
@@ -25,7 +25,7 @@ def on_config(config: Any) -> Any:
     config.extra["tree"] = found
     config.nav = found.nav()
     config.markdown_extensions.append(markup.GitHubMarkdown())
-    # Of a site that is looked at from a disk nobody asks for what is not there.
+    # A site that is opened from disk needs no 404 page.
     config.theme.static_templates -= {"404.html"}
     for page in found.missing():
         log.warning("%s is named neither in %s nor in its folder's README", page, tree.INDEX)
@@ -43,7 +43,7 @@ def on_files(files: Files, config: Any) -> Files:
 
 
 def _page(config: Any, page: str) -> File:
-    # Not called `index`, for then the theme would take it for the front page of a section.
+    # Avoid the name `index`: the theme would treat it as a section's front page.
     dest = "docs/pages.html" if page == tree.INDEX else None
     return File(page, str(ROOT), config.site_dir, use_directory_urls=False, dest_uri=dest)
 
@@ -58,7 +58,7 @@ def _shown(found: tree.Tree, path: str, config: Any) -> list[File]:
 
 
 def _generated(config: Any, path: str, dest: str, content: str) -> File:
-    listed = path.startswith("docs/")  # the index page names some of those, and so has them in nav
+    listed = path.startswith("docs/")  # the index page puts some of these in the navigation
     file = SourceFile(
         path,
         None,
@@ -73,8 +73,7 @@ def _generated(config: Any, path: str, dest: str, content: str) -> File:
 
 
 def on_page_markdown(text: str, page: Any, **_: Any) -> str:
-    # The picture of the start page is as wide as the page, and so are a program's lines: nothing
-    # may stand beside them.
+    # Hide the sidebars: the start page's picture and source listings need the full width.
     if page.file.src_uri == tree.START or isinstance(page.file, SourceFile):
         page.meta["hide"] = ["navigation", "toc"]
     return text

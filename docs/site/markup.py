@@ -20,7 +20,7 @@ from pygments.formatters import HtmlFormatter
 from pygments.lexers import get_lexer_by_name, get_lexer_for_filename
 from pygments.util import ClassNotFound
 
-# Of the first line of a fenced block: the lines are numbered, and each can be linked to (#L-12).
+# A code fence option that numbers the lines and gives each an anchor (#L-12).
 NUMBERED = "numbered"
 
 _HEADINGS = ("h1", "h2", "h3", "h4", "h5", "h6")
@@ -32,7 +32,7 @@ def parser() -> MarkdownIt:
 
 
 def inlines(text: str) -> Iterator[tuple[Token, bool]]:
-    """The runs of text of a page, each with whether it is of a heading."""
+    """Yield a page's inline tokens, each with whether it is a heading."""
     tokens = parser().parse(text)
     for before, token in itertools.pairwise(tokens):
         if token.type == "inline":
@@ -40,7 +40,7 @@ def inlines(text: str) -> Iterator[tuple[Token, bool]]:
 
 
 def links(token: Token) -> Iterator[str]:
-    """What a run of text links to, and the images that it shows."""
+    """Yield the link targets and image sources of an inline token."""
     for child in token.children or []:
         match child.type:
             case "link_open":
@@ -50,7 +50,7 @@ def links(token: Token) -> Iterator[str]:
 
 
 def plain(token: Token) -> str:
-    """A run of text without its marks."""
+    """Return an inline token's text without markup."""
     children = token.children or []
     return "".join(one.content for one in children if one.type in {"text", "code_inline"})
 
@@ -61,19 +61,19 @@ def title(text: str) -> str:
 
 
 def slug(heading: str) -> str:
-    """As GitHub makes an anchor: lower case, punctuation dropped, spaces to hyphens."""
+    """Build an anchor as GitHub does: lower case, no punctuation, hyphens for spaces."""
     return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-")
 
 
 def fenced(text: str, language: str) -> str:
-    """A file's text as a block of a page, whatever fences it has itself."""
+    """Wrap text in a code fence that is longer than any fence inside it."""
     longest = max((len(found[1]) for found in _FENCES.finditer(text)), default=2)
     fence = "`" * (longest + 1)
     return f"{fence}{language} {NUMBERED}\n{text}{'' if text.endswith(chr(10)) else chr(10)}{fence}"
 
 
 def language_of(path: Path) -> str:
-    """What Pygments calls the language of a file; `text` where it knows none."""
+    """Return Pygments' name for a file's language, or `text` if it is unknown."""
     try:
         return str(get_lexer_for_filename(path.name).aliases[0])
     except (ClassNotFound, IndexError):
@@ -81,7 +81,7 @@ def language_of(path: Path) -> str:
 
 
 def code_block(text: str, info: str) -> str:
-    """The HTML that the theme expects of a block of code."""
+    """Render a code block as the HTML that the theme expects."""
     language, *options = info.split() or ["text"]
     try:
         lexer = get_lexer_by_name(language, stripnl=False)
@@ -94,10 +94,10 @@ def code_block(text: str, info: str) -> str:
     return str(highlight(text, lexer, formatter))
 
 
-class GitHubMarkdown(markdown.Extension):  # type: ignore[misc]  # it comes without types
-    """Replaces the reading of a page, and switches off what would read it once more."""
+class GitHubMarkdown(markdown.Extension):  # type: ignore[misc]  # untyped base class
+    """Replaces Python-Markdown's parser and disables the steps that would parse the page again."""
 
-    def extendMarkdown(self, md: Any) -> None:  # noqa: N802  the name is Python-Markdown's
+    def extendMarkdown(self, md: Any) -> None:  # noqa: N802  Python-Markdown's API
         for step in ("normalize_whitespace", "html_block", "fenced_code_block"):
             md.preprocessors.deregister(step, strict=False)
         for step in ("inline", "prettify"):
@@ -105,7 +105,7 @@ class GitHubMarkdown(markdown.Extension):  # type: ignore[misc]  # it comes with
         md.parser.parseDocument = lambda lines: ET.ElementTree(_tree("\n".join(lines), md))
 
 
-def makeExtension(**options: Any) -> GitHubMarkdown:  # noqa: N802  the name is Python-Markdown's
+def makeExtension(**options: Any) -> GitHubMarkdown:  # noqa: N802  Python-Markdown's API
     return GitHubMarkdown(**options)
 
 
@@ -114,11 +114,11 @@ def _tree(text: str, md: Any) -> ET.Element:
     tokens = reader.parse(text)
     for token in tokens:
         if token.type in {"fence", "code_block"}:
-            # Kept aside as text, as Python-Markdown does with HTML; put in again at its end.
+            # Stash the HTML. Python-Markdown restores it after processing.
             block = code_block(token.content, token.info)
             token.type, token.content = "html_block", f"<p>{md.htmlStash.store(block)}</p>\n"
     written = reader.renderer.render(tokens, reader.options, {})
-    # Python-Markdown marks its places with characters that XML does not have.
+    # Python-Markdown's placeholders contain control characters that XML forbids.
     for mark, name in _MARKS.items():
         written = written.replace(mark, name)
     root = ET.fromstring(f"<{md.doc_tag}>{written}</{md.doc_tag}>")  # noqa: S314  our own text

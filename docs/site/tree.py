@@ -24,7 +24,7 @@ Nav = list[dict[str, "str | list[str | dict[str, list[str]]]"]]
 
 
 def pages(root: Path) -> list[str]:
-    """Every page has a place in the navigation; `missing` says which has none."""
+    """List all pages. Each must be in the navigation; `Tree.missing` finds those that are not."""
     below = sorted(path.relative_to(root).as_posix() for path in root.glob("docs/**/*.md"))
     beside = [path.name for path in root.glob("CONTRIBUTING.md")]
     return [START, *below, *beside, CHANGES]
@@ -32,7 +32,7 @@ def pages(root: Path) -> list[str]:
 
 @dataclass
 class Tree:
-    """The pages' texts, and what they link to: which pages name it."""
+    """The pages' texts. `named` maps each linked file or folder to the pages that link to it."""
 
     root: Path
     texts: dict[str, str] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class Tree:
 
     def _name(self, page: str, link: str) -> None:
         target = aim(page, link)
-        # What does not exist is for MkDocs to say, which knows the page and the link.
+        # MkDocs reports missing targets itself, with the page and the link.
         if target and target not in self.texts and (self.root / target).exists():
             named = self.named.setdefault(target, [])
             if page not in named:
@@ -64,7 +64,7 @@ class Tree:
         return [page for page in self.texts if page not in there]
 
     def nav(self) -> Nav:
-        """From the index page: its sections, and in each the pages in its order."""
+        """Build the navigation from the index page's sections and the order of their links."""
         found: dict[str, list[str | dict[str, list[str]]]] = {}
         section, seen = "", {START, INDEX, CHANGES}
         for token, _ in markup.inlines(self.texts[INDEX]):
@@ -82,7 +82,7 @@ class Tree:
         return [{"Start": START}, *sections, {"All pages": INDEX}, {"Changes": CHANGES}]
 
     def _folder(self, readme: str) -> list[str]:
-        """A folder's README, then the pages beside it in the order in which it names them."""
+        """List a folder's README, then the sibling pages that it links to, in link order."""
         there = posixpath.dirname(readme)
         targets = [
             target
@@ -93,7 +93,7 @@ class Tree:
         return list(dict.fromkeys([readme, *targets]))
 
     def _targets(self, page: str, token: Token) -> Iterator[str]:
-        """Pages, and files that lie among them."""
+        """Yield the link targets that are pages or other files under `docs/`."""
         for link in markup.links(token):
             target = aim(page, link)
             if target in self.texts or (target in self.named and target.startswith("docs/")):
@@ -101,7 +101,7 @@ class Tree:
 
 
 def aim(page: str, link: str) -> str:
-    """Where in the repository a link leads; empty where it stays on its page or leaves."""
+    """Resolve a link to a repository path. Return "" for an external or same-page link."""
     parts = urlsplit(link)
     if parts.scheme or parts.netloc or not parts.path:
         return ""
@@ -110,7 +110,7 @@ def aim(page: str, link: str) -> str:
 
 
 def entries(folder: Path) -> list[Path]:
-    """The files of a folder that have something in them."""
+    """List a folder's non-empty files."""
     return sorted(
         path
         for path in folder.iterdir()
@@ -119,7 +119,7 @@ def entries(folder: Path) -> list[Path]:
 
 
 def source_page(tree: Tree, path: str) -> str:
-    """The page of a file: who names it, and its text with numbered lines."""
+    """Build a file's page: the pages that link to it, and its text with line numbers."""
     text = (tree.root / path).read_text()
     count = text.count("\n")
     raw = _link("the file itself", f"{RAW}/{path}", path)
@@ -129,7 +129,7 @@ def source_page(tree: Tree, path: str) -> str:
 
 
 def folder_page(tree: Tree, path: str) -> str:
-    """The page of a folder: its files, and what each says of itself."""
+    """Build a folder's page: its files, each with a summary."""
     rows = [
         f"| {_link(one.name, f'{path}/{one.name}', path)} | {first_words(one)} |"
         for one in entries(tree.root / path)
@@ -140,12 +140,12 @@ def folder_page(tree: Tree, path: str) -> str:
 
 
 def _front(path: str) -> str:
-    """What the theme is told: the words of programs would bury those of the pages in a search."""
+    """Build front matter that excludes the page from search, where code would bury the docs."""
     return f"---\ntitle: {posixpath.basename(path)}\nsearch:\n  exclude: true\n---\n"
 
 
 def first_words(path: Path) -> str:
-    """The first sentence of a docstring or a comment; nothing where a file begins otherwise."""
+    """Return the first paragraph of a file's opening docstring or comment, or ""."""
     text = path.read_text()
     if path.suffix == ".py":
         said = ast.get_docstring(ast.parse(text)) or ""
@@ -167,20 +167,20 @@ def _link(text: str, target: str, page: str) -> str:
 
 
 def _section(text: str) -> str:
-    """`**How to**`, or `**Tutorials:** …`."""
+    """Return the section name from `**How to**` or `**Tutorials:** …`, or ""."""
     found = re.match(r"\*\*([^*:]+):?\*\*", text)
     return found[1] if found else ""
 
 
 def _prefix(text: str) -> str:
-    """`TAMQ: [the protocol](…)`: the links of such an item are a group in their section."""
+    """Return the group name from an item such as `TAMQ: [the protocol](…)`, or ""."""
     found = re.match(r"(\w+): \[", text)
     return found[1][0].upper() + found[1][1:] if found else ""
 
 
 def _group(section: list[str | dict[str, list[str]]], name: str) -> list[str]:
     if not name:
-        return section  # type: ignore[return-value]  # a place for pages, either way
+        return section  # type: ignore[return-value]  # both list types accept pages
     for one in section:
         if isinstance(one, dict) and name in one:
             return one[name]

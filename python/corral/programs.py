@@ -30,7 +30,7 @@ HOST_FILES: Final = {
 
 @dataclass(frozen=True)
 class Question:
-    """A command of a program; `key` is what its answer is called in ours."""
+    """A program's subcommand. `key` names its response in our output."""
 
     key: str
     words: tuple[str, ...]
@@ -41,8 +41,10 @@ DOCTOR: Final = Question("doctor", ("doctor",))
 
 @dataclass(frozen=True)
 class Program:
-    """`marks`: variables of which one must be set for the service to be here. `status` and
-    `doctor` are what is asked."""
+    """A service's program and the subcommands to run for `status` and `doctor`.
+
+    The service counts as configured if one of the environment variables in `marks` is set.
+    """
 
     name: str
     module: str
@@ -137,7 +139,7 @@ async def ask(
     variables: Mapping[str, str],
     within_s: float = ANSWER_S,
 ) -> list[Answer]:
-    """All questions to one program, at once; what is not answered in time is trouble."""
+    """Run a program's subcommands concurrently. A timeout is reported as `trouble`."""
     return await asyncio.gather(*(_one(program, one, variables, within_s) for one in questions))
 
 

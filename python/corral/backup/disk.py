@@ -71,7 +71,7 @@ def take(name: str, folder: int, uid: int | None = None) -> BinaryIO:
 
 
 def keep(source: BinaryIO, target: Path, owner: Owner, most: int = ALL) -> File:
-    """Writes the first `most` bytes into the backup, durably."""
+    """Copy the first `most` bytes into the backup, durably."""
     digest, size = hashlib.sha256(), 0
     with _faults(target), target.open("xb") as file:
         while chunk := source.read(min(CHUNK_BYTES, most - size)):

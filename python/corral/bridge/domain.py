@@ -35,19 +35,19 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from corral.core.text import storable as storable  # noqa: PLC0414  public here too
+from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
 NUL_REPLACEMENT: Final = "�"
 POLL_FIRST_S: Final = 0.05
-POLL_SHARE: Final = 0.1  # of the time elapsed since the agent took the task
+POLL_SHARE: Final = 0.1  # of the time since the agent accepted the task
 POLL_MAX_S: Final = 15.0
-POLL_JITTER: Final = 0.1  # at most that share is taken away
-# From its mention on, a job waits so long for an agent that refuses our credentials.
+POLL_JITTER: Final = 0.1  # shortens a delay by up to this fraction
+# How long after its mention a job waits for an agent that rejects our credentials.
 REFUSED_BUDGET_S: Final = 3600.0
 # Time limit for a room that refuses events while others work. Homeserver outages do not count.
 PROJECTION_BUDGET_S: Final = 24 * 3600.0
-SEARCH_AFTER_S: Final = 12 * 3600.0  # older sends are looked for in the room before they repeat
-LIMITED_MAX_S: Final = 3600.0  # a homeserver that asks for a longer pause gets this one
+SEARCH_AFTER_S: Final = 12 * 3600.0  # past this age, search the room before resending an event
+LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
 
 
@@ -89,9 +89,9 @@ class ControlKind(StrEnum):
     UNPIN = "unpin"
 
 
-# Their call to the agent leaves at most once; the others are Matrix events that may be repeated.
+# Controls that call the agent, at most once. The others are Matrix events and can be resent.
 CALLS: Final = frozenset({ControlKind.CANCEL, ControlKind.CONTINUATION})
-# They never fail the job that they belong to.
+# Controls whose failure never fails their job.
 OPTIONAL: Final = frozenset({ControlKind.PROGRESS, ControlKind.PIN, ControlKind.UNPIN})
 
 
@@ -202,7 +202,7 @@ ENDS: Final[Mapping[Reason, State]] = {
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The bounds of the queue, in non-terminal jobs, and of a job's controls."""
+    """Limits on open jobs and on each job's controls."""
 
     room_queue_capacity: int = 32
     global_queue_capacity: int = 256
@@ -219,7 +219,7 @@ class Queue:
         self._total = total
 
     def admit(self, room_id: str) -> Reason | None:
-        """None: there is room, and it is taken. The room's own bound is looked at first."""
+        """Reserve a slot, or return why the queue is full. The room's limit is checked first."""
         in_room = self._rooms.get(room_id, 0)
         if in_room >= self._limits.room_queue_capacity:
             return Reason.ROOM_QUEUE_FULL
@@ -253,6 +253,6 @@ def retry_pause_s(failures: int, initial_s: float, max_s: float, rng: random.Ran
 
 
 def error_code(text: str) -> str:
-    """A code as the ledger stores it: short, of one word, without what is not a word's."""
+    """Sanitise and truncate an error code for the ledger."""
     kept = "".join(ch if ch.isascii() and (ch.isalnum() or ch in "._-") else "_" for ch in text)
     return kept[:ERROR_CODE_MAX_CHARS] or "unknown"

@@ -24,7 +24,7 @@ class PooledError(ConfigError, BridgeError):
 
 
 class LeaseLostError(BridgeError):
-    """Another worker has the job, or it has ended: nothing was changed, and the work stops."""
+    """The job has another owner or has ended. Nothing was changed, and the worker must stop."""
 
     code: ClassVar[str] = "lease_lost"
 
@@ -37,7 +37,7 @@ class NoSuchJobError(BridgeError):
 
 
 class JobStateError(BridgeError):
-    """The job's state does not allow what was asked."""
+    """The job's state does not allow the operation."""
 
     code: ClassVar[str] = "invalid_state"
     exit_code: ClassVar[int] = 65

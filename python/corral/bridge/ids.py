@@ -14,9 +14,9 @@ class Stage(StrEnum):
     """The role of a Matrix event in its job; part of the transaction id."""
 
     PRIMARY = "primary"  # the direct reply, or the placeholder
-    EDIT = "edit"  # of the placeholder, into the result
+    EDIT = "edit"  # replaces the placeholder with the result
     PARTIAL = "partial"  # an edit of the placeholder with the output so far
-    PART = "part"  # a further part of a long answer
+    PART = "part"  # a further part of a long reply
     ARTIFACT = "artifact"
     NOTICE = "notice"  # of a job that was denied at admission
 
@@ -26,7 +26,7 @@ def job(event_id: str, ghost: str) -> str:
     return hex_id("corral.bridge.job/1", event_id, ghost)
 
 
-@functools.lru_cache(maxsize=1_024)  # one transaction asks for each of its mentions three times
+@functools.lru_cache(maxsize=1_024)  # a transaction needs each mention's key three times
 def seen(event_id: str, ghost: str) -> bytes:
     """The deduplication key of a mention, kept permanently (32 bytes)."""
     return digest("corral.bridge.seen/1", event_id, ghost)
@@ -43,9 +43,9 @@ def context(job_id: str) -> str:
 
 
 def matrix_txn(stage: Stage, slot: int, job_id: str, ghost: str) -> str:
-    """The Matrix transaction id of one event of ours (64 hex digits).
+    """The Matrix transaction id of an outgoing event (64 hex digits).
 
-    It includes the ghost: homeservers remember ids for each appservice, not for each ghost.
+    It includes the ghost, because homeservers scope these ids by appservice, not by ghost.
     """
     return hex_id("corral.bridge.matrix/1", stage.value, str(slot), job_id, ghost, length=64)
 

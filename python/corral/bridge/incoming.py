@@ -106,7 +106,7 @@ class Refusal:
     """A request that policy refuses. Its sender gets one notice."""
 
     mention: Mention
-    reason: str  # of corral.bridge.domain.Reason
+    reason: str  # a value of corral.bridge.domain.Reason
 
 
 @dataclass(frozen=True, slots=True)

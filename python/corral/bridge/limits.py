@@ -12,7 +12,7 @@ from typing import Final
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, Classified, Ignored, Mention, Refusal
 
-KEYS_MAX: Final = 10_000  # buckets and remembered verdicts; the oldest go first
+KEYS_MAX: Final = 10_000  # buckets and cached verdicts; the oldest are evicted
 STRANGER: Final = "sender_not_on_list"
 STRANGE_ROOM: Final = "room_not_on_list"
 
@@ -31,21 +31,21 @@ class Rate:
 
 @dataclass
 class Bucket:
-    """Tokens of one sender or room: full at first, refilled evenly, never above the burst."""
+    """The token bucket of one sender or room. It starts full and holds at most `burst` tokens."""
 
     rate: Rate
     tokens: float
     at_s: float
 
     def refill(self, now_s: float) -> None:
-        """A clock that goes back refills nothing and takes nothing."""
+        """Add tokens for the elapsed time. A clock that goes back changes nothing."""
         gone_s = max(0.0, now_s - self.at_s)
         self.tokens = min(self.rate.burst, self.tokens + gone_s * self.rate.per_minute / 60)
         self.at_s = now_s
 
     @property
     def has_one(self) -> bool:
-        # Sums of small fractions may fall short of the whole by an error of rounding.
+        # Allow for rounding errors in sums of small fractions.
         return self.tokens >= 1 - 1e-9
 
     def take(self) -> None:
@@ -64,7 +64,7 @@ class Buckets:
         return len(self._by_key)
 
     def look(self, key: str, now_s: float) -> Bucket | None:
-        """The key's bucket, refilled; None when there is no limit."""
+        """Return the key's bucket, refilled, or None if there is no limit."""
         if not self._rate.per_minute:
             return None
         bucket = self._by_key.get(key)
@@ -79,7 +79,7 @@ class Buckets:
 
 @dataclass(frozen=True)
 class AllowList:
-    """Patterns in which `*` stands for anything: `@*:example.org`. Empty: everybody."""
+    """Patterns with `*` wildcards, such as `@*:example.org`. An empty list allows everything."""
 
     patterns: tuple[str, ...] = ()
     _compiled: "re.Pattern[str] | None" = field(init=False, repr=False, compare=False)
@@ -149,7 +149,7 @@ class Policy:
         return None if self.rooms.allows(room_id) else STRANGE_ROOM
 
     def judge(self, classified: Iterable[Classified], now_s: float) -> tuple[Classified, ...]:
-        """In order; `now_s` is a monotonic clock's seconds."""
+        """Apply the policy to each mention, in order. `now_s` is monotonic time."""
         return tuple(
             self._mention(one, now_s) if isinstance(one, Mention) else one for one in classified
         )
@@ -200,7 +200,7 @@ class Policy:
         return reason
 
     def _spend(self, mention: Mention, now_s: float) -> str:
-        """A token of both buckets or of neither; the reason when there is none, else empty."""
+        """Take a token from both buckets and return "", or take none and return the reason."""
         found = (
             (self._by_sender.look(mention.sender, now_s), Reason.SENDER_RATE_LIMITED),
             (self._by_room.look(mention.room_id, now_s), Reason.ROOM_RATE_LIMITED),

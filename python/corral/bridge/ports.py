@@ -33,7 +33,7 @@ TASK_ENDED: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Artifact:
-    """One part of a result besides its text: `text`, `data` or `url` is set."""
+    """An artifact of a result. One of `text`, `data` and `url` is set."""
 
     artifact_id: str
     name: str
@@ -46,7 +46,7 @@ class Artifact:
 
 @dataclass(frozen=True, slots=True)
 class TaskView:
-    """A task as the agent shows it. `text` is of its status or final message, perhaps empty."""
+    """A snapshot of a task. `text` comes from its status or final message, and may be empty."""
 
     task_id: str
     context_id: str
@@ -101,21 +101,21 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class AuthFailed:
-    """The other side does not accept us (401, 403): nothing was done, and nothing is spent."""
+    """The peer rejected our credentials (401, 403). The call had no effect and uses no attempt."""
 
     code: str
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """There is a task, perhaps ended already."""
+    """The agent returned a task, which may have ended already."""
 
     view: TaskView
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """The agent answered with a message, without a task."""
+    """The agent replied with a message and created no task."""
 
     text: str
     context_id: str
@@ -124,7 +124,7 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class TaskGone:
-    """The agent does not know the task (any more)."""
+    """The agent does not know the task, or has purged it."""
 
     code: str = "task_not_found"
 
@@ -145,19 +145,19 @@ class Canceled:
 
 @dataclass(frozen=True, slots=True)
 class NotCancelable:
-    """The task is over, or the agent does not cancel."""
+    """The task has ended, or the agent does not support cancellation."""
 
     code: str = "task_not_cancelable"
 
 
 @dataclass(frozen=True, slots=True)
 class NotFound:
-    """The agent lists no task with our message id. It proves nothing."""
+    """The agent lists no task with our message id. The message may still have arrived."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unsupported:
-    """This agent cannot be asked that (0.3 has no list of tasks)."""
+    """The agent does not support the operation. A2A 0.3 cannot list tasks."""
 
 
 SendAnswer = Task | Reply | NeverLeft | MayHaveLeft | Refused | AuthFailed
@@ -181,21 +181,21 @@ CardAnswer = Card | Unreachable | AuthFailed | Refused
 
 
 class Agents(Protocol):
-    """The A2A side; `agent` is the key of the agents' table."""
+    """The A2A client. `agent` is an agent's key in the settings."""
 
     async def card(self, agent: str) -> CardAnswer:
-        """The agent's card, from a cache while it is fresh. `Refused`: it can not be used."""
+        """Return the agent's card, cached while fresh. `Refused` means that it is unusable."""
 
     async def send(self, submission: Submission) -> SendAnswer:
-        """One `SendMessage`, at most: no retry inside. Asks for an immediate answer."""
+        """Call `SendMessage` without retries, requesting an immediate response."""
 
     async def get(self, agent: str, task_id: str) -> GetAnswer: ...
 
     async def cancel(self, agent: str, task_id: str) -> CancelAnswer:
-        """One `CancelTask`, at most."""
+        """Call `CancelTask` without retries."""
 
     async def find(self, agent: str, context_id: str, message_id: str) -> FindAnswer:
-        """The task that our message made, by what the agent lists for the context."""
+        """Search the context's tasks for the one that our message created."""
 
 
 class Subscriptions(Protocol):
@@ -210,7 +210,7 @@ class Subscriptions(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """The homeserver has the event (now, or from an earlier try under the same id)."""
+    """The homeserver has the event, from this attempt or an earlier one with the same id."""
 
     event_id: str
 
@@ -222,21 +222,21 @@ class Joined:
 
 @dataclass(frozen=True, slots=True)
 class Limited:
-    """429: not before `retry_after_ms`."""
+    """HTTP 429: retry after `retry_after_ms`."""
 
     retry_after_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class TooLarge:
-    """413: it will never be accepted in this size."""
+    """HTTP 413: a retry at this size cannot succeed."""
 
     code: str = "too_large"
 
 
 @dataclass(frozen=True, slots=True)
 class Forbidden:
-    """The room does not let the ghost do that."""
+    """The ghost lacks permission in the room."""
 
     code: str
 
@@ -258,7 +258,7 @@ class Pins:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """An earlier event of ours with the id that was looked for; None: there is none."""
+    """The result of searching for an event that we sent. `event_id` is None if there is none."""
 
     event_id: str | None
 
@@ -274,17 +274,17 @@ Content = Mapping[str, Any]
 
 
 class Rooms(Protocol):
-    """The Matrix side; `ghost` is the key of the agents' table, not the MXID."""
+    """The Matrix client. `ghost` is an agent's key in the settings, not an MXID."""
 
     async def send(
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
     ) -> PostAnswer:
-        """One try. The same `txn_id` of a ghost makes one event."""
+        """Send without retries. A ghost's repeated `txn_id` creates no second event."""
 
     async def join(self, ghost: str, room_id: str) -> JoinAnswer: ...
 
     async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventAnswer:
-        """The event of ours that carries `our_id` in its content, among the newest of the room."""
+        """Search the room's recent events for ours with `our_id` in its content."""
 
     async def pins(self, ghost: str, room_id: str) -> PinsAnswer: ...
 
@@ -293,12 +293,12 @@ class Rooms(Protocol):
     async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadAnswer: ...
 
     async def power_level(self, room_id: str, user: str) -> int | None:
-        """None: not known."""
+        """Return the user's power level, or None if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where an event of ours belongs: in reply to `reply_to`, in the thread if there is one."""
+    """Where to post an event: as a reply to `reply_to`, in the thread if there is one."""
 
     room_id: str
     reply_to: str
@@ -313,12 +313,12 @@ class Contents(Protocol):
     """
 
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
-        """An agent's answer, split where it is too large for one event (at least one)."""
+        """Build an agent's reply: one event, or several if it is too large."""
 
     def edit(
         self, place: Place, primary: str, text: str, *, failed: bool, our_id: str
     ) -> Sequence[Content]:
-        """The placeholder `primary` becomes the answer; further parts follow as replies."""
+        """Edit the placeholder `primary` into the reply. Further parts follow as replies."""
 
     def notice(self, place: Place, reason: str, *, our_id: str) -> Content:
         """The generic text for a stable reason (`corral.bridge.domain.Reason`)."""
@@ -331,7 +331,7 @@ class Contents(Protocol):
         """A question or progress, in the thread of `place` (`kind`: `question`, `progress`)."""
 
     def fits(self, artifact: Artifact) -> bool:
-        """Whether its text can be shown in one event; else it is to be uploaded."""
+        """Whether the artifact's text fits in one event. Otherwise it must be uploaded."""
 
     def artifact(
         self, place: Place, artifact: Artifact, uri: str | None, *, our_id: str

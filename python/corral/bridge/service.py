@@ -58,7 +58,7 @@ if TYPE_CHECKING:
 SQL: Final = load_sql("corral.bridge", "sql/health.sql")
 MIGRATE_PAUSE_MAX_S: Final = 5.0
 GC_AFTER_OBJECTS: Final = 10_000
-POOL_SPARE: Final = 4  # beside one connection for each job in work
+POOL_SPARE: Final = 4  # in addition to one connection per running job
 POOL_MAX: Final = 24
 
 _log = logs.get("bridge.service")
@@ -180,7 +180,7 @@ class Bridge:
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         serving = asyncio.create_task(self._serve(stop))
         stopping = asyncio.create_task(stop.wait())
-        # Before it serves, a wish to stop is obeyed at once; afterwards by draining.
+        # A signal during startup stops the process at once. Later, it drains first.
         await asyncio.wait({serving, stopping}, return_when=asyncio.FIRST_COMPLETED)
         if not serving.done() and self._coordinator is None:
             serving.cancel()
@@ -424,7 +424,7 @@ class Bridge:
             await asyncio.sleep(interval_s)
 
     async def ready(self) -> str | None:
-        """Why this process should not be sent work, or None: for `/readyz`."""
+        """Return why this process is not ready, or None. Serves `/readyz`."""
         coordinator, ledger = self._coordinator, self._ledger
         if coordinator is None or ledger is None:
             return "starting"

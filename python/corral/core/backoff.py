@@ -34,5 +34,5 @@ class Backoff:
         return pause_s * (1 - self.jitter * self.rng.random())
 
     def reset(self) -> None:
-        """Start again at `initial_s`, after something went well."""
+        """Reset the delay to `initial_s`, after a success."""
         self._pause_s = self.initial_s

@@ -21,17 +21,17 @@ CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
 @dataclass
 class Output:
-    """Whether a program reads what is printed (`--json`)."""
+    """A command's output format: text, or JSON with `--json`."""
 
     as_json: bool = False
     program: str = "corral"
 
     def show(self, fields: Mapping[str, Any], text: str) -> None:
-        """Prints `fields` as JSON, or `text` for people."""
+        """Print `fields` as JSON, or else `text`."""
         click.echo(json.dumps(fields, indent=2) if self.as_json else text)
 
     def show_error(self, error: CorralError) -> None:
-        """One line and a hint on standard error; with `--json` the answer on standard output."""
+        """Print the message and hint to standard error, or as JSON to standard output."""
         if self.as_json:
             click.echo(json.dumps({"ok": False, "error": error.as_dict()}, indent=2))
         else:
@@ -41,7 +41,7 @@ class Output:
 
 
 class ProgramGroup(click.Group):
-    """The program: as click's, but every way to fail has its documented exit code."""
+    """A click group that maps every failure to its documented exit code."""
 
     program: ClassVar[str] = "corral"
 
@@ -67,7 +67,7 @@ class ProgramGroup(click.Group):
                 **extra,
             )
         except click.ClickException as error:
-            # What cannot be parsed is refused before the option is looked at.
+            # Parsing may fail before click has processed `--json`.
             output.as_json |= "--json" in given
             if output.as_json:
                 output.show_error(UsageError(error.format_message()))
@@ -85,7 +85,7 @@ class ProgramGroup(click.Group):
 def _fail(error: Exception, output: Output) -> NoReturn:
     found = next((leaf for leaf in _leaves(error) if isinstance(leaf, CorralError)), None)
     if found is None:
-        # Frames only: the text of an unforeseen exception may quote content or a secret.
+        # Print only the frames: an unexpected exception's text may quote content or a secret.
         faults = list(_leaves(error))
         for fault in faults:
             click.echo(f"{type(fault).__name__} at", err=True)
@@ -99,7 +99,7 @@ def _fail(error: Exception, output: Output) -> NoReturn:
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
-    """`error`, or what is in it when it is a group of a daemon's tasks."""
+    """Yield `error`, or the exceptions inside it if it is an exception group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from _leaves(inner)
@@ -117,7 +117,7 @@ log_level_option = click.option(
 
 
 def json_option(command: CommandT) -> CommandT:
-    """`--json`: sets it for errors too, from the first argument on."""
+    """Add `--json`. The option is eager, so that it also applies to usage errors."""
 
     def chosen(context: click.Context, _: click.Parameter, value: bool) -> None:
         context.ensure_object(Output).as_json = value

@@ -10,12 +10,12 @@ if TYPE_CHECKING:
 
 
 def wall_ms() -> int:
-    """Milliseconds since 1970 (UTC). May jump: for records that people read, not for durations."""
+    """Unix time in milliseconds. It may jump, so use it for timestamps and not for durations."""
     return time.time_ns() // 1_000_000
 
 
 def mono_s() -> float:
-    """Seconds on a clock that never goes back, from an arbitrary start: for durations."""
+    """Monotonic time in seconds, for durations."""
     return time.monotonic()
 
 
@@ -37,7 +37,7 @@ class SystemClock:
         return mono_s()
 
     async def sleep(self, seconds: float) -> None:
-        import asyncio  # commands that never sleep do not pay for it
+        import asyncio  # slow to import, and many commands never sleep
 
         await asyncio.sleep(seconds)
 
@@ -73,7 +73,7 @@ class ManualClock:
         await future
 
     def advance(self, seconds: float) -> None:
-        """Move both clocks forward. `ValueError` for a negative step."""
+        """Advance both clocks. Raises `ValueError` for a negative step."""
         if seconds < 0:
             raise ValueError(f"time only goes forward, not by {seconds} s")
         self._mono_s += seconds
@@ -84,5 +84,5 @@ class ManualClock:
                 future.set_result(None)
 
     def set_wall_ms(self, wall_ms: int) -> None:
-        """Let the wall clock jump, as a correction of the system time does."""
+        """Set only the wall clock, to simulate a correction of the system time."""
         self._wall_ms = wall_ms

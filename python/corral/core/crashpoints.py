@@ -41,7 +41,7 @@ _armed: _Armed | None = None
 
 
 def register(name: str, doc: str) -> str:
-    """Make a point known and return its name. `ValueError` when it has another text already."""
+    """Register a point and return its name. Raises `ValueError` if it has another description."""
     known = _registry.setdefault(name, doc)
     if known != doc:
         raise ValueError(f"crash point {name!r} is registered twice: {known!r} and {doc!r}")
@@ -49,7 +49,7 @@ def register(name: str, doc: str) -> str:
 
 
 def crashpoint(name: str) -> None:
-    """Pass a point: nothing at all, unless a test armed this process."""
+    """Pass a crash point. Does nothing unless a test has armed this process."""
     if _armed is not None:
         _armed.passed(name)
 
@@ -65,23 +65,23 @@ def arm(name: str, nth: int = 1) -> None:
 
 
 def set_observer(observer: Callable[[str], None] | None) -> None:
-    """Call `observer(name)` at every pass, before a kill, in the thread that passes."""
+    """Call `observer(name)` at every pass, in the passing thread and before any kill."""
     _arming().observer = observer
 
 
 def disarm() -> None:
     """Reset the arming, observer and counts, for tests that arm their own process."""
-    global _armed  # noqa: PLW0603  one None check is what keeps an unarmed pass nearly free
+    global _armed  # noqa: PLW0603  an unarmed pass costs only one None check
     _armed = None
 
 
 def registered() -> dict[str, str]:
-    """Every known point with its text, by name."""
+    """Return the description of every registered point, by name."""
     return dict(sorted(_registry.items()))
 
 
 def passes() -> Mapping[str, int]:
-    """How often each point was passed since this process was armed; empty when it is not."""
+    """Return how often each point was passed since arming. Empty if the process is not armed."""
     armed = _armed
     if armed is None:
         return {}

@@ -9,7 +9,7 @@ from typing import ClassVar
 
 
 class CorralError(Exception):
-    """Base of all errors. `ids` names what was hit, for example `{"turn_id": "…"}`."""
+    """Base of all errors. `ids` names the affected objects, for example `{"turn_id": "…"}`."""
 
     code: ClassVar[str] = "internal"
     exit_code: ClassVar[int] = 1
@@ -26,7 +26,7 @@ class CorralError(Exception):
         return f"{self.message} ({self.hint})" if self.hint else self.message
 
     def as_dict(self) -> dict[str, object]:
-        """The shape in which errors leave a service: `code`, `message`, `hint`, `ids`."""
+        """Serialise the error for JSON output: `code`, `message`, `hint` and `ids`."""
         return {
             "code": self.code,
             "message": self.message,

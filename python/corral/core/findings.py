@@ -49,7 +49,7 @@ def warning(check: str, code: str, text: str, hint: str) -> Finding:
 
 
 def show(output: Output, found: Sequence[Finding]) -> int:
-    """Prints all of them; the exit status of the program."""
+    """Print the findings and return the program's exit status."""
     lines = []
     for one in found:
         lines.append(f"{MARKS[one.level]} {one.check}: {one.text}")

@@ -63,7 +63,7 @@ class BodyReader:
 
     @contextlib.asynccontextmanager
     async def read(self, request: web.BaseRequest) -> AsyncIterator[bytes]:
-        """Yield the body, which counts against the limit until the block ends. `BodyError`."""
+        """Yield the body, which counts against the limit inside the block. Raises `BodyError`."""
         self._check_size(request.content_length or 0)
         upload = _Upload(asyncio.timeout(self._timeout_s))
         try:

@@ -4,8 +4,8 @@ import functools
 import hashlib
 from typing import Final
 
-# Part of every digest. A change of the encoding needs a new version here, never an edit: ids that
-# are already stored must keep their meaning.
+# Part of every digest. A different encoding needs a new version, because stored ids must keep their
+# meaning.
 _VERSION: Final = b"corral-id/1"
 HEX_LENGTH_MIN: Final = 16
 HEX_LENGTH_MAX: Final = 64
@@ -14,9 +14,9 @@ HEX_LENGTH_MAX: Final = 64
 def digest(domain_tag: str, *fields: bytes | str) -> bytes:
     """SHA-256 (32 bytes) over the domain tag and the fields, each preceded by its length.
 
-    `("ab", "c")` and `("a", "bc")` differ, and so do equal fields under two domain tags. A
-    `str` counts as its UTF-8 bytes. `ValueError` for an empty tag, `UnicodeEncodeError` for
-    text that has no UTF-8 form.
+    `("ab", "c")` and `("a", "bc")` differ, as do equal fields under different tags. A `str` is
+    encoded as UTF-8. Raises `ValueError` for an empty tag, and `UnicodeEncodeError` for text that
+    cannot be encoded.
     """
     parts = [_tagged(domain_tag)]
     for field in fields:
@@ -25,7 +25,7 @@ def digest(domain_tag: str, *fields: bytes | str) -> bytes:
     return hashlib.sha256(b"".join(parts)).digest()
 
 
-@functools.lru_cache(maxsize=64)  # there are few, and each is used for every event
+@functools.lru_cache(maxsize=64)  # there are few tags, and each is used for every event
 def _tagged(domain_tag: str) -> bytes:
     if not domain_tag:
         raise ValueError("the domain tag must not be empty")
@@ -42,6 +42,6 @@ def hex_id(domain_tag: str, *fields: bytes | str, length: int = 32) -> str:
 
 def new_uuid() -> str:
     """A random UUID (version 4) in its 36-character form."""
-    import uuid  # rarely needed, and a tenth of what this module costs to import
+    import uuid  # rarely needed, and a tenth of this module's import time
 
     return str(uuid.uuid4())

@@ -22,7 +22,7 @@ from corral.core.errors import CorralError
 
 @contextmanager
 def _without_rich() -> Iterator[None]:
-    """structlog imports rich where it is installed: a fifth of a service's start, never used."""
+    """Hide rich from structlog. It is never used, and importing it takes a fifth of startup."""
     hidden = "rich" not in sys.modules
     if hidden:
         sys.modules["rich"] = None  # type: ignore[assignment]
@@ -38,8 +38,8 @@ with _without_rich():
     from structlog.typing import FilteringBoundLogger, Processor
 
 WITHHELD: Final = "[withheld]"
-# The last word of a key decides for secrets (redis_password), the whole key for content, because
-# reply_bytes and prompt_bytes are sizes.
+# Secrets match on a key's last word (redis_password). Content matches on the whole key, because
+# reply_bytes and prompt_bytes are only sizes.
 CONTENT_KEYS: Final = frozenset({"content", "body", "reply", "prompt"})
 SECRET_WORDS: Final = frozenset({"password", "secret", "token"})
 _JSON: Final = JSONEncoder(ensure_ascii=False, default=repr)
@@ -47,7 +47,7 @@ _PLAIN: Final = frozenset({str, int, float, bool, type(None)})
 FRAMES_MAX: Final = 8
 SYSTEM_LOG = "/dev/log"
 SYSTEM_LOG_PRIORITY: Final = 4 << 3 | 6  # auth, info: RFC 3164
-_NAME: Final = "_logger_name"  # "logger" is an argument of structlog's own
+_NAME: Final = "_logger_name"  # structlog reserves the argument "logger"
 _ROWS: Final = "_rows"
 LEVELS: Final = {
     "debug": logging.DEBUG,
@@ -60,12 +60,11 @@ LEVELS: Final = {
 def configure(
     service: str, *, json: bool | None = None, level: str = "info", system_log: str = ""
 ) -> None:
-    """Set up logging for the process; may be called again.
+    """Set up logging for the process. May be called again.
 
-    `json=None` decides by the surroundings: JSON when the journal reads us or standard error is
-    not a terminal. `level` is one of debug, info, warning, error (else `ValueError`). With
-    `system_log`, a program's name, each line goes to the system's log as well, for what must
-    outlive the terminal that it was typed at.
+    `json=None` selects JSON under the journal or if standard error is not a terminal. `level` is
+    debug, info, warning or error; any other raises `ValueError`. If `system_log` names a program,
+    each line also goes to syslog, so that it outlives the terminal.
     """
     if level not in LEVELS:
         raise ValueError(f"level must be one of {', '.join(LEVELS)}, not {level!r}")
@@ -99,7 +98,7 @@ def fault(error: BaseException) -> dict[str, str]:
 
 
 def _frames(error: BaseException) -> list[tuple[str, int, str]]:
-    """File, line and function, the innermost last; no source is read, which would block a loop."""
+    """Return each frame's file, line and function, innermost last, without blocking on I/O."""
     walked = traceback.walk_tb(error.__traceback__)
     return [(one.f_code.co_filename, line, one.f_code.co_qualname) for one, line in walked]
 
@@ -107,7 +106,7 @@ def _frames(error: BaseException) -> list[tuple[str, int, str]]:
 def withhold(
     _logger: Any, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
-    """Processor: replace what may be content or a secret, at any depth."""
+    """Processor: redact possible content and secrets, at any depth."""
     return _safe(event)
 
 
@@ -154,7 +153,7 @@ def _shared_processors(service: str) -> list[Processor]:
 
 
 def _copied(program: str) -> Processor:
-    """Processor: the line as JSON for the system's log, where there is one. Blocks for a moment."""
+    """Return a processor that copies each line to syslog as JSON, if available. Blocks briefly."""
     import socket
 
     def copied(
@@ -172,7 +171,7 @@ def _copied(program: str) -> Processor:
 def _traced(
     _logger: Any, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
-    """Processor: an exception as text, the last line of defence for what it may quote."""
+    """Processor: format `exc_info`, withholding exception text that may quote content."""
     found = event.pop("exc_info", None)
     if found is True:
         found = sys.exc_info()
@@ -183,7 +182,7 @@ def _traced(
 
 
 def _lines(error: BaseException) -> list[str]:
-    """Frames of the whole chain, without local variables; the text of our own errors only."""
+    """Format an exception chain without locals. Only `CorralError` and `OSError` show text."""
     lines = []
     before = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if before is not None:
@@ -257,5 +256,5 @@ def _configure_libraries(shared: list[Processor], final: list[Processor]) -> Non
     root.setLevel(logging.WARNING)
 
 
-# Until a process configures its logs: nothing on standard output, and only what went wrong.
+# The default until `configure` is called: warnings and errors, to standard error.
 _configure_structlog([*_shared_processors(""), *_terminal_renderers()], "warning")

@@ -30,10 +30,11 @@ SECONDS_BUCKETS: Final = (
 
 
 class Metrics:
-    """The metrics of one service in a registry of their own, so that tests do not share any."""
+    """One service's metrics, in a separate registry so that tests do not share them."""
 
     def __init__(self, namespace: str) -> None:
-        # Imported here: it costs about as much as asyncio, and most commands count nothing.
+        # Imported late: it is about as slow to import as asyncio, and most commands need no
+        # metrics.
         import prometheus_client
 
         prometheus_client.disable_created_metrics()  # type: ignore[no-untyped-call]
@@ -42,13 +43,12 @@ class Metrics:
         self._registry = prometheus_client.CollectorRegistry(auto_describe=True)
 
     def counter(self, name: str, doc: str, labels: Sequence[str] = ()) -> "Counter":
-        """A number that only grows; exposed as `<namespace>_<name>_total`."""
+        """Create a counter, exposed as `<namespace>_<name>_total`."""
         return self._client.Counter(
             name, doc, labels, namespace=self._namespace, registry=self._registry
         )
 
     def gauge(self, name: str, doc: str, labels: Sequence[str] = ()) -> "Gauge":
-        """A number that goes up and down."""
         return self._client.Gauge(
             name, doc, labels, namespace=self._namespace, registry=self._registry
         )
@@ -60,7 +60,7 @@ class Metrics:
         labels: Sequence[str] = (),
         buckets: Sequence[float] = SECONDS_BUCKETS,
     ) -> "Histogram":
-        """Observations by upper bounds; the name ends with the unit, as in `turn_seconds`."""
+        """Create a histogram. Its name ends with the unit, as in `turn_seconds`."""
         return self._client.Histogram(
             name,
             doc,
@@ -71,16 +71,15 @@ class Metrics:
         )
 
     def render(self) -> str:
-        """Everything in the text format of Prometheus."""
+        """Render all metrics in the Prometheus text format."""
         return self._client.generate_latest(self._registry).decode()
 
     def write_textfile(self, path: Path) -> None:
-        """Replace `path` (mode 0644) in one step: a reader never sees half of it.
+        """Atomically replace `path` (mode 0644). Blocks, and raises `OSError` on failure.
 
-        Blocks on the disk, so not for the event loop. `OSError` when it cannot be written. The
-        name must end in `.prom` for the node exporter to take it.
+        The node exporter reads only files whose names end in `.prom`.
         """
-        # The node exporter reads every *.prom in the directory: the temporary name must not end so.
+        # The temporary file must not end in .prom, or the node exporter would read it.
         temporary = path.with_name(f".{path.name}.{os.getpid()}")
         try:
             temporary.write_text(self.render())

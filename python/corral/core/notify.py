@@ -13,10 +13,10 @@ STATUS_MAX_CHARS: Final = 512
 
 
 class Notifier:
-    """One datagram per call; never blocks and never raises: a service does not die of its status.
+    """Sends one datagram per call. Never blocks and never raises.
 
-    A READY that could not be delivered (the receiver's queue was full) goes out with the next call,
-    for a unit that never becomes ready is killed.
+    If the receiver's queue is full, READY is resent with the next call, because systemd kills a
+    unit that never becomes ready.
     """
 
     def __init__(
@@ -29,7 +29,7 @@ class Notifier:
 
     @classmethod
     def from_environment(cls, environ: Mapping[str, str] = os.environ) -> Self:
-        """From NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID, which systemd sets."""
+        """Build from systemd's NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID."""
         interval_s = None
         usec = environ.get("WATCHDOG_USEC", "")
         if usec.isdecimal() and int(usec) > 0:
@@ -43,19 +43,19 @@ class Notifier:
         return self._watchdog_interval_s
 
     def ready(self, status: str = "") -> bool:
-        """The service does its work from now on."""
+        """Report that startup is complete."""
         return self._send("READY=1\n" + _status(status), owed="READY=1\n")
 
     def status(self, text: str) -> bool:
-        """One line for `systemctl status`."""
+        """Set the line that `systemctl status` shows."""
         return self._send(_status(text))
 
     def watchdog(self) -> bool:
-        """The service is alive. Call it from the loop that must not hang."""
+        """Reset the watchdog timer. Call this from the loop that must not hang."""
         return self._send("WATCHDOG=1\n")
 
     def stopping(self) -> bool:
-        """The service is on its way out."""
+        """Report that the service is shutting down."""
         return self._send("STOPPING=1\n")
 
     def _send(self, message: str, owed: str = "") -> bool:

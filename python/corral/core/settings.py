@@ -53,10 +53,9 @@ FileMode = Annotated[int, BeforeValidator(_file_mode)]
 
 
 class ServiceSettings(BaseSettings):
-    """Base of the settings of one service; a subclass sets `env_prefix` (`"COWBOY_"`).
+    """Base class of a service's immutable settings. Subclasses set `env_prefix` (`"COWBOY_"`).
 
-    Instances are immutable. Build them with `load`, which turns every error into one that an
-    operator can act on.
+    Build instances with `load`, which turns validation errors into messages for the operator.
     """
 
     model_config = SettingsConfigDict(
@@ -89,10 +88,10 @@ class ServiceSettings(BaseSettings):
 
 
 def load(cls: type[Settings], **overrides: Any) -> Settings:
-    """Read the settings. An override of `None` counts as not given.
+    """Read the settings. Overrides that are `None` are ignored.
 
-    `ConfigError`, whose message begins with the path of the key, when a value is missing, wrong
-    or unknown, or a file cannot be read. No message contains a value.
+    Raises `ConfigError` for a missing, invalid or unknown value, or an unreadable file. The message
+    starts with the key's path and never contains a value.
     """
     given = {key: value for key, value in overrides.items() if value is not None}
     try:
@@ -108,11 +107,11 @@ def load(cls: type[Settings], **overrides: Any) -> Settings:
         ) from None
 
 
-_UNKNOWN: Final = {"extra_forbidden": "there is no such setting"}  # instead of pydantic's words
+_UNKNOWN: Final = {"extra_forbidden": "there is no such setting"}  # replaces pydantic's text
 
 
 def key_path(location: tuple[int | str, ...]) -> str:
-    """The path of a key as all error messages write it: `sources.a2a.read_count`."""
+    """Format a key's path for error messages: `sources.a2a.read_count`."""
     return ".".join(str(part) for part in location) or "settings"
 
 
@@ -136,7 +135,7 @@ def _prefix(cls: type[BaseSettings]) -> str:
 
 
 def _origin(cls: type[BaseSettings], given: dict[str, Any], field: str) -> str:
-    """Where the offending value came from, as a hint; the order is that of the sources."""
+    """Name the source of an invalid value, for the hint. Sources are checked by priority."""
     if field in given:
         return "given as an argument"
     variable = f"{_prefix(cls)}{field}".upper()
@@ -153,12 +152,12 @@ def _origin(cls: type[BaseSettings], given: dict[str, Any], field: str) -> str:
     return f"set {variable}, or name a file in {_prefix(cls)}CONFIG"
 
 
-# A locator answers the variable that names the file (for messages) and the file; None if not set.
+# A locator returns the variable that names a field's file (for messages) and the path, or None.
 _Locator = Callable[[type[BaseSettings], str], tuple[str, Path] | None]
 
 
 def _named_file(cls: type[BaseSettings], field: str) -> tuple[str, Path] | None:
-    if f"{field}_file" in cls.model_fields:  # then the variable is that field's own
+    if f"{field}_file" in cls.model_fields:  # the variable sets that field instead
         return None
     variable = f"{_prefix(cls)}{field}_FILE".upper()
     path = os.environ.get(variable)
@@ -174,7 +173,7 @@ def _credential(cls: type[BaseSettings], field: str) -> tuple[str, Path] | None:
 
 
 class _FieldFiles(PydanticBaseSettingsSource):
-    """Fields whose value is the text of a file of their own."""
+    """Reads each field's value from a separate file."""
 
     def __init__(self, settings_cls: type[BaseSettings], locate: _Locator) -> None:
         super().__init__(settings_cls)
@@ -207,10 +206,10 @@ class _FieldFiles(PydanticBaseSettingsSource):
 
 
 class _ConfigFile(PydanticBaseSettingsSource):
-    """The configuration file, as a whole: its unknown keys reach the model, which refuses them."""
+    """Reads the whole configuration file, so that the model sees and rejects unknown keys."""
 
     def get_field_value(self, field: FieldInfo, field_name: str) -> tuple[Any, str, bool]:
-        return None, field_name, False  # not used: __call__ answers the whole file
+        return None, field_name, False  # unused: __call__ returns the whole file
 
     def __call__(self) -> dict[str, Any]:
         variable = f"{_prefix(self.settings_cls)}CONFIG"

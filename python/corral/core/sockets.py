@@ -39,7 +39,7 @@ def credentials(connection: socket.socket) -> Credentials:
 
 
 def check_path(path: Path, setting: str) -> None:
-    """`ConfigError`, which begins with the setting, for a path that no socket can have."""
+    """Raise `ConfigError`, naming `setting`, if the path is too long for a Unix socket."""
     length = len(os.fsencode(path))
     if length > PATH_MAX_BYTES:
         raise ConfigError(
@@ -50,9 +50,10 @@ def check_path(path: Path, setting: str) -> None:
 
 
 def lock(path: Path, *, wait_s: float = 0.0) -> int | None:
-    """Take a lock file; the descriptor keeps it. `None` when another has it, after `wait_s`.
+    """Lock a file and return its descriptor, or `None` if it is still locked after `wait_s`.
 
-    It ends with the process and with those it had just forked. `OSError` when there can be none.
+    The lock lasts until the process, and any child that it has just forked, exits. Raises `OSError`
+    if the file cannot be opened or locked.
     """
     flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
     handle = os.open(path, flags, 0o600)
@@ -88,16 +89,16 @@ def private_folder(folder: Path, setting: str) -> None:
 def listen(
     path: Path, setting: str, *, mode: int = 0o600, backlog: int = 128
 ) -> tuple[socket.socket, int]:
-    """A socket at `path`, of `mode` from its first instant and not blocking, and its file's inode.
+    """Return a non-blocking listener at `path`, created with `mode`, and its file's inode.
 
-    Whoever calls has the lock. `ConfigError`, which begins with the setting, for a path that cannot
-    be used or is no socket, `UnavailableError` when somebody listens there.
+    The caller must hold the lock. Raises `ConfigError`, naming `setting`, if the path is unusable
+    or is not a socket, and `UnavailableError` if another process listens there.
     """
     check_path(path, setting)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         _clear(path, setting)
-        # Linux gives the file the mode of the socket; the umask is for systems that do not.
+        # On Linux the file inherits the socket's mode. The umask covers other systems.
         os.fchmod(listener.fileno(), mode)
         before = os.umask(0o777 & ~mode)
         try:
@@ -119,14 +120,14 @@ def listen(
 
 
 def unlink_own(path: Path, inode: int) -> None:
-    """Remove the socket's file if it is still the one that we made."""
+    """Remove the socket file, unless it has been replaced."""
     with suppress(FileNotFoundError):
         if path.lstat().st_ino == inode:
             path.unlink()
 
 
 def _clear(path: Path, setting: str) -> None:
-    """Remove the socket of a server that is dead; refuse what is alive or no socket."""
+    """Remove a stale socket. Raise if a server is listening or the path is not a socket."""
     try:
         mode = path.lstat().st_mode
     except FileNotFoundError:
@@ -143,7 +144,7 @@ def _clear(path: Path, setting: str) -> None:
             path.unlink(missing_ok=True)
             return
         except BlockingIOError:
-            pass  # its queue is full: alive
+            pass  # a full backlog means that a server is listening
     raise UnavailableError(
         f"another program listens at {path}, without the lock beside it", hint="stop it first"
     )

@@ -9,14 +9,13 @@ _MIGRATION: Final = re.compile(r"(\d{4})_[a-z0-9_]+\.sql")
 
 
 def load_sql(package: str, name: str) -> dict[str, str]:
-    """The statements of one file by their names.
+    """Return the statements of one file, by name.
 
-    `name` is relative to the package: `load_sql("corral.cowboy", "sql/turns.sql")`. A statement
-    begins after its line `-- name: foo`; lines that are only a comment are left out.
-    `ValueError` for a name without statement, a second statement of one name, or SQL before the
-    first name.
+    `name` is relative to the package: `load_sql("corral.cowboy", "sql/turns.sql")`. Each statement
+    follows a line `-- name: foo`. Comment lines are dropped. Raises `ValueError` for an empty
+    statement, a duplicate name, or SQL before the first name.
     """
-    from importlib import resources  # 10 ms that a process without SQL does not pay
+    from importlib import resources  # saves 10 ms in processes that load no SQL
 
     text = resources.files(package).joinpath(name).read_text(encoding="utf-8")
     blocks: dict[str, list[str]] = {}
@@ -38,9 +37,9 @@ def load_sql(package: str, name: str) -> dict[str, str]:
 
 
 def migrations(package: str, folder: str = "sql/migrations") -> list[str]:
-    """The texts of `NNNN_name.sql` in a folder of the package, in order, without a gap from 0001.
+    """Return the text of each `NNNN_name.sql` in a package folder, in order from 0001.
 
-    `ValueError` for another file name among the `.sql` files, a gap or a repeated number.
+    Raises `ValueError` for a misnamed `.sql` file, a gap or a repeated number.
     """
     from importlib import resources
 
@@ -57,9 +56,9 @@ def migrations(package: str, folder: str = "sql/migrations") -> list[str]:
 
 
 def statements(script: str) -> Iterator[str]:
-    """The single statements of a script; a trigger is one statement, comments stay with the next.
+    """Split a script into statements. A trigger is one statement; a comment joins the next one.
 
-    `ValueError` when the last statement has no end.
+    Raises `ValueError` if the last statement is unterminated.
     """
     from sqlite3 import complete_statement
 

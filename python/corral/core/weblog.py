@@ -4,7 +4,7 @@ import logging
 
 
 def wire_logger(name: str) -> logging.Logger:
-    """For `web.AppRunner(app, access_log=None, logger=...)`."""
+    """Return a logger for `web.AppRunner(app, access_log=None, logger=...)`."""
     logger = logging.getLogger(name)
     if not logger.filters:
         logger.addFilter(_without_details)

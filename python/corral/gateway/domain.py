@@ -21,7 +21,7 @@ from enum import StrEnum
 from typing import Final
 
 from corral.core.ids import digest, hex_id
-from corral.core.text import storable as storable  # noqa: PLC0414  public here too
+from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
 DAY_S: Final = 86_400
 ATTACHMENTS_MAX_BYTES: Final = 8 * 1024 * 1024  # the most that cowboy accepts
@@ -106,13 +106,13 @@ class Task:
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """A message to an agent. `task_id`: it answers the question of that task."""
+    """A message to an agent. With `task_id`, it answers that task's question."""
 
     message_id: str
     text: str
     context_id: str | None = None
     task_id: str | None = None
-    user: str = ""  # as the client asserts
+    user: str = ""  # asserted by the client, not verified
     traceparent: str = ""
     attachments: bytes = b""
     in_reply_to: str = ""  # message id of the question that the user saw
@@ -125,8 +125,8 @@ class Delivery:
     key: int
     task: Task
     kind: str  # "message" or "cancel"
-    entry_key: str  # of the entry itself
-    message_key: str  # of the entry of the task's newest message
+    entry_key: str  # key of this delivery's inbox entry
+    message_key: str  # entry key of the task's newest message
     text: str
     user: str
     traceparent: str
@@ -171,12 +171,12 @@ def status_id(task_id: str, generation: int) -> str:
 
 
 def entry_key(client: str, message_id: str) -> str:
-    """The producer's id of the inbox entry that carries a message."""
+    """Derive the `message_id` field of the inbox entry that carries a message."""
     return hex_id("corral.gateway.entry/1", client, message_id)
 
 
 def cancel_key(task_id: str) -> str:
-    """The producer's id of the inbox entry that cancels a task."""
+    """Derive the `message_id` field of the inbox entry that cancels a task."""
     return hex_id("corral.gateway.cancel/1", task_id)
 
 

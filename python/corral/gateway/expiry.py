@@ -46,12 +46,12 @@ class Done:
 
     @property
     def more(self) -> bool:
-        """Whether something may be left for another round."""
+        """Whether another sweep may find more rows."""
         return max(len(self.ended), self.cleared, self.forgotten, self.answers) >= BATCH
 
 
 def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> Done:
-    """One round, of at most `BATCH` rows of each kind."""
+    """Time out and purge at most `BATCH` rows of each kind."""
     return Done(
         ended=_deny(conn, now_ms) + _end(conn, limits, now_ms),
         cleared=_clear(conn, _before(now_ms, limits.content_kept_s)),

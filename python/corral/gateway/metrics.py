@@ -36,7 +36,7 @@ COUNTERS: Final = {
     "forgotten": ((), "Tasks purged after their retention period."),
 }
 OPEN: Final = (State.SUBMITTED, State.WORKING, State.INPUT_REQUIRED)
-NO_METHOD: Final = "none"  # of calls that could not be read
+NO_METHOD: Final = "none"  # the method label of unparsable calls
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ class Standing:
 
 
 async def standing(reader: SqliteReader) -> Standing:
-    """Reads open rows only, and counts all."""
+    """Count open tasks and deliveries, and estimate the total without scanning finished tasks."""
     tasks: dict[tuple[str, str, State], int] = {}
     oldest: dict[str, int] = {}
     for row in await reader.fetch(expiry.SQL["gauge_tasks"], {}):
@@ -78,7 +78,7 @@ class RelayStatus(Protocol):
 
 
 class Figures:
-    """The metrics of one gateway. Making them reads files: not for the event loop."""
+    """One gateway's metrics. The constructor reads files, so run it outside the event loop."""
 
     def __init__(self, agents: Sequence[str], clients: Sequence[str], limits: Limits) -> None:
         self.metrics = Metrics(NAMESPACE)

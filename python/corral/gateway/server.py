@@ -170,7 +170,7 @@ class Server:
 
     def _envelope(self, request: web.Request, body: bytes) -> wire.Envelope:
         if len(body) > self._gateway.limits.body_max_bytes:
-            # The room for attachments must not admit millions of JSON values, which cost far more.
+            # The allowance for attachments must not admit millions of JSON values: they cost more.
             self._check_size(2 * sum(body.count(mark) for mark in b",[{"))
         try:
             return wire.envelope(body)
@@ -340,7 +340,7 @@ async def _event(response: web.StreamResponse, value: dict[str, Any]) -> None:
 
 
 def _refused(given: wire.Envelope | None, error: GatewayError) -> web.Response:
-    """An error in the form that the client reads."""
+    """Build an error response: JSON, or a server-sent event if the client expects one."""
     body = json.dumps(wire.error(given.request_id if given else None, error))
     if given is not None and given.wants_events:
         return web.Response(text=f"data: {body}\n\n", content_type="text/event-stream")

@@ -47,7 +47,7 @@ class Caller:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """A page of tasks, the token of the next one ("" for none), and how many there are in all."""
+    """A page of tasks, the next page's token ("" if none) and the total count."""
 
     tasks: tuple[Task, ...]
     next_token: str
@@ -297,7 +297,7 @@ def _insert_message(
 
 
 async def look(reader: SqliteReader, caller: Caller, task_id: str) -> Task:
-    """A task of this client and agent; `TaskNotFoundError`."""
+    """Return a task of this client and agent. Raises `TaskNotFoundError`."""
     rows = await reader.fetch(_SQL["task"], {"task_id": task_id})
     if not rows or (rows[0]["client"], rows[0]["agent"]) != (caller.client, caller.agent):
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})
@@ -360,7 +360,7 @@ def _own(conn: sqlite3.Connection, caller: Caller, task_id: str) -> sqlite3.Row:
 
 
 def row_of(conn: sqlite3.Connection, task_id: str) -> sqlite3.Row:
-    """`TaskNotFoundError` when there is none."""
+    """Return a task's row. Raises `TaskNotFoundError`."""
     row = _one(conn, "task", {"task_id": task_id})
     if row is None:
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})

@@ -21,15 +21,15 @@ class NoSuchTaskError(UsageError):
 
 
 async def listed(reader: SqliteReader, *, every: bool, count: int, now_ms: int) -> list[Row]:
-    """The newest first; without `every` those that have not ended."""
+    """List tasks, newest first. Finished ones are included only with `every`."""
     rows = await reader.fetch(SQL["newest_tasks"], {"open_only": not every, "count": count})
     return [_plain(row, now_ms) for row in rows]
 
 
 async def shown(reader: SqliteReader, any_id: str, now_ms: int) -> list[Row]:
-    """Tasks by their id, a message's or a context's, with what belongs to them.
+    """Return the details of the tasks that match a task, message or context id.
 
-    `NoSuchTaskError` when there is none.
+    Raises `NoSuchTaskError` if none matches.
     """
     rows = await reader.fetch(SQL["shown_task"], {"any_id": any_id, "count": FOUND_MAX})
     if not rows:
@@ -66,7 +66,7 @@ def _plain(row: sqlite3.Row, now_ms: int) -> Row:
 
 
 def line(row: Row) -> str:
-    """One task on one line."""
+    """Format a task as one line."""
     words = (row["task_id"], row["state"], row["agent"], row["client"], f"{row['age_s']:.0f} s")
     return " ".join(words)
 

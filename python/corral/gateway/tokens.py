@@ -25,7 +25,7 @@ def read(files: Mapping[str, Path]) -> dict[str, str]:
 
 
 def one(name: str, path: Path) -> str:
-    """`ConfigError` for a file that cannot be read, or that holds no token."""
+    """Read one token. Raises `ConfigError` if the file is unreadable or holds no valid token."""
     try:
         token = read_secret(path, 4 * TOKEN_MAX_BYTES, allow_empty=True)
     except FileError as error:

@@ -126,7 +126,7 @@ class Envelope:
 
     @property
     def wants_events(self) -> bool:
-        """Whether the clients of its version read an error only as an event of the stream."""
+        """Whether this is a 0.3 streaming call, whose clients read errors only as stream events."""
         return _OLD.get(self.method) in {Method.STREAM, Method.SUBSCRIBE}
 
 
@@ -325,7 +325,7 @@ def sent(task: Task, call: Call) -> dict[str, Any]:
 
 
 def shown(task: Task, *, old: bool, history: int, artifacts: bool = True) -> dict[str, Any]:
-    """A task with its newest `history` messages."""
+    """Serialise a task with its newest `history` messages."""
     found: dict[str, Any] = {
         "id": task.task_id, "contextId": task.context_id, "status": _status(task, old=old),
     }  # fmt: skip
@@ -364,7 +364,7 @@ def events(before: Task | None, task: Task, call: Call) -> list[dict[str, Any]]:
 
 
 def next_event(task: Task, call: Call) -> dict[str, Any]:
-    """A later event of a stream: the new status."""
+    """Build a status update event."""
     found: dict[str, Any] = {
         "taskId": task.task_id, "contextId": task.context_id,
         "status": _status(task, old=call.old),

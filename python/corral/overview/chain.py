@@ -71,7 +71,7 @@ def _by_service(facts: Sequence[str]) -> Iterator[str]:
 
 
 def of(found: Found) -> Chain:
-    """The chain of what was found, which is something."""
+    """Build the trace. `found` must hold at least one record."""
     way = hops.of(found)
     gap, todo = gaps.after(found, way[-1])
     return Chain(way, gap, tuple(_certain(found)), todo, _starts(found))
@@ -88,7 +88,7 @@ def _starts(found: Found) -> int | None:
 
 
 def _certain(found: Found) -> Iterator[str]:
-    """In the services' own words, nearest to the sender first."""
+    """Yield each service's recorded facts, starting at the sender's end."""
     yield from (f"{BRIDGE}: {line}" for line in found.job_lines)
     for task in found.tasks.values():
         yield f"{GATEWAY}: {_of_task(task)}"

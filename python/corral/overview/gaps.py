@@ -13,7 +13,7 @@ ENDED_TASKS: Final = frozenset({"completed", "failed", "canceled", "rejected"})
 OVER_TURNS: Final = frozenset({"done", "dead", "cancelled", "empty"})
 WAITS_FOR_READER: Final = frozenset({"no_reader", "unread", "read"})
 
-Gap = tuple[str, str]  # what should follow and does not; the next step
+Gap = tuple[str, str]  # the missing step, and the suggested action
 
 
 def after(found: Found, last: Hop) -> tuple[str | None, str]:
@@ -140,12 +140,12 @@ def _after_task(found: Found) -> Gap | None:
 
 
 def untaken(task: Data) -> bool:
-    """Whether its newest message is certainly not in the agent's inbox."""
+    """Whether the task's newest message is certainly not in the agent's inbox."""
     return any(one["kind"] == "message" and not one["taken"] for one in task["deliveries"])
 
 
 def _after_entry(found: Found) -> Gap | None:
-    if not found.turns:  # a wake alone
+    if not found.turns:  # only a wake was found
         return _silent(found, COWBOY) or ("its turn is not in the ledger", "cowboy doctor")
     entry, case = max(found.turns.items())
     turn, agent = case["turn"], case["agent"]
@@ -175,7 +175,7 @@ def _after_wake(found: Found, turn: Data, agent: str) -> Gap:
 
 
 def _silent(found: Found, service: str, agent: str = "") -> Gap | None:
-    """A service that had to be asked and did not answer, or is not here."""
+    """Return a gap if the service is unreachable or not configured on this host."""
     why = found.troubles.get(whose(agent) if agent else service)
     if why is not None:
         return f"{service} is unreachable: {why}", "corral doctor"

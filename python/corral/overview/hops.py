@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Found
 
-AS_SAID: Final = "agent"  # whose task it is when no gateway here has it
+AS_SAID: Final = "agent"  # shown as the service of a task that no local gateway has
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class Hop:
 
 
 def of(found: Found) -> tuple[Hop, ...]:
-    """All of what was found, which is something."""
+    """List the hops. `found` must hold at least one record."""
     return (*_bridge(found), *_gateway(found), *_cowboy(found), *_reply(found))
 
 
@@ -116,7 +116,7 @@ def _wakes(found: Found, entry: str) -> Iterator[Hop]:
 def _reply(found: Found) -> Iterator[Hop]:
     job = found.job or {}
     shown = job.get("edit_event_id") or job.get("notice_event_id")
-    if job.get("terminal_at") or not job.get("placeholder"):  # else it is no answer yet
+    if job.get("terminal_at") or not job.get("placeholder"):  # a placeholder is not a reply
         shown = shown or job.get("primary_event_id")
     if shown:
         yield Hop("reply", BRIDGE, shown, job["state"], _short(job.get("terminal_at")))

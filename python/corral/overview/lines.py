@@ -35,7 +35,7 @@ class Line:
 
 
 def lines_of(service: str, answers: Sequence[Answer]) -> list[Line]:
-    """All lines of a service."""
+    """Format one service's responses as table lines."""
     troubles = list(dict.fromkeys(one.trouble for one in answers if one.data is None))
     found = [Line(service, "service", "bad", trouble) for trouble in troubles]
     known = {one.key: one.data for one in answers if one.data is not None}
@@ -80,7 +80,7 @@ def _source(agent: str, source: Data, stream: Data | None) -> Line:
 
 
 def tamq(known: Mapping[str, Data]) -> Iterator[Line]:
-    """Sessions, and what waits for them; a list that is longer than one answer ends with +."""
+    """Format TAMQ's sessions and message counts. A count ends in + if there are more pages."""
     for one in known["sessions"]["endpoints"]:
         repos, text = ",".join(one["repos"]), f"live, {one['ready']}"
         if one.get("overdue"):
@@ -100,7 +100,7 @@ def tamq(known: Mapping[str, Data]) -> Iterator[Line]:
 
 
 def jobs(data: Data) -> Iterator[Line]:
-    """`a2a-bridge jobs list`: by state."""
+    """Summarise `a2a-bridge jobs list` by state."""
     counts = Counter(str(one["state"]) for one in data["jobs"])
     uncertain = sum(counts[state] for state in ("ambiguous", "dead"))
     text = ", ".join(f"{n} {state}" for state, n in sorted(counts.items())) or "none is open"
@@ -118,7 +118,7 @@ def checks(service: str, data: Data) -> Iterator[Line]:
 
 
 def level_of(check: Data) -> Level:
-    """A check that could not run is not green."""
+    """Map a check's result to a level. A check that could not run is not `ok`."""
     if "ok" in check and "level" not in check:
         return "ok" if check["ok"] else "bad"
     return LEVELS.get(str(check.get("level", check.get("result"))), "bad")

@@ -142,8 +142,7 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 
 
 def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
-    """The services that are here, the environment that leads to them, and whether they are those
-    of the NixOS modules."""
+    """Return the configured services, their environment, and whether the NixOS modules run them."""
     from corral import programs
     from corral.core.errors import UnavailableError
 
@@ -177,7 +176,7 @@ def _deployments() -> list[Path]:
 
 
 def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
-    """The lines of all services that are here. UnavailableError when none is."""
+    """Query all configured services. Raises `UnavailableError` if there are none."""
     import asyncio
 
     from corral import programs

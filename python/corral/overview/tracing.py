@@ -35,8 +35,11 @@ Data = Mapping[str, Any]
 
 @dataclass
 class Found:
-    """All that is known. `here`: the services that could be asked; `troubles`: of those that did
-    not answer, what came instead; of cowboy under `whose(agent)`, as each agent has a daemon."""
+    """The records found for one message.
+
+    `here` names the configured services. `troubles` has the error of each one that did not respond.
+    cowboy has a daemon per agent, so its errors are keyed by `whose(agent)`.
+    """
 
     here: frozenset[str] = frozenset()
     job: Data | None = None
@@ -46,7 +49,7 @@ class Found:
     wakes: dict[str, Data] = field(default_factory=dict)
     wakers: frozenset[str] = frozenset()  # sources that wake a session, as AGENT.SOURCE
     troubles: dict[str, str] = field(default_factory=dict)
-    several: list[str] = field(default_factory=list)  # what of other messages has the same id
+    several: list[str] = field(default_factory=list)  # the matches, if the id is ambiguous
 
     @property
     def anything(self) -> bool:
@@ -54,7 +57,7 @@ class Found:
 
 
 def whose(agent: str) -> str:
-    """The part of cowboy that is an agent's own."""
+    """Return the key of an agent's cowboy daemon in `Found.troubles`."""
     return f"{COWBOY} {agent}"
 
 
@@ -64,9 +67,9 @@ async def gather(
     variables: Mapping[str, str],
     within_s: float = ANSWER_S,
 ) -> Found:
-    """Everything about the message that has this id.
+    """Collect all records of the message with this id.
 
-    UsageError when no service knows it, or when it is an id of several messages.
+    Raises `UsageError` if no service knows the id, or if it matches several messages.
     """
     agents = await asyncio.to_thread(_agents, here, variables)
     tracer = _Tracer(here, variables, agents, within_s)
@@ -118,13 +121,13 @@ class _Tracer:
         )
         found = self.found
         if found.job is not None and str(found.job.get("txn_id")) == any_id:
-            # The number of a transaction is short: others may have the same, of their own.
+            # Transaction ids are short, so an unrelated record may have the same id.
             others = [*found.tasks, *found.turns]
             if others:
                 found.several += [f"job {found.job['job_id']}", *others]
 
     async def go_on(self) -> bool:
-        """Follows every id that was not followed yet; whether there was one."""
+        """Look up every id that has not been looked up yet. Return whether there was any."""
         known, found = len(self._asked), self.found
         asking = []
         if found.job is not None:
@@ -139,7 +142,7 @@ class _Tracer:
             turn = case["turn"]
             if turn and turn.get("thread"):
                 asking.append(self._tasks(turn["thread"]))
-                if found.job is None:  # of a task that no gateway has any more
+                if found.job is None:  # the gateway may have purged the task
                     asking.append(self._job(turn["thread"]))
             if turn:
                 asking.append(self._wakes_of(turn["turn_id"]))
@@ -151,9 +154,9 @@ class _Tracer:
         return len(self._asked) > known
 
     async def _ask(self, name: str, *words: str, part: str = "") -> Data | None:
-        """The answer; None when the service is not here, was asked before, or does not know.
+        """Query a service. Return None for a failure, an unknown id or a repeated query.
 
-        `part`: under what its trouble is noted, when it is not the whole service's.
+        An error is recorded under `part`, or by default under the service's name.
         """
         program = self._programs.get(name)
         if program is None or (name, *words) in self._asked:
@@ -180,7 +183,7 @@ class _Tracer:
     async def _tasks(self, any_id: str) -> None:
         told = await self._ask(GATEWAY, "tasks", any_id)
         tasks = told["tasks"] if told is not None else []
-        if len(tasks) > 1:  # a conversation's
+        if len(tasks) > 1:  # a context id matches several tasks
             self.found.several += [f"task {task['task_id']}" for task in tasks]
         elif tasks:
             self.found.tasks[tasks[0]["task_id"]] = tasks[0]
@@ -207,7 +210,7 @@ class _Tracer:
 
 
 def _agents(here: Sequence[Program], variables: Mapping[str, str]) -> dict[str, list[str]]:
-    """The agents of this host, with their sources that wake a session."""
+    """Map each agent on this host to its sources that wake a session."""
     found: dict[str, list[str]] = {}
     if all(one.name != COWBOY for one in here):
         return found
@@ -216,6 +219,6 @@ def _agents(here: Sequence[Program], variables: Mapping[str, str]) -> dict[str, 
             sources = json.loads(file.read_text(encoding="utf-8"))["sources"]
             wakers = [name for name, one in sources.items() if one["runner"]["kind"] == TAMQ]
         except (OSError, ValueError, LookupError, TypeError, AttributeError):
-            wakers = []  # its own doctor reports that
+            wakers = []  # `cowboy doctor` reports a broken file
         found[file.parent.name] = wakers
     return found

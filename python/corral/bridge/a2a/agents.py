@@ -47,7 +47,7 @@ LIST_PAGES_MAX: Final = 20
 class HttpAgents:
     """Implements `corral.bridge.ports.Agents` over HTTP. Belongs to one event loop.
 
-    `ConfigError` when the URL of a target makes no sense.
+    Raises `ConfigError` if a target's URL is invalid.
     """
 
     def __init__(self, targets: Mapping[str, Target], *, clock: Clock | None = None) -> None:
@@ -57,9 +57,9 @@ class HttpAgents:
         await self._caller.close()
 
     async def card(self, agent: str) -> CardAnswer:
-        """The agent's card, a few minutes old at most.
+        """Return the agent's card, cached for a few minutes.
 
-        `idempotent_for_s` is set only where the operator enabled it for this agent, too.
+        `idempotent_for_s` is set only if the operator also enabled `idempotent` for this agent.
         """
         found = await self._caller.endpoint(agent)
         if isinstance(found, Endpoint):
@@ -161,7 +161,7 @@ class HttpAgents:
         return _uncertain(answer)
 
     async def find(self, agent: str, context_id: str, message_id: str) -> FindAnswer:
-        """Walks the agent's list of the context's tasks, at most `LIST_PAGES_MAX` pages."""
+        """Search the context's tasks for the message, reading at most `LIST_PAGES_MAX` pages."""
         endpoint = await self._caller.endpoint(agent)
         if isinstance(endpoint, Endpoint) and endpoint.version is not Version.V1_0:
             return Unsupported()
@@ -195,7 +195,7 @@ def _same(request: Request, _endpoint: Endpoint) -> Request:
 
 
 def _of_task(view: TaskView, task_id: str) -> TaskView:
-    """The view, which must be of the task that was asked about."""
+    """Return the view after checking that it is of the requested task."""
     if view.task_id != task_id:
         raise BadAnswerError("a2a_answer_wrong_task")
     return view

@@ -14,8 +14,8 @@ from corral.bridge.a2a import responses
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadAnswerError
 
-# Declares that a message which comes again under its id is not begun a second time; the
-# parameter says for how long (docs/reference/bridge-a2a.md).
+# Declares that the agent deduplicates messages by id. Its parameter gives the retention period
+# (docs/reference/bridge-a2a.md).
 IDEMPOTENT_URI: Final = "urn:corral:a2a:idempotent-message:1"
 RETENTION_PARAMETER: Final = "retentionSeconds"
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
@@ -30,11 +30,11 @@ _VERSION: Final = re.compile(r"v?(\d{1,3})(?:\.(\d{1,3}))?(?:\.\d{1,6})?\Z")
 
 @dataclass(frozen=True, slots=True)
 class Interface:
-    """One way to speak to the agent. `version` is None for one that we do not speak."""
+    """One endpoint in a card. `version` is None if the bridge does not support it."""
 
     url: str
     binding: str
-    declared: str  # the version in the card's words
+    declared: str  # the version string in the card
     version: Version | None
     tenant: str = ""
 
@@ -74,7 +74,7 @@ def paths(path: str) -> tuple[str, ...]:
 
 
 def parse(body: bytes) -> AgentCard:
-    """A card. `BadAnswerError` when the document is none at all; faults in parts are left out."""
+    """Parse a card, skipping malformed parts. Raises `BadAnswerError` if it is not a card."""
     card = responses.document(body)
     if not isinstance(card, dict) or not isinstance(card.get("name"), str):
         raise BadAnswerError("a2a_card_invalid")
@@ -99,7 +99,7 @@ def parse(body: bytes) -> AgentCard:
 
 
 def version_of(declared: str) -> Version | None:
-    """The wire of a declared version: 1.x is 1.0; 0.2 had the methods of 0.3 already."""
+    """Map a declared version to a wire format: 1.x to 1.0, and 0.2 to 0.3 (same methods)."""
     found = _VERSION.match(declared)
     if found is None:
         return None

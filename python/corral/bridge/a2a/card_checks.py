@@ -19,7 +19,7 @@ from corral.core.errors import ConfigError
 
 
 class Severity(StrEnum):
-    """An error: messages to this agent fail. A warning: they may, or something is unsafe."""
+    """An error means that messages will fail; a warning, that they may or that it is unsafe."""
 
     ERROR = "error"
     WARNING = "warning"
@@ -44,7 +44,7 @@ class Examination:
     findings: tuple[Finding, ...]
     card: AgentCard | None = None
     endpoint: str = ""
-    protocol: str = ""  # what the agent was seen to speak, else what its card says
+    protocol: str = ""  # the observed version, or else the card's
 
     @property
     def healthy(self) -> bool:
@@ -64,7 +64,7 @@ _FETCH_HINTS: Final = {
 
 
 def of_fetch(fault: Fault) -> Finding:
-    """Why there is no card."""
+    """Explain why the card could not be fetched."""
     if fault.kind is Kind.AUTH and fault.code.startswith("a2a_http_"):
         hint = "the agent refuses the bridge's bearer token, or asks for one: see its token file"
         return Finding(
@@ -140,7 +140,7 @@ def of_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Find
 
 
 async def examine(target: Target) -> Examination:
-    """Fetch the card and ask one harmless question. Raises nothing but cancellation."""
+    """Fetch the card and send one harmless request. Raises only on cancellation."""
     try:
         caller = Caller({target.agent: target}, SystemClock())
     except ConfigError as error:

@@ -27,7 +27,7 @@ CARD_FRESH_S: Final = 300.0
 CARD_MAX_BYTES: Final = 1024 * 1024
 
 Result = TypeVar("Result")
-_UNDERSTOOD: Final = frozenset({Kind.GONE, Kind.NOT_CANCELABLE})  # faults that prove the version
+_UNDERSTOOD: Final = frozenset({Kind.GONE, Kind.NOT_CANCELABLE})  # errors that confirm the version
 _JSON: Final = {"Content-Type": "application/json", "Accept": "application/json"}
 _log = logs.get(__name__)
 
@@ -45,7 +45,7 @@ class Endpoint:
 
 @dataclass(slots=True)
 class Peer:
-    """One target and what is known of it."""
+    """A target and its cached endpoint."""
 
     target: Target
     address: Address
@@ -54,7 +54,7 @@ class Peer:
 
 
 class Caller:
-    """Belongs to one event loop. `ConfigError` when the URL of a target makes no sense."""
+    """Belongs to one event loop. Raises `ConfigError` if a target's URL is invalid."""
 
     def __init__(self, targets: Mapping[str, Target], clock: Clock) -> None:
         self._clock = clock
@@ -67,7 +67,7 @@ class Caller:
         await self._transport.close()
 
     def target(self, agent: str) -> Target:
-        """`KeyError` for an agent that is not in the table."""
+        """Raises `KeyError` for an unknown agent."""
         return self._peers[agent].target
 
     # ---- the card ------------------------------------------------------------------------
@@ -83,7 +83,7 @@ class Caller:
                 return known
             found = await self._locate(peer)
             if isinstance(found, Fault):
-                # An old card is better than none: its endpoint may answer all the same.
+                # Fall back to the stale card: its endpoint may still work.
                 return known if known and found.kind is Kind.NEVER_LEFT else found
             if known and known.card == found.card:
                 found.version = known.version
@@ -133,9 +133,9 @@ class Caller:
         *,
         effect: bool,
     ) -> Result | Fault:
-        """Ask once. `read` makes of the result what the caller wants, or raises `BadAnswerError`.
+        """Make one call. `read` parses the result, or raises `BadAnswerError`.
 
-        An `effect` gets a connection of its own.
+        A call with side effects (`effect`) gets a new connection.
         """
         endpoint = await self.endpoint(agent)
         if isinstance(endpoint, Fault):
@@ -154,7 +154,7 @@ class Caller:
         if not isinstance(again, Fault) or again.kind in _UNDERSTOOD:
             _log.warning("agent's protocol version differs from its card", agent=agent)
             endpoint.version = other.version
-        return again  # it came last, and may have left
+        return again  # only the second request can have had an effect
 
     async def subscribe(self, agent: str, task_id: str, event: Callable[[bytes], None]) -> None:
         """Pass each event of the task's stream to `event`, until the stream ends or fails."""
@@ -215,10 +215,9 @@ class Caller:
 
 
 def locate(target: Target, card: AgentCard, now_s: float) -> Endpoint | Fault:
-    """Where a target's card leads. Pure.
+    """Choose a target's endpoint from its card. No I/O.
 
-    The version that the operator set wins over the card's. An endpoint that the operator set
-    needs nothing of the card but the version.
+    A configured version overrides the card's. A configured endpoint overrides the card's URL.
     """
     interface = card.choose(target.version) or (card.choose(None) if target.version else None)
     if interface is None or interface.version is None:
@@ -266,7 +265,7 @@ async def _headers(target: Target, endpoint: Endpoint, request: Request) -> dict
 
 
 async def _authorization(target: Target) -> dict[str, str] | Fault:
-    """Read anew each time: a rotated token needs no restart."""
+    """Read the token for each request, so that rotating it needs no restart."""
     if target.token_file is None:
         return {}
     try:

@@ -13,7 +13,7 @@ from typing import Final
 class Kind(Enum):
     """The class of a failed call."""
 
-    NEVER_LEFT = auto()  # no byte of the request was written, or the agent had no room for it
+    NEVER_LEFT = auto()  # not sent, or rejected for lack of capacity
     AMBIGUOUS = auto()
     REFUSED = auto()  # before execution
     AUTH = auto()
@@ -53,7 +53,7 @@ _HTTP_ALWAYS_AMBIGUOUS: Final = frozenset({408, 429})
 OTHER_VERSION: Final = frozenset({"a2a_rpc_method_not_found", "a2a_rpc_version_unsupported"})
 
 
-# The reason that a full agent gives; see docs/reference/bridge-a2a.md.
+# The error reason of an agent that is at capacity; see docs/reference/bridge-a2a.md.
 FULL: Final = (-32050, "tasks_full")
 FULL_CODE: Final = f"a2a_rpc_{FULL[1]}"
 TOO_LARGE_CODE: Final = "a2a_answer_too_large"
@@ -80,11 +80,11 @@ def of_status(status: int) -> Fault:
 
 
 def body_decides(status: int) -> bool:
-    """Whether a JSON-RPC answer in the body says more than the status."""
+    """Whether a JSON-RPC response in the body takes precedence over this HTTP status."""
     return status < 500 and status not in _HTTP_AUTH | _HTTP_ALWAYS_AMBIGUOUS
 
 
 def known_codes() -> tuple[str, ...]:
-    """The codes of this module that a JSON-RPC error can have, for the documentation."""
+    """List the codes that JSON-RPC errors map to, for the documentation."""
     names = (name for _, name in _RPC.values())
     return (*(f"a2a_rpc_{name}" for name in names), FULL_CODE, "a2a_rpc_other")

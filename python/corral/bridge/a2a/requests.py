@@ -21,7 +21,7 @@ _TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f
 
 
 class Version(StrEnum):
-    """The versions of the protocol that we speak."""
+    """The supported protocol versions."""
 
     V1_0 = "1.0"
     V0_3 = "0.3"
@@ -33,7 +33,7 @@ class Version(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """One JSON-RPC call: what goes into its body, and the headers that belong to it."""
+    """The body and headers of one JSON-RPC call."""
 
     method: str
     params: dict[str, Any]

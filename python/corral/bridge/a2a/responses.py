@@ -41,8 +41,10 @@ class BadAnswerError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class RpcError:
-    """A JSON-RPC error. Its message is not kept: it may quote content. `reason` is the stable word
-    in its data, "" for none."""
+    """A JSON-RPC error. Its message is dropped, because it may quote content.
+
+    `reason` is the machine-readable reason in its data, or "".
+    """
 
     code: int
     reason: str = ""
@@ -52,7 +54,7 @@ clean = storable
 
 
 def document(body: bytes) -> Any:
-    """The JSON value of a body. `BadAnswerError` when it is none: HTML, half of one, too deep."""
+    """Parse a JSON body. Raises `BadAnswerError` if it is invalid or nested too deeply."""
     try:
         return json.loads(body.decode("utf-8-sig"), parse_constant=_no_constant)
     except (ValueError, RecursionError):
@@ -60,9 +62,9 @@ def document(body: bytes) -> Any:
 
 
 def envelope(body: bytes, request_id: str) -> dict[str, Any] | RpcError:
-    """The result (an object) or the error of the JSON-RPC answer to `request_id`.
+    """Return the result object or the error of the JSON-RPC response to `request_id`.
 
-    An error without an id is taken for ours: a server that could not read the request has none.
+    An error without an id is accepted: a server that could not parse the request knows no id.
     """
     answer = document(body)
     if not isinstance(answer, dict) or answer.get("jsonrpc") != "2.0":
@@ -81,7 +83,7 @@ def envelope(body: bytes, request_id: str) -> dict[str, Any] | RpcError:
 
 
 def _reason(data: object) -> str:
-    """Where the protocol puts it: in the first detail that has one."""
+    """Return the first valid `reason` in an error's details, or ""."""
     found = (one.get("reason") for one in _dicts(data))
     return next((one for one in found if isinstance(one, str) and _REASON.match(one)), "")
 
@@ -91,10 +93,10 @@ def sent(result: dict[str, Any], *, context_id: str) -> Task | Reply:
 
     An unknown state counts as submitted: the task exists and can be polled.
     """
-    if "task" in result or "message" in result:  # 1.0 says in which field the answer is
+    if "task" in result or "message" in result:  # 1.0 wraps the result in a named field
         is_task = result.get("task") is not None
         inner = result["task"] if is_task else result.get("message")
-    else:  # 0.3 says it by `kind`; older servers leave even that out
+    else:  # 0.3 uses `kind`, which older servers omit
         is_task = result.get("kind") == "task" or ("status" in result and "kind" not in result)
         inner = result
     if not isinstance(inner, dict):
@@ -110,7 +112,7 @@ def sent(result: dict[str, Any], *, context_id: str) -> Task | Reply:
 def view(
     task: dict[str, Any], *, context_id: str = "", unknown: TaskState | None = None
 ) -> TaskView:
-    """A task. `unknown` stands in for a state that is missing or that we do not know."""
+    """Parse a task. `unknown` replaces a missing or unrecognised state."""
     status = task.get("status")
     status = status if isinstance(status, dict) else {}
     state = _state(status.get("state")) or unknown
@@ -269,7 +271,7 @@ def _state(name: object) -> TaskState | None:
 
 
 def _ident(value: object) -> str:
-    """An id that can be stored and sent back as it is."""
+    """Validate an id: it must survive being stored and sent back unchanged."""
     if not isinstance(value, str) or not 0 < len(value) <= ID_MAX_CHARS or has_control(value):
         raise BadAnswerError("a2a_answer_bad_id")
     return value
@@ -286,7 +288,7 @@ def _dicts(value: object) -> Iterator[dict[str, Any]]:
 
 
 def _artifacts(artifact: dict[str, Any]) -> Iterator[Artifact]:
-    """One for all its text, then one for each other part."""
+    """Yield one artifact for all text parts, then one for each other part."""
     ident = _label(artifact.get("artifactId"), ID_MAX_CHARS) or "artifact"
     name = _label(artifact.get("name"), NAME_MAX_CHARS)
     text, others = _content(artifact.get("parts"), ident, name, "".join)
@@ -314,7 +316,7 @@ def _content(
 
 
 def _attachment(part: dict[str, Any], ident: str, name: str) -> Artifact | None:
-    """A part with bytes, a link or data, of either version; None for what we do not know."""
+    """Parse a file, link or data part of either version. Return None for any other part."""
     if isinstance(file := part.get("file"), dict):  # 0.3
         raw, url = file.get("bytes"), file.get("uri")
         kind, named = file.get("mimeType"), file.get("name")
@@ -335,7 +337,7 @@ def _attachment(part: dict[str, Any], ident: str, name: str) -> Artifact | None:
 
 
 def _link(url: str, ident: str, title: str, media_type: str) -> Artifact | None:
-    """Only web addresses become links: what a reader clicks is not for an agent to choose."""
+    """Only web URLs become links: an agent must not make a reader open another scheme."""
     if len(url) > URL_MAX_CHARS or has_control(url):
         return None
     if url.startswith(("https://", "http://")):

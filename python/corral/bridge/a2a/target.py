@@ -14,22 +14,22 @@ TOKEN_MAX_BYTES: Final = 8192
 
 _TOKEN: Final = re.compile(rb"[!-~]+\Z")
 _PORTS: Final = {"http": 80, "https": 443}
-LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})  # noqa: S104  of cards, nothing listens here
+LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})  # noqa: S104  never bound
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """`origin` is scheme, host and port; over a Unix socket it is only what HTTP needs."""
+    """An HTTP address. `origin` is scheme, host and port, or a dummy for a Unix socket."""
 
     origin: str
-    path: str  # with the query, begins with "/"
+    path: str  # starts with "/" and includes the query
     socket: str | None = None
 
     @classmethod
     def parse(cls, url: str) -> "Address":
-        """`http://…`, `https://…`, or `unix:/path/of/socket:/path/of/url`, percent-encoded.
+        """Parse `http://…`, `https://…` or `unix:/path/of/socket:/path/of/url` (percent-encoded).
 
-        `ConfigError` when it is none of these, or holds a user, a password or a fragment.
+        Raises `ConfigError` for any other form, or a URL with a user, password or fragment.
         """
         if any(ord(char) <= 0x20 or 0x7F <= ord(char) <= 0x9F for char in url):
             raise ConfigError("an agent's URL must have no blanks and no control characters")
@@ -64,10 +64,10 @@ class Address:
         return Address(self.origin, path, self.socket)
 
     def joined(self, named: str) -> "Address | None":
-        """Where a card of this server sends its callers; None when that is another server.
+        """Resolve a URL from this server's card. Return None if it points to another server.
 
-        A card is not trusted with the choice of a server: it would get the bearer token. What is
-        reached over a socket stays there, and all names of this machine's loopback are one.
+        A card must not redirect the bearer token. An agent behind a socket is always reached over
+        that socket, and all loopback names count as one host.
         """
         try:
             there = Address.parse(urllib.parse.urljoin(self.url, named))
@@ -88,16 +88,16 @@ def _same_server(one: str, other: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """One agent as the operator configured it.
+    """One agent's configuration.
 
-    `url` is that of the card when it ends in `.json`, else the one below which the card is looked
-    for. `endpoint` replaces what the card says. `request_timeout_s` bounds one HTTP call and has
-    nothing to do with how long a task may take. `idempotent` allows what the card may declare.
+    `url` is the card's URL if it ends in `.json`, and otherwise the base URL for finding the card.
+    `endpoint` overrides the card's. `request_timeout_s` limits one HTTP call, not a task.
+    `idempotent` makes the bridge trust a card that declares idempotency.
     """
 
     agent: str
     url: str
-    version: Version | None = None  # None: what the card says
+    version: Version | None = None  # None: use the card's
     endpoint: str | None = None
     token_file: Path | None = None
     request_timeout_s: float = 60.0
@@ -109,10 +109,10 @@ class Target:
 
 
 def read_token(path: Path) -> bytes:
-    """The bearer token of a file, without surrounding white space. Blocks: for another thread.
+    """Read a bearer token from a file, without surrounding white space. Blocks.
 
-    `ConfigError` when the file cannot be read or holds something else than one token; it never
-    quotes what the file holds.
+    Raises `ConfigError` if the file is unreadable or does not hold exactly one token. The error
+    never quotes the file's content.
     """
     try:
         # The margin is for a byte order mark and white space.

@@ -28,7 +28,7 @@ _log = logs.get(__name__)
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A whole HTTP answer."""
+    """A complete HTTP response."""
 
     status: int
     body: bytes
@@ -36,7 +36,7 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class NoAnswer:
-    """No whole answer. `left`: at least the header's first byte may have been written."""
+    """A call without a complete response. `left` means that the request was possibly sent."""
 
     code: str
     left: bool
@@ -44,9 +44,9 @@ class NoAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The bounds of one call."""
+    """The timeouts and size limit of one call."""
 
-    connect_s: float  # from the call to a connection, waiting for a free one included
+    connect_s: float  # includes waiting for a free connection
     total_s: float
     answer_max_bytes: int
 
@@ -64,7 +64,7 @@ class Transport:
         self._sessions: dict[tuple[str | None, bool, int], aiohttp.ClientSession] = {}
 
     async def close(self) -> None:
-        """Calls that run get no answer."""
+        """Close all connections. Calls in progress get no response."""
         sessions, self._sessions = list(self._sessions.values()), {}
         for session in sessions:
             await session.close()
@@ -79,7 +79,7 @@ class Transport:
         body: bytes | None = None,
         fresh: bool = False,
     ) -> Answer | NoAnswer:
-        """One request. Raises nothing but cancellation."""
+        """Make one request. Raises only on cancellation."""
         evidence = _Evidence()
         try:
             async with self._session(address.socket, fresh).request(
@@ -97,7 +97,7 @@ class Transport:
                 if found is None:
                     return NoAnswer("a2a_answer_too_large", evidence.left)
                 return Answer(response.status, found)
-        except Exception as error:  # whatever it is, the evidence decides
+        except Exception as error:  # for any error, `evidence` shows if it was possibly sent
             code = code_of(error)
             if code == "a2a_fault":
                 _log.warning("unexpected error in an A2A request", kind=type(error).__name__)
@@ -178,7 +178,7 @@ async def _header_is_written(
 
 
 async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes | None:
-    """The body; None when it is longer than allowed (the rest is not read)."""
+    """Read the body. Stop and return None once it exceeds the limit."""
     parts, size = [], 0
     async for part in response.content.iter_any():
         size += len(part)
@@ -190,7 +190,7 @@ async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes | Non
 
 
 def code_of(error: Exception) -> str:
-    """The stable word for an exception of aiohttp or the system."""
+    """Map an aiohttp or system exception to a stable error code."""
     match error:
         case aiohttp.ConnectionTimeoutError():
             return "a2a_connect_timeout"

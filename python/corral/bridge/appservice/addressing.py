@@ -76,7 +76,7 @@ class Addressing:
         return await _Batch(self, received, now_s).resolve(classified)
 
     async def undelivered(self, found: Sequence[Any]) -> list[Any]:
-        """Keep the events that no transaction contained: the others were decided in their time."""
+        """Keep only the events that no transaction contained: the others are already handled."""
         # `age` stopped counting when the event was fetched, so the timestamp is used instead.
         usable = [
             {**event, "age": None, "unsigned": as_dict(event, "unsigned") | {"age": None}}

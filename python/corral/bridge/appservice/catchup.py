@@ -17,9 +17,9 @@ from corral.bridge.ports import Forbidden, Problem
 from corral.core import logs
 from corral.core.errors import CorralError
 
-HEARD_MAX: Final = 20_000  # events that a transaction brought, of which the newest are remembered
-AT_ONCE_MAX: Final = 100  # events that are admitted together
-AGAIN_S: Final = 1.0  # while the homeserver, or the ledger, is down
+HEARD_MAX: Final = 20_000  # ids of delivered events to remember
+AT_ONCE_MAX: Final = 100  # events per admission
+AGAIN_S: Final = 1.0  # retry delay while the homeserver or the ledger is unavailable
 Event = Mapping[str, Any]
 
 _log = logs.get("bridge.catchup")
@@ -59,7 +59,7 @@ class CatchUp:
         self._invited = invited
         self._positions: dict[str, str | None] = dict.fromkeys(ghosts)
         self._known: OrderedDict[str, None] = OrderedDict()
-        self._waiting: dict[str, Event] = {}  # seen once, and not brought yet
+        self._waiting: dict[str, Event] = {}  # synced, but not yet delivered by a transaction
 
     def heard(self, events: Sequence[Any]) -> None:
         """Record events that are committed."""
@@ -75,7 +75,7 @@ class CatchUp:
             self._known.popitem(last=False)
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Sync periodically until cancelled."""
         while self._options.interval_s:
             looked = self._options.active() and await self.look()
             await asyncio.sleep(self._options.interval_s if looked else AGAIN_S)
@@ -86,7 +86,7 @@ class CatchUp:
         for ghost, since in self._positions.items():
             news = await self._host.look(ghost, since)
             if not isinstance(news, News):
-                if isinstance(news, Forbidden):  # it does not know that position any more
+                if isinstance(news, Forbidden):  # the sync position has expired
                     self._positions[ghost] = None
                 return False
             self._take(ghost, news)

@@ -112,7 +112,7 @@ def classify(
 
 
 def invites(events: Sequence[Any], users: Users) -> list[Invite]:
-    """The invitations of ghosts among the events."""
+    """Extract the invitations of ghosts from the events."""
     found = []
     for event in events:
         if not isinstance(event, dict) or event.get("type") != "m.room.member":
@@ -137,7 +137,7 @@ def _digest(event: Any, position: int) -> EventDigest:
         _canonical(values.get(name))
         for name in ("event_id", "room_id", "sender", "type", "state_key", "content")
     ]
-    # An event without a usable id is told apart by its place and its content.
+    # An event without a usable id is identified by its position and content.
     value = digest("corral.bridge.event/1", *parts)
     redacted = "redacted_because" in as_dict(values.get("unsigned")) or (
         values.get("type") == "m.room.message" and values.get("content") == {}
@@ -146,7 +146,7 @@ def _digest(event: Any, position: int) -> EventDigest:
 
 
 def _canonical(value: object) -> str:
-    """JSON in ASCII, keys sorted: also text with lone surrogates has such a form."""
+    """Serialise as JSON with sorted keys, in ASCII so that lone surrogates can be encoded."""
     if type(value) is str:
         return json.encoder.encode_basestring_ascii(value)
     if value is None:
@@ -194,7 +194,7 @@ def _classify(event: Any, position: int, users: Users, unwelcome: Unwelcome) -> 
         case "m.reaction":
             return [_reaction(event_id, room_id, sender, position, content)]
         case "m.room.redaction":
-            # Up to room version 10 beside the content, from 11 on in it.
+            # `redacts` is a top-level field up to room version 10, and in the content from 11.
             target = as_id(content.get("redacts")) or as_id(event.get("redacts"))
             if target is None:
                 return [Ignored(event_id, "malformed", position)]
@@ -212,7 +212,7 @@ def message_of(event: Mapping[str, Any], position: int) -> Message:
     thread_root = as_id(relation.get("event_id")) if in_thread else None
     reply_to = as_id(as_dict(relation.get("m.in_reply_to")).get("event_id"))
     if thread_root is not None and relation.get("is_falling_back") is True:
-        reply_to = None  # for clients without threads: not what the person replied to
+        reply_to = None  # only a fallback for clients without threads
     body = storable(str(content["body"]))
     body = mentions.reply_text(content, body) if "m.in_reply_to" in relation else body
     source = event["event_id"], event["room_id"], event["sender"]
@@ -267,11 +267,11 @@ def _reaction(
     return Cancel(event_id, room_id, sender, target, position)
 
 
-# ---- fields that may be anything ------------------------------------------------------------
+# ---- untrusted fields -----------------------------------------------------------------------
 
 
 def _ids(event: Any) -> tuple[str, str, str] | None:
-    """Event id, room id and sender, if all three can be ids."""
+    """Return the event id, room id and sender, if all three are valid."""
     if not isinstance(event, dict):
         return None
     event_id, room_id = as_id(event.get("event_id")), as_id(event.get("room_id"))

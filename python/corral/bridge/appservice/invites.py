@@ -76,7 +76,7 @@ class Joining:
             self._waiting.put_nowait(one)
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Answer invitations until cancelled."""
         async with asyncio.TaskGroup() as group:
             for ghost in self._ghosts:
                 group.create_task(self._missed(ghost))

@@ -36,12 +36,12 @@ _TYPED_ADDRESS: Final = re.compile(r"@[\w.=+-]++(?::\S++)?[:,]?\s++\S")
 _SEPARATOR: Final = "[:,\N{FULLWIDTH COLON}\N{FULLWIDTH COMMA}\N{IDEOGRAPHIC COMMA}]"
 FORMATTED_MAX: Final = 65_536  # characters; a whole event has no more bytes
 LABEL_MAX: Final = 255  # characters of a link's label
-LABELS_MAX: Final = 16  # different labels that are taken for an address in front
+LABELS_MAX: Final = 16  # pill labels to try when removing a mention from the text
 
 
 @dataclass(frozen=True)
 class Ghosts:
-    """The users that stand for agents: full user id to the agent's key."""
+    """The Matrix users that represent agents. Maps each user id to its agent's key."""
 
     server_name: str
     by_user: Mapping[str, str]
@@ -49,7 +49,7 @@ class Ghosts:
 
     @classmethod
     def of(cls, server_name: str, localparts: Mapping[str, str]) -> "Ghosts":
-        """From local parts to agents' keys."""
+        """Build from a mapping of localparts to agents' keys."""
         users = {f"@{local}:{server_name}": key for local, key in localparts.items()}
         return cls(server_name, users)
 
@@ -59,7 +59,7 @@ class Ghosts:
 
 
 class Mentioned(NamedTuple):
-    """The ghosts (user ids, in the order of mention), and the text without the address in front."""
+    """The mentioned ghosts' user ids, in order, and the text with the mention removed."""
 
     users: tuple[str, ...]
     text: str
@@ -211,7 +211,7 @@ def _links(shown: str) -> Iterable[tuple[str, str]]:
 
 
 def _uncommented(formatted: str) -> str:
-    """Without comments; one that is not closed reaches to the end."""
+    """Remove HTML comments. An unclosed one extends to the end."""
     head, *others = formatted.split("<!--")
     return head + "".join(one.partition("-->")[2] for one in others)
 
@@ -219,7 +219,7 @@ def _uncommented(formatted: str) -> str:
 def _unescaped(text: str) -> str:
     try:
         return html.unescape(text)
-    except ValueError:  # a number of thousands of digits, which Python does not read
+    except ValueError:  # Python refuses to parse a number with thousands of digits
         return text
 
 

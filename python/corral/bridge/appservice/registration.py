@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from corral.bridge.settings import BridgeSettings
 
 TOKEN_BYTES_MIN: Final = 16
-# What a Matrix user id may have before the colon (historical ids had more; ours do not).
+# The characters allowed in a localpart, without those of historical user ids.
 _LOCALPART: Final = re.compile(r"[a-z0-9._=/+-]{1,200}")
 
 
@@ -47,7 +47,7 @@ def of(settings: "BridgeSettings") -> Registration:
 
 
 def document(registration: Registration) -> dict[str, Any]:
-    """The registration as Synapse reads it. `ConfigError` names what it would refuse."""
+    """Build the registration for Synapse. Raises `ConfigError` if Synapse would reject it."""
     _check(registration)
     users = sorted({registration.sender_localpart, *registration.ghosts})
     return {
@@ -56,7 +56,7 @@ def document(registration: Registration) -> dict[str, Any]:
         "as_token": registration.as_token,
         "hs_token": registration.hs_token,
         "sender_localpart": registration.sender_localpart,
-        # The bridge bounds itself; a limit here would delay answers, and lose none.
+        # The bridge has its own rate limits. The homeserver's would only delay replies.
         "rate_limited": False,
         "receive_ephemeral": False,
         "namespaces": {
@@ -68,13 +68,15 @@ def document(registration: Registration) -> dict[str, Any]:
 
 
 def text(registration: Registration) -> str:
-    """The same as the text of a file; it holds both tokens, so it belongs in a file of mode 0600
-    (or 0640 with Synapse's group)."""
+    """Serialise the registration.
+
+    It holds both tokens, so its file needs mode 0600, or 0640 with Synapse's group.
+    """
     return json.dumps(document(registration), indent=2, ensure_ascii=True) + "\n"
 
 
 def _exclusive(localpart: str, server_name: str) -> dict[str, Any]:
-    """Exactly one user: `@scout` must not claim `@scouting`, nor one of another server."""
+    """Match exactly one user: `@scout` must not claim `@scouting` or a user of another server."""
     return {"exclusive": True, "regex": f"^{re.escape(f'@{localpart}:{server_name}')}$"}
 
 

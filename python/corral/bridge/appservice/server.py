@@ -68,8 +68,7 @@ _log = logs.get(__name__)
 
 @dataclass(frozen=True)
 class Options:
-    """`hs_token` proves the homeserver; `body_max_bytes` bounds a transaction; `clock` is
-    monotonic, in seconds."""
+    """`hs_token` authenticates the homeserver. `clock` returns monotonic seconds."""
 
     hs_token: str = field(repr=False)
     body_max_bytes: int = 16 * 1024 * 1024
@@ -77,7 +76,7 @@ class Options:
 
 
 class _Refused(Exception):
-    """A request that is answered with an error of the specification's shape."""
+    """Rejects a request with a Matrix error response."""
 
     def __init__(self, status: int, errcode: str, error: str) -> None:
         super().__init__(errcode)
@@ -136,7 +135,7 @@ class Intake:
         self._invited = invited
         self._accepting = accepting
         self._powerful = powerful
-        self.heard: Callable[[Sequence[Any]], None] = lambda _: None  # what is committed
+        self.heard: Callable[[Sequence[Any]], None] = lambda _: None  # gets committed events
         self._counts = Counts(metrics)
         self._at_once = asyncio.Semaphore(AT_ONCE_MAX)
         self._bodies = BodyReader(options.body_max_bytes, HTTP_LIMITS)
@@ -145,10 +144,10 @@ class Intake:
         self._counts.age.set_function(lambda: options.clock() - self._last_s)
 
     def application(self) -> web.Application:
-        """To be served by `runner` only."""
+        """Build the application. Serve it only through `runner`."""
         app = web.Application(middlewares=[_answer_errors])
         v1 = "/_matrix/app/v1"
-        for prefix in (v1, ""):  # the second is what old homeservers call
+        for prefix in (v1, ""):  # old homeservers use unprefixed paths
             app.router.add_put(f"{prefix}/transactions/{{txn_id}}", self._transaction)
             app.router.add_get(f"{prefix}/users/{{user_id}}", self._user)
             app.router.add_get(f"{prefix}/rooms/{{alias}}", self._alias)
@@ -199,7 +198,7 @@ class Intake:
             self._committed(incoming, admitted)
         await self._enqueue(queued)  # on a replay too: the first attempt may have died here
         self.heard(received)
-        # A replay, too: the process that committed it may have died before it joined.
+        # Also on a replay: the process that committed it may have died before joining.
         if found := events.invites(received, self._users):
             self._invited(found)
         return web.json_response({}), _result(admitted)
@@ -266,7 +265,7 @@ class Intake:
             token = request.query.get("access_token")
         if not token:
             raise _Refused(401, "M_MISSING_TOKEN", "the homeserver's token is missing")
-        # Of equal length whatever was sent, so that the time tells nothing.
+        # Compare digests, so that the timing does not reveal the token's length.
         if not hmac.compare_digest(_fingerprint(token), self._token):
             raise _Refused(403, "M_FORBIDDEN", "the homeserver's token is wrong")
 
@@ -300,7 +299,7 @@ class Intake:
         wanted |= {one.event_id for one in meant if isinstance(one, Cancel | Redaction)}
         return [one for one in missed if one["event_id"] in wanted]
 
-    # ------------------------------------------------------------ other questions
+    # ------------------------------------------------------------ other endpoints
 
     async def _ping(self, request: web.Request) -> web.Response:
         self._authorize(request)
@@ -334,7 +333,7 @@ class Intake:
 
 
 def runner(app: web.Application) -> web.AppRunner:
-    """Serves the application and logs no request line: the token may stand in it."""
+    """Serve the application without logging request lines, which may contain the token."""
     return LimitedRunner(app, HTTP_LIMITS, logger="corral.bridge.wire")
 
 
@@ -359,7 +358,7 @@ async def _answer_errors(
         _log.error("request failed", code=error.code, **error.ids)
         return _Refused(503, "M_UNKNOWN", "not stored: send it again").response()
     except Exception as error:
-        # Only where it happened: the text of an exception may quote an event.
+        # Log only the location: an exception's text may quote an event.
         _log.error("request failed", code="internal", error=type(error).__name__, at=_place(error))
         return _Refused(500, "M_UNKNOWN", "not stored: send it again").response()
 
@@ -404,5 +403,5 @@ def _parsed(body: bytes) -> Any:
     except (json.JSONDecodeError, UnicodeDecodeError):
         raise
     except ValueError:
-        # A number of thousands of digits in one event must not hold up all the others.
+        # A number with thousands of digits in one event must not fail the transaction.
         return json.loads(body, parse_int=str)

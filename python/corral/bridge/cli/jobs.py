@@ -1,4 +1,4 @@
-"""Commands about jobs: jobs list, show, explain; resolve; cancel."""
+"""The commands `jobs list`, `jobs show`, `jobs explain`, `resolve` and `cancel`."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
-    """Does `work` with the ledger of the settings."""
+    """Run `work` on the configured ledger."""
     import asyncio
 
     from corral.bridge.ledger.database import Ledger, Target, check, connection

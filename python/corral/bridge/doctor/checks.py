@@ -13,7 +13,7 @@ NO_PING: Final = "m_unrecognized"
 CLOCK_OFF_MAX_S: Final = 60.0
 COMMIT_TIMEOUT_S: Final = 10.0
 QUEUE_WARN_SHARE: Final = 0.8
-WAITING_S: Final = 60.0  # a due job that nobody took for so long
+WAITING_S: Final = 60.0  # report a due job that stays unclaimed for this long
 
 
 # ---- the ledger -----------------------------------------------------------------------------
@@ -21,7 +21,7 @@ WAITING_S: Final = 60.0  # a due job that nobody took for so long
 
 @dataclass(frozen=True, slots=True)
 class LedgerFacts:
-    """`error` is set when the database could not be asked. Clock: ours less the database's."""
+    """`error` is set if the query failed. `clock_off_s` is our clock minus the database's."""
 
     error: CorralError | None = None
     writable: bool = True
@@ -136,7 +136,7 @@ def _wedge(facts: LedgerFacts) -> Iterator[Finding]:
 
 @dataclass(frozen=True, slots=True)
 class HomeserverFacts:
-    """Codes are empty where all is well. `sender` is who our token says that we are."""
+    """Error codes, each empty if its check passed. `sender` is the user of our token."""
 
     reachable: str = ""
     token: str = ""
@@ -147,7 +147,7 @@ class HomeserverFacts:
 
 
 def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[Finding]:
-    """`sender` is whom the settings name."""
+    """Check the homeserver. `sender` is the user that the settings expect."""
     if facts.reachable:
         hint = "check that the homeserver is running and that homeserver_url is correct"
         text = f"no response from {url} ({facts.reachable})"

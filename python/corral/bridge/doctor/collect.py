@@ -33,7 +33,7 @@ ROOMS_MAX: Final = 20
 
 
 async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[Finding]:
-    """All findings, in order. `rooms`: looked at besides those that have open jobs."""
+    """Return all findings, in order. `rooms` are checked in addition to those with open jobs."""
     target = Target(settings.database.get_secret_value(), settings.database_pooled)
     ledger, agents = await asyncio.gather(ledger_facts(target), _agents(settings))
     asked = list(dict.fromkeys([*ledger.rooms, *_all_of(rooms, settings)]))

@@ -86,7 +86,7 @@ class DeviceOwner:
         ghost = self._client.user_id
         if await self._register() is not None:
             raise MatrixConnectionError("the ghost is not registered")
-        announced = await self._client.revision()  # first, so that it cannot overtake the state
+        announced = await self._client.revision()  # read first, so it cannot overtake the state
         self._state = await self._store.take_ownership(ghost)
         published = await self._client.query_keys([ghost])
         exists = self._state.identity.device in protocol.devices_in(published, [ghost])

@@ -72,7 +72,7 @@ class EventQueue:
         self._options = options
         self._decrypt = decrypt
         self._woken = asyncio.Event()
-        self._draining: dict[str, bool] = {}  # by room: whether to look at it once more
+        self._draining: dict[str, bool] = {}  # by room: whether it needs another pass
         self._at_once = asyncio.Semaphore(ROOMS_AT_ONCE)
         self._started_s = time.monotonic()
         self._counts = counts

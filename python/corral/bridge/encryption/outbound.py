@@ -108,7 +108,7 @@ class RoomEncryptor:
         self._resends: deque[_Resend] = deque(maxlen=RESEND_SESSIONS_MAX)
 
     async def is_encrypted(self, room_id: str) -> bool:
-        """Only a yes is remembered: a room can turn encryption on at any time, but never off."""
+        """Only True is cached: a room can turn encryption on at any time, but never off."""
         return room_id in self._rooms or await self._client.encryption_settings(room_id) is not None
 
     async def encrypt(

@@ -27,10 +27,9 @@ async def listed(ledger: Ledger, states: list[str] | None, most: int) -> list[Ro
 
 
 async def find(ledger: Ledger, any_id: str) -> str:
-    """The job that an id belongs to: its own, an event's, a message's, a task's, a control's, or
-    that of the homeserver's transaction that brought it.
+    """Find a job by its own id or that of an event, message, task, control or transaction.
 
-    `NoSuchJobError` when there is none, `JobStateError` when there are several.
+    Raises `NoSuchJobError` if none matches, and `JobStateError` if several do.
     """
     found = [row["job_id"] for row in await ledger.fetch(SQL["find"], any_id)]
     if not found:
@@ -74,7 +73,7 @@ def whoami() -> str:
 
 
 async def resolve(ledger: Ledger, job_id: str, note: str, *, by: str = OPERATOR) -> None:
-    """Closes an uncertain or dead job with what was found out. Nothing is sent."""
+    """Close an ambiguous or dead job with the operator's note. Nothing is sent."""
     state = await ledger.fetchval(SQL["resolve"], job_id, note[:NOTE_MAX_CHARS], by)
     if state is None:
         row = await shown(ledger, job_id)

@@ -58,7 +58,7 @@ class _Load:
 
 
 class LedgerAdmission:
-    """Admits transactions, one after the other, over a connection of its own."""
+    """Admits transactions one at a time, over a dedicated connection."""
 
     def __init__(
         self,
@@ -79,11 +79,11 @@ class LedgerAdmission:
         self._connection: asyncpg.Connection[asyncpg.Record] | None = None
 
     async def admit(self, incoming: Incoming) -> Admitted:
-        """As `corral.bridge.incoming.Admission`."""
+        """See `corral.bridge.incoming.Admission`."""
         return await self._alone(lambda: self._admit(incoming))
 
     async def fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
-        """As `corral.bridge.incoming.Admission`."""
+        """See `corral.bridge.incoming.Admission`."""
         return await self._alone(lambda: self._fresh(mentions))
 
     async def _alone(self, work: Callable[[], Awaitable[T]]) -> T:
@@ -169,7 +169,7 @@ class LedgerAdmission:
             return seen
         epoch = 0 if known.epoch is None else known.epoch + 1
         plan = admission_plan.plan(incoming, known, self._limits, by_power=self._by_power)
-        several = epoch > 0 or not plan.jobs_alone  # statements, so a transaction around them
+        several = epoch > 0 or not plan.jobs_alone  # several statements need a transaction
         redacted: list[str] = []
         if several:
             await connection.execute(SQL["begin"])
@@ -235,7 +235,7 @@ class LedgerAdmission:
         crashpoint(crashpoints.INTAKE)
         if self._load is not None:
             self._load.add(plan)
-        # The homeserver has its answer first.
+        # Defer logging, so that the homeserver gets its response first.
         asyncio.get_running_loop().call_soon(_tell, incoming.txn_id, plan, epoch, redacted)
         if plan.denied:
             crashpoint(crashpoints.DENIED)
@@ -261,7 +261,7 @@ class LedgerAdmission:
 
     @staticmethod
     async def _write_redactions(connection: Any, events: list[str]) -> list[str]:
-        """The jobs that ended with that."""
+        """End the queued jobs of redacted events, and return their ids."""
         rows = await connection.fetch(SQL["redact_queued"], events)
         return [row["job_id"] for row in rows]
 
@@ -274,6 +274,6 @@ def _tell(txn_id: str, plan: Plan, epoch: int, redacted: list[str]) -> None:
 
 
 async def drain(admission: LedgerAdmission) -> None:
-    """Closes, whatever the state of the connection."""
+    """Close the connection, ignoring errors."""
     with contextlib.suppress(Exception):
         await admission.close()

@@ -38,7 +38,7 @@ _MAY_ANSWER: Final = frozenset({None, Reason.SENDER_RATE_LIMITED, Reason.ROOM_RA
 
 @dataclass(slots=True)
 class OpenJob:
-    """A job that has not ended, as far as the intake must know it."""
+    """The fields of an open job that the intake needs."""
 
     job_id: str
     event_id: str
@@ -49,9 +49,9 @@ class OpenJob:
     thread_root: str | None
     leased: bool
     input_generation: int
-    ours: tuple[str, ...]  # events of ours that belong to it
+    ours: tuple[str, ...]  # ids of the events that the bridge posted for it
     controls: int
-    answered: bool = False  # an answer to its current question is on its way
+    answered: bool = False  # its current question has a pending answer
     earlier: tuple[str, ...] = ()  # events of its earlier questions and their answers
     asked_s: float | None = None  # age of its current question
 
@@ -75,7 +75,7 @@ class OpenJob:
         )
 
     def answers_in(self, root: str | None) -> bool:
-        """Whether its thread has this root: its own mention's, or one below an event of ours."""
+        """Whether `root` is the job's thread root, its mention or an event posted for it."""
         return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
 
     def addressed_by(self, event: Mention | Continuation) -> bool:
@@ -130,7 +130,7 @@ class Known:
 
 @dataclass(slots=True)
 class NewJob:
-    """A mention that becomes a row: pending, or denied at once with its reason."""
+    """A job to insert: pending, or denied if it has a `reason`."""
 
     job_id: str
     mention: Mention
@@ -158,9 +158,9 @@ class Plan:
     jobs: list[NewJob] = field(default_factory=list)
     controls: list[NewControl] = field(default_factory=list)
     answered: list[bytes] = field(default_factory=list)  # mentions that answered a question
-    # Of jobs that nobody has claimed: what becomes a control if somebody has, meanwhile.
+    # Cancellations of unclaimed jobs. Each becomes a control if its job is claimed meanwhile.
     canceled: list[NewControl] = field(default_factory=list)
-    redacted: list[str] = field(default_factory=list)  # events
+    redacted: list[str] = field(default_factory=list)  # event ids
     denied: int = 0
     ignored: int = 0
     notices: list[RoomNotice] = field(default_factory=list)
@@ -169,7 +169,7 @@ class Plan:
 
     @property
     def jobs_alone(self) -> bool:
-        """Whether nothing is written but the transaction and its new jobs."""
+        """Whether the plan writes only the transaction and its new jobs."""
         older = self.controls or self.answered or self.canceled or self.redacted
         return not (older or self.notices or self.detailed)
 
@@ -188,7 +188,7 @@ class Plan:
         return [list(column) for column in zip(*rows, strict=True)]
 
     def claimed(self, ended: Collection[str]) -> None:
-        """Jobs to cancel that are not among those that ended were claimed since `look`."""
+        """Turn cancellations into controls for the jobs not in `ended`: they were claimed."""
         self.controls += [one for one in self.canceled if one.job_id not in ended]
         self.canceled = [one for one in self.canceled if one.job_id in ended]
 
@@ -233,7 +233,7 @@ def _mentions(incoming: Incoming) -> Iterable[Mention]:
 
 
 def compare(incoming: Incoming, known: Known) -> Replay | Conflict | None:
-    """Whether the transaction's id is new (None), came with the same events, or with others."""
+    """Classify the transaction as a replay, a conflict or new (None)."""
     if known.epoch is None:
         return None
     if known.body_digest == incoming.body_digest:
@@ -246,7 +246,7 @@ def compare(incoming: Incoming, known: Known) -> Replay | Conflict | None:
 
 
 def redacted_since(incoming: Incoming, known: Known) -> list[str]:
-    """The events that a replay brings in their redacted form, which they did not have before."""
+    """Return the ids of a replay's events that were redacted since the first delivery."""
     return [
         event.event_id
         for event in incoming.events
@@ -255,7 +255,7 @@ def redacted_since(incoming: Incoming, known: Known) -> list[str]:
 
 
 def plan(incoming: Incoming, known: Known, limits: Limits, *, by_power: bool = False) -> Plan:
-    """Decides about each event in order; capacities are those of the moment."""
+    """Plan each event in order. Earlier events count towards the capacity limits."""
     return _Planner(known, limits, by_power).run(incoming)
 
 
@@ -293,7 +293,7 @@ class _Planner:
             self._plan.ignored += 1
             return
         self._taken.add(mark)
-        # Only what is new may be an answer: the prompt itself may come again, in its own thread.
+        # Checked after deduplication: a redelivered prompt must not answer its own job's question.
         if refused in _MAY_ANSWER and mention.may_answer and self._answer(mention):
             self._plan.answers.append(mention)
             return
@@ -334,7 +334,7 @@ class _Planner:
     def _cancel(self, cancel: Cancel) -> None:
         """Cancel every job of the target: one message can address several agents."""
         done = False
-        for new in self._plan.jobs:  # admitted by this very transaction
+        for new in self._plan.jobs:  # admitted in this transaction
             mention = new.mention
             named = (mention.event_id, mention.sender) == (cancel.target, cancel.sender)
             if named and new.reason is None:
@@ -363,7 +363,7 @@ class _Planner:
         return True
 
     def _redact(self, redaction: Redaction) -> None:
-        """Of an event in this very transaction, too: it is admitted, then taken back."""
+        """Plan a redaction. A target in the same transaction is admitted, then denied."""
         self._plan.redacted.append(redaction.target)
 
 

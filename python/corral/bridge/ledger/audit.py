@@ -61,7 +61,7 @@ def conflict(txn_id: str, answer: str) -> None:
 
 
 def called(job: Job, what: str, message_id: str) -> None:
-    """A call to the agent is begun: a message, an answer of the room's, or a cancel."""
+    """Log the start of a call to the agent: a message, an answer or a cancellation."""
     _log.info(
         "agent called", what=what, job_id=job.job_id, agent=job.ghost, message_id=message_id,
         attempt=job.attempts,

@@ -22,10 +22,10 @@ KNOWN: Final = migrations(PACKAGE)
 MIGRATION_TAG: Final = "corral.bridge.migration"
 CONNECT_TIMEOUT_S: Final = 10.0
 COMMAND_TIMEOUT_S: Final = 30.0
-# A paused holder of a lock is cut off by the server, so that others go on.
+# The server disconnects a stalled lock holder after this time, so that others can proceed.
 IDLE_IN_TRANSACTION_S: Final = 10
 
-_REFUSED_SETTING: Final = "startup parameter"  # what PgBouncer says
+_REFUSED_SETTING: Final = "startup parameter"  # from PgBouncer's error message
 _OLDEST: Final = re.compile(r"-- oldest: (\d+)\n")
 _CONNECTION_FAULTS: Final = (
     asyncpg.PostgresConnectionError,
@@ -47,7 +47,7 @@ _CONNECTION_FAULTS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Where the ledger is. `pooled`: behind a transaction pooler, which keeps no sessions."""
+    """The ledger's address. `pooled`: it is behind a transaction pooler, so sessions are shared."""
 
     dsn: str
     pooled: bool = False
@@ -64,7 +64,7 @@ def _pooled(why: str) -> PooledError:
 
 @contextlib.contextmanager
 def faults_named() -> Iterator[None]:
-    """Turns what the server, the network or the driver raises into `LedgerError`."""
+    """Convert server, network and driver errors into `LedgerError`."""
     try:
         yield
     except _CONNECTION_FAULTS as error:
@@ -94,14 +94,16 @@ def _options(target: Target) -> dict[str, Any]:
 
 
 async def connect(target: Target) -> "asyncpg.Connection[asyncpg.Record]":
-    """One connection. `LedgerError` when there is none."""
+    """Open a connection to the primary. Raises `LedgerError`."""
     with faults_named():
         return await connect_primary(**_options(target))
 
 
 async def check_sessions(target: Target) -> None:
-    """`PooledError` when connections of ours share one of the server's: a lock of a session would
-    be anybody's, and stay behind. Nothing to check where the settings say so."""
+    """Raise `PooledError` if connections share a server session and `pooled` is not set.
+
+    A session lock would then be shared with other clients, and outlive its holder.
+    """
     if target.pooled:
         return
     async with connection(target) as one, connection(target) as other:
@@ -114,9 +116,9 @@ async def check_sessions(target: Target) -> None:
 
 
 class Ledger:
-    """Connections to the ledger, made when they are needed: `async with Ledger(target, 8)`.
+    """A lazy connection pool: `async with Ledger(target, 8)`.
 
-    Every fault is a `LedgerError`; a connection with which anything went wrong is not used again.
+    Failures raise `LedgerError`. A connection is never reused after an error.
     """
 
     def __init__(self, target: Target, size: int) -> None:
@@ -139,7 +141,7 @@ class Ledger:
 
     @contextlib.asynccontextmanager
     async def connection(self) -> AsyncIterator["asyncpg.Connection[asyncpg.Record]"]:
-        """One connection for a while; cut when an exception leaves the block."""
+        """Borrow a connection. It is terminated if the block raises."""
         with faults_named():
             async with self._pool.acquire(timeout=CONNECT_TIMEOUT_S) as made:
                 try:
@@ -167,14 +169,14 @@ class Ledger:
 
 
 async def _keep(connection: Any) -> None:
-    """Our statements leave nothing behind: no reset, which would be a round trip each."""
+    """Skip the pool's reset, which costs a round trip: our statements leave no session state."""
 
 
 @contextlib.asynccontextmanager
 async def connection(
     target: Target,
 ) -> AsyncIterator["asyncpg.Connection[asyncpg.Record]"]:
-    """A connection that is closed, or cut when that takes long."""
+    """Open a connection outside the pool, and close it when the block ends."""
     made = await connect(target)
     try:
         yield made
@@ -183,7 +185,7 @@ async def connection(
 
 
 async def close(made: "asyncpg.Connection[asyncpg.Record]") -> None:
-    """Closes without waiting for a server that does not answer."""
+    """Close the connection, or terminate it if the server does not respond."""
     try:
         async with asyncio.timeout(2):
             await made.close()
@@ -192,10 +194,10 @@ async def close(made: "asyncpg.Connection[asyncpg.Record]") -> None:
 
 
 async def migrate(connection: "asyncpg.Connection[asyncpg.Record]") -> int:
-    """Brings the schema up to date; how many migrations were applied.
+    """Apply the missing migrations and return their number. Safe to run concurrently.
 
-    Safe beside other processes that do the same. `ForeignDatabaseError` for a ledger that this
-    release must not touch; a newer one whose changes leave it usable is taken as it is.
+    Raises `ForeignDatabaseError` for an incompatible ledger. A newer but compatible schema is used
+    unchanged.
     """
     known = KNOWN
     with faults_named():
@@ -211,7 +213,7 @@ async def migrate(connection: "asyncpg.Connection[asyncpg.Record]") -> int:
 
 
 async def check(connection: "asyncpg.Connection[asyncpg.Record]") -> None:
-    """`ForeignDatabaseError` unless the schema is one that this release can use as it is."""
+    """Raise `ForeignDatabaseError` unless this release can use the schema without migrating."""
     known = KNOWN
     with faults_named():
         done = await _applied(connection, known, create=False)

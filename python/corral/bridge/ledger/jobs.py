@@ -21,9 +21,9 @@ from corral.core.backoff import Backoff
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/jobs.sql")
-# After these the row has no owner any more.
+# Transitions that release the lease.
 RELEASING: Final = frozenset({"release", "failed", "never_left", "finish", "control_again"})
-# They end controls, too: with a snapshot that is taken when nobody can add one any more.
+# Transitions that also end controls. They lock the job first, so that they see every control.
 LOCKING: Final = frozenset({"finish"})
 
 T = TypeVar("T")
@@ -168,7 +168,7 @@ class Control:
 
 @dataclass(frozen=True, slots=True)
 class Clocks:
-    """Seconds by the database's clock; None where a clock does not run."""
+    """Seconds until each deadline and since each step, by the database's clock. None if unset."""
 
     task_s: float | None
     input_s: float | None
@@ -202,17 +202,17 @@ class Held:
 
     @property
     def writing(self) -> bool:
-        """Whether a change is under way."""
+        """Whether a write is in progress."""
         return not self._written.is_set()
 
     async def between_changes(self) -> None:
-        """Returns when no change is under way, at once if none is."""
+        """Wait until no write is in progress."""
         while self.writing:
             await self._written.wait()
 
     @property
     def busy(self) -> bool:
-        """Whether the database is asked: for a change, or for what one depends on."""
+        """Whether a write, or a read that a write depends on, is in progress."""
         return self.writing or self._reading
 
     async def change(self, name: str, *args: Any) -> Job:
@@ -245,7 +245,7 @@ class Held:
                     return self.job
                 if not unknown:
                     raise self._lost()
-                unknown = False  # it was not committed: once more
+                unknown = False  # not committed: retry the write
         finally:
             self._written.set()
 

@@ -32,7 +32,7 @@ class Replica:
         self._last: bool | None = None
 
     async def run(self) -> None:
-        """Holds the lock, or waits for it, until it is cancelled."""
+        """Hold the lock, or wait for it, until cancelled."""
         try:
             while True:
                 try:
@@ -40,7 +40,7 @@ class Replica:
                         await self._hold(made)
                 except LedgerError as error:
                     _log.debug("database unavailable; retrying", code=error.code)
-                self.active.clear()  # who has it now is not known yet
+                self.active.clear()  # the current leader is unknown
                 await asyncio.sleep(LOOK_S)
         finally:
             self.active.clear()

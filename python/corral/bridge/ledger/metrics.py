@@ -14,7 +14,7 @@ FULL: Final = (Reason.ROOM_QUEUE_FULL, Reason.GLOBAL_QUEUE_FULL)
 
 
 class Counts:
-    """Metrics of the ledger's side, named `bridge_…`."""
+    """The ledger's `bridge_…` metrics."""
 
     def __init__(self, metrics: Metrics) -> None:
         self._open = metrics.gauge("jobs", "Open jobs, by state", ["state"])
@@ -37,7 +37,7 @@ class Counts:
         self._denied = metrics.counter(
             "queue_full", "Mentions rejected by a full queue", ["reason"]
         )
-        for reason in FULL:  # from the start, or a first one could not be seen to rise
+        for reason in FULL:  # export zeros, or Prometheus would miss the first increase
             self._denied.labels(reason.value)
 
     def changed(self, before: State, job: Job) -> None:
@@ -54,7 +54,7 @@ class Counts:
             self._denied.labels(reason.value).inc()
 
     async def refresh(self, ledger: Ledger) -> None:
-        """Reads the gauges: of open rows only, so what has ended costs nothing."""
+        """Update the gauges. Only open and unresolved jobs are counted, which keeps it cheap."""
         found = {row["state"]: row for row in await ledger.fetch(SQL["gauges"])}
         for state in OPEN:
             row = found.get(state.value)

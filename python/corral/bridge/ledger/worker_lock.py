@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 SQL: Final = load_sql("corral.bridge", "sql/work.sql")
 CHANNEL: Final = "bridge_work"
-PROBE_S: Final = 5.0  # how often a silent session is asked whether it lives
+PROBE_S: Final = 5.0  # interval of the session's liveness check
 
 _log = logs.get("bridge.session")
 
@@ -65,10 +65,10 @@ def _start_ticks(pid: int) -> int | None:
 
 
 class Session:
-    """Registers the worker, holds its lock, hears of new work.
+    """Registers the worker, holds its lock and listens for work notifications.
 
-    `worker_id` names every lease of this process. `heard` is called with a job id, or with nothing
-    when there is new work.
+    `worker_id` owns every lease of this process. `heard` is called with a job id, or with "" when
+    there is new work.
     """
 
     def __init__(self, target: Target, heard: Callable[[str], None]) -> None:
@@ -84,7 +84,7 @@ class Session:
         return self._target.pooled or self.alive.is_set()
 
     async def run(self) -> None:
-        """Keeps the session until it is cancelled; begins another when one is lost."""
+        """Keep a session open until cancelled, reconnecting when it is lost."""
         if self._target.pooled:
             return
         backoff = Backoff(0.05, 2.0)
@@ -117,7 +117,7 @@ class Session:
                     process.pid,
                     process.start_ticks,
                 )
-                # An earlier session of ours may not have been noticed as dead yet.
+                # The server may not have noticed yet that our previous session is dead.
                 if not await made.fetchval(SQL["hold"], self._lock_id):
                     raise LedgerError("the session's lock is still held")
             await made.add_listener(CHANNEL, self._notified)

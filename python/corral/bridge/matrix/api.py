@@ -151,14 +151,14 @@ def _object(raw: bytes) -> dict[str, Any] | None:
 
 
 def _retry_after_ms(fields: dict[str, Any], header: str | None) -> int:
-    """Current servers say it in a header (seconds), older ones in the body (milliseconds)."""
+    """Read the delay from the header (seconds) or, for older servers, the body (milliseconds)."""
     value: float = RETRY_AFTER_DEFAULT_MS
     in_body = fields.get("retry_after_ms")
     if header is not None and header.isascii() and header.isdigit():
         value = int(header) * 1_000
     if isinstance(in_body, int | float) and not isinstance(in_body, bool):
         value = in_body
-    # The comparison is written so that NaN ends at the default, too.
+    # NaN fails this comparison and gets the default too.
     return int(value) if 0 < value <= RETRY_AFTER_MAX_MS else _outside(value)
 
 

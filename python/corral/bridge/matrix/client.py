@@ -58,7 +58,7 @@ from corral.core import logs
 DEVICE_ID: Final = "CORRALBRIDGE"
 CONNECT_TIMEOUT_S: Final = 10.0
 FIND_PAGES_MAX: Final = 100  # of the ghost's own messages
-SYNC_NONCES: Final = 1_000_000_000  # in place of a timeout, which a first sync does not have
+SYNC_NONCES: Final = 1_000_000_000  # range of the cache-busting `timeout` of an initial sync
 CREATOR_LEVEL: Final = 2**53  # from room version 12, creators outrank every power level
 MXC_URI: Final = re.compile(r"mxc://[\w\[][\w.:\[\]-]{0,254}/[\w=-]{1,255}", re.ASCII)
 # Problem codes of an endpoint that the homeserver does not implement.

@@ -90,7 +90,7 @@ NOTICES: Final[Mapping[Reason, str]] = {
 
 
 def part_id(our_id: str, number: int) -> str:
-    """Our id of a part, counted from 0: the first has the id of the whole."""
+    """Derive the id of a reply's part. Part 0 has the reply's own id."""
     return our_id if number == 0 else f"{our_id}.{number}"
 
 
@@ -194,7 +194,7 @@ def standalone(content: Content) -> Content:
     )
 
 
-# ---- pieces of a content --------------------------------------------------------------------
+# ---- content helpers ------------------------------------------------------------------------
 
 
 def _said(body: str, our_id: str) -> dict[str, Any]:
@@ -319,7 +319,7 @@ def _cut_at(text: str, limit: int) -> int:
 
 
 def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
-    """The text in parts of at most `part_max_bytes` as JSON, cut at a line, a word, or anywhere."""
+    """Split into parts of at most `part_max_bytes` as JSON, preferably after a line or word."""
     parts = []
     rest = text
     while _size(rest) > part_max_bytes:
@@ -332,7 +332,7 @@ def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
 
 
 def _fitting(text: str, limit: int) -> int:
-    """The most characters from the front that fit (at least one)."""
+    """Return the length of the longest prefix that fits, at least 1."""
     low, high = 1, min(len(text), limit)
     while low < high:
         middle = (low + high + 1) // 2
@@ -344,5 +344,5 @@ def _fitting(text: str, limit: int) -> int:
 
 
 def _size(text: str) -> int:
-    """In bytes, as it stands in an event: control characters are escaped there."""
+    """Return the text's size in bytes as JSON, where control characters are escaped."""
     return len(json.dumps(text, ensure_ascii=False).encode("utf-8", "replace")) - 2

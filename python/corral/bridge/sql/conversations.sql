@@ -111,7 +111,7 @@ SELECT ghost, sender, state,
  WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = $1 ORDER BY seq;
 
 -- name: purge
--- Notices that are posted once per room are kept, so that they stay once.
+-- Once-per-room notices are kept, so that they are never posted again.
 WITH links AS (
     DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
 ), notices AS (

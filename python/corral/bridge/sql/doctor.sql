@@ -1,7 +1,7 @@
--- What `a2a-bridge doctor` asks of the ledger. It reads; it changes nothing.
+-- Ledger queries of `a2a-bridge doctor`. They change no data.
 
 -- name: now
--- The database's clock, whether it takes writes.
+-- The database's time, and whether it accepts writes.
 SELECT clock_timestamp() AS now,
        NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off' AS writable;
 
@@ -22,7 +22,7 @@ SELECT count(*) FILTER (WHERE EXISTS (
   FROM bridge_workers AS w;
 
 -- name: jobs
--- Open jobs: how many, in the fullest room, the oldest, and due ones that nobody took for $1.
+-- Open jobs: the total, the most in one room, the oldest's age, and those unclaimed $1 after due.
 SELECT count(*) AS open,
        coalesce((SELECT max(n) FROM (
            SELECT count(*) AS n FROM bridge_delegations
@@ -56,7 +56,7 @@ SELECT c.txn_id, c.times
  LIMIT 1;
 
 -- name: rooms
--- Where a ghost has something to say, or was lately not allowed to: the newest first.
+-- Rooms where a ghost has an open job or was refused in the last day, newest first.
 SELECT room_id, ghost FROM bridge_delegations
  WHERE terminal_at IS NULL OR (reason = 'room_refused' AND terminal_at > statement_timestamp() - interval '1 day')
  GROUP BY room_id, ghost

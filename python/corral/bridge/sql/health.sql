@@ -1,5 +1,5 @@
--- What readiness asks of the database.
+-- The database query of the readiness check.
 
 -- name: probe
--- Whether it would take a write now.
+-- Whether the database accepts writes.
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off';

@@ -11,7 +11,7 @@ COMMIT;
 ROLLBACK;
 
 -- name: look
--- $1 transaction id, $2 digests of mentions, $3 event ids, $4 rooms, $5 whether jobs are wanted
+-- $1 transaction id, $2 digests of mentions, $3 event ids, $4 rooms, $5 whether to return open jobs
 SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
        (SELECT array_agg(mention) FROM bridge_seen WHERE mention = ANY ($2::bytea[])) AS seen,
        (SELECT array_agg(event_id) FROM bridge_processed_events
@@ -69,7 +69,7 @@ SELECT (SELECT array_agg(mention) FROM bridge_seen WHERE mention = ANY ($1::byte
          WHERE event_id = ANY ($2::text[])) AS processed;
 
 -- name: record
--- A transaction without a job; nothing if $1 admissions are not all. $2 to $6: the transaction.
+-- Store a transaction ($2 to $6) without jobs. Writes nothing unless the counter is still $1.
 WITH turn AS (
     UPDATE bridge_intake SET admissions = admissions + 1 WHERE admissions = $1 RETURNING admissions
 )
@@ -77,8 +77,8 @@ INSERT INTO bridge_appservice_transactions (txn_id, epoch, body_digest, event_id
 SELECT $2::text, $3::integer, $4::bytea, $5::text[], $6::bytea[] FROM turn RETURNING id;
 
 -- name: admit
--- The same with jobs: $7 to $17 are the mentions in order; a reason makes a denied row that has a
--- notice due.
+-- Like `record`, with jobs: $7 to $17 are arrays of the mentions, in order. A mention that has a
+-- reason is stored as denied, with a pending notice.
 WITH turn AS (
     UPDATE bridge_intake SET admissions = admissions + 1 WHERE admissions = $1 RETURNING admissions
 ), txn AS (
@@ -114,7 +114,7 @@ NOT EXISTS (SELECT FROM bridge_seen WHERE mention = ANY ($17::bytea[]))
 AND NOT EXISTS (SELECT FROM bridge_processed_events WHERE event_id = ANY ($8::text[]));
 
 -- name: answered
--- Mentions that became controls: in another transaction they are no new jobs.
+-- Mark mentions that became controls as seen, so that a redelivery does not turn them into jobs.
 INSERT INTO bridge_seen SELECT unnest($1::bytea[]) ON CONFLICT DO NOTHING;
 
 -- name: still_asking
@@ -123,7 +123,7 @@ SELECT job_id FROM bridge_delegations
  WHERE job_id = ANY ($1::text[]) AND state = 'awaiting_input' FOR UPDATE;
 
 -- name: control
--- Arrays, in order. The parents are locked: none of them ends in between.
+-- Add controls from arrays, in order. Their jobs are locked, so that none ends meanwhile.
 WITH parent AS (
     SELECT job_id FROM bridge_delegations
      WHERE job_id = ANY ($2::text[]) AND terminal_at IS NULL FOR UPDATE
@@ -149,8 +149,8 @@ WITH parent AS (
 SELECT count(*), count(pg_notify('bridge_work', job_id)) FROM due;
 
 -- name: cancel_queued
--- What nobody has claimed yet is over at once; the room is told by a worker. What is not in the
--- answer was claimed since `look`: it gets a control. $1 jobs, $2 by whom each
+-- Cancel unclaimed jobs at once; a worker posts the notice. $1 jobs, $2 who cancelled each. A job
+-- that is not returned was claimed since `look`, and gets a cancel control instead.
 UPDATE bridge_delegations AS d
    SET state = 'reply_pending', intended = 'denied', reason = 'canceled', prompt = NULL,
        canceled_by = asked.by, generation = generation + 1,
@@ -160,8 +160,8 @@ UPDATE bridge_delegations AS d
 RETURNING d.job_id, pg_notify('bridge_work', '');
 
 -- name: redact_queued
--- The one who asked took it back before it was begun: silent, as docs/ says. It may have been given
--- back with a control that nobody did: that ends with it.
+-- Deny jobs whose message was redacted before they started. No notice is posted. A released job may
+-- still have open controls, which end with it.
 WITH job AS (
     UPDATE bridge_delegations
        SET state = 'denied', reason = 'redacted', prompt = NULL, generation = generation + 1,

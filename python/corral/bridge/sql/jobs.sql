@@ -1,16 +1,16 @@
--- Transitions of a leased job. Each statement is fenced by
--- the owner ($2) and the generation ($3) that the worker knows, raises the generation, and returns
--- the row: none means that the lease is lost. Nothing here looks at the process's clock.
+-- State transitions of a leased job. Each one is fenced by the worker's id ($2) and the generation
+-- that it last saw ($3), increments the generation and returns the row. No row means that the lease
+-- is lost. All times come from the database's clock.
 
 -- name: read
 SELECT * FROM bridge_delegations WHERE job_id = $1;
 
 -- name: lock
--- Before a statement that must see every control: the intake adds them under the same lock.
+-- Run before a statement that must see every control: the intake adds them under the same lock.
 SELECT FROM bridge_delegations WHERE job_id = $1 FOR UPDATE;
 
 -- name: release
--- $5: the due time that the worker knows. A control that came meanwhile has set another: it stays.
+-- $5: the due time that the worker last saw. If a new control has changed it, the change is kept.
 UPDATE bridge_delegations
    SET generation = generation + 1, lease_owner = NULL, lease_expires_at = NULL,
        due_at = CASE WHEN due_at = $5 THEN statement_timestamp() + $4::interval ELSE due_at END
@@ -18,8 +18,8 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: failed
--- A failure that may be repeated; again after the pause ($4). $5: what it costs, $7: of that, what
--- is no fault of the other side's absence.
+-- Release the job after a retryable failure. $4 backoff delay, $5 failures to count, $7 how many of
+-- those are not caused by an outage.
 UPDATE bridge_delegations
    SET generation = generation + 1, lease_owner = NULL, lease_expires_at = NULL,
        failures = failures + $5, faults = faults + $7, error_code = $6,
@@ -28,7 +28,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: prepare
--- The boundary of attempt n: from here on the call may be on its way. The task's deadline starts.
+-- Start an attempt: the message now counts as possibly sent. The first attempt sets the deadline.
 UPDATE bridge_delegations
    SET generation = generation + 1, state = 'a2a_prepared', attempts = attempts + 1,
        prepared_at = coalesce(prepared_at, statement_timestamp()),
@@ -39,7 +39,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: never_left
--- Attempt n was not sent. $5: what it costs; released until the pause is over.
+-- Record that the latest attempt was not sent, and release the job. $4 delay, $5 failures to count.
 UPDATE bridge_delegations
    SET generation = generation + 1, never_left = attempts, failures = failures + $5,
        error_code = $6, lease_owner = NULL, lease_expires_at = NULL,
@@ -73,7 +73,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: polled
--- A poll that was answered: the count of failures begins anew.
+-- A successful poll resets the failure counts.
 UPDATE bridge_delegations
    SET generation = generation + 1, polls = polls + 1, failures = 0, faults = 0, error_code = NULL,
        poll_failures = 0
@@ -88,7 +88,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: resumed
--- The task has left its latest question behind. If that was still open, the task's clock restarts.
+-- The task has moved past its latest question. If that was still open, the task's timeout resumes.
 -- $4 to $6: message id, timestamp and files of the next question, if `ask` follows.
 UPDATE bridge_delegations
    SET generation = generation + 1, resumed_generation = input_generation,
@@ -101,8 +101,8 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: ask
--- The task wants input: its clock stands still, the one for the answer starts. The question stays
--- in the result until it has a control of its own.
+-- The task needs input: suspend its timeout and start the input timeout. The question is kept in
+-- `result` until it has its own control.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = 'awaiting_input',
@@ -125,7 +125,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: question
--- The question gets its control ($4), and the temporary copy is cleared.
+-- Move the question from `result` into a control ($4).
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, result = NULL
@@ -141,7 +141,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: answered
--- A continuation ($4) ends ($5 state, $6 code), and the clock of the task restarts.
+-- End a continuation ($4) with state $5 and error code $6, and resume the task's timeout.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = 'awaiting_task', input_deadline_at = NULL,
@@ -166,8 +166,8 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: result
--- What the room will be told: $4 the end, $5 the reason, $6 text, $7 artifacts, $8 the context,
--- $9 code, $10 the task. Committed before anything of it is shown.
+-- Store the result before any of it is posted. $4 terminal state, $5 reason, $6 text, $7 artifacts,
+-- $8 context id, $9 error code, $10 task id.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = 'reply_pending', intended = $4, reason = $5,
@@ -188,7 +188,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: placeholder_planned
--- Committed before it is posted: whoever repeats the post knows what it was.
+-- Committed before posting, so that a retry knows that the first event is a placeholder.
 UPDATE bridge_delegations
    SET generation = generation + 1, placeholder = true
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
@@ -217,7 +217,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: part_sent
--- $5: how many there were before.
+-- $5: the number of parts sent before this one.
 UPDATE bridge_delegations
    SET generation = generation + 1, part_event_ids = part_event_ids || $4::text, faults = 0
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
@@ -225,7 +225,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: replaced
--- The end that was intended cannot be shown ($4 end, $5 reason, $6 code): this one takes its place.
+-- Replace an undeliverable result. $4 new terminal state, $5 reason, $6 error code.
 UPDATE bridge_delegations
    SET generation = generation + 1, intended = $4, reason = $5, error_code = $6,
        result = NULL, artifacts = NULL, faults = 0
@@ -233,7 +233,7 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: finish
--- The end: content is cleared, open controls end with their job, the lease is given back.
+-- Enter the terminal state: clear the content, end open controls and release the lease.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = intended, terminal_at = statement_timestamp(),
@@ -255,7 +255,7 @@ SELECT job.*, (SELECT count(*) FROM woken) AS woken FROM job;
 SELECT * FROM bridge_delegation_controls WHERE job_id = $1 ORDER BY seq;
 
 -- name: control_add
--- $4 id, $5 kind, $6 slot, $7 fingerprint, $8 payload, $9 transaction id, $10 most that there may be
+-- $4 id, $5 kind, $6 slot, $7 fingerprint, $8 payload, $9 transaction id, $10 limit per job
 WITH job AS (
     UPDATE bridge_delegations SET generation = generation + 1
      WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
@@ -284,8 +284,8 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: control_again
--- The call of a control ($4) was not sent: it is as if it had not been prepared, and
--- the job is given back until the pause ($5) is over. $6: what it costs, $7 code.
+-- The call of a control ($4) was not sent: reset the control to pending and release the job. $5
+-- backoff delay, $6 failures to count, $7 error code.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, lease_owner = NULL, lease_expires_at = NULL,
@@ -302,7 +302,7 @@ WITH job AS (
 SELECT * FROM job;
 
 -- name: control_end
--- $5 the state, $6 code, $7 the event that the room has
+-- $4 control id, $5 terminal state, $6 error code, $7 id of the posted event
 WITH job AS (
     UPDATE bridge_delegations SET generation = generation + 1
      WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
@@ -323,7 +323,7 @@ SELECT c.context_id FROM bridge_delegations AS d
  WHERE d.job_id = $1;
 
 -- name: clocks
--- How long each clock of a job has to run (seconds; below 0: it is over), by the database's time.
+-- Seconds until each deadline (negative once it has passed) and since each step.
 SELECT extract(epoch FROM deadline_at - statement_timestamp())::float8 AS task_s,
        extract(epoch FROM input_deadline_at - statement_timestamp())::float8 AS input_s,
        extract(epoch FROM statement_timestamp() - created_at)::float8 AS since_created_s,

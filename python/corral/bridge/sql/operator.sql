@@ -1,7 +1,7 @@
--- What an operator asks and does. Nothing here answers content.
+-- Queries of the operator commands and metrics. None returns message content.
 
 -- name: list
--- $1 states, or NULL: what is open or needs a look; $2 most
+-- $1 states, or NULL for open and unresolved jobs; $2 limit
 SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, error_code, resolved_at,
        lease_owner IS NOT NULL AS leased,
        extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
@@ -12,8 +12,8 @@ SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, erro
  ORDER BY seq DESC LIMIT $2;
 
 -- name: find
--- By any id that belongs to it. A homeserver's transaction may have brought several, and its number
--- may come again.
+-- Find jobs by any related id. A transaction id can match several: one transaction may hold several
+-- mentions, and a homeserver may reuse the id.
 SELECT job_id FROM bridge_delegations AS d
  WHERE $1 IN (job_id, event_id, a2a_message_id, task_id, primary_event_id, edit_event_id,
               notice_event_id)

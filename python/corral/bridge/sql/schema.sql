@@ -1,4 +1,4 @@
--- The history of the migrations, and who may hold what.
+-- Migration history, the migration lock and connection checks.
 
 -- name: lock
 SELECT pg_advisory_xact_lock(1129272898, 1);
@@ -25,5 +25,5 @@ SELECT number, digest, oldest FROM bridge_migrations ORDER BY number;
 INSERT INTO bridge_migrations (number, digest, oldest) VALUES ($1, $2, $3);
 
 -- name: probe
--- Whether the database would take a change: false on a standby, or where changes are forbidden.
+-- Whether the database accepts writes: false on a standby or in read-only mode.
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off';

@@ -1,4 +1,4 @@
--- How jobs find their worker: claims, leases, takeovers, notices, retention.
+-- Worker coordination: claims, leases, takeovers, denial notices and retention.
 
 -- name: begin_claim
 BEGIN; SELECT pg_advisory_xact_lock(1129272898, 3);
@@ -7,11 +7,10 @@ BEGIN; SELECT pg_advisory_xact_lock(1129272898, 3);
 COMMIT;
 
 -- name: claim
--- $1 worker, $2 lease, $3 most to take, $4 global bound on leases, $5 agents that are paused,
+-- $1 worker, $2 lease duration, $3 jobs to claim at most, $4 global lease limit, $5 paused agents,
 -- $6 jobs that this worker still runs.
--- In order of admission; a room's oldest open job is the only one of it that may be taken. The
--- choice is made once, apart from the update: within a join it could be made again for each row,
--- and would then take more than it may.
+-- Jobs are claimed in admission order, and only a room's oldest open job is eligible. The selection
+-- is materialised: inside a join it could run again for each row and exceed the limit.
 WITH taken AS MATERIALIZED (
     SELECT job_id, lease_owner FROM bridge_delegations AS head
      WHERE terminal_at IS NULL
@@ -37,20 +36,20 @@ UPDATE bridge_delegations AS d
 RETURNING d.*, taken.lease_owner IS NOT NULL AS recovered;
 
 -- name: disown
--- After a claim of which nobody knows whether it was committed: what we do not run, we do not hold.
+-- Expire our leases on jobs that we are not running, as after a claim whose outcome is unknown.
 UPDATE bridge_delegations SET lease_expires_at = statement_timestamp()
  WHERE terminal_at IS NULL AND lease_owner = $1 AND NOT job_id = ANY ($2::text[]);
 
 -- name: renew
--- $3 the jobs that the worker runs; those that are not in the answer are lost.
+-- $3: the worker's running jobs. It has lost the lease on any that is not returned.
 UPDATE bridge_delegations SET lease_expires_at = statement_timestamp() + $2::interval
  WHERE lease_owner = $1 AND job_id = ANY ($3::text[])
 RETURNING job_id;
 
 -- name: clock_went_back
--- A time that is further ahead than it can have been set was set before the database's clock went
--- back: it is now. $1 the longest pause, $2 the longest that a homeserver is granted, $3 the lease.
--- Until when an answer from the room is awaited may be any time.
+-- A time further ahead than its maximum shows that the database's clock went back. Make such jobs
+-- due now and shorten such leases. $1 longest backoff, $2 longest rate-limit delay, $3 lease
+-- duration. Jobs that wait for input are exempt, because any due time is valid for them.
 WITH open AS (
     SELECT job_id, state <> 'awaiting_input' AND due_at > statement_timestamp()
                + CASE error_code WHEN 'rate_limited' THEN $2::interval ELSE $1::interval END AS far
@@ -73,14 +72,14 @@ WITH open AS (
 SELECT job_id FROM notices UNION ALL SELECT job_id FROM jobs;
 
 -- name: register
--- Again after each loss of the session: whoever took us for dead may have forgotten us.
+-- Repeated after each reconnect: another worker may have deleted our row as dead.
 INSERT INTO bridge_workers (worker_id, boot_id, pid_namespace, pid, start_ticks)
 VALUES ($1, $2, $3, $4, $5)
 ON CONFLICT (worker_id) DO UPDATE SET pid = excluded.pid
 RETURNING lock_id;
 
 -- name: hold
--- The worker's own lock, for as long as this session lives.
+-- Take the worker's liveness lock, which lasts until the session ends.
 SELECT pg_try_advisory_lock(1129272899, $1);
 
 -- name: begin
@@ -90,22 +89,22 @@ BEGIN;
 ROLLBACK;
 
 -- name: idle
--- Whoever stands still in this transaction for so long is cut off.
+-- Have the server disconnect us if this transaction is idle for longer than $1.
 SELECT set_config('idle_in_transaction_session_timeout', $1, true);
 
 -- name: hold_intake
--- For as long as this transaction lives.
+-- Take the intake lock, which lasts until the transaction ends.
 SELECT pg_try_advisory_xact_lock(1129272898, 4);
 
 -- name: lives
--- Whether we are registered, and our lock is held by this very connection.
+-- Whether this worker is registered and this connection holds its lock.
 SELECT EXISTS (SELECT FROM bridge_workers WHERE worker_id = $1)
    AND EXISTS (SELECT FROM pg_locks
                 WHERE locktype = 'advisory' AND classid = 1129272899 AND objsubid = 2
                   AND objid = $2::integer::oid AND granted AND pid = pg_backend_pid());
 
 -- name: workers
--- Every worker but us, and whether the session that held its lock lives.
+-- All other workers, and whether each one's lock is still held.
 SELECT w.*, EXISTS (
            SELECT FROM pg_locks AS l
             WHERE l.locktype = 'advisory' AND l.classid = 1129272899 AND l.objsubid = 2
@@ -115,8 +114,8 @@ SELECT w.*, EXISTS (
   FROM bridge_workers AS w WHERE worker_id <> $1;
 
 -- name: cut_off
--- Connections of the bridge that hold up another and have been silent for $1 within a statement,
--- as between its preparation and its execution: to the server they are not idle, so it waits on.
+-- Terminate bridge connections that block another and have stalled for $1 inside a statement, such
+-- as between prepare and execute. The server does not see them as idle, so no timeout applies.
 SELECT pg_terminate_backend(still.pid) FROM pg_stat_activity AS still
  WHERE datname = current_database() AND usename = session_user
    AND application_name = current_setting('application_name')
@@ -126,8 +125,8 @@ SELECT pg_terminate_backend(still.pid) FROM pg_stat_activity AS still
                 WHERE NOT l.granted AND still.pid = ANY (pg_blocking_pids(l.pid)));
 
 -- name: take_over
--- $1 workers whose session ended: their leases end now, but where a call may be on its way.
--- $2 workers whose process is gone as well: all of theirs end now.
+-- $1 workers whose session ended: expire their leases, except on jobs with a call in flight.
+-- $2 workers whose process has also exited: expire all their leases.
 UPDATE bridge_delegations AS d
    SET lease_expires_at = statement_timestamp()
  WHERE terminal_at IS NULL AND lease_expires_at > statement_timestamp()
@@ -140,7 +139,7 @@ UPDATE bridge_delegations AS d
 RETURNING job_id;
 
 -- name: forget_workers
--- But for one that has another session by now.
+-- Delete dead workers, unless they have reconnected or still own a job.
 DELETE FROM bridge_workers AS w
  WHERE worker_id = ANY ($1::text[])
    AND NOT EXISTS (
@@ -152,7 +151,7 @@ DELETE FROM bridge_workers AS w
                     WHERE terminal_at IS NULL AND lease_owner = w.worker_id);
 
 -- name: notices
--- Denied at admission, the room was not told. The pause keeps other workers away meanwhile.
+-- Claim denied jobs whose notice is not posted yet. The delay ($1) keeps other workers off them.
 WITH taken AS MATERIALIZED (
     SELECT job_id FROM bridge_delegations
      WHERE notice_pending IS NOT NULL AND due_at <= statement_timestamp()
@@ -172,7 +171,7 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND notice_pending IS NOT NULL;
 
 -- name: forget_jobs
--- Evidence of what was delivered or denied, past the retention.
+-- Purge delivered and denied jobs after the retention period ($1).
 DELETE FROM bridge_delegations
  WHERE job_id IN (
      SELECT job_id FROM bridge_delegations

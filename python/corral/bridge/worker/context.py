@@ -34,9 +34,9 @@ from corral.core.crashpoints import crashpoint
 if TYPE_CHECKING:  # mautrix is slow to import
     from corral.bridge.matrix.client import MatrixRooms
 
-SERVES_S: Final = 60.0  # for so long an answer shows that the other side is there
-REFUSAL_FORGOTTEN_S: Final = 60.0  # after its pause, if nobody has asked since
-IN_PROCESS_PAUSE_MAX_S: Final = 5.0  # a longer one gives the lease back
+SERVES_S: Final = 60.0  # a peer counts as available for this long after a response
+REFUSAL_FORGOTTEN_S: Final = 60.0  # an auth failure expires this long after its backoff ends
+IN_PROCESS_PAUSE_MAX_S: Final = 5.0  # a longer delay releases the lease
 
 
 class Released(Exception):
@@ -121,7 +121,7 @@ class Homeserver:
 
 @dataclass(slots=True)
 class Machine:
-    """One job in work, with everything that its steps need."""
+    """A running job and the dependencies of its steps."""
 
     held: Held
     agents: Agents
@@ -173,7 +173,7 @@ class Machine:
         crashpoint(crashpoints.RESULT)
 
     def submission(self, message_id: str, text: str | None, task_id: str | None) -> Submission:
-        """A message of this job's user, in its conversation."""
+        """Build a message from this job's sender, in the job's context."""
         job = self.job
         return Submission(
             agent=job.ghost,

@@ -40,7 +40,7 @@ from corral.core.crashpoints import crashpoint
 async def drain(machine: Machine) -> None:
     """Run the open controls in order, until the job's state changes."""
     state = machine.job.state
-    machine.held.wake.clear()  # what comes from now on cuts the next pause short
+    machine.held.wake.clear()  # a control that arrives from now on interrupts the next sleep
     found = await machine.held.controls()
     premature = await _premature(machine, found)
     for control in premature:
@@ -121,7 +121,7 @@ async def end(
 
 async def _cancel(machine: Machine, control: Control) -> None:
     task_id = machine.job.task_id
-    if task_id is None:  # the call is not over: nothing to cancel yet
+    if task_id is None:  # no task to cancel yet
         return
     await prepare(machine, control)
     audit.called(machine.job, "cancel", control.control_id)
@@ -131,7 +131,7 @@ async def _cancel(machine: Machine, control: Control) -> None:
     match answer:
         case Canceled():
             await end(machine, control, ControlState.APPLIED)
-            # A task that is not over yet is polled on, until it says how it ended.
+            # An unfinished task is polled until it reaches a terminal state.
             if submit.is_result(answer.view):
                 await submit.over(machine, answer.view)
         case NotCancelable() | TaskGone():

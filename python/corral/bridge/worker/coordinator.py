@@ -45,9 +45,9 @@ FORGET_EVERY_S: Final = 600.0
 COUNT_EVERY_S: Final = 5.0
 FORGET_BATCH: Final = 1_000
 CLOCK_SLACK: Final = timedelta(seconds=1)
-CANCEL_GRACE_S: Final = 5.0  # what ends a cancelled job is a rollback
+CANCEL_GRACE_S: Final = 5.0  # time for a cancelled job to roll back
 NOTICE_BATCH: Final = 16
-# What a worker knows it writes when the database is back, fenced, however long its lease is over.
+# How long a write is retried in a database outage. Fencing makes it safe after the lease expires.
 WRITE_PATIENCE_S: Final = 3_600.0
 
 _log = logs.get("bridge.coordinator")
@@ -55,7 +55,7 @@ _log = logs.get("bridge.coordinator")
 
 @dataclass(slots=True)
 class Running:
-    """A job in work. `expires`: when our lease ends at the latest, by the loop's clock."""
+    """A running job. `expires` is when its lease ends, on the event loop's clock."""
 
     held: Held
     task: asyncio.Task[bool]
@@ -73,7 +73,7 @@ class Sides:
 
 
 class Coordinator:
-    """The worker of one process: up to `concurrency` jobs at once, and never more leases in all."""
+    """One process's worker. `concurrency` limits its jobs, and the leases of all workers."""
 
     def __init__(
         self,
@@ -101,14 +101,14 @@ class Coordinator:
         self._running: dict[str, Running] = {}
         self._woken = asyncio.Event()
         self._draining = False
-        self._unsure = False  # whether we hold more than we run
+        self._unsure = False  # we may hold leases on jobs that we are not running
 
     @property
     def running(self) -> int:
         return len(self._running)
 
     async def run(self) -> None:
-        """Until it is cancelled; see `drain` for a graceful end before that."""
+        """Run until cancelled. Call `drain` first for a graceful shutdown."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.session.run())
             group.create_task(self._claims())
@@ -155,7 +155,7 @@ class Coordinator:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_s):
                     await self._woken.wait()
-            if self._woken.is_set():  # also when the interval was over at that very moment
+            if self._woken.is_set():  # may be set even if the wait timed out
                 crashpoint(crashpoints.CLAIMING)
             self._woken.clear()
             if self._draining or not self.session.may_claim:
@@ -211,7 +211,7 @@ class Coordinator:
 
     def _done(self, job_id: str) -> None:
         done = self._running.pop(job_id, None)
-        # What was left, or stopped in the middle, may be ours still: the next claim finds out.
+        # An interrupted job may still be leased to us. The next claim expires that lease.
         if done is None or done.task.cancelled() or done.task.result():
             self._unsure = True
         self._woken.set()
@@ -219,7 +219,7 @@ class Coordinator:
     # ---- leases
 
     async def _leases(self) -> None:
-        """Renews every third of the lease; cancels what may not be ours any more."""
+        """Renew leases after a third of their duration, and cancel jobs whose lease expired."""
         loop, third = asyncio.get_running_loop(), self._policy.lease_s / 3
         while True:
             await asyncio.sleep(min(third, 1.0))
@@ -230,7 +230,7 @@ class Coordinator:
                 except LedgerError as error:
                     _log.warning("cannot renew leases: database unavailable", code=error.code)
             for one in list(self._running.values()):
-                # Its writes are fenced, so it can keep running and report.
+                # A job that is waiting for the database keeps running: its writes are fenced.
                 if one.expires <= loop.time() and not one.held.busy:
                     one.task.cancel()
 
@@ -273,7 +273,7 @@ class Coordinator:
             _log.warning("the database's clock went back", jobs=len(moved))
             self._woken.set()
 
-    # ---- denied jobs, old evidence
+    # ---- denial notices and retention
 
     async def _notices(self) -> None:
         if self._draining or Pauses.MATRIX in self.pauses.paused():
@@ -284,11 +284,11 @@ class Coordinator:
             await self._notice(row)
 
     async def _notice(self, row: Any) -> None:
-        """The pause in the ledger is the retry; the transaction id makes it one event."""
+        """Post a denial notice. It is retried when due again, under the same transaction id."""
         job_id, late, faulty = row["job_id"], row["age_s"] > PROJECTION_BUDGET_S, False
         try:
             answer = await self._say(row)
-        except Exception as error:  # it must not hold up the others, which come after it
+        except Exception as error:  # one failure must not block the remaining notices
             _log.error("fault", job_id=job_id, **logs.fault(error))
             answer, faulty = Unreachable("fault"), True
         self.pauses.heard(Pauses.MATRIX, answer)

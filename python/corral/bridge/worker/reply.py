@@ -38,7 +38,7 @@ async def project(machine: Machine) -> None:
 
 async def _replaced(machine: Machine, error: Undeliverable) -> None:
     """Post a notice in place of a result that cannot be delivered."""
-    if machine.job.reason is error.reason:  # neither does it take the notice
+    if machine.job.reason is error.reason:  # the notice itself is undeliverable
         return
     job = machine.job
     shown = job.edit_event_id or (job.primary_event_id and not job.placeholder)
@@ -46,7 +46,7 @@ async def _replaced(machine: Machine, error: Undeliverable) -> None:
     if error.reason is Reason.ROOM_REFUSED:
         return
     with contextlib.suppress(Undeliverable):
-        if shown:  # a part of it is missing: what the room has stays
+        if shown:  # keep the parts that are already posted
             txn_id = our_id(machine, Stage.NOTICE)
             notice = machine.contents.notice(place(machine), error.reason.value, our_id=txn_id)
             await post(machine, txn_id, notice)
@@ -62,7 +62,7 @@ async def _replace(machine: Machine, error: Undeliverable) -> None:
 
 async def _tell(machine: Machine) -> None:
     if machine.job.placeholder and machine.job.primary_event_id is None:
-        # It may be in the room: this finds out which event it is, or makes it.
+        # The placeholder was possibly sent. Resending returns its event id, or creates it.
         await controls.placeholder(machine)
     artifacts = unpack(machine.job.artifacts)
     if machine.job.placeholder:

@@ -205,7 +205,7 @@ async def _limited(machine: Machine, answer: Limited) -> None:
     pause_s = min(answer.retry_after_ms / 1000, domain.LIMITED_MAX_S)
     if pause_s > IN_PROCESS_PAUSE_MAX_S:
         await machine.put_off(timedelta(seconds=pause_s), "rate_limited")
-    await asyncio.sleep(pause_s)  # whatever comes meanwhile: the homeserver asked for it
+    await asyncio.sleep(pause_s)  # a new control must not shorten the homeserver's delay
 
 
 async def _join(machine: Machine, refused: Forbidden) -> None:

@@ -120,7 +120,7 @@ async def _settle(machine: Machine, answer: SendAnswer) -> None:
             await machine.replied(answer)
         case Refused():
             await machine.end(Reason.AGENT_REFUSED, code=answer.code)
-        case NeverLeft(full=True):  # it waits for room until the time of its task is over
+        case NeverLeft(full=True):  # retry until the task's deadline, without using attempts
             await _never_left(
                 machine, timedelta(seconds=machine.policy.retry_max_s), 0, answer.code
             )
@@ -253,7 +253,7 @@ async def _repeat(machine: Machine) -> bool:
             return False
         if isinstance(card, Card):
             answer = await _send(machine)
-            if isinstance(answer, Refused):  # of the repetition: the first may have been begun
+            if isinstance(answer, Refused):  # the first attempt may still have started a task
                 return False
             if answer == MayHaveLeft(TOO_LARGE_CODE):
                 await machine.end(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)

@@ -1,7 +1,7 @@
--- The history of a database's migrations, kept by corral.core.sqlite.files in every database of ours.
+-- The migration history that corral.core.sqlite.files keeps in every database.
 
 -- name: used
--- Is there anything in the file yet?
+-- Returns a row unless the database is empty.
 SELECT 1 FROM sqlite_schema LIMIT 1;
 
 -- name: create
@@ -13,7 +13,7 @@ CREATE TABLE corral_migrations (
 ) STRICT;
 
 -- name: narrow
--- Is the history of a release that did not say which others may use its schema?
+-- Whether the history table exists but lacks the `oldest` column.
 SELECT count(*) > 0 AND sum(name = 'oldest') = 0 FROM pragma_table_info('corral_migrations');
 
 -- name: widen

@@ -26,8 +26,8 @@ _OLDEST: Final = re.compile(r"-- oldest: ([1-9][0-9]*)\n")
 class Schema:
     """A database's `application_id` (32 bits) and its migrations, in order.
 
-    A migration that leaves earlier releases able to work begins with `-- oldest: N`: the number of
-    migrations that a release must know of at least. Without it a release must know this one.
+    A backward-compatible migration starts with `-- oldest: N`: any release with at least N
+    migrations can use the result. Without that line, a release needs the migration itself.
     """
 
     application_id: int
@@ -39,7 +39,7 @@ class Schema:
 
 
 class GuardedConnection(sqlite3.Connection):
-    """Refuses what would end the transaction of a whole group behind the writer's back."""
+    """Rejects calls by which one request would end the transaction of its whole group."""
 
     def commit(self) -> None:
         raise sqlite3.ProgrammingError("the writer commits, not the request")
@@ -92,12 +92,11 @@ def open_database(
     journal_size_limit_bytes: int,
     create: bool = True,
 ) -> sqlite3.Connection:
-    """Open for writing, after making sure that the file is ours and its schema up to date.
+    """Check that the file is ours, open it for writing and migrate its schema.
 
-    `ForeignDatabaseError` for another application's file, an edited migration, or a schema of a
-    newer release that this one cannot use (one that it can is taken as it is);
-    `StorageError` for everything that the disk or a lock refuses. With `create=False` a file
-    that is gone is an error and not a new, empty ledger.
+    Raises `ForeignDatabaseError` for another application's file, an edited migration or an
+    incompatible newer schema. A compatible newer schema is used unchanged. Raises `StorageError`
+    for disk and lock errors, and for a missing file if `create` is false.
     """
     try:
         _prepare_file(path, create=create)
@@ -117,7 +116,7 @@ def open_database(
         _configure(connection, path, journal_size_limit_bytes)
         _migrate(connection, path, schema)
         _pragma(connection, "foreign_keys = ON")
-        # A process that is killed often must not let the log grow from start to start.
+        # Otherwise repeated kills would make the log grow with each start.
         truncate_wal(connection, busy_timeout_ms=busy_timeout_ms)
     except BaseException as error:
         connection.close()
@@ -130,7 +129,7 @@ def open_database(
 def truncate_wal(connection: sqlite3.Connection, *, busy_timeout_ms: int) -> bool:
     """Checkpoint and truncate the write-ahead log. Return `False` if a reader blocks that.
 
-    Never waits and never raises: the log is as good a place as the database.
+    Never waits and never raises: data left in the log is still durable.
     """
     try:
         _pragma(connection, "busy_timeout = 0")
@@ -158,8 +157,10 @@ def check_database(path: Path) -> list[str]:
 
 
 def examine_database(path: Path, schema: Schema) -> None:
-    """`ForeignDatabaseError` when the file is not ours or too new, `StorageError` when it cannot
-    be read. Changes nothing."""
+    """Check a database without changing it.
+
+    Raises `ForeignDatabaseError` if it is not ours or too new, and `StorageError` if unreadable.
+    """
     try:
         with contextlib.closing(_read_only(path)) as connection:
             _recognise(connection, path, schema)
@@ -168,15 +169,15 @@ def examine_database(path: Path, schema: Schema) -> None:
 
 
 def copy_database(path: Path, dest: Path) -> None:
-    """A consistent copy, while others write: one file, mode 0600, on the disk, verified.
+    """Copy a live database to one consistent file (mode 0600, flushed and verified).
 
-    `dest` appears complete or not at all; an older one is replaced. `StorageError` otherwise.
+    `dest` is replaced atomically. Raises `StorageError` on failure.
     """
     partial = dest.with_name(f".{dest.name}.partial")
     try:
         if dest.exists() and dest.samefile(path):
             raise StorageError(f"{dest}: is the database itself", ids={"path": str(dest)})
-        _remove(partial)  # of a process that was killed
+        _remove(partial)  # left behind by a killed process
         try:
             _create_private(partial)
             _copy_into(path, partial)
@@ -190,7 +191,7 @@ def copy_database(path: Path, dest: Path) -> None:
 
 
 def back_up(path: Path) -> Path:
-    """A copy as `copy_database` makes it, in `backups` beside the database; its path."""
+    """Copy the database into the folder `backups` beside it, and return the copy's path."""
     dest = path.parent / "backups" / f"{path.stem}-{time.time_ns() // 1_000_000}.db"
     try:
         dest.parent.mkdir(mode=0o700, exist_ok=True)
@@ -205,8 +206,8 @@ def _copy_into(path: Path, partial: Path) -> None:
         contextlib.closing(_read_only(path)) as source,
         contextlib.closing(sqlite3.connect(partial, isolation_level=None)) as target,
     ):
-        source.backup(target)  # all pages in one step: one snapshot, writers go on meanwhile
-        # A copy is one file that can be read where nothing may be written beside it.
+        source.backup(target)  # one step gives one snapshot, and does not block writers
+        # Without WAL, the copy is a single file that can be read in a read-only folder.
         _pragma(target, "journal_mode = DELETE")
         problem = target.execute("PRAGMA quick_check(1)").fetchone()[0]
         if problem != "ok":
@@ -220,11 +221,11 @@ def _read_only(path: Path) -> sqlite3.Connection:
 
 
 def _prepare_file(path: Path, *, create: bool) -> None:
-    # Never open() an existing database beside SQLite: closing the descriptor would drop the locks
-    # that this process holds on it.
+    # Never open() an existing database outside SQLite: closing the descriptor would drop this
+    # process's locks on it.
     if not create or path.exists():
         if not path.stat().st_mode & stat.S_IWUSR:
-            # SQLite would open it for reading and leave files beside it that only read as well.
+            # SQLite would open it read-only and leave read-only -wal and -shm files behind.
             raise StorageError(
                 f"{path}: is read-only", hint=f"chmod 600 {path}", ids={"path": str(path)}
             )
@@ -277,7 +278,7 @@ def _pragma(connection: sqlite3.Connection, text: str) -> object:
 
 
 def _recognise(connection: sqlite3.Connection, path: Path, schema: Schema) -> None:
-    """Before the first write: is this file ours, and not from a newer release?"""
+    """Check, before the first write, that the file is ours and its schema is not too new."""
     ids = {"path": str(path)}
     try:
         found = _pragma(connection, "application_id")
@@ -321,7 +322,7 @@ def _configure(connection: sqlite3.Connection, path: Path, journal_size_limit_by
         ("synchronous", "FULL", _FULL_SYNCHRONOUS),
         ("secure_delete", "ON", 1),
         ("journal_size_limit", str(journal_size_limit_bytes), journal_size_limit_bytes),
-        # Pages that change again and again are written back once per checkpoint.
+        # Fewer checkpoints mean fewer writes of pages that change often.
         ("wal_autocheckpoint", str(checkpoint_pages), checkpoint_pages),
     )
     for name, value, expected in settings:
@@ -341,16 +342,16 @@ def _version(connection: sqlite3.Connection) -> int:
 
 def _migrate(connection: sqlite3.Connection, path: Path, schema: Schema) -> None:
     digests = [digest(_MIGRATION_TAG, text) for text in schema.migrations]
-    # Off while tables are rebuilt; what a migration leaves behind is checked before its commit.
+    # Migrations may rebuild tables, so foreign keys are checked only before each one's commit.
     _pragma(connection, "foreign_keys = OFF")
     if _narrow(connection):
         with _transaction(connection):
-            if _narrow(connection):  # else another process was faster
+            if _narrow(connection):  # another process may have done it meanwhile
                 connection.execute(_sql()["widen"])
                 connection.execute(_sql()["fill"])
     for number in range(_version(connection) + 1, len(digests) + 1):
         with _transaction(connection):
-            if _version(connection) < number:  # else another process was faster
+            if _version(connection) < number:  # another process may have applied it meanwhile
                 _apply(connection, path, schema, number, digests[number - 1])
     _compare_history(connection, path, digests)
 

@@ -17,10 +17,7 @@ if TYPE_CHECKING:
 
 
 class SqliteReader:
-    """A reading connection of its own, for one `async with`: it is always closed.
-
-    Cannot write (`query_only`) and does not create a file that is missing.
-    """
+    """A read-only connection that lasts for one `async with`. It never creates the file."""
 
     def __init__(self, path: Path, *, busy_timeout_ms: int = 5000) -> None:
         self.path = path
@@ -32,7 +29,7 @@ class SqliteReader:
         try:
             self._connection = await asyncio.shield(opening)
         except asyncio.CancelledError:
-            # Half an opening would leave its thread behind; the whole of it takes a moment.
+            # Finish opening and then close: abandoning it midway would leak its thread.
             with contextlib.suppress(StorageError):
                 await (await opening).close()
             raise
@@ -53,7 +50,7 @@ class SqliteReader:
         try:
             connection = await connection
         except sqlite3.Error as error:
-            await asyncio.to_thread(thread.join)  # else it answers to a loop that may be closed
+            await asyncio.to_thread(thread.join)  # or it may call back into a closed loop
             raise storage_error(error, self.path) from error
         connection.row_factory = sqlite3.Row
         await connection.execute_fetchall("PRAGMA query_only = ON")  # touches no file: cannot fail
@@ -72,7 +69,7 @@ class SqliteReader:
     async def fetch(
         self, sql: str, params: Sequence[Any] | Mapping[str, Any] = ()
     ) -> list[sqlite3.Row]:
-        """All rows of one SELECT, from one snapshot. `StorageError` for what SQLite refuses."""
+        """Return all rows of one SELECT, from one snapshot. Raises `StorageError`."""
         if self._connection is None:
             raise StorageError(f"{self.path}: is not open", ids={"path": str(self.path)})
         try:

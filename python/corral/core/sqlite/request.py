@@ -18,9 +18,10 @@ class TransactionEndedError(Exception):
 
 
 class Callback(Generic[T]):
-    """Stands where a future does, for whoever wants the answer in the loop's same step.
+    """Used in place of a future, to deliver a result without an extra event loop iteration.
 
-    `call(value, None)` or `call(None, error)`; what that raises goes to the loop's handler.
+    It calls `call(value, None)` or `call(None, error)`. An exception from `call` goes to the loop's
+    exception handler.
     """
 
     __slots__ = ("_call",)
@@ -40,7 +41,7 @@ class Callback(Generic[T]):
     def _tell(self, value: T | None, error: BaseException | None) -> None:
         try:
             self._call(value, error)
-        except Exception as fault:  # the others of the group must still be answered
+        except Exception as fault:  # the rest of the group must still get their results
             context = {"message": "a result callback failed", "exception": fault}
             asyncio.get_running_loop().call_exception_handler(context)
 
@@ -59,11 +60,11 @@ class Request(Generic[T]):
         self.error: BaseException | None = None
 
     def attempt(self, connection: sqlite3.Connection, path: Path) -> bool:
-        """Run in the open transaction; whether the result is to be committed.
+        """Run the request in the open transaction, and return whether it succeeded.
 
-        `TransactionEndedError` when there is no transaction afterwards: a full disk makes SQLite
-        roll everything back, and a request may end what it did not begin. What follows in the
-        group would then run outside of any transaction.
+        Raises `TransactionEndedError` if the transaction has ended, because a full disk made SQLite
+        roll back or the request ended it. The rest of the group would otherwise run outside a
+        transaction.
         """
         cause: BaseException | None = None
         try:
@@ -80,36 +81,36 @@ class Request(Generic[T]):
                 raise TransactionEndedError from cause
             return cause is None
         finally:
-            del cause  # a frame of its own traceback would keep it alive
+            del cause  # break the reference cycle through its traceback
 
     def fail(self, cause: BaseException, path: Path) -> None:
-        """Answer with a `StorageError` of its own: an exception is not shared by two callers."""
+        """Fail with a new `StorageError`, so that callers never share an exception object."""
         self.error = storage_error(cause, path)
         self.error.__cause__ = cause
 
     def answer(self) -> None:
-        """In the event loop: hand over the value or the exception, and let go of everything."""
+        """Deliver the result or exception and drop all references. Runs in the event loop."""
         future, error = self.future, self.error
         if future.done():  # its caller was cancelled
             pass
         elif error is None:
-            future.set_result(self.value)  # type: ignore[arg-type]  # T, once it was attempted
-        elif isinstance(error, StopIteration):  # a future refuses this one
+            future.set_result(self.value)  # type: ignore[arg-type]  # a T after `attempt`
+        elif isinstance(error, StopIteration):  # a future rejects StopIteration
             future.set_exception(RuntimeError("a request raised StopIteration"))
         else:
             future.set_exception(error)
-        # The frames of a traceback hold this object: without this, all of it would be a cycle.
+        # Break the reference cycle: a traceback's frames refer to this object.
         del self.future, self.fn, self.value, self.error
 
 
 def answer(group: list[Request[Any]]) -> None:
-    """Answer all of a group, in one step of the event loop."""
+    """Deliver the results of a whole group in one event loop callback."""
     for request in group:
         request.answer()
 
 
 def _let_go(error: BaseException) -> None:
-    """Drop the variables of a request that failed: a cursor among them would block the COMMIT."""
+    """Clear a failed request's local variables: an open cursor would block the COMMIT."""
     link: BaseException | None = error
     while link is not None:
         traceback.clear_frames(link.__traceback__)

@@ -63,16 +63,16 @@ class SqliteWriter:
             raise ValueError(f"group_max must be at least 1, not {group_max}")
         self.path = path
         self.commits = 0
-        self.version = 0  # of the schema, once it is open: as many migrations were applied
+        self.version = 0  # the schema version (migrations applied), once open
         self._schema = Schema(application_id, tuple(migrations))
         self._group_max = group_max
         self._busy_timeout_ms = busy_timeout_ms
         self._journal_size_limit_bytes = journal_size_limit_bytes
         self._backup_lock = threading.Lock()
-        self._queue: SimpleQueue[Request[Any] | None] = SimpleQueue()  # None: the last one
+        self._queue: SimpleQueue[Request[Any] | None] = SimpleQueue()  # None stops the thread
         # Used by the event loop:
         self._loop: asyncio.AbstractEventLoop
-        self._closed: asyncio.Future[None] | None = None  # there while the thread lives
+        self._closed: asyncio.Future[None] | None = None  # not None while the thread runs
         self._accepting = False
         self._closing = False
         # Used by the thread:
@@ -86,10 +86,10 @@ class SqliteWriter:
         self._truncate_at_bytes = journal_size_limit_bytes
 
     async def open(self) -> None:
-        """Create (mode 0600) or open the file, apply the missing migrations, start the thread.
+        """Create (mode 0600) or open the file, apply missing migrations and start the thread.
 
-        `ForeignDatabaseError` for a file that is not ours or too new, `StorageError` for what
-        the disk refuses; after either the writer may be opened again.
+        Raises `ForeignDatabaseError` if the file is not ours or too new, and `StorageError` for
+        disk errors. After either, `open` may be called again.
         """
         if self._closed is not None:
             raise self._error("is open already")
@@ -100,18 +100,18 @@ class SqliteWriter:
         self._closed, self._closing = closed, False
         self._identity, self._bytes = None, 0
         self._queue = SimpleQueue()
-        # A daemon: a service that ends without close() must not hang; SQLite survives that.
+        # A daemon thread, so that exiting without close() does not hang. SQLite recovers from that.
         threading.Thread(
             target=self._run, args=(opened, closed), name=f"sqlite {self.path.name}", daemon=True
         ).start()
         await opened
 
     async def submit(self, fn: Callable[[sqlite3.Connection], T]) -> T:
-        """Run `fn(connection)` in the writer's thread, in the transaction of its group.
+        """Run `fn(connection)` in the writer's thread, and return its value after the COMMIT.
 
-        Answers `fn`'s value after the COMMIT. An exception of `fn` undoes what `fn` did and
-        nothing else, and is raised here; a `sqlite3.Error` as the cause of a `StorageError`.
-        `fn` must not begin, commit or roll back, nor keep the connection or a cursor.
+        If `fn` raises, only its own changes are rolled back and the exception is raised here. A
+        `sqlite3.Error` is wrapped in `StorageError`. `fn` must not begin, commit or roll back a
+        transaction, or keep the connection or a cursor.
         """
         if not self._accepting:
             raise self._error("is not open")
@@ -120,23 +120,24 @@ class SqliteWriter:
         try:
             return await future
         finally:
-            del future  # else an exception and its traceback keep each other alive
+            del future  # break the reference cycle through an exception's traceback
 
     def ask(
         self,
         fn: Callable[[sqlite3.Connection], T],
         call: Callable[[T | None, BaseException | None], None],
     ) -> None:
-        """As `submit`, without a task: in the event loop, `call` gets the value or the exception.
+        """Like `submit`, but pass the value or exception to `call`, in the event loop.
 
-        A writer that is not open raises here. What `call` raises goes to the loop's handler.
+        Raises at once if the writer is not open. An exception from `call` goes to the loop's
+        exception handler.
         """
         if not self._accepting:
             raise self._error("is not open")
         self._queue.put(Request(fn, Callback(call)))
 
     async def close(self) -> None:
-        """Do all that was submitted, empty the write-ahead log, close. May be repeated."""
+        """Finish the submitted requests, truncate the write-ahead log and close. Idempotent."""
         closed = self._closed
         if closed is None:
             return
@@ -170,9 +171,9 @@ class SqliteWriter:
         return await asyncio.to_thread(check_database, self.path)
 
     async def backup(self, dest: Path) -> None:
-        """A consistent copy at `dest` (mode 0600, flushed, verified); writing goes on meanwhile.
+        """Write a consistent copy to `dest` (mode 0600, flushed, verified) while writes continue.
 
-        `dest` is replaced in one step or left as it was. `StorageError` if that fails.
+        `dest` is replaced atomically. Raises `StorageError` on failure.
         """
         if not self._accepting:
             raise self._error("is not open")
@@ -301,19 +302,19 @@ class SqliteWriter:
     def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
-            # First, while this connection still knows which frames of the log were committed.
+            # Truncate before closing, while this connection knows which log frames were committed.
             truncate_wal(connection, busy_timeout_ms=self._busy_timeout_ms)
             with contextlib.suppress(sqlite3.Error):
                 connection.close()
 
     def _same_file(self) -> int:
-        """Size of the log; refuses to call a file durable that was removed, replaced or cut."""
+        """Return the log's size. Raise if the database was removed, replaced or truncated."""
         try:
             file = self.path.stat()
             identity = (file.st_dev, file.st_ino)
             self._identity = self._identity or identity
-            if file.st_size < self._bytes:  # nothing of ours makes it smaller
-                self._identity = (-1, -1)  # it stays refused, whatever it grows to
+            if file.st_size < self._bytes:  # we never shrink the file
+                self._identity = (-1, -1)  # keep failing even if it grows again
             self._bytes = file.st_size
             if identity == self._identity:
                 if self._connection is None:  # the last connection to close removes the log
@@ -331,7 +332,7 @@ class SqliteWriter:
         )
 
     def _bound_wal(self) -> None:
-        """Readers can keep SQLite from starting the log again; then it only grows."""
+        """Truncate an oversized log. Readers can prevent SQLite from resetting it."""
         if self._wal_bytes <= self._truncate_at_bytes or self._connection is None:
             return
         done = truncate_wal(self._connection, busy_timeout_ms=self._busy_timeout_ms)
@@ -342,7 +343,7 @@ class SqliteWriter:
     def _tell(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
             self._loop.call_soon_threadsafe(callback, *arguments)
-        except RuntimeError:  # the loop is closed, and with it everybody who could listen
+        except RuntimeError:  # the loop is closed, so no caller is waiting
             self._loop_gone = True
 
 

@@ -17,7 +17,7 @@ WAITING_S: Final = 60.0  # warn about a delivery older than this
 
 @dataclass(frozen=True, slots=True)
 class SecretFacts:
-    """A file with a secret. `trouble` is set when it cannot be used; `mode` is the file's."""
+    """A secret file and its `mode`. `trouble` is set if it is unusable."""
 
     check: str
     path: str

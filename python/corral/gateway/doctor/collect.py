@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 ASK_TIMEOUT_S: Final = 5.0
 NO_SCRIPT: Final = "0" * 40
-NOTHING: Final = "corral-gateway-doctor"  # a field that is not there
+NOTHING: Final = "corral-gateway-doctor"  # a hash field that does not exist
 
 
 async def examine(settings: GatewaySettings) -> list[Finding]:

@@ -6,7 +6,7 @@ WHERE m.client = :client AND m.message_id = :message_id AND m.role = 'user';
 SELECT count(*) AS open FROM tasks
 WHERE client = :client AND state IN ('submitted', 'working', 'input-required');
 
--- Row ids only grow, and the oldest go first: most of the time this looks at two rows.
+-- The range of row ids is an upper bound on the count, so this usually reads only two rows.
 -- name: is_full
 SELECT CASE
   WHEN (SELECT max(id) FROM tasks) - (SELECT min(id) FROM tasks) + 1 < :tasks_max THEN 0

@@ -45,7 +45,7 @@ DELETE FROM tasks WHERE id = :task;
 DELETE FROM answers WHERE (agent, outbox_id) IN (
   SELECT agent, outbox_id FROM answers WHERE at_ms <= :before_ms LIMIT :count);
 
--- At most: row ids only grow, and the oldest go first, so there are few gaps.
+-- An upper bound, and a close one: row ids only grow, and the oldest tasks are purged first.
 -- name: count_all
 SELECT coalesce((SELECT max(id) FROM tasks) - (SELECT min(id) FROM tasks) + 1, 0) AS tasks;
 
