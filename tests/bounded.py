@@ -1,7 +1,7 @@
-"""Runs one command in a process group of its own, within a time bound, and leaves nothing behind.
+"""Run a command in its own process group with a timeout, and clean up its descendants.
 
-The process adopts its orphaned descendants (PR_SET_CHILD_SUBREAPER), so that a server that a
-test forgot to stop is seen and ended here, and reported, wherever it had hidden itself.
+This process adopts orphaned descendants (PR_SET_CHILD_SUBREAPER), so it finds, stops and reports
+any server that a test left running.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""What every test gets: one printed seed, and a check that nothing blocks the event loop."""
+"""Setup for all tests: one printed seed, and a check that nothing blocks the event loop."""
 
 import random
 from collections.abc import Iterator

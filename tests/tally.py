@@ -1,8 +1,8 @@
-"""A pytest plugin (`-p tests.tally --tally FILE`) that writes each outcome as it is known.
+"""A pytest plugin (`-p tests.tally --tally FILE`) that records each outcome immediately.
 
-One line per fact, tab-separated, so that a run that is killed still leaves what it did:
-`collected COUNT`, then `passed|failed|skipped TEST` for every test that came to its end.
-An expected failure counts as skipped: it proved nothing.
+It writes tab-separated lines, so a killed run leaves its partial results: `collected COUNT`, then
+`passed|failed|skipped TEST` for each finished test. An expected failure counts as skipped, because
+it proves nothing.
 """
 
 from pathlib import Path

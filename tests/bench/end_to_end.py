@@ -1,12 +1,11 @@
-"""`./corral bench end-to-end`: a mention in a room, through every service, and its answer.
+"""`./corral bench end-to-end`: time from a mention to its reply, through every service.
 
     python -m tests.bench.end_to_end [--mentions N] [--quick] [--check] [--json]
 
-A real Synapse (SQLite), PostgreSQL, the bridge, the gateway, Redis and cowboy on this machine; the
-agent answers at once (`echo`). First one mention at a time, with pauses, so that whoever polled
-would be found waiting; then all at once in six rooms. Times are of this machine's one clock: the
-client's, the homeserver's and Redis's. Exit status: 0; 1 when `--check` was given and a figure is
-past its bound; 69 when something could not be run.
+Synapse (SQLite), PostgreSQL, the bridge, the gateway, Redis and cowboy run locally with the `echo`
+agent. Mentions are first sent one at a time, with pauses that expose polling delays, then all at
+once in six rooms. The client, the homeserver and Redis share one clock. Exit status: 0; 1 if
+`--check` finds a result past its limit; 69 if something could not be run.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""What is measured: a run of messages, a pace, a disk; and how numbers are summed up."""
+"""Shared benchmark measurements: backlog throughput, disk speed and percentiles."""
 
 import os
 import sqlite3

@@ -1,4 +1,4 @@
-"""A process that a stand starts, kills and looks at."""
+"""Start, kill and inspect a process during a benchmark."""
 
 import subprocess
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
-"""A private server with one source: filled with messages, and read for what came out and when.
+"""A private Redis with one source, which a benchmark fills with messages and reads replies from.
 
-The times are the server's own: the id of an outbox entry says in which millisecond it was added,
-and `in_reply_to` names the inbox entry, whose id says the same. No clock of a client is in them.
+All times come from the server's clock. An entry id contains the millisecond at which the entry was
+added, and a reply's `in_reply_to` is the id of its inbox entry.
 """
 
 import threading

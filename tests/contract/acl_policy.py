@@ -1,7 +1,8 @@
-"""The policy that the generated ACL must amount to, in words of its own.
+"""The policy that the generated ACL must implement.
 
-Written down a second time on purpose: the ACL is not tested with itself. Verbs are lower case, with
-a subcommand as `xgroup|create`; a container without one stands for all its subcommands.
+It is stated independently of the generator, so that the ACL is not tested against itself. Commands
+are lower case, with a subcommand written as `xgroup|create`. A container command alone covers all
+its subcommands.
 """
 
 HANDSHAKE = {"hello", "auth", "ping"}

@@ -1,4 +1,4 @@
-"""Fixtures of the contract tests: which servers and protocols a test runs with."""
+"""Fixtures that select the servers and protocols for the contract tests."""
 
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,7 @@
-"""What the contract tests of cowboy share: one private deployment per test, and how to ask it.
+"""Helpers for cowboy's contract tests: a private deployment per test, and ways to query it.
 
-The daemon runs inside the test's own process where nothing has to be killed (blocking calls are
-then seen by `blockbuster`), and as a process of its own where something has.
+The daemon runs in the test process, where `blockbuster` detects blocking calls. It runs as a
+separate process if the test has to kill it.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A TAMQ with a live session, and the source of a `House` that is answered by it."""
+"""A TAMQ with a live session that serves one source of a `House`."""
 
 import asyncio
 import json

@@ -1,8 +1,8 @@
-"""The operator's procedure as the page has it: run, and compared or written anew.
+"""Run the operator's procedure from its documentation page, to compare or regenerate the output.
 
-`python -m tests.contract.procedure` runs the page's commands and writes what they print into it;
-`test_procedure.py` compares. Ids, times, ages and sizes differ from run to run: before two outputs
-are compared these are replaced, the same id by the same word.
+`python -m tests.contract.procedure` runs the page's commands and writes their output into it.
+`test_procedure.py` compares instead. Ids, times, ages and sizes vary between runs, so they are
+replaced by placeholders before the comparison. Equal ids get equal placeholders.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""A proxy between a client and a server on Unix sockets that cuts, tears or holds what passes."""
+"""A Unix socket proxy that cuts, truncates or stalls traffic."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The Redis of one private deployment: what a test sends, breaks and looks at there."""
+"""Helpers to write to, break and inspect the Redis of a private deployment."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -1,9 +1,8 @@
 """The bridge with armed crash points: `python -m tests.crash.armed_bridge POINT:N … -- CONFIG`.
 
-CONFIG is JSON: the ledger's `dsn`, the sockets of the `world` (agent and rooms, in the test's
-process) and of the `intake`, the `policy`, perhaps an agent to be called over HTTP, perhaps a
-planted bug. The ledger, the coordinator and the machine are the real ones; the intake's HTTP and
-Matrix have crash tests of their own.
+CONFIG is JSON: the ledger's `dsn`, the sockets of the `world` (agent and rooms, in the test
+process) and of the `intake`, the `policy`, and optionally an HTTP agent and a mutation. The ledger,
+coordinator and state machine are real. The HTTP intake and Matrix have separate crash tests.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""As `tests.harness.armed`, for TAMQ: `python -m tests.crash.armed_tamq [CLOCK] … -- serve`.
+"""TAMQ with armed crash points: `python -m tests.crash.armed_tamq [CLOCK] … -- serve`.
 
-CLOCK, a path, is a file of eight bytes: how many milliseconds the service's wall clock is away from
-the real one. It may be written to at any time: then the clock jumps.
+The arguments are those of `tests.harness.armed`. CLOCK is the path of an eight-byte file with the
+offset of the service's wall clock in milliseconds. Writing to it makes the clock jump.
 """
 
 import mmap

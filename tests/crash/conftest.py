@@ -1,4 +1,4 @@
-"""The crash stage's trials run side by side in worker processes; each test looks at its own."""
+"""Fixtures that run the crash trials in parallel worker processes. Each test checks one result."""
 
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Future

@@ -1,4 +1,4 @@
-"""TAMQ armed to die, or to have its sessions die, at a point; and sessions in tmux and on a pty."""
+"""Helpers to kill TAMQ or its sessions at a crash point, with sessions in tmux or on a pty."""
 
 import json
 import signal

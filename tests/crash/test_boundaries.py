@@ -1,4 +1,4 @@
-"""A kill at every boundary: of the process itself, of the other one, of Redis, of all at once."""
+"""At every crash point, kill the process itself, its peer, Redis, or all three."""
 
 import pytest
 

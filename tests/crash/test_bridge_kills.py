@@ -1,4 +1,4 @@
-"""The bridge is SIGKILLed at each of its boundaries, and started again."""
+"""SIGKILL and restart the bridge at each of its crash points."""
 
 import asyncio
 import contextlib

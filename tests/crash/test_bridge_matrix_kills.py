@@ -1,8 +1,8 @@
-"""The bridge is SIGKILLed around what passes between it and a real Synapse, and starts again.
+"""SIGKILL and restart the bridge during its exchanges with a real Synapse.
 
-The kills at every boundary, with doubles for the other sides, are in test_bridge_kills.py. Here a
-real homeserver sends transactions again and recognises ours, and what counts is what people see
-and how often the agent began.
+test_bridge_kills.py covers every crash point with stubs. Here a real homeserver retries its
+transactions and deduplicates ours. The tests check the room's events and the number of agent
+starts.
 """
 
 import asyncio

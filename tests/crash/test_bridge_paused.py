@@ -1,7 +1,7 @@
-"""A worker stands still (SIGSTOP) for longer than its lease, in the middle of a call.
+"""A worker is stopped (SIGSTOP) during a call, for longer than its lease.
 
-Another one takes its job over. When the first goes on it has the answer that it waited for, and
-what it would write is refused: nothing is sent twice, nothing is told twice, no end is changed.
+Another worker takes over the job. The first then resumes and gets its response, but its writes are
+rejected: nothing is sent or posted twice, and no terminal state changes.
 """
 
 import asyncio

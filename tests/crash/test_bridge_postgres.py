@@ -1,7 +1,7 @@
-"""PostgreSQL is killed at each of the bridge's boundaries, and its connection cut after COMMIT.
+"""At each bridge crash point, kill PostgreSQL or cut its connection after COMMIT.
 
-The bridge goes on: what it knows it records when the database is back, so nothing ends otherwise
-than without the fault.
+The bridge keeps running and records its results when the database returns, so every job ends as it
+would without the fault.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Two workers of the bridge under random kills: fixed seeds, and one new one."""
+"""Two bridge workers under random kills, with fixed seeds and one new seed."""
 
 from tests.harness.bridge.chaos import arms, run_trials
 from tests.harness.bridge.trial import Trial

@@ -1,9 +1,9 @@
-"""One mention for each crash point on its way from a room to the agent and back.
+"""Kill a mention's path at each crash point between the room and the agent.
 
-Whoever passes the point is SIGKILLed there. While it is down, `corral trace` must say where the
-message stands, and nothing that is not so. Then it is started again: the room has one answer or one
-notice, the agent was started at most once for what it got, every ledger is at its end, and the
-trace is whole. Each process alone, with every victim and policy, has crash tests of its own.
+The process that reaches the point gets SIGKILL. While it is down, `corral trace` must report the
+message's position correctly. After the restart the room has one reply or notice, the agent has
+started at most once per message, every ledger is in a terminal state, and the trace is complete.
+Separate crash tests cover each process with every victim and policy.
 """
 
 from collections.abc import AsyncIterator

@@ -1,7 +1,7 @@
-"""A backup of the whole chain while it works, the loss of all of it, a restore.
+"""Back up all services under load, destroy their data, and restore it.
 
-Synapse stays: it is somebody else's, and is newer than what is restored. What an agent had begun
-before the backup is not begun again, and the room shows one end of everything.
+Synapse is external, so it survives with state newer than the backup. Work that an agent started
+before the backup does not start again, and each mention gets one final reply or notice.
 """
 
 import asyncio

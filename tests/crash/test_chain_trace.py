@@ -1,7 +1,7 @@
-"""`corral trace` across everything, with the real services and a live session at the end.
+"""`corral trace` end to end, with the real services and a live session.
 
-Each of the ten kinds of id leads to the same chain; and where a chain is broken on purpose, it says
-where, what is certain, and what to do.
+All ten kinds of id lead to the same chain. If the chain is broken, the trace reports where, what is
+certain, and what to do.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""As test_chain_kills.py, where a live session answers: the boundaries of a wake, and of its reply.
+"""Like test_chain_kills.py, for the crash points of a wake and a live session's reply.
 
-TAMQ, the daemon and the runner are killed at each point that one wake passes. The session is shown
-the message once or more, under one id; the room has one answer.
+TAMQ, the daemon and the runner are killed at each point that a wake passes. The session sees the
+message at least once, always with the same id, and the room gets one reply.
 """
 
 import asyncio

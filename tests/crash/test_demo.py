@@ -1,4 +1,4 @@
-"""`./corral demo` as it is run: exit status, table, and the page that shows the run."""
+"""`./corral demo` end to end: exit status, table and HTML report."""
 
 import json
 import subprocess

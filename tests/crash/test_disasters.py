@@ -1,4 +1,4 @@
-"""What is worse than a kill: Redis emptied, the group or the stream gone, yesterday's ledger."""
+"""Data loss: a flushed Redis, a deleted group or stream, and an outdated ledger."""
 
 import asyncio
 import os

@@ -1,7 +1,7 @@
-"""The gateway is killed at each of its points, with Redis and cowboy behind it.
+"""Kill the gateway at each of its crash points, with Redis and cowboy behind it.
 
-The client repeats its message under the same id, as the extension allows. In the end there is one
-task with one answer, and the agent was started once.
+The client retries with the same message id, as the idempotency extension allows. The result must be
+one task, one reply and one agent start.
 """
 
 import contextlib

@@ -1,6 +1,6 @@
-"""The bridge and the agent that it calls are killed around their calls: who starts what, how often.
+"""Kill the bridge and its agent during sends, and count the agent's starts.
 
-`./corral chaos bridge --sends 500` is the same at length.
+`./corral chaos bridge --sends 500` is the long version.
 """
 
 import pytest

@@ -1,7 +1,7 @@
-"""A turn that a live session answers, with a kill at each boundary: one wake, one answer.
+"""Kill at each crash point of a live session's turn: there is one wake and one reply.
 
-Killed is who passes the point, or TAMQ, or the other of daemon and runner. Whatever dies is started
-again. The session repeats its reply until it is told that it was taken.
+The victim is the process at the point, its peer (daemon or runner), or TAMQ. Every victim is
+restarted. The session retries its reply until it is accepted.
 """
 
 import asyncio

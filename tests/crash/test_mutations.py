@@ -1,4 +1,4 @@
-"""Tests of the tests: each planted bug must be caught, and the same trial without it must pass."""
+"""Mutation tests: each mutation must fail its trial, and the trial must pass without it."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Chaos in small: a fixed set of seeds, among them those that once failed, and one new seed."""
+"""A short chaos run with fixed seeds, including regression seeds, and one new seed."""
 
 import pytest
 

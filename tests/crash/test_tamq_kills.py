@@ -1,7 +1,7 @@
-"""TAMQ's daemon is SIGKILLed at each of its boundaries, with live sessions of both kinds.
+"""SIGKILL the TAMQ daemon at each of its crash points, with both kinds of live session.
 
-Whatever happens: the session goes on, the message has the same id, it is shown at least once, and
-twice only where nobody can know (killed after Enter, before that was recorded, in tmux).
+The session must survive, and the message must keep its id and appear at least once. It may appear
+twice only if the outcome is unknown: in tmux, after a kill between Enter and its commit.
 """
 
 import importlib

@@ -1,7 +1,7 @@
-"""Sessions are SIGKILLed at each of TAMQ's boundaries: tmux, the program, `tamq run`; a replay is.
+"""SIGKILL tmux, the program, `tamq run` or a replay at each of TAMQ's crash points.
 
-Whatever dies, the daemon goes on and the message stays. When its wake is repeated, it is bound to
-the session that has taken the place: the same id, attempts kept and bounded.
+The daemon and the message must survive. A repeated wake is bound to the replacement session, with
+the same id, attempt count and attempt limit.
 """
 
 import asyncio

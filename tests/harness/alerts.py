@@ -1,4 +1,4 @@
-"""A file of alert rules with the real `promtool`: each fires past its limit, and none at it."""
+"""Check alert rules with the real `promtool`: each fires past its threshold, and not at it."""
 
 import json
 import re

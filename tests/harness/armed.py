@@ -1,16 +1,16 @@
-"""Runs a program of ours with armed crash points: `python -m tests.harness.armed … -- run A`.
+"""Run a service with armed crash points: `python -m tests.harness.armed … -- run A`.
 
     python -m tests.harness.armed [options] [POINT:N[=VICTIM[+VICTIM]]]… -- run scout
 
-The program is cowboy, or the `--program` that is named: `bridge`, `gateway`.
+The service is cowboy, unless `--program` selects `bridge` or `gateway`.
 
-At the n-th pass of POINT the victims are killed with SIGKILL: `self` (the default), or another
-process of the deployment by the name of its pid file (`daemon`, `runner`, `redis`). A victim is
-gone before the armed process takes its next step. `--hits FILE` gets one line for the first pass
-of each point, and one for each kill, written before the kill. With `--orders FILE` it can be armed
-while it runs: on SIGUSR2 it reads points from there, counted from then on, and removes the file.
+The Nth pass of POINT kills the victims with SIGKILL. A victim is `self` (the default) or the name
+of another process's pid file (`daemon`, `runner`, `redis`). Victims are dead before the armed
+process continues. `--hits FILE` gets a line for the first pass of each point, and a line before
+each kill. With `--orders FILE`, SIGUSR2 makes the process read more points from FILE and delete it.
+Their passes count from that moment.
 
-Nothing of this can be reached from the packaged services: they read no such argument.
+The packaged services accept none of these arguments and cannot be armed.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""A program with crash points, as a process that is started, killed, and started again."""
+"""Start, kill and restart a process with armed crash points."""
 
 import os
 import signal

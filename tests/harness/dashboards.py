@@ -1,4 +1,4 @@
-"""A Grafana dashboard against the metrics that there are: names, labels, legends, layout."""
+"""Check a Grafana dashboard against the exported metrics: names, labels, legends and layout."""
 
 import json
 import re

@@ -1,8 +1,8 @@
-"""A proxy between an HTTP client and its server that holds, cuts, drops, and counts.
+"""An HTTP fault proxy that stalls, cuts, drops and counts traffic.
 
-For Unix sockets and TCP. It knows nothing of HTTP but where a request begins: a rule is for the
-connections on which a needle was seen in what the client sent, and cuts are counted in bytes, so
-every boundary of a request or an answer can be hit.
+It supports Unix sockets and TCP, and parses HTTP only to find the start of a request. A rule
+applies to connections on which the client has sent a given byte string. Cuts are placed by byte
+count, so they can hit any position in a request or response.
 """
 
 import asyncio

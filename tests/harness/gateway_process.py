@@ -1,4 +1,4 @@
-"""The gateway as a process of its own, in front of an agent of a topology, with one client."""
+"""The gateway as a separate process, serving one agent of a topology to one client."""
 
 import json
 from collections.abc import AsyncIterator

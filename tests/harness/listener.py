@@ -1,4 +1,4 @@
-"""What the proxies of the tests share: they listen, serve each connection as a task, end all."""
+"""Base of the test proxies: listen, serve each connection in a task, and stop all tasks."""
 
 import asyncio
 from abc import ABC, abstractmethod

@@ -1,8 +1,8 @@
-"""A proxy between a client and PostgreSQL that cuts a connection after a statement was done.
+"""A PostgreSQL proxy that cuts the connection after a statement has executed.
 
-It reads the client's side of the protocol far enough to know which statement is executed: the SQL
-of a prepared one is in its Parse message, its name in each Bind. The rule is for the execution, so
-that the server has committed what the client never hears of.
+It parses enough of the client's messages to identify the statement: Parse carries a prepared
+statement's SQL, and each Bind carries its name. Rules match executions, so the server commits but
+the client gets no response.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""A pooler of transactions between clients and PostgreSQL, as PgBouncer is one.
+"""A PostgreSQL transaction pooler, like PgBouncer.
 
-A client has a connection of the server for a transaction, or for one statement outside of any. What
-a session leaves behind in it is found by whoever has it next. A client that goes away within a
-transaction takes its server connection with it.
+A client holds a server connection for one transaction, or for one statement outside a transaction.
+Session state leaks to the connection's next client. If a client disconnects during a transaction,
+its server connection is closed.
 """
 
 import asyncio

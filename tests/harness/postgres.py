@@ -1,6 +1,6 @@
-"""PostgreSQL servers for tests: one of each version for a run, its database emptied for each test.
+"""PostgreSQL servers for tests: one per version and run, emptied for each test.
 
-`fsync` is off: these tests kill processes, not the machine's power.
+`fsync` is off, because these tests kill processes and simulate no power failure.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
-"""`promtool`: from PATH, or unpacked from Debian's package beside the environment.
+"""Find `promtool` on PATH, or unpack it from Debian's package beside the environment.
 
-The package brings a server that would start on this machine, so it is never installed: only the
-one program is taken out of it. The sources of packages are those that the machine has.
+Installing the package would start a server, so only this program is extracted. The download uses
+the machine's configured package sources.
 """
 
 import os

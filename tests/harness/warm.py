@@ -1,9 +1,9 @@
-"""Our programs, answering at once: a process that has imported them forks for each call.
+"""A fork server that removes the import time from calls of Corral's commands.
 
-`corral trace` asks each service by its own program, a dozen times, and most of such a call is the
-import of libraries. `Warm` puts small commands with the programs' names into a folder for PATH.
-A command passes its arguments, environment and open files to the process, whose fork runs the
-program's own command line with them, and ends with its exit status.
+`corral trace` runs the services' commands a dozen times, and imports dominate each call. `Warm`
+writes small wrappers with the commands' names to a folder for PATH. A wrapper passes its arguments,
+environment and open files to the server, which forks and runs the real command. The wrapper exits
+with the same status.
 """
 
 import array

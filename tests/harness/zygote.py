@@ -1,10 +1,9 @@
-"""Starts services fast: a process that has imported them once, and forks one for each start.
+"""A fork server that starts services quickly by importing them only once.
 
-Most of a restart is the import of libraries. A trial restarts services many times, so each worker
-process has a zygote: single-threaded, without an event loop, it imports what the services import,
-then forks a child for each request, which becomes the armed launcher with its own session, log,
-environment and parent-death signal. What a user starts is started from nothing in the demo and in
-the tests of disasters.
+Imports dominate a restart, and a trial restarts services many times. Each worker process therefore
+has a zygote: a single-threaded process without an event loop that imports the services' modules and
+forks for each request. The child becomes the armed launcher, with its own session, log, environment
+and parent-death signal. The demo and the disaster tests cover cold starts.
 """
 
 import asyncio

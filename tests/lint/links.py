@@ -1,4 +1,4 @@
-"""Links of Markdown pages: every relative target exists, every anchor is a heading there."""
+"""Check that every relative link in a Markdown page has an existing target and anchor."""
 
 import re
 from collections.abc import Iterator

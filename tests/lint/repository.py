@@ -1,4 +1,4 @@
-"""Which files the checks read: what git tracks, and what it would if it were added."""
+"""List the files to lint: those that git tracks, and untracked ones that it does not ignore."""
 
 import functools
 import subprocess

@@ -1,6 +1,6 @@
-"""The house rules that a program can check: each takes a text, and returns what is wrong in it.
+"""Lint rules of this project. Each takes a text and returns its violations.
 
-A violation is `LINE: what`, or only `what` where no line is to blame.
+A violation is `LINE: message`, or only `message` if it concerns no single line.
 """
 
 import ast

@@ -1,4 +1,4 @@
-"""The entry script, without a network: its texts, and what it does about what is missing."""
+"""The entry script, offline: its messages and its handling of missing dependencies."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""Processes side by side: how many, in which order, what is shown of them, how they are ended."""
+"""Parallel jobs: concurrency, order, output and termination."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The pins and the metadata say the same: floor = lower bound, ceiling inside the range."""
+"""The pins match the metadata: the oldest is the lower bound, and the newest is in range."""
 
 import re
 import tomllib

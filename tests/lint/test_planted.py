@@ -1,4 +1,4 @@
-"""A check that cannot fail checks nothing: each rule is shown one violation, and one good text."""
+"""Each lint rule rejects a violation and accepts a valid text."""
 
 from pathlib import Path
 

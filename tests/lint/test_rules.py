@@ -1,4 +1,4 @@
-"""The house rules over the whole repository; `test_planted.py` proves that each rule can fail."""
+"""Apply the lint rules to the whole repository. `test_planted.py` shows that each can fail."""
 
 import importlib
 import pkgutil

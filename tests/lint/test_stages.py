@@ -1,4 +1,4 @@
-"""The stage runner: what it runs, how it counts, and that it leaves nothing running."""
+"""The stage runner: test selection, counting, and cleanup of processes."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""ruff, mypy, shellcheck and Nix's parser over the repository, each with a planted violation."""
+"""ruff, mypy, shellcheck and Nix's parser accept the repository and reject a known violation."""
 
 import shutil
 import subprocess

@@ -1,4 +1,4 @@
-"""Taking apart the lines of an ACL file, for the tests and for the published tables."""
+"""Parse the lines of an ACL file, for the tests and the published tables."""
 
 import re
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""`nix flake` on a copy of the checkout, offline, with the stand-in as nixpkgs."""
+"""Run `nix flake` offline on a copy of the checkout, with the nixpkgs stub."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""What is kept in the repository as rendered: `python -m tests.nix.golden` writes it anew.
+"""Golden files rendered by Nix. `python -m tests.nix.golden` regenerates them.
 
 - `examples/demo.json`: the rendering of `examples/demo.nix` through `modules/lib`
 - `tests/nix/samples/meeting-names.acl`: the ACL file of that host, which real servers load

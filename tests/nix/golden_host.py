@@ -1,8 +1,8 @@
-"""What NixOS makes of `examples/single-host.nix`, kept: `python -m tests.nix.golden_host`.
+"""The golden file of `examples/single-host.nix`: `python -m tests.nix.golden_host`.
 
-Without the scripts (they are files of `modules/`), of Synapse and PostgreSQL only what is added to
-them, and without hashes and versions in store paths, so that it changes only when something is
-installed otherwise.
+It omits the scripts (which are files in `modules/`), the hashes and versions in store paths, and
+all of Synapse and PostgreSQL except Corral's additions. It thus changes only when the installed
+configuration does.
 """
 
 import json

@@ -1,6 +1,6 @@
-"""Whole hosts: a NixOS module beside `modules/`, evaluated with the stand-in for nixpkgs.
+"""Evaluate whole hosts: a NixOS module plus `modules/`, with the nixpkgs stub.
 
-With NIXPKGS set to a checkout, the same hosts are evaluated with that.
+If NIXPKGS names a checkout, that is used instead.
 """
 
 import os

@@ -1,7 +1,7 @@
-"""Evaluation of Nix expressions by Debian's `nix-instantiate` (2.8) or any later one.
+"""Evaluate Nix expressions with Debian's `nix-instantiate` (2.8) or a later one.
 
-Nothing of the machine takes part: no search path, no store, no files but the repository's. So an
-expression that needs nixpkgs, the network or the environment fails here.
+Evaluation has no search path, no store and no files outside the repository. An expression that
+needs nixpkgs, the network or the environment therefore fails.
 """
 
 import json

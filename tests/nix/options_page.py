@@ -1,6 +1,6 @@
-"""The reference of the options, made from them: `python -m tests.nix.options_page` writes it.
+"""Generate the options reference: `python -m tests.nix.options_page`.
 
-`docs/reference/options.md` has a generated part; the rest of the page is written by hand.
+Only one part of `docs/reference/options.md` is generated.
 """
 
 from typing import Any

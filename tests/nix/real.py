@@ -1,11 +1,11 @@
-"""The stand-in beside a real nixpkgs: `NIXPKGS=<checkout> python -m tests.nix.real`.
+"""Compare the stub with a real nixpkgs: `NIXPKGS=<checkout> python -m tests.nix.real`.
 
-A checkout may be whole, or only `lib` and `nixos` with packages by name; it must have a
-`flake.nix` with `lib.nixosSystem`. Compared are the cases of `cases/`, the names of `lib`,
-every option of the stand-in (place, type, default), and every example: units, users, `/etc`,
-scripts. The flake is checked with it, too. Each difference is a line; exit status 0 only when
-there is none; then the names and options of the stand-in are kept in `samples/compared.json`, and
-a test refuses others. `docs/verification.md` says what was compared, and when.
+The checkout may be complete, or hold only `lib` and `nixos` with packages by name. It needs a
+`flake.nix` with `lib.nixosSystem`. The comparison covers `cases/`, the names in `lib`, every option
+of the stub (path, type, default), every example (units, users, `/etc`, scripts) and the flake. Each
+difference prints a line. If there is none, the exit status is 0 and the stub's names and options
+are saved to `samples/compared.json`; a test rejects any others. `docs/verification.md` records the
+last comparison.
 """
 
 import dataclasses

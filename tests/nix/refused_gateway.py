@@ -1,4 +1,4 @@
-"""Hosts with a gateway that are refused, and what is said of them; as in `refused_hosts.py`."""
+"""Invalid gateway configurations and their error messages, in the format of `refused_hosts.py`."""
 
 from tests.nix.refused_hosts import Host
 

@@ -1,6 +1,7 @@
-"""Hosts that are refused, and what is said of them: each begins with the option's path.
+"""Invalid hosts and their error messages, each of which starts with the option's path.
 
-`FAILED` are assertions, all told at once; `THROWN` ends the evaluation at the first.
+`FAILED` cases fail assertions, which are reported together. `THROWN` cases abort the evaluation at
+the first error.
 """
 
 from dataclasses import dataclass

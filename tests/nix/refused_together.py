@@ -1,4 +1,4 @@
-"""Options that are good alone and must be refused together."""
+"""Options that are valid alone and must be rejected in combination."""
 
 from tests.nix.topologies import ECHO, Refusal, agent, agents, two
 

@@ -1,4 +1,4 @@
-"""Values of a wrong type, or outside of what an option takes."""
+"""Option values that have the wrong type or are out of range."""
 
 from tests.nix.topologies import LIMITS, Refusal, agent, agents, exec_with, runner, source
 

@@ -1,4 +1,4 @@
-"""Runs the cases of `cases/` against a `lib`: the stand-in's, or nixpkgs'."""
+"""Run the cases in `cases/` against the `lib` of the stub or of nixpkgs."""
 
 import functools
 import json

@@ -1,6 +1,6 @@
-"""The house style of Nix files, as far as a program can check it without a formatter.
+"""Style rules for Nix files that can be checked without a formatter.
 
-Each rule takes a file's text and answers with what is wrong, as `LINE: what`.
+Each rule takes a file's text and returns its violations as `LINE: message`.
 """
 
 import re

@@ -1,4 +1,4 @@
-"""The bridge's units: what they are given, what they wait for, and what the homeserver is told."""
+"""The bridge's units: configuration, dependencies and the homeserver registration."""
 
 import json
 import os

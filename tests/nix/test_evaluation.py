@@ -1,4 +1,4 @@
-"""The library depends on its argument alone, and a machine without Nix says so."""
+"""The Nix library depends only on its argument, and a missing Nix is reported clearly."""
 
 import json
 import subprocess

@@ -1,4 +1,4 @@
-"""Every example is a whole host: it is evaluated, and what it is an example of is looked at."""
+"""Every example evaluates as a whole host and has the properties that it demonstrates."""
 
 import json
 import re

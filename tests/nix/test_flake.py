@@ -1,4 +1,4 @@
-"""The flake evaluates on Debian's nix with the stand-in; a fault anywhere in it is found."""
+"""The flake evaluates with Debian's Nix and the stub, and an error anywhere in it is detected."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The gateway's units: what they are given, what they wait for, and what they may do."""
+"""The gateway's units: configuration, dependencies and permissions."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What is kept as rendered is what Nix renders, and says what it must."""
+"""The golden files match Nix's rendering and have the required content."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Hosts with `modules/`: what is refused, with the option's path, and what is not."""
+"""Valid hosts evaluate, and invalid ones are rejected with the option's path."""
 
 from pathlib import Path
 

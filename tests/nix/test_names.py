@@ -1,4 +1,4 @@
-"""Names never meet, whatever agents and sources are called; and both languages make the same."""
+"""Derived names never collide, and Nix and Python derive the same ones."""
 
 import fnmatch
 import json

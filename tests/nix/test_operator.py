@@ -1,4 +1,4 @@
-"""A service's program as a host has it on PATH: with what the service has, for root alone."""
+"""A host's command wrappers on PATH have their service's configuration and are for root only."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""The reference of the options is that of the options, and each of them says what it is."""
+"""The options reference is up to date, and every option has a description."""
 
 import pytest
 

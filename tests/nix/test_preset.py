@@ -1,4 +1,4 @@
-"""The preset `services.corral.enable`: what it wires, and that each of it can be set otherwise."""
+"""The `services.corral.enable` preset: its defaults, and that each can be overridden."""
 
 from typing import Any
 

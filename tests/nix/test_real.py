@@ -1,6 +1,6 @@
-"""The comparison with a real nixpkgs finds what differs; here an altered stand-in plays the real.
+"""The nixpkgs comparison detects differences. An altered stub replaces the real nixpkgs here.
 
-With `NIXPKGS` the same runs against a real one, by hand: `docs/verification.md`.
+`docs/verification.md` explains how to run it against a real checkout with `NIXPKGS`.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""Each bad topology is refused with the path of the option; beside it stand the good ones."""
+"""Each invalid topology is rejected with the option's path, and similar valid ones are accepted."""
 
 from typing import Any
 

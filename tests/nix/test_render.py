@@ -1,4 +1,4 @@
-"""What the renderer makes of a host, and what it refuses; a sample stands for any module."""
+"""The renderer's output and errors for a sample module."""
 
 import hashlib
 from pathlib import Path

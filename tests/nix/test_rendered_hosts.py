@@ -1,4 +1,4 @@
-"""Every example and every machine of the VM tests, as it would be installed."""
+"""Check the rendered files of every example and every VM test host."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The script that makes secrets and joins the ACL, run as it is, in a folder of the test's own."""
+"""Run the script that generates secrets and assembles the ACL, unmodified, in a private folder."""
 
 import hashlib
 import os

@@ -1,4 +1,4 @@
-"""The stand-in for nixpkgs does what `cases/` promises, in seconds, on Debian's nix."""
+"""The nixpkgs stub passes the cases in `cases/` on Debian's Nix."""
 
 import functools
 import re

@@ -1,4 +1,4 @@
-"""House style of every Nix file, and builtins only in the library; each rule catches a plant."""
+"""Nix files follow the style rules, the library uses only builtins, and each rule can fail."""
 
 from collections.abc import Callable
 from pathlib import Path

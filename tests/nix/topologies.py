@@ -1,4 +1,4 @@
-"""Topologies as Nix expressions, and what the refusal of one must say."""
+"""Topologies as Nix expressions, and the errors expected for invalid ones."""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,4 @@
-"""Rendered units in the eyes of systemd: `systemd-analyze verify`, and references between them."""
+"""Check rendered units with `systemd-analyze verify`, and check the references between them."""
 
 import re
 import shutil

@@ -1,4 +1,4 @@
-"""A page that maps each rule of a contract to its tests, read for the tests of such pages."""
+"""Parse a page that maps each rule of a contract to its tests."""
 
 import ast
 import functools

@@ -1,7 +1,7 @@
-"""A release after this one: its schema has a column more in every table.
+"""Simulate a later release's schema, with an extra column in every table.
 
-The model tests of cowboy and TAMQ work on such a schema, as after a rollback: what they find out
-holds on that one, too. The other tests have the schema of this release.
+The model-based tests of cowboy and TAMQ use this schema, so their results also hold after a
+rollback. The other tests use the current schema.
 """
 
 import contextlib

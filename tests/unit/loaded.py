@@ -1,4 +1,4 @@
-"""What a program loads: a command that is asked for often must not load what it does not need."""
+"""List the modules that a program imports, to keep frequently run commands fast."""
 
 import json
 import os

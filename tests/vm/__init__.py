@@ -1,1 +1,1 @@
-"""Machines that are booted and killed; see docs/explanation/vm-tests.md."""
+"""Tests that boot and kill VMs; see docs/explanation/vm-tests.md."""

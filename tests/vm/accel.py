@@ -1,8 +1,7 @@
-"""Whether machines can use this computer's own virtualisation (KVM), or must be emulated.
+"""Decide whether VMs can use KVM or must be emulated.
 
-That /dev/kvm exists proves nothing: there are hosts on which it opens and a guest stands still. So
-a small machine is started that has nothing to do but say so; emulation needs 1.4 s for it. The
-answer is kept until the computer boots again.
+On some hosts /dev/kvm opens but guests hang, so the probe boots a minimal VM that only reports
+success. Emulation takes 1.4 s for it. The result is cached until the host reboots.
 """
 
 import enum

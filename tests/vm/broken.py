@@ -1,8 +1,8 @@
-"""Each guarantee, broken on purpose: the scenario that proves it must fail, for that reason.
+"""Mutations that break each guarantee. Its scenario must then fail for that reason.
 
-A fault is an edit of a copy of this project, from which the machine of the scenario is then made:
-units, services and judge are what they are otherwise. Where a promise is broken only by a kill at
-one moment, the edit also makes that moment longer.
+A mutation edits a copy of this project, from which the scenario's VM is built. The units, services
+and checker are otherwise unchanged. If a violation needs a kill within a short window, the edit
+also widens that window.
 """
 
 import concurrent.futures

@@ -1,4 +1,4 @@
-"""Steps that make an image: a program that is run, a Python environment of the machine."""
+"""Image build steps: run a program, and create a Python environment for the VM."""
 
 import os
 import subprocess

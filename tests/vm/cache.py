@@ -1,4 +1,4 @@
-"""What runs leave for later ones: locked while it is made, removed when nobody used it for long."""
+"""A cache shared between runs. Entries are locked during creation and expire when unused."""
 
 import contextlib
 import fcntl

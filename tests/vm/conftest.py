@@ -1,6 +1,7 @@
-"""Machines of the sample host, booted once for the tests that only look at them.
+"""Fixtures: VMs of the sample host, booted once for read-only tests.
 
-Two scenarios run at once, so a test's own time says nothing: how long each took is said in the end.
+Two scenarios run at once, so pytest's timings are misleading. Each scenario's duration is printed
+at the end.
 """
 
 from collections.abc import Iterator

@@ -1,11 +1,11 @@
-"""A machine as a container: the same image, payload and systemd, on the kernel of this computer.
+"""Run a test machine as a container: the VM's image, payload and systemd on the host's kernel.
 
-It boots in two seconds and its programs run as fast as any, so services can be killed a hundred
-times. What only a kernel of its own can show it does not: a power failure loses no page that was
-not written, the clock is this computer's, and limits of memory and addresses may not hold.
+It boots in two seconds and runs at native speed, so services can be killed a hundred times. It
+cannot test what needs a separate kernel: a power failure loses no unwritten pages, the clock is the
+host's, and memory and address limits may not apply.
 
-Needs root. Every process, mount and network of it ends with the process that started it, however
-that ends; empty control groups are removed by the next one.
+Needs root. Its processes, mounts and network end with the process that started it, even if that is
+killed. The next container removes leftover empty cgroups.
 """
 
 import functools

@@ -1,7 +1,7 @@
-"""Writes cpio archives in the `newc` format, which the kernel unpacks as initial file system.
+"""Write cpio archives in the `newc` format, which the kernel unpacks as its initramfs.
 
-Several archives may follow one another, so the part that never changes is made once, and the
-project's own files are appended to it.
+Archives can be concatenated, so the constant part is built once and the project's files are
+appended to it.
 """
 
 import stat

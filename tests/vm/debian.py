@@ -1,6 +1,6 @@
-"""What the test machine is made from: this machine's Debian release and package sources.
+"""The Debian release and package sources for the VM image, taken from the host.
 
-No address is written down anywhere: apt is asked for those that the machine has configured.
+No mirror address is hard-coded: they come from the host's apt configuration.
 """
 
 import shutil

@@ -1,8 +1,8 @@
-"""The image of the test machine: a Debian root with the pinned wheels, built once and cached.
+"""The VM image: a Debian root with the pinned wheels, built once and cached.
 
-It holds nothing of the project but its dependencies: the project's files are the payload, which
-travels in the initial file system of each run. A change of any input makes another image; the
-cache is outside the checkout, so that all checkouts share it.
+It holds only the project's dependencies. The project's files are the payload, which each run passes
+in the initramfs. A change to any input produces a new image. The cache is outside the checkout, so
+all checkouts share it.
 """
 
 import contextlib

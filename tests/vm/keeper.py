@@ -1,8 +1,8 @@
-"""Runs QEMU for a driver that is not ours: `keeper RUN_PID PROGRAM ARG…`.
+"""Supervise QEMU for an external test driver: `keeper RUN_PID PROGRAM ARG…`.
 
-That driver starts machines from threads that may end at once, and the kernel takes a thread's end
-for that of its process: QEMU cannot be tied to it. So QEMU is tied to this process, which the
-driver ends with a signal as it would end QEMU, and which watches the driver and the run itself.
+That driver starts VMs from short-lived threads. The parent-death signal fires when the parent
+thread exits, so it cannot tie QEMU to the driver. QEMU is tied to this process instead. The driver
+signals it as it would signal QEMU, and it exits if the driver or the run does.
 """
 
 import os

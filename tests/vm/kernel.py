@@ -1,4 +1,4 @@
-"""Unpacks the ELF kernel out of a bzImage, so that the emulated processor need not do it."""
+"""Extract the ELF kernel from a bzImage, so that the emulated CPU need not decompress it."""
 
 import bz2
 import lzma

@@ -1,8 +1,8 @@
-"""A machine as scenarios see it: methods and meanings are those of the NixOS test driver.
+"""The machine API for scenarios, compatible with the NixOS test driver.
 
-Only methods that scenarios use are offered, and only calls that mean the same there: what stands
-elsewhere among the arguments is by keyword only. Poll intervals differ from the other driver's, so
-a scenario must not depend on them. All timeouts are seconds.
+It offers only the methods that scenarios use, and only calls that mean the same in both drivers.
+Arguments whose position differs are keyword-only. Poll intervals differ too, so a scenario must not
+depend on them. All timeouts are in seconds.
 """
 
 import base64

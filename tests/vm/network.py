@@ -1,9 +1,8 @@
-"""The network between the machines of a scenario, where there are several.
+"""The network between the VMs of a multi-host scenario.
 
-Names and addresses are those of the NixOS test driver: each machine has the interface eth1 with
-192.168.1.N, N by the order of their names, and the names of all in /etc/hosts. Frames go over Unix
-sockets, and a hub in the driver hands each on to all others: nothing of this computer's network has
-a part in it. Under the NixOS driver itself the hub is that one's own.
+Names and addresses match the NixOS test driver: each VM has eth1 at 192.168.1.N, numbered in name
+order, and all names are in /etc/hosts. A hub in the driver broadcasts frames over Unix sockets, so
+the host's network is not involved. The NixOS driver uses its own hub.
 """
 
 import socket

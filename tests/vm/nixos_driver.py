@@ -1,7 +1,7 @@
-"""Runs a scenario under a NixOS test driver that is given: the same file, on the same machines.
+"""Run a scenario under a given NixOS test driver, with the same script and VMs.
 
-That driver starts a machine by a script, to which it adds the sockets of its consoles; it finds the
-machine's name in that of the script. Which options it has depends on its version, so it is asked.
+That driver starts a VM with a script, appends its console sockets to the arguments, and takes the
+VM's name from the script's name. Its options vary by version, so they are detected.
 """
 
 import contextlib

@@ -1,7 +1,7 @@
-"""The project's own files of a machine: the rendered host, the services' code, test programs.
+"""The project's files in a VM: the rendered host, the services' code and the test programs.
 
-They travel in the initial file system, so a change of them costs no new image. Nothing here knows
-what a unit, a user or a file is for: everything comes from what `tests.nix.render` made of a host.
+They are passed in the initramfs, so changing them needs no new image. This module has no knowledge
+of specific units, users or files: they all come from `tests.nix.render`.
 """
 
 import hashlib

@@ -1,6 +1,6 @@
-"""What runs a machine: one process of this computer, QEMU (qemu.py) or a container (container.py).
+"""The backend that runs a machine: a QEMU process (qemu.py) or a container (container.py).
 
-`Machine` switches it on and off and speaks to the console; what kind it is makes no difference.
+`Machine` powers it on and off and uses its console in the same way for both.
 """
 
 import subprocess

@@ -1,4 +1,4 @@
-"""A host for the tests of the driver itself: one unit, one user, nothing of the services."""
+"""A minimal host for testing the driver itself: one unit, one user and no Corral service."""
 
 import hashlib
 

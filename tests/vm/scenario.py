@@ -1,8 +1,8 @@
-"""Runs one scenario: a script that the NixOS test driver could run as well.
+"""Run one scenario, a script that the NixOS test driver could also run.
 
-A scenario is `scenarios/NAME.py`; its machine is `hosts/NAME.nix`, or that of the first word of its
-name, or `hosts/standard.nix`. A folder in place of that file is several machines with a network
-between them. When a scenario fails, everything that explains it is kept in one folder.
+A scenario is `scenarios/NAME.py`. Its host is `hosts/NAME.nix`, else the file named after the first
+word of NAME, else `hosts/standard.nix`. A folder in place of that file defines several networked
+VMs. When a scenario fails, its diagnostics are saved in one folder.
 """
 
 import contextlib

@@ -1,6 +1,6 @@
-"""PostgreSQL and Synapse in the image: what the units of `servers.nix` run.
+"""Install PostgreSQL and Synapse in the image, for the units of `servers.nix`.
 
-PostgreSQL is Debian's; Synapse is the pinned wheel, because Debian has none in every release.
+PostgreSQL is Debian's. Synapse is the pinned wheel, because not every Debian release packages it.
 """
 
 import shutil

@@ -1,9 +1,8 @@
-"""Machines that have booted already: frozen once everything is up, started again in a second.
+"""Snapshots of booted VMs, taken once all services are up and restored in a second.
 
-A frozen machine is its disk, its memory and what it said so far, for one image, one payload and
-one way of running. Most scenarios begin with all services up; waiting for that each time would
-take longer than they do. Several machines of a scenario are frozen together, one just after the
-other: what is under way between them meets a pause, and no end.
+A snapshot holds the disk, memory and console output for one image, payload and run mode. Most
+scenarios start with all services up, and booting would take longer than the scenario. A scenario's
+VMs are snapshotted in quick succession, so connections between them pause but survive.
 """
 
 import hashlib

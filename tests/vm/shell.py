@@ -1,6 +1,6 @@
-"""The root shell in the machine, as the NixOS test driver speaks to it.
+"""The VM's root shell, using the NixOS test driver's protocol.
 
-A command is one line; its output comes back as one line of base64, then its exit status on another.
+A command is one line. The response is one line of base64 output, then a line with the exit status.
 """
 
 import base64

@@ -1,4 +1,4 @@
-"""The decision whether machines are emulated, with faked outcomes of the probe."""
+"""The choice between KVM and emulation, with faked probe results."""
 
 from collections.abc import Callable
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The faults that break a guarantee on purpose still fit the code, and a verdict tells why."""
+"""The VM mutations still apply to the code, and each verdict gives its reason."""
 
 import re
 from pathlib import Path

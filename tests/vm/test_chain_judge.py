@@ -1,4 +1,4 @@
-"""What the judge of the whole way finds left on it."""
+"""The end-to-end checker detects leftover entries, turns and tasks."""
 
 import pytest
 from pydantic import TypeAdapter

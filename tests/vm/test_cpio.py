@@ -1,4 +1,4 @@
-"""The archives are read back by another program."""
+"""Another program can read the cpio archives."""
 
 import stat
 import subprocess

@@ -1,4 +1,4 @@
-"""The driver against a machine that really runs."""
+"""The test driver against a running VM."""
 
 import os
 import re

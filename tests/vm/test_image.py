@@ -1,4 +1,4 @@
-"""What an image is made from, and what of it is made anew."""
+"""The image's inputs, and which parts are rebuilt when they change."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""A power failure may take what a client knew of its last send: the entry tells."""
+"""If a power failure loses a client's record of its last send, the checker recovers it."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The network between machines: who is where, and frames that reach all others."""
+"""The network between VMs: addresses, and broadcast of frames."""
 
 import socket
 from collections.abc import Iterator

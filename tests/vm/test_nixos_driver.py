@@ -1,4 +1,4 @@
-"""A scenario under a NixOS test driver: the start script, what the driver is told, and its end."""
+"""A scenario under a NixOS test driver: the start script, the driver's arguments and shutdown."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""A host of somebody's own: it boots, and its shell is one's own."""
+"""A user-supplied host boots and offers a shell."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""The payload of a host: accounts beside those of the image, files, code that is compiled."""
+"""A host's payload: additional accounts, files and compiled code."""
 
 import os
 import stat

@@ -1,4 +1,4 @@
-"""What another release of Corral is put under: every service of ours, and nothing else."""
+"""Switching to another release affects every Corral service and no other unit."""
 
 from tests.vm.programs.release import read
 

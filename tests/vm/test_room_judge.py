@@ -1,4 +1,4 @@
-"""What the judge of mentions finds; each fault is planted in a run that is right."""
+"""The mention checker detects each fault injected into a correct run."""
 
 import copy
 from typing import Any

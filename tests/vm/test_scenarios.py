@@ -1,8 +1,7 @@
-"""Every scenario, with the seed of this run, two at a time: a machine waits for much of its own.
+"""Run every scenario with this run's seed, two at a time because they spend much time waiting.
 
-What takes a kernel of its own runs in a machine, which is emulated where there is no KVM, and then
-ten times slower. The others run in containers: the same image, the
-same units, systemd and programs.
+Scenarios that need their own kernel run in a VM, which is emulated and ten times slower without
+KVM. The others run in containers with the same image, units, systemd and programs.
 """
 
 import threading

@@ -1,4 +1,4 @@
-"""Two machines of a scenario that really run: their network, and that they are frozen together."""
+"""Two running VMs of one scenario: their network and their joint snapshot."""
 
 from collections.abc import Callable, Mapping
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Mention to answer in an encrypted and an unencrypted room of one bridge, measured in turns.
+"""Compare mention-to-reply latency in an encrypted and an unencrypted room, alternating.
 
 Part of `./corral bench bridge`. On its own: `python -m tests.bench.bridge.encryption [MENTIONS]`.
 """

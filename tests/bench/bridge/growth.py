@@ -1,4 +1,4 @@
-"""Whether a claim and an admission cost more beside a million jobs that have ended."""
+"""Measure whether claims and admission slow down with a million finished jobs in the ledger."""
 
 import statistics
 import time

@@ -1,4 +1,4 @@
-"""Admission: durable events per second, beside what stores nothing and what only inserts."""
+"""Measure durable events admitted per second, against no-storage and insert-only baselines."""
 
 import statistics
 import sys

@@ -1,4 +1,4 @@
-"""What is done with jobs: memory while a queue is full, its drain, and the time after a kill."""
+"""Measure memory use with a full job queue, the drain rate, and recovery time after a kill."""
 
 import statistics
 import time

@@ -1,11 +1,11 @@
-"""`./corral bench bridge`: admission, drain, memory, kills, growth, and a load in Synapse's rooms.
+"""`./corral bench bridge`: admission, drain, memory, kills, growth and load on Synapse.
 
     python -m tests.bench.bridge.main [--transactions N] [--rounds N] [--quick] [--no-synapse] …
 
-The bridge is the whole service, with PostgreSQL that flushes at every commit. Beside it, in the
-same rounds: a plain mautrix appservice that stores nothing, and asyncpg that only inserts. A ratio
-is taken within a round: on a shared machine nothing else can be compared. Exit status: 0; 1 when
-`--check` was given and a figure is past its bound; 69 when something could not be run.
+The whole bridge runs, and PostgreSQL flushes at every commit. Each round also runs two baselines: a
+mautrix appservice that stores nothing, and asyncpg that only inserts. Ratios are computed within a
+round, because load on a shared machine varies. Exit status: 0; 1 if `--check` finds a result past
+its limit; 69 if something could not be run.
 """
 
 import argparse

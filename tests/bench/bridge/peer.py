@@ -1,7 +1,6 @@
-"""A plain appservice that stores nothing: `python -m tests.bench.bridge.peer PORT TOKEN`.
+"""Baseline appservice that stores nothing: `python -m tests.bench.bridge.peer PORT TOKEN`.
 
-What one gets from mautrix with a handler of one line: transactions are answered before their events
-were handled, and nothing of them is kept.
+This is mautrix with a one-line handler. It acknowledges a transaction before handling its events.
 """
 
 import asyncio

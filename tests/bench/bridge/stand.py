@@ -1,7 +1,7 @@
-"""The bridge as it runs at a user's: its process, PostgreSQL, a homeserver and an agent.
+"""The bridge benchmark's deployment: the bridge process, PostgreSQL, a homeserver and an agent.
 
-PostgreSQL flushes at every commit. The homeserver's side of what is measured is `Line`: one
-connection over which transactions are put, one after the other, as a homeserver does it.
+PostgreSQL flushes at every commit. `Line` acts as the homeserver: it sends transactions one at a
+time over one connection.
 """
 
 import json

@@ -1,8 +1,7 @@
-"""A homeserver and an agent that answer at once: `python -m tests.bench.bridge.stubs PORT PORT`.
+"""Stub homeserver and agent that respond at once: `python -m tests.bench.bridge.stubs PORT PORT`.
 
-The homeserver takes whatever a bridge sends and keeps nothing; the agent is the one to try things
-with, which also knows `hold`: a call that it never answers. So what is measured is the bridge and
-its database.
+They leave only the bridge and its database to be measured. The homeserver accepts everything and
+stores nothing. The agent is the scriptable one, plus the command `hold`, which never responds.
 """
 
 import asyncio

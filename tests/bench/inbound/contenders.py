@@ -1,4 +1,4 @@
-"""Who answers the messages of a stand, as a process of its own."""
+"""Start cowboy or a baseline as the consumer process of the inbound benchmark."""
 
 import contextlib
 import os

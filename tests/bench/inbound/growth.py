@@ -1,4 +1,4 @@
-"""Whether a message costs more in a large ledger than in a small one."""
+"""Compare the cost of a message in a large ledger and in a small one."""
 
 import asyncio
 import shutil

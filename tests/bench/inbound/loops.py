@@ -1,8 +1,8 @@
-"""The loops that cowboy is compared with: `python -m tests.bench.inbound.loops bare|naive`.
+"""Baseline consumer loops for cowboy: `python -m tests.bench.inbound.loops bare|naive`.
 
-`bare` is what a client can do at all: read, add the answers, acknowledge, each a pipeline, with
-nothing remembered. `naive` does the same with a ledger as one would write it first: a row before
-the answer and an update after it, each message in a commit of its own.
+`bare` is the upper limit for a client: it pipelines reads, replies and acknowledgements, and stores
+nothing. `naive` adds a simple ledger: an insert before the reply and an update after it, committed
+separately for each message.
 """
 
 import asyncio

@@ -1,11 +1,11 @@
-"""`./corral bench inbound`: cowboy beside a bare loop, a naive ledger and two message libraries.
+"""`./corral bench inbound`: compare cowboy with a bare loop, a naive ledger and two libraries.
 
     python -m tests.bench.inbound.main [--messages N] [--rounds N] [--only NAME…] [--quick] [--json]
 
-Each run has a fresh server (append-only file, flushed always), the same messages and the same read
-count. Runs are interleaved, and a ratio is taken within a round: on a shared machine nothing else
-can be compared. Exit status: 0; 1 when `--check` was given and a figure is past its bound; 69 when
-something could not be run.
+Each run has a fresh server (append-only file, always flushed), the same messages and the same read
+count. Runs are interleaved and ratios are computed within a round, because load on a shared machine
+varies. Exit status: 0; 1 if `--check` finds a result past its limit; 69 if something could not be
+run.
 """
 
 import argparse

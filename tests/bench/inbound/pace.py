@@ -1,4 +1,4 @@
-"""Latency of cowboy: one message at a time, messages at a pace, and from a SIGKILL to an answer."""
+"""Measure cowboy's latency: for single messages, at a fixed rate, and after a SIGKILL."""
 
 import statistics
 import time

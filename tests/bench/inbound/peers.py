@@ -1,8 +1,8 @@
 """Two message libraries as baselines: `python -m MODULE faststream|taskiq serve|one`.
 
-Runs in the environment of `python/requirements/bench.txt` and needs nothing of Corral. `one` puts
-one message into the inbox in the library's own format, as the sample that the rest is copied from.
-Each answers with the message itself, in the outbox, and keeps nothing.
+Runs in the environment of `python/requirements/bench.txt`, without Corral. `one` writes one message
+to the inbox in the library's format, as a template for the rest. `serve` echoes each message to the
+outbox and stores nothing.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""A socket server that only inserts: `python -m tests.bench.tamq.bare_server SOCKET DATABASE`.
+"""Insert-only baseline server: `python -m tests.bench.tamq.bare_server SOCKET DATABASE`.
 
-What a queue on a Unix socket can do in this language with its usual means: a `Protocol` of asyncio
-per connection, and a thread that commits what waits as one group. One line in, one row, one line
-back after the commit. It checks nothing, and its table has no index.
+This is a minimal Python queue on a Unix socket: one asyncio `Protocol` per connection and a thread
+for group commits. Each request line inserts one row and gets a response line after the commit.
+There is no validation and no index.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Whether a send and a claim cost more with many stored messages than with few."""
+"""Measure whether sends and claims slow down as the number of stored messages grows."""
 
 import asyncio
 import statistics

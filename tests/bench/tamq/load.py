@@ -1,11 +1,11 @@
-"""The clients of a queue's socket, as a process of their own: `python -m tests.bench.tamq.load`.
+"""Load generator for a queue's socket, run as a separate process.
 
     python -m tests.bench.tamq.load SOCKET CLIENTS OPERATIONS NAME
 
-Each operation is a connection, one line, its answer. Written on bare sockets, so that what is
-measured is the server; needs nothing of Corral. `NAME` makes the keys of this run its own. Prints
-one JSON object: operations per second and milliseconds, both without the first tenth, and how many
-answers were refusals.
+Each operation connects, sends one line and reads the response. It uses raw sockets and no Corral
+code, so that the server dominates the measurement. `NAME` makes this run's keys unique. Prints one
+JSON object: operations per second and latency in milliseconds (both excluding the first tenth), and
+the number of error responses.
 """
 
 import json

@@ -1,11 +1,11 @@
-"""`./corral bench tamq`: sends to TAMQ beside two queues in one process and a bare socket server.
+"""`./corral bench tamq`: compare sends to TAMQ with two in-process queues and a bare server.
 
     python -m tests.bench.tamq.main [--operations N] [--rounds N] [--quick] [--check] [--json]
 
-Every operation is a connection, one request, one answer, and durable when it is answered
-(`synchronous=FULL`). The clients are processes of their own. Runs are interleaved, and a ratio is
-taken within a round: on a shared machine nothing else can be compared. Exit status: 0; 1 when
-`--check` was given and a figure is past its bound; 69 when something could not be run.
+Each operation is one connection, request and response, and is durable before the response
+(`synchronous=FULL`). Clients are separate processes. Runs are interleaved and ratios are computed
+within a round, because load on a shared machine varies. Exit status: 0; 1 if `--check` finds a
+result past its limit; 69 if something could not be run.
 """
 
 import argparse

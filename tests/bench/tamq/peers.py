@@ -1,8 +1,8 @@
-"""Two queues of files as contenders: `python -m tests.bench.tamq.peers NAME FOLDER COUNT`.
+"""Two file-backed queues as baselines: `python -m tests.bench.tamq.peers NAME FOLDER COUNT`.
 
-Runs in the environment of `python/requirements/bench.txt` and needs nothing of Corral. Puts
-directly, in one process and one thread, with a flush for each (`synchronous=FULL`). Prints one JSON
-object, without the first tenth.
+Runs in the environment of `python/requirements/bench.txt`, without Corral. One thread enqueues
+directly and flushes each message (`synchronous=FULL`). Prints one JSON object, excluding the first
+tenth of the operations.
 """
 
 import json

@@ -1,7 +1,7 @@
-"""TAMQ as it runs at a user's: the service on its socket, a registry, a live session in tmux.
+"""The TAMQ benchmark's deployment: the daemon, a registry and a live session in tmux.
 
-Somebody has typed half a line in the session, so that messages wait and the service looks at the
-session now and then: what is measured is admission, with a delivery that goes on beside it.
+The session holds a half-typed line, so messages stay queued and the daemon keeps polling it. The
+benchmark thus measures admission while delivery is active.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""`./corral bench bridge`, in small: all of it that needs no homeserver runs and measures."""
+"""Smoke test of the parts of `./corral bench bridge` that need no homeserver."""
 
 from tests.bench.bridge import growth, intake, jobs
 from tests.bench.bridge.stand import BridgeStand

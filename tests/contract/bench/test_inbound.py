@@ -1,4 +1,4 @@
-"""The benchmark, in small: every part of it that needs no other environment runs and measures."""
+"""Smoke test of the parts of `./corral bench inbound` that need no extra environment."""
 
 from tests.bench.figures import fresh_backlog
 from tests.bench.inbound import growth, pace

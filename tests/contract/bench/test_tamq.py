@@ -1,4 +1,4 @@
-"""`./corral bench tamq`, in small: all of it that needs no other environment runs and measures."""
+"""Smoke test of the parts of `./corral bench tamq` that need no extra environment."""
 
 from tests.bench.tamq import growth, main
 from tests.bench.tamq.stand import BareStand, TamqStand

@@ -1,4 +1,4 @@
-"""The release writes its stores and is killed. Today's code opens them and finishes the work."""
+"""The release writes its stores and is killed. The current code finishes the work from them."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""Bad input on a stream loses nothing and disturbs no neighbour; no channel holds up another."""
+"""Bad input on a stream loses no message and affects no other. No channel blocks another."""
 
 import random
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""`cowboy doctor` on a real daemon and server: nothing when healthy, each planted fault by name."""
+"""`cowboy doctor` with a real daemon and Redis: it passes when healthy and names each fault."""
 
 import json
 from collections.abc import Mapping

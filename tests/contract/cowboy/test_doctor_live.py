@@ -1,6 +1,6 @@
-"""`cowboy doctor` while everything runs: faults beside a live daemon, each found by its check.
+"""`cowboy doctor` finds each fault that is injected while the daemon runs.
 
-Each fault is repaired again, and the doctor must then find nothing.
+Each fault is then repaired, and doctor must pass.
 """
 
 import asyncio

@@ -1,6 +1,7 @@
-"""`cowboy explain` and `cowboy resubmit` on what really happened to real entries.
+"""`cowboy explain` and `cowboy resubmit` on real entries.
 
-Every situation is made with the real daemon, runner and server; the command is the program itself.
+Each situation is produced with the real daemon, runner and Redis, and examined with the real
+command.
 """
 
 from typing import Any

@@ -1,4 +1,4 @@
-"""A full disk and a full Redis: work stops with a clear status, loses nothing, and goes on."""
+"""With a full disk or a full Redis, work pauses with a clear status and resumes without loss."""
 
 import asyncio
 import os

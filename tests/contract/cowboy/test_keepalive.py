@@ -1,4 +1,4 @@
-"""The silences that only the kernel or systemd can end."""
+"""TCP keepalive detects dead peers, and the systemd watchdog detects a hung ledger writer."""
 
 import asyncio
 import socket

@@ -1,4 +1,4 @@
-"""The turn ledger on real files, through the real writer: kept, guarded, checked, purged."""
+"""The turn ledger with real files and the real writer: durability, guards, checks and purging."""
 
 import asyncio
 import dataclasses

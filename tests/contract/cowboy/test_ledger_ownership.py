@@ -1,4 +1,4 @@
-"""One ledger serves a stream: locks, other hosts, older copies, an emptied Redis, a lost group."""
+"""Only one ledger serves a stream: locks, other hosts, old copies, flushed Redis, lost groups."""
 
 import asyncio
 import shutil

@@ -1,4 +1,4 @@
-"""A turn is answered by a live session: cowboy, its runner, TAMQ and a session, all real."""
+"""A live session replies to a turn, with the real cowboy, runner and TAMQ."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""The operator's commands against a live daemon, and what a functional run leaves in `ACL LOG`."""
+"""Operator commands against a live daemon, and the `ACL LOG` after a normal run."""
 
 import asyncio
 import sqlite3

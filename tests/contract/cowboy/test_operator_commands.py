@@ -1,4 +1,4 @@
-"""`cowboy send`, and what `cowboy status` reads: real servers with the generated ACL file."""
+"""`cowboy send` and `cowboy status` against real servers with the generated ACL file."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""`cowboy turns cancel` and what the control socket finds: a real daemon, runner and server."""
+"""`cowboy turns cancel` and control socket queries, with a real daemon, runner and Redis."""
 
 from corral.cowboy import crashpoints
 from corral.cowboy.daemon.lookup_handlers import FOUND_MAX

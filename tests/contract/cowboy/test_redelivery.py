@@ -1,4 +1,4 @@
-"""Turns that run twice, for ever, or never."""
+"""Redelivery: no turn runs twice, runs for ever or is skipped."""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,4 @@
-"""Redis returns with older data: every sender hears something, and no agent starts twice."""
+"""Redis restarts with older data: every sender gets a reply or notice, and no turn runs twice."""
 
 import pytest
 

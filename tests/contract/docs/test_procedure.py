@@ -1,4 +1,4 @@
-"""The operator's procedure does what its page says, and prints what its page shows."""
+"""The operator's procedure works as documented and prints the documented output."""
 
 from pathlib import Path
 

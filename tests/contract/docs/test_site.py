@@ -1,4 +1,4 @@
-"""The site of the documentation: built whole, read without a network, every link to its end."""
+"""The documentation site builds completely, works offline and has no broken links."""
 
 import json
 import os

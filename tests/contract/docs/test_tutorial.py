@@ -1,4 +1,4 @@
-"""The tutorial's commands, run as they stand in the page."""
+"""Run the tutorial's commands verbatim."""
 
 import os
 import re

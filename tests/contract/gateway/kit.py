@@ -1,7 +1,7 @@
-"""A gateway in this process, and who stands in for the agent.
+"""An in-process gateway and a stub for its agent.
 
-`answer` makes the calls of the stream's two legs, so that tests of the wire need no Redis; with one
-they are in `test_stream.py`.
+`answer` makes the calls of the stream publisher and reader, so that protocol tests need no Redis.
+`test_stream.py` has the tests with Redis.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""`gateway run` and its settings: what is refused, and that a second one is."""
+"""`gateway run` rejects invalid settings and a second instance."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""`corral-gateway doctor` finds planted faults, and is green without; `tasks` shows ids."""
+"""`corral-gateway doctor` finds injected faults and otherwise passes; `tasks` shows ids."""
 
 import asyncio
 import contextlib

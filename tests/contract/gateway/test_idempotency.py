@@ -1,4 +1,4 @@
-"""A message id is one task: for ever, for one client, whatever is cut or repeated."""
+"""A client's message id maps to one task, across retries, cut connections and restarts."""
 
 import asyncio
 import sqlite3

@@ -1,4 +1,4 @@
-"""What the gateway asks its database again and again costs nothing for what has ended."""
+"""Query plans: the cost of the gateway's frequent queries is independent of finished tasks."""
 
 import contextlib
 import re

@@ -1,4 +1,4 @@
-"""Both legs with a real Redis or Valkey and the real cowboy behind them."""
+"""The gateway's publisher and reader, with a real Redis or Valkey and the real cowboy."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Cancelling, passing on, late answers, and what is refused at the door."""
+"""Gateway tasks: cancellation, forwarding, late replies and rejected requests."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""No task is open for ever, and what has ended is forgotten: content first, ids later."""
+"""Open tasks time out, and finished ones are purged: content first, ids later."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,4 +1,4 @@
-"""`./corral demo` ends when it is asked to; its wakes, and the agent in a terminal, for real."""
+"""`./corral demo`: interruption, real wakes, and the agent in a terminal."""
 
 import random
 import shutil

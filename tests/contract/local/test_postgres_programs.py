@@ -1,4 +1,4 @@
-"""PostgreSQL's programs where the user who runs them cannot reach them: they are copied."""
+"""PostgreSQL's programs are copied if the user that runs them cannot reach them."""
 
 import os
 import shutil

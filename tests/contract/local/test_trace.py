@@ -1,6 +1,6 @@
-"""`corral trace` with the real programs: a message to a live session, by each of its ids.
+"""`corral trace` with the real programs finds a message to a live session by each of its ids.
 
-The way through bridge and gateway is in tests/unit/overview/test_trace.py, by what they print.
+tests/unit/overview/test_trace.py covers the bridge and the gateway, with stubs.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""`./corral up`: its state is kept, answers are shown, and it ends only what it started."""
+"""`./corral up` keeps its state, prints replies, and stops only the processes that it started."""
 
 import json
 import os

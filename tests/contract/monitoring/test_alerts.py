@@ -1,4 +1,4 @@
-"""The alert rules with the real `promtool`: they load, each fires past its limit, none at it."""
+"""The alert rules load in the real `promtool`, and each fires only past its threshold."""
 
 import json
 import re

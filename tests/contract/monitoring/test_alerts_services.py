@@ -1,4 +1,4 @@
-"""The alert rules of gateway and bridge with the real `promtool`, and the pages that they name."""
+"""The gateway's and the bridge's alert rules in the real `promtool`, and their runbook links."""
 
 import re
 from pathlib import Path

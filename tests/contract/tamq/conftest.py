@@ -1,4 +1,4 @@
-"""Fixtures of TAMQ's contract tests: the whole service in this loop, or as a process of its own."""
+"""Fixtures: the whole TAMQ service, in-process or as a separate process."""
 
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack

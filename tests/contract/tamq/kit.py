@@ -1,4 +1,4 @@
-"""What the contract tests of TAMQ share."""
+"""Helpers for TAMQ's contract tests."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The adapter of the coordination engine, every sentence of its contract, both variants."""
+"""Every rule of the coordination engine adapter's contract, for both variants."""
 
 import asyncio
 import json

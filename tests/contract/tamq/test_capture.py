@@ -1,4 +1,4 @@
-"""The capture's files: what is in them, how they rotate; and which lines a replay takes."""
+"""Capture files: content, rotation, and the lines that a replay selects."""
 
 import io
 import json

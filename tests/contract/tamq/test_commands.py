@@ -1,4 +1,4 @@
-"""The commands, against a real service with a real session: states, exit codes, names."""
+"""The `tamq` commands against a real service and session: states, exit codes and names."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Sentences of the contract that no other test is about; `tamq-contract.md` lists them all."""
+"""Contract rules that no other test covers. `tamq-contract.md` lists all rules."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The service without enough file descriptors: sessions stay what they are, clients are told."""
+"""When TAMQ runs out of file descriptors, sessions keep their state and clients get an error."""
 
 import resource
 import socket

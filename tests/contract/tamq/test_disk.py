@@ -1,4 +1,4 @@
-"""A disk that takes nothing: a clear error, and no answer that lies."""
+"""When disk writes fail, TAMQ returns a clear error and never a false success."""
 
 import os
 import resource

@@ -1,7 +1,7 @@
-"""Mutated frames against the whole service, beside a client that behaves, which notices nothing.
+"""Fuzz the service with mutated frames. A concurrent valid client must be unaffected.
 
-`corpus.json` has what once mattered; what fails here is added to it. A minute in
-CI, a moment elsewhere.
+`corpus.json` holds regression inputs; add any input that fails here. The fuzzer runs for a minute
+in the full suite and four seconds otherwise.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The service as a process: one at a time, its socket's file, kills, other users, other tools."""
+"""The TAMQ process: single instance, socket file, kills, other users and other tools."""
 
 import json
 import os

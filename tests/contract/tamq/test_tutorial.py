@@ -1,4 +1,4 @@
-"""The tutorial's commands in three shells, as they stand in the page, and what it says of them."""
+"""Run the TAMQ tutorial's commands verbatim in three shells and check their output."""
 
 import os
 import re

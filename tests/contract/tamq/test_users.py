@@ -1,7 +1,7 @@
-"""Root asks a user's TAMQ with `--user`, and is nobody there without: with a second account.
+"""Root reaches another account's TAMQ with `--user`, and has no access without it.
 
-In a mount namespace of its own `/run` is an empty file system, with Python and this project in it,
-which that account can read wherever they are really kept.
+The tests use a private mount namespace. Its `/run` holds only Python and this project, so that the
+second account can read them wherever they are installed.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""The wire: frames, limits, garbage, many at once; every sentence of the contract about it."""
+"""TAMQ's wire protocol against its contract: frames, limits, garbage and concurrent clients."""
 
 import asyncio
 import json

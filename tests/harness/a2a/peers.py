@@ -1,6 +1,6 @@
-"""A2A agents as processes: those of the official SDK, and the scriptable one.
+"""Start A2A agents as processes: the official SDK's and the scriptable one.
 
-The SDK's environments (1.x and 0.3) are made by the entry script on demand, beside the others.
+The entry script creates the SDK's environments (1.x and 0.3) on demand.
 """
 
 import contextlib

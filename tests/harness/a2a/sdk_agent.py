@@ -1,9 +1,8 @@
 """An agent on the official A2A SDK: `PYTHON -P sdk_agent.py SOCKET [--compat] [--log FILE]`.
 
-Runs in the environment of one of the SDK's releases, 1.x or 0.3, and knows which; so it imports
-nothing of this repository. `--compat` (1.x) lets the SDK serve the older protocol as well. FILE
-gets the id of each message whose execution begins, a line each, before anything is done. The first
-word of a message is what the agent does:
+Runs in the environment of SDK 1.x or 0.3 and detects which, so it imports nothing from this
+repository. With `--compat`, 1.x also serves the older protocol. Each message's id is appended to
+FILE before its execution starts. The first word of a message selects the behaviour:
 
 | word | |
 | --- | --- |

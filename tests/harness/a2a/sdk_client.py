@@ -1,8 +1,8 @@
 """The official A2A SDK's client against a server: `PYTHON -P sdk_client.py SOCKET URL TOKEN`.
 
-Runs in the environment of one of the SDK's releases, 1.x or 0.3, uses the client as its
-documentation does, and prints what it saw as one JSON object. The server's agent answers `say X`
-with X, asks at `ask X`, fails at `fail X`, and works for ever at `work`.
+Runs in the environment of SDK 1.x or 0.3, uses the client as documented, and prints the results as
+one JSON object. The server's agent must reply X to `say X`, ask a question for `ask X`, fail for
+`fail X`, and never finish `work`.
 """
 
 import asyncio

@@ -1,9 +1,9 @@
-"""A live session for tests: notes what it is woken with, and answers by `cowboy reply`.
+"""A live session for tests that logs its wakes and replies with `cowboy reply`.
 
     live_session.py LOG MODE PYTHON
 
-MODE `answer` replies to each turn; `silent` does nothing; a file of the name LOG.say has another
-answer than the usual one. Run as `python -S -E -I`, in a terminal of `tamq run`.
+MODE `answer` replies to each turn, and `silent` does not. If the file LOG.say exists, it overrides
+the default reply. Run with `python -S -E -I` under `tamq run`.
 """
 
 import json

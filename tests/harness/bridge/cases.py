@@ -1,7 +1,7 @@
-"""What is asked of the bridge while something is killed, and what must be true in the end.
+"""The bridge's crash test cases and their expected outcomes.
 
-Whatever is killed: no message leaves twice, nothing is executed twice, every mention is told its
-end once, and nothing of what was said is left in the ledger. How a job ends depends on the point.
+After any kill, no message is sent or executed twice, every mention gets one final reply or notice,
+and no message content remains in the ledger. A job's terminal state depends on the crash point.
 """
 
 import time

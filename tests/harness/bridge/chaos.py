@@ -1,15 +1,15 @@
-"""`./corral chaos bridge`: two workers on one ledger, killed at random with PostgreSQL, at length.
+"""`./corral chaos bridge`: random kills of PostgreSQL and of two workers on one ledger.
 
     python -m tests.harness.bridge.chaos --seeds N [--seed S] [--jobs J] [--rooms R] [--faults F]
                                          [--at-once A] [--many] [--json]
     python -m tests.harness.bridge.chaos --sends N [--to SIDE]… [--seed S]
 
-Trials run side by side, each on a PostgreSQL of its own. No message leaves twice, nothing is
-executed twice, each room keeps its order, every mention is told one end, and nothing of what was
-said is left. `--many` is one size for a night: 10,000 jobs in 100 rooms. With `--sends` a bridge
-calls real agents instead, and so many calls are killed for each (see `send_trial`). Exit status: 0
-when no rule was broken, there was a kill, and half of them hit work in flight; 1 otherwise, 64 for
-bad usage, 130 when it was interrupted.
+Trials run in parallel, each with its own PostgreSQL. No message may be sent or executed twice, each
+room must keep its order, every mention must get one final reply or notice, and no content may
+remain. `--many` is the overnight size: 10,000 jobs in 100 rooms. With `--sends`, the bridge calls
+real agents and N calls to each are killed (see `send_trial`). Exit status: 0 if no rule was broken,
+there was a kill, and at least half the kills hit work in flight; 1 otherwise; 64 for bad usage; 130
+if interrupted.
 """
 
 import argparse

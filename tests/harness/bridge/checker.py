@@ -1,4 +1,4 @@
-"""What must be true of the ledger, the agent and the rooms, whatever was killed meanwhile."""
+"""Invariants of the ledger, the agent and the rooms that must hold after any kills."""
 
 from collections import Counter
 from collections.abc import Mapping, Sequence

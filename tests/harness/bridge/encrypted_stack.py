@@ -1,4 +1,4 @@
-"""A real Synapse and a killable bridge with encryption on, and matrix-nio as the people."""
+"""A real Synapse and a killable bridge with encryption enabled, and matrix-nio users."""
 
 import asyncio
 import base64

@@ -1,4 +1,4 @@
-"""A homeserver and the intake that it delivers to, for tests of what passes between them."""
+"""A homeserver and the bridge intake that it delivers to, for tests of their interaction."""
 
 import asyncio
 import os

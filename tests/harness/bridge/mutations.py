@@ -1,4 +1,4 @@
-"""Planted bugs of the bridge: each breaks one promise in the way that a plausible mistake would."""
+"""Mutations of the bridge. Each breaks one guarantee as a plausible mistake would."""
 
 from collections.abc import Callable, Mapping
 from typing import Any

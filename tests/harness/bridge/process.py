@@ -1,4 +1,4 @@
-"""The bridge as a process of its own, and the homeserver that delivers to it until it is heard."""
+"""The bridge as a separate process, and a homeserver stub that retries until it is acknowledged."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Whom the bridge calls in a trial of killed sends: is started and killed; notes what it begins."""
+"""Agents for `send_trial`. Each can be started and killed, and records the work that it starts."""
 
 import re
 from abc import ABC, abstractmethod

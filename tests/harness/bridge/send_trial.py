@@ -1,9 +1,9 @@
-"""One trial of killed sends: a bridge and a real agent behind HTTP, killed around their calls.
+"""One trial of killed sends: a bridge and a real HTTP agent are killed during their calls.
 
-Mentions come in batches, each in a room of its own. Meanwhile the bridge and the other side (the
-gateway, with Redis and cowboy behind it, or an agent of the official SDK) kill themselves at points
-around the call, or are killed at any time, one or both. A send counts as killed when its call was
-open, by the ledger, at a kill. Everything is drawn from the seed.
+Mentions arrive in batches, each in its own room. The agent is either the gateway with Redis and
+cowboy, or an official SDK agent. The bridge, the agent or both are killed at crash points around
+the call or at random times. A send counts as killed if the ledger shows its call open at a kill.
+The seed determines all choices.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
-"""One trial of the bridge: two workers on one ledger, a workload, kills, then the reckoning.
+"""One bridge trial: two workers on one ledger, a workload, kills, then the checks.
 
-The agent and the rooms live in this process and see every call. Workers are killed by us, and kill
-themselves at crash points; PostgreSQL is killed, too. Everything is drawn from the seed.
+The agent and the rooms run in this process and record every call. Workers are killed from outside
+and at crash points. PostgreSQL is killed too. The seed determines all choices.
 """
 
 import asyncio

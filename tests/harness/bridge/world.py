@@ -1,10 +1,9 @@
-"""The other sides of the bridge, played by the test: an agent by script, and rooms that record.
+"""Stubs for the bridge's peers: a scripted agent, and rooms that record events.
 
-The agent does what the message says (see `Agent.send`). The rooms are a double: they number what
-they are sent, know a transaction id again as a homeserver does (for each room, whoever sends), and
-keep every event. They cannot show what a homeserver refuses or reorders: the tests with a real one
-do. Both live in the test's process, so that they survive the bridge; `serve` and `Remote` carry
-the calls of a bridge that runs as a process of its own.
+The message text controls the agent (see `Agent.send`). The rooms number and keep every event, and
+deduplicate by transaction id (per room, for any sender). They never reject or reorder events as a
+homeserver may; tests with a real one cover that. Both stubs run in the test process, so they
+survive the bridge. `serve` and `Remote` forward the calls of a bridge in a separate process.
 """
 
 import asyncio

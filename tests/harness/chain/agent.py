@@ -1,11 +1,11 @@
-"""The agent behind the whole chain: notes each start, and answers in capitals, as an envelope.
+"""The end-to-end tests' agent: logs each start and replies in upper case, in an envelope.
 
     gate PATH TEXT   first waits until somebody opens the FIFO at PATH
     long COUNT TEXT  says TEXT that often
     ask TEXT         asks that: it needs more input
 
-Run with `python -S -E -I`; the standard library alone. `CHAIN_STARTS` names the file that gets a
-line with the turn's id when a run begins.
+Run with `python -S -E -I`; it needs only the standard library. Each run appends its turn id to the
+file named by `CHAIN_STARTS`.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""What is asked across the whole chain, and the person's part in it."""
+"""The end-to-end test cases and the user's actions in each."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What must be true of a message on its way through all: while one is down, and in the end."""
+"""End-to-end invariants of a message, while a service is down and after recovery."""
 
 from collections import Counter
 from dataclasses import dataclass

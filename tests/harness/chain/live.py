@@ -1,4 +1,4 @@
-"""The whole chain with a live session at its end, which is answered for by the test."""
+"""The end-to-end stack with a live session as its agent. The test replies for the session."""
 
 import asyncio
 import contextlib

@@ -1,7 +1,7 @@
-"""Everything between a person and an agent, each process armed when a test wants it.
+"""The end-to-end stack between a user and an agent, with crash points that tests can arm.
 
-A real Synapse, PostgreSQL and Redis; the bridge, the gateway, cowboy's daemon and runner, as
-processes that kill themselves where they are told to. One stack serves many messages.
+It has a real Synapse, PostgreSQL and Redis. The bridge, the gateway, and cowboy's daemon and runner
+are processes that kill themselves at armed points. One stack serves many messages.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
-"""The boundaries that a kill is tried at, and the trials that try them.
+"""The boundaries at which processes are killed, and the trials for each.
 
-Each boundary stands for a line of what the documentation promises about kills. It has the crash
-points that lie on it; each point is tried with every victim: the process that passes it, the other
-process, Redis, and (at the first point of each boundary) all of them at once.
+A boundary groups the crash points of one documented guarantee about kills. Each point is tried with
+every victim: the process that reaches it, its peer, and Redis. The first point of each boundary is
+also tried with all of them at once.
 """
 
 import itertools

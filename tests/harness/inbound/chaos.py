@@ -1,12 +1,12 @@
-"""`./corral chaos inbound`: many seeds of workload and faults against the real services.
+"""`./corral chaos inbound`: seeded workloads and faults against the real services.
 
     python -m tests.harness.inbound.chaos inbound --seeds N [--seed S] [--jobs J]
                                           [--server redis|valkey] [--protocol 2|3] [--json]
                                           [--report FILE]
 
-Each seed gets a fresh server and ledger. A seed that fails keeps its folder, and the command that
-repeats it is printed. Exit status: 0 when no promise was broken, the kills hit work in flight at
-least half of the time, and there was at least one kill; 1 otherwise; 64 for bad usage.
+Each seed gets a fresh server and ledger. A failing seed keeps its folder and prints the command
+that reproduces it. Exit status: 0 if no guarantee was broken, there was a kill, and at least half
+the kills hit work in flight; 1 otherwise; 64 for bad usage.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Many trials as one page: the table of all, every hop of all, and one trial as it went."""
+"""The HTML report of a chaos run: a table of trials, all their hops, and one trial's timeline."""
 
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Draws a trial from a seed: its server, policies, workload and faults. Pure."""
+"""Derive a trial's server, policies, workload and faults from a seed, without side effects."""
 
 import random
 from collections.abc import Mapping, Sequence

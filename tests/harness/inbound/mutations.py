@@ -1,8 +1,7 @@
-"""Planted bugs: each breaks one promise in the way that a plausible mistake would.
+"""Mutations of cowboy. Each breaks one guarantee as a plausible mistake would.
 
-A planted bug is a patch of the running program, applied by the armed launcher (`--plant NAME`)
-before the service starts. For each there is a trial that must catch it; a trial that does not is a
-hole in the proof.
+The armed launcher (`--plant NAME`) patches the program before the service starts. Each mutation has
+a trial that must detect it. A mutation that survives reveals a gap in the tests.
 """
 
 from collections.abc import Callable, Mapping

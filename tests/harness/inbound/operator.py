@@ -1,4 +1,4 @@
-"""An operator who decides about held turns, by chance, while everything is being killed."""
+"""A simulated operator that resolves held turns at random during the kills."""
 
 import random
 import time

@@ -1,4 +1,4 @@
-"""Runs trials side by side, each in a worker process of its own."""
+"""Run trials in parallel worker processes."""
 
 import multiprocessing
 from collections.abc import Iterable, Iterator

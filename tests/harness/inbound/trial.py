@@ -1,4 +1,4 @@
-"""One trial: a fresh server and ledger, a workload, faults, then the model's judgement."""
+"""One inbound trial: a fresh server and ledger, a workload, faults, then the checks."""
 
 import asyncio
 import io

@@ -1,9 +1,9 @@
-"""`./corral chaos tamq`: many seeds of kills against the real service with real sessions.
+"""`./corral chaos tamq`: seeded kills against the real service with real sessions.
 
     python -m tests.harness.tamq.chaos --seeds N [--seed S] [--jobs J]
 
-Exit status: 0 when no rule was broken and there was a kill, 1 otherwise, 64 for bad usage, 130 when
-it was interrupted.
+Exit status: 0 if no rule was broken and there was a kill; 1 otherwise; 64 for bad usage; 130 if
+interrupted.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""The rules of the contract, on what the store has in the end and what sessions were shown."""
+"""Check TAMQ's contract against the final store and the messages that sessions received."""
 
 import json
 import sqlite3

@@ -1,10 +1,11 @@
-"""One trial of TAMQ: real sessions, clients that repeat themselves, kills; then the judgement.
+"""One TAMQ trial: real sessions, retrying clients, kills, then the checks.
 
-Three sessions in tmux: one completes by the write, one by acknowledgement, one has a single attempt
-and nobody who acknowledges; and one under `tamq run` whose recipient is slow. Clients send with
-keys and repeat until they are answered; a recipient acknowledges what it finds; an operator retries
-what failed, once. The service is killed at an armed point, or at random instants, or its tmux
-servers are, or `tamq run` is; its wall clock jumps. Then everything must come to its end.
+Three sessions run in tmux: one completes on write, one on acknowledgement, and one has a single
+attempt and never acknowledges. A fourth runs under `tamq run` with a slow recipient. Clients send
+with idempotency keys and retry until they get a response. A recipient acknowledges the messages
+that it finds, and an operator retries each failure once. The service is killed at a crash point or
+at random, or its tmux servers or `tamq run` are killed, and its wall clock jumps. Every message
+must then reach a terminal state.
 """
 
 import os

@@ -1,9 +1,9 @@
-"""A NixOS host as files of a Debian machine: units, users, `/etc`, scripts, programs.
+"""Render a NixOS host as files for a Debian VM: units, users, `/etc`, scripts and programs.
 
-`host(path)` evaluates a host module together with `modules/` and gives what NixOS would install,
-byte for byte: unit texts keep their `/nix/store` paths. Instead of packages there are links to
-the programs of Debian (`places.py`). Nothing is built by Nix: texts are read from the
-derivations, and the few commands that make files are run here, with this checkout's `cowboy`.
+`host(path)` evaluates a host module with `modules/` and returns what NixOS would install, byte for
+byte: units keep their `/nix/store` paths. Packages become links to Debian's programs (`places.py`).
+Nix builds nothing. Texts are read from the derivations, and the few commands that generate files
+run here, with this checkout's `cowboy`.
 
 The result is the JSON that `python -m tests.nix.render HOST.nix` prints.
 """

@@ -1,4 +1,4 @@
-"""Derivations as Nix wrote them down: which output is made how."""
+"""Parse Nix derivations to find how each output is built."""
 
 import ast
 import re

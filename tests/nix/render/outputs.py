@@ -1,7 +1,7 @@
-"""Store paths as files and links: what the derivations behind them would make.
+"""Produce the files and links of store paths without building their derivations.
 
-A text is written, a package becomes links (`places.py`), a copied source is read, and any other
-derivation's `buildCommand` is run, its inputs laid out below a scratch directory.
+Texts are written, packages become links (`places.py`), and copied sources are read. For any other
+derivation, `buildCommand` runs with its inputs under a scratch directory.
 """
 
 import os

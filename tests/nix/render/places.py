@@ -1,7 +1,7 @@
-"""Packages of nixpkgs and where Debian has their programs.
+"""Map nixpkgs packages to the paths of their programs on Debian.
 
-Only programs that are listed exist for a rendered unit, so one that forgot a package in `path`
-fails on Debian, too.
+A rendered unit sees only the listed programs, so a unit that omits a package from `path` fails on
+Debian too.
 """
 
 import tomllib

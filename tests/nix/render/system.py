@@ -1,4 +1,4 @@
-"""A host module -> Rendered: evaluation by Nix, and what of it is installed."""
+"""Evaluate a host module with Nix and collect its installed files as a `Rendered`."""
 
 import json
 import os

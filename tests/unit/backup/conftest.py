@@ -1,4 +1,4 @@
-"""A host whose services are files, and whose programs are scripts that copy them."""
+"""A stub host: each service's store is a file, and its program is a script that copies the file."""
 
 import json
 import os

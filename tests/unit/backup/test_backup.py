@@ -1,4 +1,4 @@
-"""What a backup has, what it refuses, and what is there again after a restore."""
+"""Backup contents, error cases and restored state."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""What `./corral bench bridge` makes of its figures; that it measures is tested elsewhere."""
+"""The reporting of `./corral bench bridge`. The contract stage tests its measurements."""
 
 import json
 from typing import Any

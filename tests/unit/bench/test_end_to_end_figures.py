@@ -1,4 +1,4 @@
-"""What the bench of the whole way reads of events, and when it says that a bound is missed."""
+"""The end-to-end benchmark matches replies to mentions and compares results with their limits."""
 
 from corral.local.servers.matrix_client import replies_to
 from tests.bench.end_to_end import BOUNDS

@@ -1,4 +1,4 @@
-"""What the benchmark makes of its figures; that it measures is tested in the contract stage."""
+"""The reporting of `./corral bench inbound`. The contract stage tests its measurements."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What `./corral bench tamq` makes of its figures; that it measures is tested elsewhere."""
+"""The reporting of `./corral bench tamq`. The contract stage tests its measurements."""
 
 import json
 from typing import Any

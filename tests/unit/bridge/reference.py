@@ -1,4 +1,4 @@
-"""The parts of the bridge's reference that come from the code.
+"""The generated parts of the bridge's reference.
 
 `python -m tests.unit.bridge.reference` writes them; `test_reference.py` compares them.
 """

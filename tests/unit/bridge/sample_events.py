@@ -1,4 +1,4 @@
-"""Events as homeservers send them, for the tests of what they mean."""
+"""Sample Matrix events for the classification tests."""
 
 from typing import Any
 

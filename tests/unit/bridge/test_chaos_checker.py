@@ -1,4 +1,4 @@
-"""The reckoning of `./corral chaos bridge` finds what is wrong: each rule, broken once."""
+"""The checker of `./corral chaos bridge` detects a violation of each rule."""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The page of the contract names a test for each rule, and every test that it names is there."""
+"""The contract page names a test for each rule, and every named test exists."""
 
 from tests.lint.repository import ROOT
 from tests.unit import contract_page

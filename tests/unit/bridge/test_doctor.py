@@ -1,4 +1,4 @@
-"""What doctor concludes from facts: each fault alone, and nothing where all is well."""
+"""Doctor diagnoses each fault separately and reports nothing for a healthy bridge."""
 
 from dataclasses import replace
 

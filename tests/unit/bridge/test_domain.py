@@ -1,4 +1,4 @@
-"""The rules of jobs and controls: the tables of the docstring, capacities, pauses, clean text."""
+"""Job and control rules: the docstring's state tables, capacities, backoff and text cleaning."""
 
 import random
 import re

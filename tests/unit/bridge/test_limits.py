@@ -1,4 +1,4 @@
-"""Rates and allow-lists: at the limit, one past it, and when a transaction comes again."""
+"""Rate limits and allow-lists: at the limit, one past it, and with retried transactions."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""The bridge's reference says what the code says."""
+"""The bridge's reference matches the code."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The bridge's settings: defaults, rules between fields, and what is derived."""
+"""The bridge's settings: defaults, cross-field validation and derived values."""
 
 import re
 import tomllib

@@ -1,4 +1,4 @@
-"""Runs a scenario of this package in a process of its own, which may be killed or starved."""
+"""Run a scenario of this package in a child process that can be killed or starved of resources."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""Scenario: pass a point some times, armed at the n-th pass or only in the environment."""
+"""Scenario: pass a crash point repeatedly, armed for the nth pass or only in the environment."""
 
 import sys
 

@@ -1,4 +1,4 @@
-"""Scenario: what the logs import."""
+"""Scenario: report whether importing the logging module loads `rich`."""
 
 import sys
 

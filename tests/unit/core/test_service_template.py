@@ -1,4 +1,4 @@
-"""The service template of the documentation, taken from its page and run."""
+"""Extract the service template from its documentation page and run it."""
 
 import json
 import os

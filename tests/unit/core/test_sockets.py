@@ -1,4 +1,4 @@
-"""Listening at a Unix socket: what is replaced and what never is, modes, limits, the lock."""
+"""Listening on a Unix socket: which existing files are replaced, modes, limits and the lock."""
 
 import os
 import socket

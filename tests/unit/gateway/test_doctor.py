@@ -1,4 +1,4 @@
-"""What `corral-gateway doctor` makes of facts."""
+"""The diagnoses of `corral-gateway doctor` for given facts."""
 
 import inspect
 import re

@@ -1,4 +1,4 @@
-"""The Grafana dashboard of bridge and gateway shows what they count, and nothing else."""
+"""The bridge and gateway Grafana dashboard uses exactly the metrics that they export."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,4 +1,4 @@
-"""The agent that `./corral up --bridge` has behind its gateway."""
+"""The default agent behind the gateway of `./corral up --bridge`."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What clients ask: whatever comes, a call or an error with a JSON-RPC code."""
+"""Any client request parses to a call or to an error with a JSON-RPC code."""
 
 import json
 from typing import Any

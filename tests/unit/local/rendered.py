@@ -1,4 +1,4 @@
-"""A small rendered topology in the shape that `modules/lib` gives, for tests of its consumer."""
+"""A small rendered topology in the output format of `modules/lib`."""
 
 from typing import Any
 

@@ -1,4 +1,4 @@
-"""The harness's own parts: arms, hits, drawn trials, the boundaries' trials."""
+"""The crash harness itself: arming, hit logs, seeded trials and boundary trials."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""What a zygote forks is a process like any other: exit status, log, environment, its own end."""
+"""A zygote's child acts as a normal process: exit status, log, environment and termination."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""What the programs say, as lines: each shape that they have, and what is not green."""
+"""Formatting each service's output as status lines, and deciding which lines are healthy."""
 
 import pytest
 

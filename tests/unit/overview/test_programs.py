@@ -1,4 +1,4 @@
-"""Which services are here, and what counts as an answer of theirs."""
+"""Discovering the installed services and validating their responses."""
 
 import json
 import os

@@ -1,7 +1,6 @@
-"""`corral trace`: every id of a message leads to the whole chain, and the gap is named.
+"""`corral trace` finds the whole chain from any id of a message, and names any gap.
 
-The programs are stand-ins that know one message; what the real ones say is in
-tests/contract/local/test_trace.py.
+The programs are stubs that know one message. tests/contract/local/test_trace.py uses the real ones.
 """
 
 import json

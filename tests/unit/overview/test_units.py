@@ -1,4 +1,4 @@
-"""A script stands for systemctl here; the scenario `chain_first_boot` asks the real one."""
+"""Unit status with a stub systemctl. The `chain_first_boot` scenario uses the real one."""
 
 from pathlib import Path
 

@@ -1,7 +1,7 @@
-"""What the tests of the queue share: a store, a scripted terminal, a deliverer whose time stands.
+"""Helpers for the queue tests: a store, a scripted terminal and a deliverer with a frozen clock.
 
-The scripted terminal stands for the real ones, which have tests of their own, where the order of a
-look, a lease and a result must be chosen by the test.
+The scripted terminal lets a test choose the order of a readiness check, a lease and a result. The
+real terminals have their own tests.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The parts of TAMQ's reference that come from the code.
+"""The generated parts of TAMQ's reference.
 
 `python -m tests.unit.tamq.reference` writes them; `test_reference.py` compares them.
 """

@@ -1,4 +1,4 @@
-"""The judge of random kills finds nothing in a clean message, and each fault in a spoilt one."""
+"""The TAMQ chaos checker passes a clean message and detects each injected fault."""
 
 import copy
 from collections.abc import Callable

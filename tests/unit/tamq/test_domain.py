@@ -1,4 +1,4 @@
-"""The rules of a message's progress: the table of the docstring, limits, properties."""
+"""Message state rules: the docstring's state table, limits and properties."""
 
 import re
 from dataclasses import replace

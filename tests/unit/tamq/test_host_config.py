@@ -1,4 +1,4 @@
-"""Where commands and clients find the TAMQ that the host's configuration runs for a user."""
+"""Commands and clients find the TAMQ that the host's configuration runs for a user."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""TAMQ's reference pages and its schema say what the code says."""
+"""TAMQ's reference pages and schema match the code."""
 
 from pathlib import Path
 

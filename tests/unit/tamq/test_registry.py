@@ -1,4 +1,4 @@
-"""The registry of gita: names that stand for one repository each."""
+"""The gita registry, which maps each name to one repository."""
 
 import os
 from pathlib import Path

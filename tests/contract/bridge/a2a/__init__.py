@@ -1,1 +1,1 @@
-"""The bridge's side of A2A against real agents and through faults."""
+"""The bridge's A2A client against real agents and injected faults."""

@@ -1,4 +1,4 @@
-"""The scriptable agent, one for each module, and the same behind a proxy."""
+"""Fixtures: one scriptable agent per module, reached directly or through a proxy."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What the tests of this folder share: an agent's table of one, and messages to it."""
+"""Helpers for the A2A client tests: configure one agent and send messages to it."""
 
 import contextlib
 import uuid

@@ -1,4 +1,4 @@
-"""Bearer tokens: from a file, read anew, shown to nobody."""
+"""Bearer tokens are read from a file, reloaded, and never disclosed."""
 
 import logging
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The card says one version and the wire is another; the card is elsewhere, or leads there."""
+"""Card discovery: wrong protocol versions, other paths, and cards that point elsewhere."""
 
 from pathlib import Path
 

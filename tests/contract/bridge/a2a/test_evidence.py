@@ -1,4 +1,4 @@
-"""Whether a message may have left: decided at the transport, counted at the agent."""
+"""The transport's verdict, not sent or possibly sent, agrees with what the agent received."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""`a2a-bridge card` and doctor: each fault of a card is found, and a good one passes."""
+"""`a2a-bridge card` and doctor find each fault in an agent card, and accept a valid one."""
 
 from pathlib import Path
 from typing import Any

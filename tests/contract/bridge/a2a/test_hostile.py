@@ -1,4 +1,4 @@
-"""Agents that answer with nonsense: typed results, no exception, and no second send."""
+"""Malformed agent responses produce typed results, no exception and no second send."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The contract by which a message may be sent again: declared by the card, enabled here."""
+"""A send is retried only if the card declares idempotency and the operator enables it."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

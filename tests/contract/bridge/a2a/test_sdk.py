@@ -1,4 +1,4 @@
-"""Against agents built with the official SDK: 1.x, 0.3, and 1.x that serves 0.3 as well."""
+"""The A2A client against official SDK agents: 1.x, 0.3, and 1.x in 0.3 compatibility mode."""
 
 from collections.abc import Iterator
 

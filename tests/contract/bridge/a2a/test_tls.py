@@ -1,4 +1,4 @@
-"""`https:` agents: a certificate that is trusted, and those that are not."""
+"""`https:` agents with trusted and untrusted certificates."""
 
 import asyncio
 import contextlib

@@ -1,6 +1,6 @@
-"""Answers that a sound homeserver does not give, but a proxy before it, or a broken one, does.
+"""Responses from a broken homeserver or a proxy in front of it.
 
-A stand-in gives them: a real homeserver cannot be made to.
+A stub sends them, because a real homeserver cannot be made to.
 """
 
 import asyncio

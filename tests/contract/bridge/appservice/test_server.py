@@ -1,4 +1,4 @@
-"""The appservice endpoints as any HTTP client sees them: tokens, sizes, shapes, faults."""
+"""The appservice HTTP endpoints: tokens, size limits, malformed bodies and failures."""
 
 import asyncio
 import io

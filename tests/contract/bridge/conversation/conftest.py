@@ -1,4 +1,4 @@
-"""One deployment for the folder; new people and rooms for each test."""
+"""Fixtures: one shared deployment, with new users and rooms for each test."""
 
 import shutil
 

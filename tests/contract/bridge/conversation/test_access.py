@@ -1,4 +1,4 @@
-"""Who may use an agent, and the reason that everyone else gets."""
+"""Access control for agents, and the reason given to unauthorised senders."""
 
 import time
 

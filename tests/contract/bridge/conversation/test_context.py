@@ -1,4 +1,4 @@
-"""What the agent receives with a message: quotations, files and the conversation's context."""
+"""The context that an agent receives with a message: quotations, files and the conversation."""
 
 import pytest
 

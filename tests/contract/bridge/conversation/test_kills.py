@@ -1,4 +1,4 @@
-"""SIGKILL at each crash point of conversations: the person sees every reply once."""
+"""SIGKILL at each conversation crash point: the user sees every reply once."""
 
 import pytest
 from aiohttp import web

@@ -1,4 +1,4 @@
-"""What a person sees: formatting, signs of activity, notifications, commands and upgrades."""
+"""Presentation in the room: formatting, activity indicators, notifications, commands, upgrades."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""The tests of conversations once more in encrypted rooms, and what only happens there."""
+"""The conversation tests repeated in encrypted rooms, plus cases specific to encryption."""
 
 import shutil
 

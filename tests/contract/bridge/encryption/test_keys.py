@@ -1,4 +1,4 @@
-"""Who gets keys, which events are believed, and recovery: a real Synapse and real clients."""
+"""Key sharing, event authentication and recovery, with a real Synapse and real clients."""
 
 import asyncio
 import contextlib

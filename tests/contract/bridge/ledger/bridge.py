@@ -1,4 +1,4 @@
-"""A bridge in this loop: the real ledger and machine, with a scripted agent and rooms."""
+"""An in-process bridge: the real ledger and state machine, with a scripted agent and rooms."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Fixtures of the bridge's contract tests: a ledger in a real PostgreSQL, of each version."""
+"""Fixtures: a bridge ledger on each version of a real PostgreSQL."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

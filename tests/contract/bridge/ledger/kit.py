@@ -1,4 +1,4 @@
-"""Short ways to make what Matrix sends."""
+"""Shorthand constructors for input from Matrix."""
 
 import hashlib
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Transactions become jobs and controls, once, in order, within bounds: in real databases."""
+"""Admission turns transactions into jobs and controls: once, in order and within limits."""
 
 import asyncio
 import contextlib

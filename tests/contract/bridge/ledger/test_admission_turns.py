@@ -1,4 +1,4 @@
-"""Transactions that are admitted at once: what was decided on an older state is decided anew."""
+"""Concurrent admission: a decision based on stale state is made again."""
 
 import asyncio
 from collections.abc import Sequence

@@ -1,5 +1,4 @@
-"""Each decision and effect has its audit record; nothing that was said is in any log, metric or
-terminal row."""
+"""Every decision and effect is audited. No log, metric or terminal row holds message content."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""The bridge's ledger as `corral backup` takes it and puts it back, in a real PostgreSQL."""
+"""Backup and restore of the bridge's ledger, as `corral backup` does it, on a real PostgreSQL."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""From a mention to its end, in a real ledger: every way that an agent and a room can answer."""
+"""The job state machine on a real ledger, for every response from the agent and the room."""
 
 from collections.abc import AsyncIterator
 

@@ -1,4 +1,4 @@
-"""What an operator asks and does: jobs list, show, explain; resolve; cancel; metrics."""
+"""Operator functions: listing, showing, explaining, resolving and cancelling jobs; metrics."""
 
 import asyncio
 import json

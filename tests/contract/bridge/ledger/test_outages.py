@@ -1,4 +1,4 @@
-"""A homeserver that is away, for whatever long, ends no answer; what does is a definite refusal."""
+"""A reply survives a homeserver outage of any length. Only a definite rejection drops it."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,4 +1,4 @@
-"""Behind a transaction pooler no lock is left behind; where none was declared it is refused."""
+"""A declared transaction pooler leaks no locks, and an undeclared one is rejected."""
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,5 +1,4 @@
-"""Several processes at one ledger: one takes transactions, another takes over; who stands still is
-cut off; and a worker that was forgotten makes itself known again."""
+"""Bridge replicas on one ledger: intake failover, fencing, and workers that register again."""
 
 import asyncio
 import json

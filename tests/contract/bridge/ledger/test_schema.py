@@ -1,4 +1,4 @@
-"""The schema: migrated once, refused when it is foreign or too new; what it does not let happen."""
+"""The ledger schema: one-time migration, constraints, and rejection of foreign or newer schemas."""
 
 from collections.abc import AsyncIterator
 from datetime import timedelta

@@ -1,8 +1,8 @@
-"""The job and control machines against the tables: any order of statements, stale ones too.
+"""Model-based test of the job and control state machines, including stale statements.
 
-Hypothesis draws what two workers, the intake and the clock do. A plain model says which statement
-must take hold and which must not: a lost lease, a stale generation, a state that does not allow it.
-The database is real; the statements are those of the program.
+Hypothesis generates the actions of two workers, the intake and the clock. A simple model predicts
+which statements apply and which are rejected for a lost lease, a stale generation or a wrong state.
+The database and the SQL are the real ones.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The ledger's machine with real agents over HTTP: the SDK's, the scriptable one, the gateway."""
+"""The job state machine with real HTTP agents: the SDK's, the scriptable one and the gateway."""
 
 import contextlib
 from collections.abc import AsyncIterator, Iterator

@@ -1,4 +1,4 @@
-"""Several workers of one ledger: bounds, takeovers, lost leases, wrong clocks, lost sessions."""
+"""Several workers on one ledger: limits, takeovers, lost leases, clock skew and lost sessions."""
 
 import asyncio
 import time

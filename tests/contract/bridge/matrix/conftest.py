@@ -1,4 +1,4 @@
-"""A real Synapse, and people on it."""
+"""Fixtures: a real Synapse and its users."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path

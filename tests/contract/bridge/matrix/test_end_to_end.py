@@ -1,6 +1,6 @@
-"""A mention crosses the bridge, the gateway, Redis and cowboy, and its answer comes back.
+"""A mention passes through the bridge, the gateway, Redis and cowboy, and gets a reply.
 
-With `corral.local`, as `./corral up --bridge` starts it: real parts all the way.
+All services are real, started by `corral.local` as for `./corral up --bridge`.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Faults planted into a real deployment, each found by doctor, and gone when it is repaired."""
+"""Doctor finds each fault injected into a real deployment, and passes once it is repaired."""
 
 import asyncio
 from collections.abc import AsyncIterator

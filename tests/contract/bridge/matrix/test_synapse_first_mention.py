@@ -1,4 +1,4 @@
-"""The tutorial of the bridge: its commands as they stand in the page, and what they show."""
+"""Run the bridge tutorial's commands verbatim and check their output."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""What a real Synapse delivers, retries and forgets, against our intake."""
+"""The bridge's intake against a real Synapse that delivers, retries and drops transactions."""
 
 from corral.bridge.appservice.events import Invite
 from corral.bridge.incoming import Committed, Replay

@@ -1,4 +1,4 @@
-"""A real Synapse against the real ledger: retries, restarts, and on which database it runs."""
+"""A real Synapse with the real ledger: retries, restarts and the choice of database."""
 
 import asyncio
 from pathlib import Path

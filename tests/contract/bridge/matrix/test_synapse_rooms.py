@@ -1,4 +1,4 @@
-"""Our client against a real Synapse: ids that make one event, refusals that say what they are."""
+"""The Matrix client against a real Synapse: idempotent sends and classification of errors."""
 
 from dataclasses import replace
 from pathlib import Path

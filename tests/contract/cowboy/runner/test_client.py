@@ -1,4 +1,4 @@
-"""The daemon's client against a real runner, and against peers that do not behave."""
+"""The daemon's runner client, against a real runner and against misbehaving peers."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Kills of runs: all of a run is hit, nothing else is, and there is one result."""
+"""Killing a run kills all of its processes and no others, and yields one result."""
 
 import os
 import signal

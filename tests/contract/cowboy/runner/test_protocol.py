@@ -1,4 +1,4 @@
-"""The runner process at its socket: who is served, which connection is live, what is idempotent."""
+"""The runner's socket protocol: authorised peers, the active connection and idempotent requests."""
 
 import contextlib
 import json

@@ -1,4 +1,4 @@
-"""What a new runner makes of the records of an old one; whom it must not hit."""
+"""A new runner recovers its predecessor's records and kills no unrelated process."""
 
 import os
 import signal

@@ -1,4 +1,4 @@
-"""Runs with real programs: what they get, what becomes of their output, and the limits."""
+"""Runs of real programs: input, output handling and limits."""
 
 import json
 import os

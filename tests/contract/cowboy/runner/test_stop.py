@@ -1,4 +1,4 @@
-"""SIGTERM: no more runs, those there are end, results get a moment."""
+"""On SIGTERM the runner rejects new runs, kills active ones and waits briefly for commits."""
 
 from collections.abc import Iterator
 from pathlib import Path

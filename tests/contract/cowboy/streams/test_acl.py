@@ -1,8 +1,8 @@
-"""The generated ACL on real servers: what each identity may do, and that it may do nothing else.
+"""The generated ACL on real servers: each identity has its permissions and no others.
 
-The lines are those of the rendered example, joined with secrets made here. Every denial is told by
-the server itself (`NOPERM`, and its reason in `ACL LOG`) and has its allowed counterpart beside it.
-What is expected is written down here again, on purpose: the ACL is not tested with itself.
+The ACL is the rendered example's, with secrets generated here. The server confirms every denial
+(`NOPERM`, with the reason in `ACL LOG`), and each denial is paired with an allowed command. The
+expected policy is stated independently, so that the ACL is not tested against itself.
 """
 
 import ast

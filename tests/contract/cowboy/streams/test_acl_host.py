@@ -1,8 +1,7 @@
-"""The ACL file of a NixOS host, joined by the host's own script, on real servers.
+"""A NixOS host's ACL file, assembled by the host's own script, on real servers.
 
-The host's names would meet if a separator could be part of one (see the sample). Over all of its
-identities, verbs and keys: what one may do, and that it may do nothing else. The verbs themselves
-are in `test_acl`; here is who reaches whose keys.
+The sample host's names would collide if a name could contain a separator. These tests check key
+isolation for all identities, commands and keys. `test_acl.py` covers the commands themselves.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""A killed server replays what scripts wrote (decision 3: `default` is off, but may write)."""
+"""A killed server replays script writes from its AOF, so the disabled `default` user may write."""
 
 import shutil
 import socket

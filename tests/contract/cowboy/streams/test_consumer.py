@@ -1,4 +1,4 @@
-"""Between cowboy and Redis: scripts, fences, cut and held connections, cancelled commands."""
+"""cowboy's Redis consumer: scripts, fences, cut and stalled connections, cancelled commands."""
 
 import asyncio
 import hashlib

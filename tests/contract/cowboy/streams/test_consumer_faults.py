@@ -1,4 +1,4 @@
-"""A consumer and its server."""
+"""The consumer under Redis faults: rejected commands, deleted entries and groups, stalls."""
 
 import json
 import time

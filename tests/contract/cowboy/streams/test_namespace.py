@@ -1,8 +1,8 @@
-"""Redis in a network namespace of its own: root's commands enter it, other users are told why not.
+"""Redis in its own network namespace: root's commands enter it, other users get a clear error.
 
-A script makes the namespace, in mounts of its own so that nothing is left behind, starts Redis on
-its loopback, and runs the commands outside of it. Where the machine lets nobody make namespaces,
-what the commands say then is tested.
+A script creates the namespace with private mounts, so that nothing is left behind. It starts Redis
+on the namespace's loopback and runs the commands from outside. Where namespaces cannot be created,
+the tests check the commands' error messages.
 """
 
 import hashlib

@@ -1,5 +1,8 @@
-"""Settlements of many parts: the markers of a settlement are written in one step, each for its own
-entry, whatever became of the others. (One part at a time: test_transport.py.)"""
+"""Batches of replies and acknowledgements (settlements) with several parts.
+
+A batch writes its deduplication keys in one step. Each key names its own entry, even if other parts
+fail. `test_consumer.py` covers single parts.
+"""
 
 from corral.cowboy.streams import connection
 from corral.cowboy.streams.consumer import SETTLE_MAX

@@ -1,4 +1,4 @@
-"""Fixtures of the terminal tests: servers and programs of the test's own, ended by their pids."""
+"""Fixtures for the terminal tests: private servers and programs, stopped by pid."""
 
 import asyncio
 from collections.abc import Callable, Iterator

@@ -1,6 +1,6 @@
-"""A `tamq run` with a person at a terminal: `hosted.py PROFILE FOLDER COMMAND…` is the program.
+"""Run `tamq run` with a simulated user at a terminal: `hosted.py PROFILE FOLDER COMMAND…`.
 
-Its registration is only written to FOLDER/address, so that these tests need no daemon.
+The registration is only written to FOLDER/address, so these tests need no daemon.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Injects once and dies at a point: `injecting.py POINT PROFILE BODY`, an address on stdin."""
+"""Inject once and die at a crash point: `injecting.py POINT PROFILE BODY`, address on stdin."""
 
 import asyncio
 import json

@@ -1,4 +1,4 @@
-"""A tmux server of the test's own, and a person at it."""
+"""A private tmux server with a simulated user."""
 
 import json
 import os

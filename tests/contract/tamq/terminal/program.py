@@ -1,9 +1,9 @@
-"""A program that imitates the composer of an agent, for a real terminal: `program.py LOOK LOG …`.
+"""Imitate an agent's composer in a real terminal: `program.py LOOK LOG …`.
 
-It draws what the published recordings show (see `corral.tamq.terminal.profiles`), takes keys in
-raw mode, and writes what it understood to LOG, one JSON object a line: what was submitted, every
-Escape, every answer to a question. Some keys stand for what happens to an agent by itself:
-Control-P asks for permission, Control-W works (or stops to), Control-X exits.
+The program draws the screens of published recordings (see `corral.tamq.terminal.profiles`) and
+reads keys in raw mode. It logs each submission, Escape and answer to a question to LOG as JSON
+lines. Three keys simulate the agent's own actions: Control-P asks for permission, Control-W toggles
+the busy state, and Control-X exits.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""`discover`: whom a pane's messages are for, from inside and from outside of it."""
+"""`discover` finds the process that receives a pane's messages, from inside or outside the pane."""
 
 import json
 import os

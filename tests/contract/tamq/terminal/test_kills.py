@@ -1,4 +1,4 @@
-"""SIGKILL at each boundary of an injection: of the writer, of the tmux server, of the program."""
+"""SIGKILL of the writer, the tmux server or the program at each step of an injection."""
 
 import json
 import os

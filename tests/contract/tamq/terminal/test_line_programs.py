@@ -1,4 +1,4 @@
-"""Programs that read lines, with a prompt of their own or none, in tmux and under `tamq run`."""
+"""Line-reading programs, with or without a prompt, in tmux and under `tamq run`."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""`tamq run`: the person's terminal goes through unchanged, and messages come in between."""
+"""`tamq run` passes the user's terminal through unchanged and injects messages into it."""
 
 import asyncio
 import os

@@ -1,4 +1,4 @@
-"""A text that is taller than the screen, in a program that scrolls its prompt away."""
+"""Inject text taller than the screen into a program whose prompt then scrolls out of view."""
 
 from collections.abc import Awaitable, Callable
 

@@ -1,4 +1,4 @@
-"""Agent cards of both versions, and whatever else is served in their place."""
+"""Parsing of agent cards of both versions, and of invalid documents served in their place."""
 
 import json
 from typing import Any

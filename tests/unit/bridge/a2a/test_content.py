@@ -1,4 +1,4 @@
-"""The reply that a person reads, for each way of shaping an A2A result."""
+"""The reply text for each form of A2A result."""
 
 import itertools
 import json

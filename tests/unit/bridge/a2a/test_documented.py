@@ -1,4 +1,4 @@
-"""Every code that the A2A side can answer with is in its reference page."""
+"""Every error code of the A2A client is in its reference page."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""What is a definite refusal, and what is not: each line of the module's table."""
+"""Classification of errors as definite rejections or not, for each row of the module's table."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Answers of agents: whatever comes, a value of the right type or `BadAnswerError`."""
+"""Any agent response parses to a value of the right type or raises `BadAnswerError`."""
 
 import base64
 import json

@@ -1,4 +1,4 @@
-"""Where agents are: URLs, where cards may send us, and tokens."""
+"""Agent targets: URLs, the endpoints that a card may name, and tokens."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""What is taken for missed, and when: with a homeserver that is played."""
+"""Detection and admission of missed events, with a stub homeserver."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field

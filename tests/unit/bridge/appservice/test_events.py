@@ -1,4 +1,4 @@
-"""What events mean: mentions, controls, and everything that is nothing to act on."""
+"""Classification of Matrix events as mentions, controls or events to ignore."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Invitations: answered when they are heard, found again at the start, refused by policy."""
+"""Invitations are handled on arrival, found again at startup, and rejected by policy."""
 
 import asyncio
 from collections.abc import Sequence

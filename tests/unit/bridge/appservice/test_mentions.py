@@ -1,7 +1,7 @@
-"""Mentions in messages that somebody made up: the work is bounded, and nothing is raised.
+"""Parsing mentions in crafted messages takes bounded time and never raises.
 
-Whoever is in a room can send these, and they are looked at in the event loop before any list of
-senders: a text for which the work grows with the square of its length stops the bridge.
+Any room member can send these, and they are parsed in the event loop before the sender is checked.
+Quadratic parsing time would stall the bridge.
 """
 
 import time

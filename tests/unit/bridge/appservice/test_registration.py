@@ -1,4 +1,4 @@
-"""The registration: exactly our users, and nothing that a homeserver would refuse."""
+"""The appservice registration covers exactly the bridge's users and is valid for a homeserver."""
 
 import json
 import re

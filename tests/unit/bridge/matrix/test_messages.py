@@ -1,4 +1,4 @@
-"""What the bridge says: it fits, it is the same every time, and nothing of it wakes anybody."""
+"""The bridge's messages fit the size limit, are deterministic and mention no user."""
 
 import json
 from collections.abc import Iterator

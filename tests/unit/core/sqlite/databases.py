@@ -1,4 +1,4 @@
-"""What the tests of the writer share: a schema, a way to hold its thread, a look from outside."""
+"""Helpers for the writer's tests: a schema, a way to block its thread, and independent reads."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""Scenarios on a disk that refuses: really full, limited in file size, failing to flush."""
+"""Scenarios with failing writes: a full disk, a file size limit and a failing flush."""
 
 import asyncio
 import contextlib

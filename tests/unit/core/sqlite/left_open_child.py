@@ -1,4 +1,4 @@
-"""Scenario: a process that ends with an open writer and an open reader."""
+"""Scenario: a process that exits with an open writer and an open reader."""
 
 import asyncio
 import sys

@@ -1,4 +1,4 @@
-"""Scenarios about files: their modes under an open umask; a kill without close."""
+"""Scenarios: file modes under a permissive umask, and a kill without a close."""
 
 import asyncio
 import os

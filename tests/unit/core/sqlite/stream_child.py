@@ -1,4 +1,4 @@
-"""Scenario: sixteen callers who tell every answer as it comes, until somebody kills them."""
+"""Scenario: sixteen callers print each result as it arrives, until the process is killed."""
 
 import asyncio
 import os

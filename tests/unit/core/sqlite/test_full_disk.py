@@ -1,4 +1,4 @@
-"""Full disks, file size limits and failing flushes, all of them real; and the way back."""
+"""Real full disks, file size limits and failing flushes, and recovery from them."""
 
 import os
 import platform

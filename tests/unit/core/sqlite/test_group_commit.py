@@ -1,4 +1,4 @@
-"""Group commit: who shares a COMMIT, and who answers for whom."""
+"""Group commit: which requests share a COMMIT, and how one's failure affects the others."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""SIGKILL around the COMMIT, and a random one."""
+"""SIGKILL before and after the COMMIT, and at a random time."""
 
 import random
 import signal

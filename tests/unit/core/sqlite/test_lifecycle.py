@@ -1,4 +1,4 @@
-"""From open to close: draining, lost loops, lost files, the log's size."""
+"""The writer's lifecycle: draining, lost event loops, deleted files and the WAL's size."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""A host with agents, a daemon's control socket that answers as told, and a way to run commands."""
+"""Fixtures: a host with agents, a control socket with scripted responses, and a command runner."""
 
 import asyncio
 import io

@@ -1,7 +1,7 @@
-"""The parts of docs/reference that come from the code: commands, settings, error codes.
+"""The generated parts of docs/reference: commands, settings and error codes.
 
-`python -m tests.unit.cowboy.cli.reference` writes them; `test_reference.py` compares them.
-A generated part stands between two comments of its page; what is around them is written by hand.
+`python -m tests.unit.cowboy.cli.reference` writes them; `test_reference.py` compares them. Two
+comments delimit each generated part of a page.
 """
 
 import importlib

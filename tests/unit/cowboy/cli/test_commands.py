@@ -1,4 +1,4 @@
-"""What each command asks, prints and exits with; the control socket is real, the daemon is not."""
+"""Each command's requests, output and exit code, with a real control socket and a stub daemon."""
 
 import os
 import pty

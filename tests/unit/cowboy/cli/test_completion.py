@@ -1,4 +1,4 @@
-"""Completion in the shell: commands, agents, sources, and the turns that are open."""
+"""Shell completion of commands, agents, sources and open turns."""
 
 import os
 import subprocess

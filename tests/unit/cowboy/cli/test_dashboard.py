@@ -1,4 +1,4 @@
-"""The Grafana dashboard shows what the daemon writes: no metric, label or kind of its own."""
+"""The Grafana dashboard uses only metrics, labels and kinds that the daemon exports."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What `doctor` finds on the host: real files, real SQLite headers, sockets and namespaces."""
+"""The host checks of `doctor`, with real files, SQLite headers, sockets and namespaces."""
 
 import json
 import os

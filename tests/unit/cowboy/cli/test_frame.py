@@ -1,4 +1,4 @@
-"""Exit codes and how errors are shown, for every way in which a command can end."""
+"""Exit codes and error output for every outcome of a command."""
 
 import sys
 from types import ModuleType

@@ -1,6 +1,6 @@
-"""The operator's way to Redis: the host's file, the namespace by name, and who may enter it.
+"""How operator commands reach Redis: the host's file, the named namespace and permissions.
 
-As root with CAP_SYS_ADMIN a real namespace is entered. Elsewhere the refusal itself is tested.
+As root with CAP_SYS_ADMIN, the tests enter a real namespace. Otherwise they check the error.
 """
 
 import os

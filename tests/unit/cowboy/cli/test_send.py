@@ -1,4 +1,4 @@
-"""`cowboy send`: what is refused before Redis is asked; `tests/contract` sends for real."""
+"""`cowboy send` validates input before contacting Redis. `tests/contract` covers real sends."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The services as the command line starts them, what they load, and completion in the shell."""
+"""Starting the services from the command line: startup, imports and shell completion."""
 
 import os
 import subprocess

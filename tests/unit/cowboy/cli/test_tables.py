@@ -1,4 +1,4 @@
-"""Text for people: aligned, short, and harmless to a terminal whatever the values are."""
+"""Table output is aligned, short and safe for a terminal, whatever the values."""
 
 import pytest
 from hypothesis import given

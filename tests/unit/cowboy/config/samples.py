@@ -1,4 +1,4 @@
-"""Documents for the tests of `sources.json`: a good one, and edits that make it bad."""
+"""Samples of `sources.json`: a valid document, and edits that make it invalid."""
 
 import copy
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Settings of cowboy: where they come from, the paths they give, and what is refused."""
+"""cowboy's settings: their sources, derived paths and validation."""
 
 import json
 from pathlib import Path

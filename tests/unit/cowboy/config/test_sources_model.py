@@ -1,4 +1,4 @@
-"""The model of `sources.json`: what it takes, what it refuses, and that it names the key."""
+"""The `sources.json` model accepts valid documents and names the key in each error."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""The published JSON Schema: equal to the model's, and of one mind with the model."""
+"""The published JSON Schema equals the model's and accepts the same documents."""
 
 import json
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""What `doctor` concludes: nothing on a healthy host, each fault by name, never green unseen."""
+"""`doctor` passes a healthy host, names each fault, and never passes a check it could not run."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace

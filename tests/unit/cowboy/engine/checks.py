@@ -1,4 +1,4 @@
-"""What must hold after every commit, while nothing is under way, and in the end."""
+"""Invariants that must hold after every commit, when idle, and at the end."""
 
 import dataclasses
 from collections import Counter

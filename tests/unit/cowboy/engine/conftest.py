@@ -1,4 +1,4 @@
-"""Ends the worlds that a test made."""
+"""Close the worlds that a test created."""
 
 from collections.abc import Iterator
 

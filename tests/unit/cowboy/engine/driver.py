@@ -1,10 +1,9 @@
-"""One source at work in one thread: the machine, the intake, the packets and the real ledger.
+"""Drive one source synchronously: the state machine, intake, packets and real ledger.
 
-It does what `engine.Engine` does, in the same order, without an event loop: a test decides when a
-tick runs, whether its commit succeeds, and whether the process lives on after it. The ledger is
-SQLite with the real schema and statements in a private temporary database; `synchronous = OFF`,
-because these tests end processes only in play (tests/contract/cowboy/test_ledger.py kills real
-ones).
+It performs the steps of `engine.Engine` in the same order, without an event loop. The test decides
+when a tick runs, whether its commit succeeds, and whether the process survives it. The ledger is a
+temporary SQLite database with the real schema and statements. It uses `synchronous = OFF`, because
+crashes are only simulated here (tests/contract/cowboy/test_ledger.py kills real processes).
 """
 
 import sqlite3

@@ -1,4 +1,4 @@
-"""What one source's keys in Redis do, as far as cowboy sees it; `settle` is settle.lua by hand."""
+"""A model of one source's Redis keys as cowboy sees them. `settle` reimplements settle.lua."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""A runner as the daemon sees it: one run per turn, results held until they may be forgotten."""
+"""A model of the runner: one run per turn, with results kept until the daemon releases them."""
 
 from collections import Counter, deque
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""Turns, entries and settings for the tests of the turn machine."""
+"""Sample turns, entries and settings for the tests of the turn state machine."""
 
 import json
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""Worlds in which one turn, the target, has got as far as a stage of its life."""
+"""Build worlds in which one turn, the target, has reached a given stage."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Acknowledgements: when they are due, refused, retried, forgotten, repeated, and short."""
+"""Acknowledgements: timing, rejection, retry, expiry, repetition and short counts."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Cancel entries: in every stage of their target, by each of its names, and when they cannot."""
+"""Cancel entries: at every stage of the target, by each of its ids, and when cancelling fails."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Ids: packed entry ids, turn ids, session ids, identities of messages."""
+"""Packed entry ids, turn ids, session ids and message identities."""
 
 import pytest
 from hypothesis import example, given

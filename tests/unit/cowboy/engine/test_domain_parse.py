@@ -1,4 +1,4 @@
-"""What an inbox entry says: `parse` at its limits, and with anything that a producer may add."""
+"""Parsing of inbox entries, at the limits and with arbitrary producer input."""
 
 import pytest
 from hypothesis import given

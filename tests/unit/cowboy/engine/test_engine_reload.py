@@ -1,6 +1,6 @@
-"""The engine itself, around a reload of its ledger and the loss of a session with Redis.
+"""The engine during a ledger reload and a lost Redis session.
 
-The other tests here drive the same machine without it; these are about what only it knows.
+The other tests here drive the state machine directly. These cover state that only the engine has.
 """
 
 import asyncio

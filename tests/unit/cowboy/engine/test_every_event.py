@@ -1,6 +1,6 @@
-"""Every event in every stage of a turn: nothing breaks, nothing runs twice, and all ends well.
+"""Every event at every stage of a turn: invariants hold, nothing runs twice, all turns finish.
 
-`checks` looks at each commit; the few effects that an event should have are tests elsewhere.
+`checks` verifies each commit. Other tests cover the specific effects of each event.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""Redis was emptied, or the stream deleted: a new incarnation, with whatever was open before."""
+"""A flushed Redis or deleted stream starts a new stream epoch, whichever turns were open."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""What offered entries become: turns, duplicates, conflicts, empties, losses, repetitions."""
+"""Intake classifies entries as turns, duplicates, conflicts, empty, lost or redelivered."""
 
 import pytest
 from hypothesis import given

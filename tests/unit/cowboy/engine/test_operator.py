@@ -1,4 +1,4 @@
-"""What an operator does to held turns: release and abandon, once or twice, and across crashes."""
+"""Releasing and abandoning held turns: once, twice and across crashes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Order in a channel, slots across channels, the echo runner, and what a machine can tell."""
+"""Ordering within a channel, slots across channels, the echo runner and status queries."""
 
 import pytest
 

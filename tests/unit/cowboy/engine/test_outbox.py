@@ -1,4 +1,4 @@
-"""Answers on their way to the outbox: once, refused, given up, undelivered, overtaken."""
+"""Replies reach the outbox once, or are rejected, abandoned, undelivered or superseded."""
 
 import pytest
 

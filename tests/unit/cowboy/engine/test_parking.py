@@ -1,4 +1,4 @@
-"""Channels that have their share: what is parked, fetched again, in order, or lost meanwhile."""
+"""Turns beyond a channel's backlog limit are parked, then fetched in order or found to be lost."""
 
 import pytest
 

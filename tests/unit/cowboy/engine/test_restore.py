@@ -1,4 +1,4 @@
-"""The daemon dies at any moment: after each step of several lives, and of a scripted whole one."""
+"""The daemon recovers from a crash after each step of several scripted histories."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Runs: hand-over, start, results, what never went, interruption by each policy, poison."""
+"""Runs: dispatch, start, results, lost starts, each interruption policy and poison messages."""
 
 import pytest
 

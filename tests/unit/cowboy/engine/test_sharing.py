@@ -1,4 +1,4 @@
-"""What sources share fairly, refusals that pass, and results of a former daemon."""
+"""Fair sharing between sources, temporary rejections, and results from a previous daemon."""
 
 from typing import Any, cast
 

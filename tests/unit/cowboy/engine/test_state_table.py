@@ -1,4 +1,4 @@
-"""The state table of `domain`'s docstring, against the code; and what each outcome is for."""
+"""The state table in `domain`'s docstring matches the code, as does the use of each outcome."""
 
 import itertools
 import re

@@ -1,7 +1,7 @@
-"""Anything that may happen to a source, in any order, against a model of Redis and of a runner.
+"""Model-based test of a source: any events in any order, with models of Redis and the runner.
 
-`checks` looks at the ledger after every commit and at the memory after every tick; in the end
-everything is driven to rest, and every message must have its one answer or be held.
+`checks` verifies the ledger after every commit and the in-memory state after every tick. At the end
+the system runs until idle, and every message must have one reply or be held.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""As `test_stateful`, for a source whose turns a live session answers."""
+"""Like `test_stateful`, for a source that a live session serves."""
 
 import pytest
 from hypothesis import settings

@@ -1,7 +1,7 @@
-"""How SQLite finds the rows of each statement that a tick may run: never by walking all of them.
+"""Query plans: no statement of a tick scans a whole table.
 
-A plan does not depend on how many rows there are here (nothing runs ANALYZE), so an empty ledger
-shows what a large one would do.
+Nothing runs ANALYZE, so plans do not depend on row counts, and an empty ledger has the same plans
+as a large one.
 """
 
 import sqlite3

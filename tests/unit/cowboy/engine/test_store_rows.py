@@ -1,4 +1,4 @@
-"""Rows of the ledger: written, changed and found, on a database in this thread."""
+"""Inserting, updating and finding ledger rows, on a database in the test's thread."""
 
 import dataclasses
 import sqlite3

@@ -1,4 +1,4 @@
-"""Rows that cannot be: the schema refuses what a fault in cowboy might write."""
+"""The schema rejects invalid rows that a bug in cowboy might write."""
 
 import sqlite3
 from collections.abc import Iterator

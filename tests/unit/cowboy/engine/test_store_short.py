@@ -1,4 +1,4 @@
-"""The short statements for common turns: they write what the long ones would, or are not used."""
+"""The fast-path statements are used only when they write the same rows as the general ones."""
 
 import dataclasses
 import sqlite3

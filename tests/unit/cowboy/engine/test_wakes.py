@@ -1,4 +1,4 @@
-"""Turns that a live session answers: what the machine does that no program's run needs."""
+"""State machine behaviour specific to turns that a live session serves."""
 
 import pytest
 

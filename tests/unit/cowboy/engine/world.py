@@ -1,6 +1,6 @@
-"""A whole deployment of one source in one thread: producer, Redis, daemon, runner, operator.
+"""A single-threaded model deployment of one source: producer, Redis, daemon, runner, operator.
 
-Everything happens when a test says so, and after every commit `checks` looks at the ledger.
+The test triggers every step, and `checks` verifies the ledger after every commit.
 """
 
 from collections.abc import Iterable

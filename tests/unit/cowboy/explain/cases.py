@@ -1,4 +1,4 @@
-"""Facts about entries, as `explain` and `resubmit` get them, for their tables."""
+"""Sample facts about entries, for the table-driven tests of `explain` and `resubmit`."""
 
 from dataclasses import replace
 from typing import Any

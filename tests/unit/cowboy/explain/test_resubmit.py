@@ -1,4 +1,4 @@
-"""When a message may be sent again, and with what: every refusal says why."""
+"""When a message may be resubmitted and with which fields. Every rejection gives a reason."""
 
 from dataclasses import replace
 

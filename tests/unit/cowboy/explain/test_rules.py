@@ -1,4 +1,4 @@
-"""What `explain` concludes, as a table: each row is a situation, and words that must be said."""
+"""Table-driven tests of `explain`: each row has a situation and the expected words."""
 
 from dataclasses import replace
 

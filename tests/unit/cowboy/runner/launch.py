@@ -1,7 +1,7 @@
-"""Runs a runner process for tests: `python -m tests.unit.cowboy.runner.launch FILE`.
+"""Start a runner process for tests: `python -m tests.unit.cowboy.runner.launch FILE`.
 
-FILE is the JSON of a `Launch`. The only difference to the packaged runner is that this one can be
-armed with a crash point.
+FILE is the JSON of a `Launch`. Unlike the packaged runner, this one can be armed with a crash
+point.
 """
 
 import json

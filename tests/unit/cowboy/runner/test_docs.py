@@ -1,4 +1,4 @@
-"""The reference page of the protocol names what the code has."""
+"""The protocol's reference page matches the code."""
 
 import re
 from pathlib import Path

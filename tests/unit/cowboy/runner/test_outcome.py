@@ -1,4 +1,4 @@
-"""What a run's end and output mean: the whole table, and the strict envelope."""
+"""Mapping a run's exit and output to its outcome, and strict parsing of the envelope."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""Frames: every message survives the wire, nothing else gets in, limits are exact."""
+"""Frames: every message round-trips, invalid ones are rejected, and limits are exact."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Whom the runner's socket serves: the rule, with made-up peers on real connections."""
+"""Peer authorisation on the runner's socket, with fake credentials on real connections."""
 
 import asyncio
 import contextlib

@@ -1,4 +1,4 @@
-"""What a wake says, and what is certain of what became of one. Pure parts."""
+"""The pure parts of wakes: their text, and the classification of their outcome."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""A runner process and a daemon's end of its socket, for tests that use real processes."""
+"""A runner process and the daemon's side of its socket, for tests that use real processes."""
 
 import contextlib
 import itertools

@@ -1,4 +1,4 @@
-"""A run as it should be, simulated without any service: the base of the model's own tests."""
+"""Simulate a correct run without any service, as input for the checker's tests."""
 
 import random
 from dataclasses import replace

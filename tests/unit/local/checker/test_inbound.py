@@ -1,4 +1,4 @@
-"""The model finds nothing in a clean run, and each kind of fault in a spoilt one."""
+"""The inbound checker passes a clean run and detects each kind of injected fault."""
 
 import random
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The model of the demo's wakes finds nothing in a clean run, and each fault in a spoilt one."""
+"""The demo's wake checker passes a clean run and detects each injected fault."""
 
 import random
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The page of a run: what it shows of processes and messages, and that it stays one safe file."""
+"""A run's HTML report shows its processes and messages, and is one safe, self-contained file."""
 
 from html.parser import HTMLParser
 from pathlib import Path

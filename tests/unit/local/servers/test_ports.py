@@ -1,4 +1,4 @@
-"""A port stays its server's while that is down."""
+"""A port stays reserved while its server is down."""
 
 import os
 import socket

@@ -1,4 +1,4 @@
-"""Servers are found, run privately, and keep what they acknowledged when they are killed."""
+"""Redis servers are found, run privately, and keep acknowledged writes when killed."""
 
 import stat
 import subprocess

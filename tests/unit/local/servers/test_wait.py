@@ -1,4 +1,4 @@
-"""Waiting ends when the condition is true, and explains itself when it is not."""
+"""A wait returns when its condition holds, and reports the reason when it times out."""
 
 import time
 

@@ -1,4 +1,4 @@
-"""The topology is joined with secrets, made absolute, and otherwise left as it was rendered."""
+"""The rendered topology gains secrets and absolute paths, and is otherwise unchanged."""
 
 import hashlib
 import json

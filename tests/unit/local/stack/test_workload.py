@@ -1,4 +1,4 @@
-"""Plans are seeded and honest about what they send; the board counts what waits for an answer."""
+"""Workload plans are reproducible and consistent, and the board counts unanswered messages."""
 
 import random
 from typing import Any

@@ -1,4 +1,4 @@
-"""What the shell offers for arguments of `tamq`, as far as no service is needed."""
+"""Shell completion of the `tamq` arguments that need no running service."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Sends that are admitted together come to the same as one after the other, on real SQLite."""
+"""Batched sends have the same results as sequential ones, on real SQLite."""
 
 import asyncio
 import json

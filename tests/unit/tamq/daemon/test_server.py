@@ -1,4 +1,4 @@
-"""Connections at their edges: clients that do not read, a server that stops, no descriptor left."""
+"""Connection edge cases: clients that do not read, server shutdown and descriptor exhaustion."""
 
 import asyncio
 import errno

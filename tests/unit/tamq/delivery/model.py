@@ -1,6 +1,6 @@
-"""The contract's table as a model: what must come of sends, results, acknowledgements and time.
+"""A model of the contract's table: the effects of sends, results, acknowledgements and time.
 
-Written from the contract, not from the code. Time is in milliseconds; `wall` may jump, `mono` not.
+It is derived from the contract, not the code. Times are in milliseconds; only `wall` may jump.
 """
 
 from dataclasses import dataclass, field

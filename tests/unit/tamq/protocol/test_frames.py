@@ -1,4 +1,4 @@
-"""Frames and fields: every limit at it and one past it, and what is no request."""
+"""Frames and fields: each limit at and past its boundary, and invalid requests."""
 
 import contextlib
 import json

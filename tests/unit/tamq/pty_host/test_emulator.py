@@ -1,4 +1,4 @@
-"""The emulator against what programs write, and against garbage."""
+"""The terminal emulator with real program output and with garbage."""
 
 import pytest
 from hypothesis import given

@@ -1,4 +1,4 @@
-"""What is held of a line, against the kernel's own line editing on a real pseudo-terminal."""
+"""The tracked input line matches the kernel's line editing on a real pseudo-terminal."""
 
 import os
 import pty

@@ -1,4 +1,4 @@
-"""Moving bytes: order, pauses, readers that are slow or gone."""
+"""Byte forwarding: order, flow control, and slow or closed readers."""
 
 import asyncio
 import contextlib

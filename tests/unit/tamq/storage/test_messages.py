@@ -1,4 +1,4 @@
-"""Admission, keys, rebinding and what is kept: against a real SQLite file."""
+"""Admission, idempotency keys, rebinding and retention, on a real SQLite file."""
 
 import asyncio
 import sqlite3

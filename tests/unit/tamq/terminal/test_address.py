@@ -1,4 +1,4 @@
-"""Addresses as JSON: read back as they were written, and refused by key."""
+"""Addresses round-trip through JSON, and errors name the invalid key."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The reference says every reason that the code can give, and no other."""
+"""The reference lists exactly the reasons that the code can give."""
 
 import ast
 import re

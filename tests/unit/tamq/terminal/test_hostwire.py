@@ -1,4 +1,4 @@
-"""What the daemon and `tamq run` say to each other: read back as it was written, or refused."""
+"""Messages between the daemon and `tamq run` round-trip, and invalid ones are rejected."""
 
 from typing import Any
 

@@ -1,8 +1,8 @@
-"""The injector against everything that can happen between its steps.
+"""The injector under every change that can occur between its steps.
 
-The session is a model here: real programs (the contract tests) cannot be made to change between
-any two steps. What happens, happens before a look; what lies between a look and a write is the
-window that the documentation names, and that `tamq run` closes.
+The session is a model, because real programs (see the contract tests) cannot be made to change
+between two chosen steps. Each change occurs before a screen check. The window between a check and a
+write is a documented race, which `tamq run` closes.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Processes by pid and start time."""
+"""Identifying processes by pid and start time."""
 
 import errno
 import os

@@ -1,4 +1,4 @@
-"""Profiles of the operator's own: what is taken, and how a wrong one is refused."""
+"""Custom profiles: valid ones load, and invalid ones are rejected with a reason."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Rows of a terminal: letters, looks, columns."""
+"""Parsing terminal rows: characters, attributes and columns."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The envelope: what a body cannot do, and what it may."""
+"""The wake envelope neutralises control characters in a body and preserves other text."""
 
 import unicodedata
 

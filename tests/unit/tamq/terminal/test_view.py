@@ -1,4 +1,4 @@
-"""What screens mean. Agents look as public recordings show them."""
+"""Classification of screens, modelled on public recordings of the agents."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Where a run's cgroup may be made: the choice, on texts of /proc; and a real one."""
+"""Choosing the location of a run's cgroup, with sample /proc contents and a real cgroup."""
 
 import errno
 import os

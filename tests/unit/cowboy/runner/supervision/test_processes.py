@@ -1,4 +1,4 @@
-"""What is read from /proc, and that a kill hits exactly one process."""
+"""Parsing of /proc, and kills that hit exactly one process."""
 
 import os
 import signal

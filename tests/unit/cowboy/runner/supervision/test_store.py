@@ -1,4 +1,4 @@
-"""Records of runs: complete or not there, private, and strict when read."""
+"""Run records are written atomically, kept private and validated when read."""
 
 import os
 import stat

@@ -1,4 +1,4 @@
-"""Which processes belong to a run: the rules, on made-up process tables."""
+"""The rules that assign processes to a run, on synthetic process tables."""
 
 from collections.abc import Callable, Collection, Mapping
 

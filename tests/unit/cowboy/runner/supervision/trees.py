@@ -1,4 +1,4 @@
-"""Programs whose descendants hide, each in its own way; and the worlds that hold them together."""
+"""Programs whose descendants hide in different ways, and the test setups that contain them."""
 
 from pathlib import Path
 
