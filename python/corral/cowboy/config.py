@@ -22,28 +22,28 @@ FILE_NAME = "sources.json"
 FILE_MAX_BYTES = 1024 * 1024
 VERSION = 1
 GROUP = "cowboy"
-OUTBOX_GROUP = "source"  # of the one who reads an outbox; no setting changes it
+OUTBOX_GROUP = "source"  # the outbox reader's group; not configurable
 SOURCES_MAX = 64
 # A prompt or a reply travels base64-encoded in one runner frame of at most 16 MiB.
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
 ENVIRONMENT_MAX = 128
 ARGUMENTS_MAX = 256
-ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux takes 128 KiB per string
+ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
 # TAMQ accepts 8 KiB; the rest is for the turn id and the reply instructions.
 WAKE_CONTENT_MAX_BYTES = 7 * 1024
-# A session's answer travels base64-encoded in one control frame of at most 1 MiB.
+# A session's reply travels base64-encoded in one control frame of at most 1 MiB.
 SESSION_REPLY_MAX_BYTES = 512 * 1024
 
 _NAME_PART = r"[a-z][a-z0-9-]{0,30}"
 NAME_PATTERN = f"^{_NAME_PART}$"
-# What the runner sets itself cannot be configured.
+# Variables that the runner sets itself cannot be configured.
 _ENVIRONMENT_PATTERN = r"^(?!CORRAL_|TRACEPARENT$)[A-Za-z_][A-Za-z0-9_]{0,127}$"
 _PROGRAM_PATTERN = r"^(/|[^/]+$)"
 _NO_NUL_PATTERN = r"^[^\u0000]*$"
 
 
 def is_name(text: str) -> bool:
-    """Whether `text` may name an agent or a source; ACL patterns, users and paths carry it."""
+    """Whether `text` is a valid agent or source name. Names appear in ACLs, users and paths."""
     return re.fullmatch(_NAME_PART, text) is not None
 
 
@@ -321,7 +321,7 @@ class SourceConfig(_Model):
 
     @property
     def fence_key(self) -> str:
-        """Counter of connections; bytes of an older connection are refused."""
+        """The connection counter, used to reject commands from older connections."""
         return self._beside("fence")
 
     @property
@@ -331,7 +331,7 @@ class SourceConfig(_Model):
 
     @property
     def dead_stream(self) -> str:
-        """Stream of the entries that were given up."""
+        """The dead-letter stream."""
         return f"{self.stream}:dead"
 
     def _beside(self, what: str) -> str:
@@ -390,10 +390,10 @@ class SourcesFile(_Model):
 
 
 def load_sources(path: Path, *, agent: str | None = None) -> SourcesFile:
-    """Reads and checks a `sources.json`; with `agent`, it must be the file of that agent.
+    """Read and validate a `sources.json`. If `agent` is given, the file must be that agent's.
 
-    Raises RefusedError (a ConfigError) whose message begins with the path of the key at fault, or
-    with the file's path when it cannot be read at all.
+    Raises RefusedError (a ConfigError). Its message starts with the offending key's path, or with
+    the file's path if the file cannot be read.
     """
     text = read_text(path, max_bytes=FILE_MAX_BYTES)
     hint = f"in {path}; 'cowboy check-config {path}' lists every error"
@@ -409,14 +409,14 @@ def load_sources(path: Path, *, agent: str | None = None) -> SourcesFile:
 
 
 def parse_sources(text: str) -> SourcesFile:
-    """Checks the text of a `sources.json`; errors as `load_sources`, without the file's name."""
+    """Validate the text of a `sources.json`. Raises like `load_sources`, without a file name."""
     return parse(SourcesFile, text, unions=(("sources", "*", "runner"),))
 
 
 def json_schema() -> dict[str, Any]:
     """The JSON Schema of the file, as published in docs/reference/sources.schema.json.
 
-    It cannot say what relates two keys: derived stream and consumer names, limits below limits.
+    It cannot express cross-key rules, such as derived names or the ordering of limits.
     """
     schema = SourcesFile.model_json_schema()
     _close_keys(schema["properties"]["sources"], NAME_PATTERN)

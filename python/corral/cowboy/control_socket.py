@@ -20,7 +20,7 @@ from typing import Any, ClassVar, Final, Self
 from corral.core import logs, sandbox, sockets
 from corral.core.errors import CorralError, UnavailableError, UsageError
 
-FRAME_MAX_BYTES: Final = 1024 * 1024  # of a request and of an answer, newline included
+FRAME_MAX_BYTES: Final = 1024 * 1024  # per request or response, newline included
 READ_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 64
 STOP_TIMEOUT_S: Final = 10.0
@@ -57,10 +57,11 @@ class RemoteError(CorralError):
 
 
 class ControlServer:
-    """Serves `handlers`, a table from `op` to coroutine, at the path of a Unix socket.
+    """Serves `handlers`, a map from `op` to coroutine, on a Unix socket.
 
-    A handler gets the request, answers the fields beside `ok`, and raises CorralError to refuse.
-    Whoever starts it holds the agent's lock: a dead server's socket is replaced, a live one's not.
+    A handler receives the request, and returns the response's fields without `ok` or raises
+    CorralError. The caller must hold the agent's lock. A stale socket is replaced; a live one is
+    not.
     """
 
     def __init__(
@@ -73,7 +74,7 @@ class ControlServer:
         connections_max: int = CONNECTIONS_MAX,
         also: int | None = None,
     ) -> None:
-        """`also` is one more user who is served; then the peer alone decides, not the mode."""
+        """`also` is an extra allowed uid. With it, only peer credentials restrict access."""
         self._also = also if also != os.getuid() else None
         self._path = path
         self._handlers = dict(handlers)
@@ -83,7 +84,7 @@ class ControlServer:
         self._server: asyncio.Server | None = None
         self._inode = 0
         self._connections: set[asyncio.Task[None]] = set()
-        self._busy: set[asyncio.Task[None]] = set()  # of those, the ones whose request was read
+        self._busy: set[asyncio.Task[None]] = set()  # those whose request has been read
         self._log = logs.get("corral.cowboy.control")
 
     async def __aenter__(self) -> Self:
@@ -94,16 +95,16 @@ class ControlServer:
         await self.stop()
 
     async def start(self) -> None:
-        """Listens. Raises UnavailableError when another process does, ConfigError for the path."""
+        """Listen. Raises UnavailableError if the socket is in use, ConfigError for a bad path."""
         mode = 0o600 if self._also is None else 0o666
         listener, self._inode = await asyncio.to_thread(_listen, self._path, mode)
-        # The limit counts what comes before the newline.
+        # The limit excludes the newline.
         self._server = await asyncio.start_unix_server(
             self._connected, sock=listener, limit=self._frame_max_bytes - 1
         )
 
     async def stop(self) -> None:
-        """Takes no new request, lets those that were read finish, and removes the socket."""
+        """Stop accepting, finish the requests already read, and remove the socket."""
         if self._server is None:
             return
         self._server.close()
@@ -194,10 +195,10 @@ def peer_allowed(uid: int, own_uid: int) -> bool:
 
 
 def ask(path: Path, request: Request, timeout_s: float = 10.0) -> dict[str, Any]:
-    """Asks the daemon whose control socket is at `path`; the answer's fields, without `ok`.
+    """Send a request to the control socket at `path`. Return the response's fields without `ok`.
 
-    Raises UnavailableError when no daemon listens or none answers within `timeout_s`, and the
-    daemon's own error (same code, message and hint) when it refuses.
+    Raises UnavailableError if no daemon listens or responds within `timeout_s`. If the daemon
+    refuses, raises its error with the same code, message and hint.
     """
     deadline = time.monotonic() + timeout_s
     with ExitStack() as stack:
@@ -208,7 +209,7 @@ def ask(path: Path, request: Request, timeout_s: float = 10.0) -> dict[str, Any]
         except OSError as error:
             raise sandbox.explain(error, path) or _not_connected(error, path) from error
         try:
-            # A server that refuses early may close before it has read all; its answer counts.
+            # A server that refuses early may close mid-request. Still read its response.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.sendall(_encode(request))
             answer = _json_object(_read_line(connection, deadline))
@@ -276,5 +277,5 @@ def _encode(value: Mapping[str, object]) -> bytes:
 
 def _listen(path: Path, mode: int) -> tuple[socket.socket, int]:
     with suppress(OSError):  # listening reports the error
-        path.parent.mkdir(mode=0o700)  # the runner may come later, or live elsewhere
+        path.parent.mkdir(mode=0o700)  # the runner may start later, or use another directory
     return sockets.listen(path, "runtime_dir", mode=mode)

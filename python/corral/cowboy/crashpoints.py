@@ -31,5 +31,5 @@ INTERRUPTED = register("cowboy.interrupted.committed", "an interruption is commi
 CANCEL = register("cowboy.cancel.kill_sent", "kill is sent for a cancelled run")
 FORGET = register("cowboy.forget.sent", "forget is sent for a committed result")
 
-# In the order in which a tick's follow-up passes them.
+# In the order in which they are reached after a tick's commit.
 COMMITTED = (RECEIVED, ANSWERED, INTERRUPTED, DISPATCHED, STARTED, HELD, SETTLED, REPLYING)

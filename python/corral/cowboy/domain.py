@@ -65,7 +65,7 @@ TERMINAL = frozenset(state for state, nexts in TRANSITIONS.items() if not nexts)
 
 
 class Ack(StrEnum):
-    """Acknowledgement of an inbox entry, apart from its turn's state."""
+    """The acknowledgement state of an inbox entry, independent of its turn's state."""
 
     UNACKED = "unacked"
     ACKED = "acked"
@@ -162,7 +162,7 @@ _APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.enc
 
 
 def pack_id(text: bytes) -> bytes:
-    """`b"<ms>-<seq>"` as 16 sortable bytes (SQLite's integers are too small for a sequence)."""
+    """Pack `b"<ms>-<seq>"` into 16 sortable bytes. A sequence may not fit a SQLite integer."""
     ms, _, seq = text.partition(b"-")
     return int(ms).to_bytes(8, "big") + int(seq or 0).to_bytes(8, "big")
 
@@ -184,8 +184,8 @@ def after(packed: bytes) -> bytes:
     return min(value + 1, (1 << 128) - 1).to_bytes(16, "big")
 
 
-class Entry(NamedTuple):  # one per message: a frozen dataclass takes five times as long to make
-    """An inbox entry as Redis gave it; `fields` is None for an id whose entry was trimmed."""
+class Entry(NamedTuple):  # one per message: a frozen dataclass is five times slower to create
+    """An inbox entry as read from Redis. `fields` is None if the entry was trimmed."""
 
     entry: bytes  # packed id
     fields: Mapping[bytes, bytes] | None
@@ -235,7 +235,7 @@ def _metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:
 
 
 def message_key(message_id: bytes) -> bytes:
-    """The first half of an identity: 16 bytes that stand for the producer's own id."""
+    """Return the 16-byte digest of the producer's message id: the first half of an identity."""
     return digest("cowboy/message-id/1", message_id)[:16]
 
 

@@ -111,7 +111,7 @@ class CowboySettings(RedisSettings):
         return (self.channels_dir or self.state_path(agent) / "channels").absolute()
 
     def sources_path(self, agent: str) -> Path:
-        """`sources.json` of the agent. UsageError when `agent` is no name."""
+        """Return the path of the agent's `sources.json`. Raises UsageError for an invalid name."""
         return self.config_dir / _agent(agent) / FILE_NAME
 
     def state_path(self, agent: str) -> Path:
@@ -128,20 +128,20 @@ class CowboySettings(RedisSettings):
         return self.runtime_dir / _agent(agent)
 
     def control_socket(self, agent: str) -> Path:
-        """Where the daemon takes commands. ConfigError when the path is too long for a socket."""
+        """Return the daemon's control socket. Raises ConfigError if the path is too long."""
         return _socket(self.runtime_path(agent) / "control.sock", "runtime_dir")
 
     def runner_socket(self, agent: str) -> Path:
-        """Where the runner takes orders. ConfigError when the path is too long for a socket."""
+        """Return the runner's socket. Raises ConfigError if the path is too long."""
         setting = "runtime_dir" if self.runner_dir is None else "runner_dir"
         return _socket(self._runner_path(agent) / "runner.sock", setting)
 
     def runs_path(self, agent: str) -> Path:
-        """Where the runner keeps its records of runs."""
+        """Return the directory of the runner's run records."""
         return self._runner_path(agent) / "runs"
 
     def reply_socket(self, agent: str) -> Path:
-        """Where the daemon takes answers of live sessions. ConfigError as `control_socket`."""
+        """Return the socket for live sessions' replies. Raises ConfigError if it is too long."""
         return _socket(self.runtime_path(agent) / "reply.sock", "runtime_dir")
 
     def daemon_uid(self) -> int | None:
@@ -149,7 +149,7 @@ class CowboySettings(RedisSettings):
         return _uid("daemon_user", self.daemon_user, "`cowboy run`")
 
     def runner_uid(self) -> int | None:
-        """Uid of `runner_user`, likewise."""
+        """Uid of `runner_user`; otherwise like `daemon_uid`."""
         return _uid("runner_user", self.runner_user, "`cowboy runner`")
 
     def _runner_path(self, agent: str) -> Path:
@@ -159,7 +159,7 @@ class CowboySettings(RedisSettings):
         return self.metrics_dir / f"cowboy-{_agent(agent)}.prom" if self.metrics_dir else None
 
     def load_sources(self, agent: str) -> SourcesFile:
-        """The agent's `sources.json`. ConfigError names the key at fault."""
+        """Load the agent's `sources.json`. Raises ConfigError naming the offending key."""
         return load_sources(self.sources_path(agent), agent=agent)
 
     def agents(self) -> list[str]:
@@ -178,7 +178,10 @@ class CowboySettings(RedisSettings):
             ) from error
 
     def redis_endpoint(self, default_username: str) -> RedisEndpoint:
-        """Redis as `redis_username`, or as `default_username`. ConfigError without a URL."""
+        """Return the endpoint for `redis_username`, or `default_username` if that is unset.
+
+        Raises ConfigError without a URL.
+        """
         if self.redis_url is None:
             raise ConfigError(
                 "redis_url: is missing", hint="set COWBOY_REDIS_URL, as unix:///path.sock"

@@ -57,7 +57,7 @@ class RefusedError(ConfigError):
 
 
 class KeyPathError(ValueError):
-    """Raised by a validator; `path` leads from the value that it validates to the key at fault."""
+    """Raised by a validator. `path` leads from the validated value to the offending key."""
 
     def __init__(self, path: tuple[str, ...], message: str) -> None:
         super().__init__(message)
@@ -65,7 +65,7 @@ class KeyPathError(ValueError):
 
 
 def read_text(path: Path, *, max_bytes: int) -> str:
-    """The text of a file of at most `max_bytes`. Raises RefusedError that begins with its path."""
+    """Read a file of at most `max_bytes`. Raises RefusedError, starting with the file's path."""
     try:
         return files.read_text(path, max_bytes)
     except files.FileError as error:
@@ -128,7 +128,7 @@ def _refuse_loose_parts(value: object, path: tuple[str | int, ...]) -> None:
 
 
 def _refuse_surrogates(text: str, path: tuple[str | int, ...]) -> None:
-    """The validator's JSON reader refuses them, too, but names no key."""
+    """Reject lone surrogates by key. Pydantic's parser rejects them too, but names no key."""
     try:
         text.encode()
     except UnicodeEncodeError:
@@ -138,7 +138,7 @@ def _refuse_surrogates(text: str, path: tuple[str | int, ...]) -> None:
 def _problem(detail: ErrorDetails, unions: Collection[KeyPath], known: set[str]) -> Problem:
     kind, context = detail["type"], detail.get("ctx", {})
     path = list(detail["loc"])
-    if path[-1:] == ["[key]"]:  # the fault is in the key itself
+    if path[-1:] == ["[key]"]:  # the key itself is invalid
         del path[-1]
     for union in unions:
         if len(path) > len(union) and _leads(path, union):
@@ -179,7 +179,7 @@ def _keys_of(schema: dict[str, Any]) -> set[str]:
 
 
 def _dotted(path: tuple[str | int, ...]) -> str:
-    """`sources.a2a.read_count`; a key that is empty or would not print is shown quoted."""
+    """Format a path as `sources.a2a.read_count`. Empty or unprintable keys are quoted."""
     keys = (str(key) for key in path)
     return ".".join(key if _PLAIN_KEY.match(key) else json.dumps(key) for key in keys)
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from corral.core.errors import CorralError
 from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot, State
 
-# To format a member of an enum takes longer than all the rest of the field.
+# Precomputed: formatting an enum member costs more than the rest of the key.
 _SLOT_PARTS: Mapping[Slot | None, str] = {slot: f":{slot}:" for slot in (None, *Slot)}
 ANSWER_LANE_SUFFIX = b"\0"  # no channel contains NUL
 
@@ -30,14 +30,14 @@ class Turn:
     kind: Kind
     received_at_ms: int
     state: State = State.RECEIVED
-    intent: State | None = None  # where `replying` leads once the outbox has confirmed
+    intent: State | None = None  # the state after `replying`, once the outbox confirms
     generation: int = 0
     ack: Ack = Ack.UNACKED
     ack_attempts: int = 0
-    attempt: int = 0  # hand-overs to the runner
-    starts: int = 0  # committed starts: the number that poison counts
+    attempt: int = 0  # dispatches to the runner
+    starts: int = 0  # committed starts, limited by `dispatch_attempts_max`
     started_at_ms: int | None = None  # of the current attempt
-    release: bool = False  # an operator let a held turn go on; it waits for its channel
+    release: bool = False  # released by an operator, and waiting for its channel
     parked: bool = False  # received, but its content is still in Redis only
     identity: bytes | None = None
     cancels: bytes | None = None
@@ -50,7 +50,7 @@ class Turn:
     outcome: Outcome | None = None
     slot: Slot | None = None
     detail: str | None = None  # of a notice: "exit status 3"; never content
-    body: bytes | None = None  # the agent's answer, until the outbox has it
+    body: bytes | None = None  # the agent's reply, until the outbox has it
     dead_copy: bool = False
     effect: int = 0  # gives each outbox entry of this turn its own deduplication key
     effect_attempts: int = 0
@@ -88,11 +88,11 @@ class Turn:
 
     @property
     def entry_text(self) -> str:
-        """The entry's id as Redis writes it: the last part of the turn's."""
+        """The entry id in Redis' text format, which is the last part of the turn id."""
         return self.id[self.id.rindex(".") + 1 :]
 
     def move(self, to: State) -> None:
-        """Go to another state. Raises `TransitionError` when the table has no such edge."""
+        """Change state. Raises `TransitionError` if the state table forbids the transition."""
         if to not in TRANSITIONS[self.state]:
             raise TransitionError(
                 f"turn {self.id}: no transition {self.state} -> {to}", ids={"turn_id": self.id}

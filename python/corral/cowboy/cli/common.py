@@ -21,13 +21,13 @@ CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
 
 class EntryGroup(ProgramGroup):
-    """The program `cowboy`."""
+    """The `cowboy` command group."""
 
     program: ClassVar[str] = "cowboy"
 
 
 def agent_argument(*, required: bool = True) -> Callable[[CommandT], CommandT]:
-    """The argument AGENT, checked, completed from the agents of this host."""
+    """Add the validated AGENT argument, with completion from this host's agents."""
 
     def checked(context: click.Context, _: click.Parameter, value: str | None) -> str | None:
         from corral.cowboy.config import is_name
@@ -72,7 +72,7 @@ def _complete_source(
 
     try:
         settings = load(CowboySettings)
-        # Before the value of an option is there, click has not looked at the arguments.
+        # While completing an option's value, click has not parsed the arguments yet.
         agent = context.params.get("agent")
         agents = [str(agent)] if agent else settings.agents()
         names = {name for each in agents for name in settings.load_sources(each).sources}
@@ -82,7 +82,7 @@ def _complete_source(
 
 
 def turn_argument(command: CommandT) -> CommandT:
-    """The argument TURN_ID, completed from the agent's open turns when its daemon answers."""
+    """Add the TURN_ID argument, with completion from the daemon's open turns."""
     return click.argument("turn_id", shell_complete=_complete_turn)(command)
 
 

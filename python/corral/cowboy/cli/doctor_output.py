@@ -27,7 +27,7 @@ def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
 
 
 def text(agent: str, findings: Sequence[Finding], *, show_all: bool) -> str:
-    """A headline, then what is not green (or all), each with its fix."""
+    """Format a summary line, then each problem (or every finding) with its fix."""
     counts = Counter(finding.result for finding in findings)
     parts = [f"{counts[Result.OK]} checks ok"]
     if counts[Result.FAILED]:

@@ -9,7 +9,7 @@ from corral.cowboy.explain.rules import times
 
 
 def fields(case: Case, *, content: bool) -> dict[str, Any]:
-    """The case for `--json`; ids, states and times, and the content only when asked for."""
+    """Return the case for `--json`: ids, states and times, and the content only on request."""
     seen, known, told = case.evidence.seen, case.known, case.explanation
     shown: dict[str, Any] = {
         "source": case.source.source,

@@ -37,7 +37,7 @@ def of_agent(settings: CowboySettings, agent: str) -> dict[str, Any]:
     healthy = answer.pop("healthy", True) is True and bool(sources)
     report["healthy"] = healthy and all(source.get("healthy") is True for source in sources)
     report |= {"sources": sources, "daemon": answer}
-    # A host without an operator's credential still has the daemon's word.
+    # Without an operator's credential, report only the daemon's status.
     return report | (_seen_in_redis(settings, agent) if is_set_up(settings) else {})
 
 

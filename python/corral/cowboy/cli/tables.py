@@ -34,7 +34,7 @@ def duration(seconds: object) -> str:
 
 
 def agent_status(report: Fields) -> str:
-    """The part of `cowboy status` about one agent; `report` is its part of `--json`."""
+    """Format one agent's part of `cowboy status` from its `--json` report."""
     agent, sources, error = printable(report["agent"]), report["sources"], report["error"]
     if error is None:
         parts = [f"agent {agent}: {'healthy' if report['healthy'] else 'UNHEALTHY'}"]
@@ -112,7 +112,7 @@ def _events(source: Fields) -> str:
 
 
 def instant(at_ms: object) -> str:
-    """UTC, to the second."""
+    """Format a time in UTC, to the second."""
     if not isinstance(at_ms, int):
         return "-"
     return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -69,7 +69,7 @@ def turns_show(output: Output, agent: str, turn_id: str) -> None:
 
 
 def _decision(op: str, done: str, what: str) -> None:
-    """Adds the command `turns OP`: a decision about a held turn."""
+    """Add the command `turns OP`, which acts on a held turn."""
 
     @turns.command(op, help=f"{what}\n\n\b\nExample:\n  cowboy turns {op} scout {_TURN}")
     @agent_argument()

@@ -16,7 +16,7 @@ from corral.cowboy.engine.session import Blocked, Session
 from corral.cowboy.streams.connection import RedisFault, fault_of
 from corral.cowboy.turn import Turn
 
-POLL_AGE_MARGIN_S = 8.0  # beyond the longest block: older than this is no poll
+POLL_AGE_MARGIN_S = 8.0  # added to the longest block; an older poll means a stall
 TURNS_SHOWN_MAX = 1_000
 HEARTBEAT_S = 1.0
 WRITER_ANSWER_S = 5.0
@@ -104,7 +104,7 @@ class Operations:
         }
 
     def _counts(self, engine: Engine) -> dict[str, int]:
-        """Turns by state: open ones as they are, ended ones as counted since the ledger began."""
+        """Count turns by state: open ones currently, terminal ones since the ledger was created."""
         counts = engine.machine.book.states()
         for state in (State.DONE, State.DEAD, State.CANCELLED, State.EMPTY):
             if engine.tallies.get(state):
@@ -129,7 +129,7 @@ class Operations:
 
     def _health(self, engine: Engine, session: Session) -> tuple[str, str]:
         """The state of a source and, when it is not healthy, the reason."""
-        # Without Redis the ledger has no work by which it could prove to be well again.
+        # Without Redis there are no ledger writes that could clear a storage error.
         untried = engine.loaded.is_set() and isinstance(session.fault, RedisFault | Blocked)
         if (error := engine.storage_error) is not None and not untried:
             return ("storage_full" if "full" in str(error) else "storage_failed"), str(error)
@@ -178,7 +178,7 @@ class Operations:
         return engine, turn_id
 
     async def turns(self, request: Request) -> dict[str, object]:
-        """Open turns, oldest first; `source` and `state` narrow the list, and must be known."""
+        """List open turns, oldest first. The `source` and `state` filters must be valid names."""
         for name, known in (("source", self._daemon.engines), ("state", OPEN_STATES)):
             value = request.get(name)
             if value is not None and value not in known:
@@ -198,7 +198,7 @@ class Operations:
         }
 
     async def turn(self, request: Request) -> dict[str, object]:
-        """One turn, open or not."""
+        """Describe one turn, open or closed."""
         engine, turn_id = self.engine_of(request)
         _, _, incarnation, entry = parse_turn_id(turn_id)
         open_turn = engine.machine.book.by_id.get(turn_id)
@@ -212,7 +212,7 @@ class Operations:
         return {"turn": describe(rows)}
 
     async def release(self, request: Request) -> dict[str, object]:
-        """Let a held turn go on, as a resumed run in its channel."""
+        """Release a held turn, to resume in its channel."""
         engine, turn_id = self.engine_of(request)
         machine = engine.machine
         await engine.command(
@@ -221,7 +221,7 @@ class Operations:
         return {"turn_id": turn_id, "released": True}
 
     async def abandon(self, request: Request) -> dict[str, object]:
-        """End a held turn: a dead letter and a notice to its sender."""
+        """Dead-letter a held turn and notify its sender."""
         engine, turn_id = self.engine_of(request)
         machine = engine.machine
         await engine.command(
@@ -232,7 +232,7 @@ class Operations:
     # ------------------------------------------------------------ the ledger
 
     async def adopt(self, _request: Request) -> dict[str, object]:
-        """Take over the streams of sources that are blocked by another ledger's mark."""
+        """Take over the streams of sources that are blocked because another ledger owns them."""
         adopted = []
         for name, session in self._daemon.sessions.items():
             if session.state == "blocked":
@@ -248,7 +248,7 @@ class Operations:
         return {"adopted": adopted, "states": states}
 
     async def backup(self, _request: Request) -> dict[str, object]:
-        """A consistent copy of the ledger, beside it."""
+        """Write a consistent copy of the ledger to `backups/` beside it."""
         daemon = self._daemon
         stamp = daemon.clock.wall_ms()
         dest = daemon.settings.state_path(daemon.agent) / "backups" / f"ledger-{stamp}.db"
@@ -259,10 +259,10 @@ class Operations:
     # ------------------------------------------------------------ heartbeat
 
     async def heartbeat(self) -> None:
-        """Feed the watchdog while the ledger's writer answers, and write the metrics."""
+        """Ping the watchdog while the ledger's writer responds, and write the metrics."""
         daemon = self._daemon
         path = daemon.settings.metrics_path(daemon.agent)
-        # The metrics library reads files when it is loaded: not in the event loop.
+        # Importing the metrics library reads files, so keep it off the event loop.
         gauges = await asyncio.to_thread(Gauges) if path is not None else None
         beats = 0
         while True:
@@ -280,7 +280,7 @@ class Operations:
             await daemon.clock.sleep(HEARTBEAT_S)
 
     async def _writer_answers(self) -> bool:
-        """False when the writer's thread hangs; a full disk is an answer."""
+        """Return False if the writer thread hangs. An error, such as a full disk, is a response."""
         try:
             async with asyncio.timeout(WRITER_ANSWER_S):
                 await self._daemon.writer.submit(lambda _conn: None)
@@ -315,7 +315,7 @@ class Operations:
 
 
 def describe(turn: Turn) -> dict[str, object]:
-    """A turn without its content."""
+    """Describe a turn, without its content."""
     return {
         "turn_id": turn.id,
         "entry": unpack_id(turn.entry).decode(),

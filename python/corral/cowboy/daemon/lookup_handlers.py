@@ -18,9 +18,9 @@ from corral.cowboy.engine.store import EXTRAS_SQL, turns_of
 from corral.cowboy.turn import Turn
 
 SQL = load_sql("corral.cowboy", "sql/inquiry.sql")
-INCARNATIONS_MAX: Final = 100  # how far back an entry id is looked for
-FOUND_MAX: Final = 20  # turns and notes that one answer has of each source
-CANCEL_WAIT_S: Final = 8.0  # for the run of a cancelled turn to be over
+INCARNATIONS_MAX: Final = 100  # stream epochs searched for an entry id
+FOUND_MAX: Final = 20  # turns and notes per source in one response
+CANCEL_WAIT_S: Final = 8.0  # for a cancelled turn's run to end
 CANCEL_LOOK_S: Final = 0.05
 ENTRIES_MAX: Final = 200
 NOTE_MAX_CHARS: Final = 500
@@ -29,7 +29,7 @@ Request = Mapping[str, Any]
 
 
 class Inquiry:
-    """Handlers of the control socket beside those of `Operations`."""
+    """The control socket handlers that `Operations` does not provide."""
 
     def __init__(self, daemon: LedgerState, operations: Operations) -> None:
         self._daemon = daemon
@@ -50,8 +50,8 @@ class Inquiry:
     async def find(self, request: Request) -> dict[str, object]:
         """Look up an entry id, a turn id or a producer's message id in the ledger.
 
-        One part for each source of the agent (or for `source` alone), found or not. With `answer`
-        an entry id is one of an outbox.
+        The response has one part per source (or only for `source`), even without a match. With
+        `answer`, an entry id refers to the outbox.
         """
         text = request.get("id")
         if not isinstance(text, str) or not text or not text.isprintable():
@@ -103,7 +103,7 @@ class Inquiry:
         }
 
     async def integrity(self, _request: Request) -> dict[str, object]:
-        """SQLite's own check of the ledger: `ok`, or the first thing that is wrong."""
+        """Run SQLite's integrity check. The result is `ok` or the first problem found."""
         await asyncio.to_thread(importlib.import_module, "aiosqlite")
         async with SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent)) as reader:
             (row,) = await reader.fetch(SQL["integrity"])
@@ -112,7 +112,7 @@ class Inquiry:
     async def anomalies(self, request: Request) -> dict[str, object]:
         """List each source's anomalies since `since_ms`: kind, count and latest time.
 
-        Turns that could not be started count, too, until a later one was completed.
+        Turns that could not be started also count, until a later turn completes.
         """
         since_ms = request.get("since_ms")
         if not isinstance(since_ms, int):
@@ -127,7 +127,7 @@ class Inquiry:
         return {"sources": found}
 
     async def unknown(self, request: Request) -> dict[str, object]:
-        """Which of these entries of a source the ledger never had, nor any note of them."""
+        """Return those of a source's entries that have neither a turn nor a note in the ledger."""
         name, entries = request.get("source"), request.get("entries")
         engine = self._daemon.engines.get(str(name))
         if engine is None or not isinstance(entries, list) or len(entries) > ENTRIES_MAX:
@@ -139,12 +139,12 @@ class Inquiry:
             known = {one for one in entries if await _is_known(reader, engine, one)}
         return {"source": engine.name, "unknown": [one for one in entries if one not in known]}
 
-    # ------------------------------------------------------------ acts
+    # ------------------------------------------------------------ actions
 
     async def cancel(self, request: Request) -> dict[str, object]:
-        """Cancel a turn; when it runs, wait a while for its run to be over.
+        """Cancel a turn. If it is running, wait up to `CANCEL_WAIT_S` for the run to end.
 
-        `cancelled` is false while its run is not over yet, and when the run ended by itself first.
+        `cancelled` is false if the run is still going, or if it finished first.
         """
         engine, turn_id = self._operations.engine_of(request)
         _, _, incarnation, entry = parse_turn_id(turn_id)
@@ -167,7 +167,7 @@ class Inquiry:
         }
 
     async def resubmitted(self, request: Request) -> dict[str, object]:
-        """Put on record that a turn was sent again as another entry, and why."""
+        """Record that a turn was resubmitted as another entry, and why."""
         engine, turn_id = self._operations.engine_of(request)
         _, _, _, entry = parse_turn_id(turn_id)
         new, note = request.get("as"), request.get("note")
@@ -186,7 +186,7 @@ async def _with_output(reader: SqliteReader, turn: Turn) -> dict[str, object]:
 
 
 def _incarnations(engine: Engine) -> range:
-    """Those in which an entry is looked for, the present one first."""
+    """Return the stream epochs to search, newest first."""
     return range(engine.intake.incarnation, 0, -1)[:INCARNATIONS_MAX]
 
 
@@ -196,4 +196,4 @@ async def _is_known(reader: SqliteReader, engine: Engine, entry_id: str) -> bool
         if await reader.fetch(SQL["turns_of_entry"], (engine.name, number, entry)):
             return True
     notes = await reader.fetch(SQL["notes_of_entry"], (engine.name, entry, FOUND_MAX))
-    return any(note["kind"] != "passed_over" for note in notes)  # such a one it never had
+    return any(note["kind"] != "passed_over" for note in notes)  # skipped, so never ingested

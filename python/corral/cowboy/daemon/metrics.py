@@ -28,7 +28,7 @@ AGENT: Final = {
     "written_timestamp_seconds": "When this file was written, in seconds since 1970.",
 }
 STATES: Final = tuple(state for state in State if state not in TERMINAL)
-# What is counted: `kind` of cowboy_events, and what it means.
+# The values of the `kind` label of cowboy_events, and their meanings.
 KINDS: Final = {
     "entries": "entries that became turns",
     "starts": "starts of runs",
@@ -58,7 +58,7 @@ KINDS: Final = {
 
 
 class Gauges:
-    """The metrics of one daemon. Making them reads files: not for the event loop."""
+    """One daemon's metrics. The constructor reads files, so call it off the event loop."""
 
     def __init__(self) -> None:
         self.metrics = Metrics(NAMESPACE)

@@ -42,7 +42,7 @@ class Replying:
         return {"reply": self.reply}
 
     async def reply(self, request: Mapping[str, Any]) -> dict[str, object]:
-        """Takes the answer of a turn; `repeated` when it had been taken already."""
+        """Accept a turn's reply. `repeated` is true if the same reply was already accepted."""
         engine, turn_id = self._operations.engine_of(request)
         runner = engine.config.runner
         if not isinstance(runner, TamqRunner):

@@ -26,18 +26,18 @@ from corral.cowboy.runner.protocol import (
 HELLO_TIMEOUT_S = 5.0
 RETRY_INITIAL_S = 0.05
 RETRY_MAX_S = 0.5
-# The peer has stopped reading: give the connection up, a new one starts with a query.
+# Drop the connection if the runner stops reading. A new one starts with a query.
 SEND_BUFFER_MAX_BYTES = 64 * 1024 * 1024
 
 _log = logs.get("cowboy.runner_client")
 
 
 class RunnerClient:
-    """Talks to the runner of one agent.
+    """The client for one agent's runner.
 
     All callbacks run in the event loop and must not block. ``on_connected`` is called after the
-    runner answered the hello, ``on_lost`` once for each ``on_connected`` when that connection
-    ends, `run` being cancelled included. No event is delivered outside of the two.
+    runner's response to the hello. ``on_lost`` is called once when that connection ends, even if
+    `run` is cancelled. Events are delivered only between the two.
     """
 
     def __init__(
@@ -63,11 +63,11 @@ class RunnerClient:
 
     @property
     def runner_id(self) -> str | None:
-        """The id of the connected runner process; another id means that the former one died."""
+        """The connected runner's id. A new id means that the previous runner died."""
         return None if self._connection is None else self._connection.runner_id
 
     async def run(self) -> None:
-        """Connects, and connects again with back-off, until cancelled."""
+        """Connect, and reconnect with backoff, until cancelled."""
         backoff = Backoff(
             initial_s=RETRY_INITIAL_S,
             max_s=RETRY_MAX_S,
@@ -81,14 +81,14 @@ class RunnerClient:
             await asyncio.sleep(backoff.next_s())
 
     def prepare(self, request: PrepareRequest) -> bool:
-        """False when not connected. Raises `FrameError` when the request fits no frame."""
+        """Return False if disconnected. Raises `FrameError` if the request is too large."""
         return self._send(request)
 
     def go(self, turn: str, attempt: int) -> bool:
         return self._send(domain.Go(turn, attempt))
 
     def query(self, turns: Iterable[tuple[str, int]]) -> bool:
-        """Each turn is answered by one `RunState`, in order."""
+        """Query turns. The runner responds with one `RunState` per turn, in order."""
         asked = list(turns)
         step = domain.QUERY_MAX_TURNS
         chunks = [tuple(asked[at : at + step]) for at in range(0, len(asked), step)]
@@ -105,7 +105,7 @@ class RunnerClient:
         return self._connection is not None and self._connection.send(frame)
 
     async def _serve_once(self) -> bool:
-        """One connection from connect to loss; true when the hello was answered."""
+        """Serve one connection until it is lost. Return whether the handshake succeeded."""
         loop = asyncio.get_running_loop()
         connection = _Connection(self._welcomed, self._on_event)
         try:

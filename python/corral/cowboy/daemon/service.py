@@ -36,14 +36,14 @@ _log = logs.get("cowboy.daemon")
 
 
 def clock_offset_s() -> float:
-    """Wall clock less the time since boot: it changes only when somebody sets the clock."""
+    """Return wall time minus time since boot, which changes only when the clock is set."""
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
 def only_one(path: Path) -> int:
-    """Take the agent's lock: one daemon per ledger. Blocks; answers the handle that keeps it.
+    """Acquire the agent's exclusive daemon lock and return its descriptor. Blocking.
 
-    `UnavailableError` when another daemon has it.
+    Raises `UnavailableError` if another daemon holds it.
     """
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     handle = sockets.lock(path)
@@ -53,7 +53,7 @@ def only_one(path: Path) -> int:
 
 
 class Daemon:
-    """The engines of one agent, the runner's client and the control socket around one ledger."""
+    """One agent's engines, runner client, control socket and ledger."""
 
     def __init__(self, settings: CowboySettings, agent: str) -> None:
         self.settings = settings
@@ -75,7 +75,7 @@ class Daemon:
         self.started_at = clock_offset_s()
 
     async def run(self) -> None:
-        """Serve until SIGTERM or SIGINT. Every stop is safe: what is open goes on at the start."""
+        """Serve until SIGTERM or SIGINT. Stopping is always safe: open turns resume at startup."""
         lock = await asyncio.to_thread(only_one, self.settings.lock_path(self.agent))
         try:
             await self.writer.open()
@@ -112,7 +112,7 @@ class Daemon:
             await self._work(operations, stop)
 
     def _replies(self, operations: Operations) -> ControlServer | None:
-        """Where live sessions answer, if any source has one."""
+        """Return the server for live sessions' replies, if any source needs it."""
         if not any(engine.machine.wakes for engine in self.engines.values()):
             return None
         socket = self.settings.reply_socket(self.agent)
@@ -132,14 +132,14 @@ class Daemon:
                 task.cancel()
 
     def clock_step_s(self) -> float:
-        """By how much the wall clock was set since the start of this daemon."""
+        """Return how far the wall clock has been stepped since this daemon started."""
         return round(clock_offset_s() - self.started_at, 1)
 
     async def _announce(self, operations: Operations) -> None:
         """Ready means that each source is running or has reported why it is not."""
         for engine in self.engines.values():
             await engine.settled.wait()
-        # What is here now stays: the collector need not look at it again and again.
+        # Exempt long-lived startup objects from garbage collection.
         gc.freeze()
         self.notifier.ready(operations.summary())
         _log.info("ready", agent=self.agent, sources=len(self.engines))
@@ -158,7 +158,7 @@ class Daemon:
         )  # fmt: skip
 
     def _runner_event(self, event: RunnerEvent) -> None:
-        """To the source that the event's turn belongs to; `<agent>.<source>.…`."""
+        """Route an event to the source in its turn id (`<agent>.<source>.…`)."""
         engine = self.engines.get(event.turn.split(".")[1])
         if engine is not None:
             engine.runner_event(event)
@@ -178,8 +178,7 @@ class Daemon:
             engine.poke()
 
     def _send(self, machine: Machine, orders: Orders) -> None:
-        """A committed tick's orders to the runner. What does not arrive is asked for again by the
-        query that follows the next connection."""
+        """Send a committed tick's orders. The query after a reconnection recovers lost ones."""
         runner = self.runner
         if runner is None:
             return

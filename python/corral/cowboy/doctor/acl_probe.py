@@ -36,7 +36,7 @@ class Probe:
 
 
 def probes(agent: str, sources: Mapping[str, SourceConfig]) -> list[Probe]:
-    """The probes of every identity that has to do with an agent."""
+    """Return the probes for every identity that an agent uses."""
     found = [_agent(agent, list(sources.values()))]
     found += [_source(agent, source) for source in sources.values()]
     inboxes = [source.stream for source in sources.values()]
@@ -90,7 +90,7 @@ def _source(agent: str, source: SourceConfig) -> Probe:
 def probe_all(
     settings: CowboySettings, agent: str, sources: Mapping[str, SourceConfig], folder: Path
 ) -> list[Finding]:
-    """One finding for each identity; `folder` has a file `redis-<identity>` with each secret."""
+    """Return one finding per identity. Each secret is in the file `folder/redis-<identity>`."""
     try:
         endpoint = operator_endpoint(settings)
     except CorralError as error:

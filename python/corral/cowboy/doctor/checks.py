@@ -10,13 +10,14 @@ from corral.cowboy.doctor import storage
 from corral.cowboy.doctor.facts import Examined, Finding, Result
 from corral.cowboy.domain import pack_id
 
-CLOCK_AHEAD_MAX_MS: Final = 60_000  # of an id's time over this host's
+CLOCK_AHEAD_MAX_MS: Final = 60_000  # how far a stream id's time may be ahead of this host
 CLOCK_STEP_MAX_S: Final = 30.0  # since the start of the daemon
 DISK_FREE_MIN_BYTES: Final = 64 * 1024 * 1024
 ANOMALIES_WINDOW_MS: Final = 24 * 3_600_000
 SERVER_FLOOR: Final = (7, 0)
 
-_AT_WORK: Final = ("running", "redis_full", "not_now", "stalled")  # the daemon has made its mark
+# the daemon has claimed the stream
+_AT_WORK: Final = ("running", "redis_full", "not_now", "stalled")
 _ASK_AGAIN: Final = "start the daemon, then run 'cowboy doctor' again"
 _REACH: Final = "fix the check 'redis' first"
 
@@ -49,7 +50,7 @@ ANOMALIES: Final = {
 
 
 def diagnose(facts: Examined) -> list[Finding]:
-    """Every check, in the order in which an operator would repair."""
+    """Run every check, in the order in which an operator should fix problems."""
     return [finding for check in CHECKS for finding in check(facts)]
 
 
@@ -217,7 +218,7 @@ def ledger_integrity(facts: Examined) -> Iterator[Finding]:
 def ledger_schema(facts: Examined) -> Iterator[Finding]:
     check, file, want = "ledger schema", facts.ledger, facts.schema
     running = facts.daemon.status.get("ledger", {}).get("schema")
-    # A daemon that runs has made sure that it can use the schema that it found.
+    # A running daemon has already verified that it can use the schema.
     usable = running is not None and running > want and file.schema in (None, running)
     of_daemon = usable or (running is not None and running < want) or file.schema is None
     found = running if of_daemon else file.schema
@@ -441,7 +442,7 @@ def egress(facts: Examined) -> Iterator[Finding]:
 
 
 def _sources(facts: Examined) -> Iterator[tuple[str, dict[str, Any] | None]]:
-    """Each configured source with the daemon's word on it, if there is one."""
+    """Yield each configured source with its status from the daemon, if available."""
     told = {of["source"]: of for of in facts.daemon.status.get("sources", ())}
     for source in facts.consumers:
         yield source, told.get(source)

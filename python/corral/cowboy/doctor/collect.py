@@ -31,11 +31,11 @@ from corral.cowboy.streams.connection import Denied, RedisFault, Refused, Wire
 ASK_TIMEOUT_S: Final = 10.0
 INTEGRITY_TIMEOUT_S: Final = 120.0
 PENDING_MAX: Final = 1_000  # per stream; beyond it, skipped entries are not detected
-PASSED_MAX: Final = 100  # entries that are looked at, with their content: twice of each source
+PASSED_MAX: Final = 100  # entries read per page, with content; up to two pages per source
 
 
 def examine(settings: CowboySettings, agent: str) -> Examined:
-    """All facts about one agent. Raises UsageError for what is no agent's name."""
+    """Collect all facts about one agent. Raises UsageError for an invalid agent name."""
     settings = collect_host.unit_settings(settings, agent)
     sources: Mapping[str, SourceConfig] = {}
     config_error = ""
@@ -142,7 +142,7 @@ async def _anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
     except Denied:
         return "refused", ""
     except Refused:
-        return "admitted", ""  # not this command, but it was somebody to the server
+        return "admitted", ""  # the command was denied, but the client was logged in
     except RedisFault as fault:
         return "", fault.message
     return "admitted", ""
@@ -221,9 +221,9 @@ def _with_skipped(
     marks: Mapping[str, Mark],
     daemon: DaemonFacts,
 ) -> RedisFacts:
-    """Adds the entries that the group has gone past, that are not pending, and never were taken.
+    """Add the entries that the group has passed but that are neither pending nor in the ledger.
 
-    Those between the daemon's last entry and the group's, and the oldest that are still there.
+    It checks the oldest stored entries, and those between the daemon's position and the group's.
     """
     told = {of["source"]: of for of in daemon.status.get("sources", ())}
     found = dict(redis.sources)
@@ -247,7 +247,7 @@ def _with_skipped(
 
 
 def _adopted_ms(daemon: DaemonFacts, source: str) -> int:
-    """When this ledger took the stream over: what is older was another one's business."""
+    """Return when this ledger adopted the stream. Older entries belong to the previous one."""
     rows = (daemon.anomalies or {}).get(source, [])
     return max((int(row["last_ms"]) for row in rows if row["kind"] == "adopted"), default=0)
 

@@ -22,15 +22,14 @@ _PRIVATE = 0o077
 _NOT_FOR_OTHERS = 0o027
 _NOT_WRITABLE = 0o022
 _EGRESS = re.compile(r"ip daddr (?P<address>\S+) (?P<protocol>tcp|udp) dport (?P<port>\d+) accept")
-# Settings of an agent's units that its operator's environment does not have.
+# Settings that the agent's units have but the operator's environment does not.
 _UNIT_SETTINGS = ("state_dir", "runtime_dir", "runner_dir", "metrics_dir")
 
 
 def unit_settings(settings: CowboySettings, agent: str) -> CowboySettings:
-    """The settings with what the agent's units are given beside `sources.json`, if there is any.
+    """Add the settings of the agent's units, from the `settings.json` beside `sources.json`.
 
-    What the environment of this command sets itself wins. Raises nothing: a file that cannot be
-    read changes nothing.
+    This command's own environment takes precedence. An unreadable file is ignored.
     """
     try:
         found = read_config(settings.config_dir / agent / "settings.json")
@@ -51,14 +50,14 @@ def search_path(settings: CowboySettings, agent: str) -> str | None:
 
 
 def files(settings: CowboySettings, agent: str) -> tuple[FileFact, ...]:
-    """Modes of everything that must not be everybody's."""
+    """Collect the modes of all files that must have restricted permissions."""
     return tuple(_fact(*wanted) for wanted in _wanted(settings, agent))
 
 
 def _wanted(settings: CowboySettings, agent: str) -> Iterator[tuple[Path, int, bool]]:
-    """Paths, the bits that they must not have, and whether they may be missing."""
+    """Yield each path, its forbidden mode bits, and whether it may be missing."""
     state, ledger = settings.state_path(agent), settings.ledger_path(agent)
-    # Who may write into a folder may put another file in the place of one that is private.
+    # Anyone who can write to a directory can replace a private file in it.
     for folder in (settings.config_dir, settings.state_dir, settings.runtime_dir):
         yield folder, _NOT_WRITABLE, True
     yield settings.sources_path(agent).parent, _NOT_WRITABLE, True
@@ -85,7 +84,7 @@ def _inside(folder: Path) -> list[Path]:
     try:
         return sorted(folder.iterdir())
     except OSError:
-        return []  # its own mode is looked at, and says why
+        return []  # the directory's own mode check reports the cause
 
 
 def _fact(path: Path, forbidden: int, optional: bool) -> FileFact:
@@ -99,7 +98,7 @@ def _fact(path: Path, forbidden: int, optional: bool) -> FileFact:
 
 
 def disks(settings: CowboySettings, agent: str) -> tuple[DiskFact, ...]:
-    """Room for the ledger, and for the metrics where they are written."""
+    """Collect the free space for the ledger and, if enabled, the metrics."""
     folders = [settings.state_path(agent)]
     if settings.metrics_dir is not None:
         folders.append(settings.metrics_dir)
@@ -107,7 +106,7 @@ def disks(settings: CowboySettings, agent: str) -> tuple[DiskFact, ...]:
 
 
 def _disk(folder: Path) -> DiskFact:
-    # A folder that another user may not enter is on the file system of one that he may.
+    # If the directory is inaccessible, use its nearest accessible ancestor's file system.
     for place in (folder, *folder.parents):
         try:
             found = os.statvfs(place)
@@ -124,7 +123,7 @@ def _disk(folder: Path) -> DiskFact:
 
 
 def ledger_file(path: Path) -> LedgerFile:
-    """Application id and schema number as SQLite keeps them, the write-ahead log included."""
+    """Read the application id and schema version from the file and its write-ahead log."""
     try:
         with path.open("rb") as file:
             header = file.read(100)
@@ -160,7 +159,7 @@ def _first_page(wal: Path) -> bytes | None:
             file.seek(at)
             frame = file.read(24 + 100)
             if len(frame) < 124 or frame[8:16] != head[16:24]:
-                break  # the rest is of an older use of the file
+                break  # the remaining frames predate the last log reset
             number, committed = struct.unpack_from(">II", frame)
             if number == 1:
                 waiting = frame[24:]
@@ -176,9 +175,9 @@ def _first_page(wal: Path) -> bytes | None:
 def namespace(
     settings: CowboySettings, name: str | None, daemon_pid: int | None, folder: Path | None = None
 ) -> NamespaceFacts:
-    """The namespace of that name, whether the daemon is in it, and what can be reached from it.
+    """Check that the namespace exists, that the daemon is in it, and what it can reach.
 
-    Moves this process into the namespace when destinations are to be tried and root runs it.
+    When run as root with destinations to test, this moves the process into the namespace.
     """
     if name is None:
         return NamespaceFacts()
@@ -213,7 +212,7 @@ def _same(wanted: tuple[int, int], pid: int | None) -> tuple[bool | None, str]:
 
 
 def _egress_targets(settings: CowboySettings) -> list[tuple[str, str, int]]:
-    """Destinations that the rules of the namespace allow, as its unit loads them."""
+    """Return the destinations that the namespace's nftables rules allow."""
     try:
         rules = (settings.config_dir / "namespace.nft").read_text()
     except OSError:
@@ -223,7 +222,7 @@ def _egress_targets(settings: CowboySettings) -> list[tuple[str, str, int]]:
 
 
 def _try(address: str, protocol: str, port: int) -> str:
-    """Why a destination cannot be reached; empty when it can, a refusal by its host included."""
+    """Return why a destination is unreachable, or "". A refused connection counts as reachable."""
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, kind) as connection:

@@ -10,7 +10,7 @@ from corral.cowboy.runner.tamq_client import AskError, ask
 
 
 def sessions(sources: Mapping[str, SourceConfig], runner_socket: Path) -> tuple[TamqFacts, ...]:
-    """One part for each such source. The runner's user is who owns its socket."""
+    """Collect facts for each `tamq` source. The runner's user is the owner of its socket."""
     wakers = {
         name: source.runner
         for name, source in sources.items()
@@ -27,7 +27,7 @@ async def _asked(source: str, runner: TamqRunner, user: int | None) -> TamqFacts
         await ask(runner.socket, {"op": "ping"})
         page = await ask(runner.socket, {"op": "endpoints", "repo": runner.repo})
     except AskError as error:
-        if error.code == "unauthorized":  # it answers, and serves its own user alone
+        if error.code == "unauthorized":  # it is up, but serves only its own user
             owner = await asyncio.to_thread(_owner, Path(runner.socket))
             return facts._replace(foreign=None not in (owner, user) and owner != user)
         if isinstance(error.__cause__, PermissionError):

@@ -17,7 +17,7 @@ class Result(StrEnum):
     OK = "ok"
     FAILED = "failed"
     UNKNOWN = "unknown"  # it could not run
-    ABSENT = "absent"  # it does not apply to this host, or was not asked for
+    ABSENT = "absent"  # not applicable to this host, or not requested
     WARNING = "warning"
 
 
@@ -51,7 +51,7 @@ class FileFact:
 
 @dataclass(frozen=True, slots=True)
 class DiskFact:
-    """Room on the file system of a folder."""
+    """Free space on a directory's file system."""
 
     path: str
     free_bytes: int | None
@@ -61,7 +61,7 @@ class DiskFact:
 
 @dataclass(frozen=True, slots=True)
 class LedgerFile:
-    """The ledger's file as it is on the disk, whoever runs."""
+    """The ledger file as found on disk, whether or not the daemon runs."""
 
     exists: bool
     application_id: int | None = None
@@ -71,7 +71,7 @@ class LedgerFile:
 
 @dataclass(frozen=True, slots=True)
 class DaemonFacts:
-    """The daemon's own word; `error` when it could not be asked."""
+    """The daemon's own report. `error` is set if it could not be queried."""
 
     error: str = ""
     status: Mapping[str, Any] = field(default_factory=dict)
@@ -134,15 +134,15 @@ class NamespaceFacts:
 
 
 class TamqFacts(NamedTuple):
-    """The TAMQ of a source that wakes a live session; `error` when it does not answer."""
+    """The TAMQ of a source that wakes a live session. `error` is set if it did not respond."""
 
     source: str
     socket: str
     repo: str
     error: str = ""
-    hidden: bool = False  # this user may not ask
-    foreign: bool = False  # it does not belong to the runner's user's, and will not serve that
-    live: int | None = None  # sessions that serve the repository; None: only its user may see
+    hidden: bool = False  # this user may not connect
+    foreign: bool = False  # owned by another user, so it will reject the runner
+    live: int | None = None  # sessions serving the repository; None unless we are its user
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +158,7 @@ class Examined:
     daemon: DaemonFacts
     redis: RedisFacts
     namespace: NamespaceFacts
-    consumers: Mapping[str, str]  # source -> the consumer that may be there
+    consumers: Mapping[str, str]  # source -> its expected consumer
     schema: int
     application_id: int
     version: str

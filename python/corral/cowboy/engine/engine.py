@@ -34,14 +34,14 @@ from corral.cowboy.runner.protocol import (
 from corral.cowboy.streams.connection import RedisFault
 from corral.cowboy.turn import Turn
 
-PURGE_ROWS = 1_000  # looked at per purge
+PURGE_ROWS = 1_000  # rows scanned per purge
 PURGE_INTERVAL_MS = 1_000
 NOTES_SHOWN = 20
-SCAN_INTERVAL_MAX_S = 5.0  # between two walks through the pending list
-TRIM_MARKS = 64  # how finely the watermark of the past is remembered
+SCAN_INTERVAL_MAX_S = 5.0  # between two scans of the pending list
+TRIM_MARKS = 64  # resolution of the watermark history
 STORAGE_RETRY_INITIAL_S = 0.2
 STORAGE_RETRY_MAX_S = 5.0
-STORAGE_PROBATION_S = 2.0  # after the drain, for the results that the runner gives again
+STORAGE_PROBATION_S = 2.0  # after the drain, while the runner resends its results
 
 _log = logs.get("cowboy.engine")
 
@@ -61,11 +61,11 @@ class Engine:
         self.loaded = asyncio.Event()
         self.settled = asyncio.Event()  # running, or failed for a known reason
         self._marks: deque[tuple[float, bytes]] = deque()  # committed watermarks and when (s)
-        self.sequence = 0  # of the last commit that changed a turn of this source
-        # Redis has confirmed that the streams belong to this ledger, and that it is no older copy.
-        # Until then no turn moves: what an old copy thinks may be wrong.
+        self.sequence = 0  # of the last commit that changed one of this source's turns
+        # Redis has confirmed that the streams belong to this ledger and that it is not an older
+        # copy. Until then no turn changes state, because an old copy may be wrong.
         self.verified = False
-        self.drained = False  # the own pending list is known whole: the watermark may move
+        self.drained = False  # our pending list is fully read, so the watermark may advance
         self.offered = 0  # entries read but not yet ingested
         self.taken = asyncio.Event()  # set after each tick: there may be room to read again
         self._events: list[Event] = []
@@ -74,7 +74,7 @@ class Engine:
         self._purge_at_ms = 0
         self._purge_row = 0
         self._timer: asyncio.TimerHandle | None = None
-        self._commands: list[Command] = []  # not answered yet
+        self._commands: list[Command] = []  # awaiting completion
         self._runner_there = False
         self._fresh()
 
@@ -85,9 +85,9 @@ class Engine:
         self.intake = Intake(self.machine)
 
     def _slots_left(self) -> int:
-        """Slots that the agent's limit leaves to this source.
+        """Return the slots that the agent's limit leaves to this source.
 
-        A source that others wait for gives up what exceeds its share as its runs end.
+        While other sources wait, this one gives up slots beyond its fair share as its runs end.
         """
         shared, mine = self.shared, self.machine
         others = shared.busy() - mine.book.slots_used
@@ -102,7 +102,7 @@ class Engine:
 
     @property
     def storage_error(self) -> CorralError | None:
-        """The last tick failure, until its work was redone. A full disk can still be read."""
+        """The last tick failure, kept until its work is redone: a full disk still serves reads."""
         return self._failure if self.shared.clock.mono_s() < self._failure_until_s else None
 
     # ------------------------------------------------------------ posting
@@ -153,9 +153,9 @@ class Engine:
                 self.post(lambda: self.machine.run_state(turn, attempt, phase, outcome))
 
     async def command(self, action: Event, *, urgent: bool = False) -> None:
-        """Run a command in a tick; returns after its commit. Raises what it raises.
+        """Run a command in a tick and wait for the commit. Its exception is re-raised.
 
-        Before the source is verified only an `urgent` one runs (what verifies it); others raise.
+        Until the source is verified, only `urgent` commands (those that verify it) are accepted.
         """
         if not (urgent or self.verified):
             raise UnavailableError(
@@ -170,7 +170,7 @@ class Engine:
             raise command.failure
 
     def _answer(self, error: CorralError | None = None) -> None:
-        """Answer the commands that ran in a committed tick; with an error, all of them."""
+        """Complete the commands that ran in a committed tick, or fail all with `error`."""
         commands, self._commands = self._commands, []
         for command in commands:
             if error is None and not command.ran:
@@ -178,10 +178,10 @@ class Engine:
             else:
                 command.end(error)
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ lifecycle
 
     async def run(self) -> None:
-        """Load, tick, and start over after a fault. Returns only by cancellation."""
+        """Load the ledger and run ticks until cancelled. Reload after a failure."""
         backoff = Backoff(STORAGE_RETRY_INITIAL_S, STORAGE_RETRY_MAX_S)
         while True:
             try:
@@ -194,7 +194,7 @@ class Engine:
                         backoff.reset()
             except CorralError as error:
                 self._failed(error)
-            except Exception as error:  # a fault in this program: no turn may be lost by it
+            except Exception as error:  # an internal error must not lose a turn
                 _log.exception("tick_failed", source=self.name)
                 self._failed(CorralError(f"a tick failed: {type(error).__name__}"))
             await self.shared.clock.sleep(backoff.next_s())
@@ -213,7 +213,7 @@ class Engine:
         )  # fmt: skip
 
     async def _load(self) -> None:
-        """Read the open part of the ledger, as after a crash."""
+        """Load the open turns from the ledger, as after a crash."""
         self._fresh()
         self._events.clear()
         self._urgent.clear()
@@ -231,7 +231,7 @@ class Engine:
         machines[:] = [m for m in machines if m.source != self.name] + [self.machine]
         for order in waiting:
             self.post(lambda order=order: self.intake.resume_cancel(order, self.ledger))  # type: ignore[misc]
-        if self._runner_there:  # its events meanwhile are lost: query again
+        if self._runner_there:  # runner events were discarded, so query again
             self.post(self._query_runner)
         self.poke()
 
@@ -257,9 +257,7 @@ class Engine:
         self._answer()
 
     def _transact(self, conn: sqlite3.Connection, events: Sequence[Event]) -> Tick:
-        """Run in the writer's transaction. The event loop leaves the in-memory state alone
-        meanwhile.
-        """
+        """Run in the writer's transaction, while the event loop leaves in-memory state alone."""
         machine, book, intake, ledger = self.machine, self.machine.book, self.intake, self.ledger
         ledger.use(conn)
         start = (intake.incarnation, intake.watermark, intake.last_taken)
@@ -291,7 +289,7 @@ class Engine:
         return Tick(sequence, book.orders, batch.points, fetch, book.slots_used < busy)
 
     def _purge(self, now_ms: int) -> None:
-        """Now and then delete tombstones that are old enough, a bounded number at a time."""
+        """Periodically delete a limited batch of expired tombstones."""
         if now_ms < self._purge_at_ms:
             return
         position = Position(
@@ -330,7 +328,7 @@ class Engine:
         self._arm_timer()
 
     def _mark(self, watermark: bytes) -> None:
-        """Note the watermark of a committed tick, coarsely: `kept_from` looks back at it."""
+        """Sample a committed tick's watermark into the history that `kept_from` reads."""
         now_s, marks = self.shared.clock.mono_s(), self._marks
         step_s = self.trim_delay_s / TRIM_MARKS
         if len(marks) > 1 and now_s - marks[-2][0] < step_s:
@@ -340,20 +338,20 @@ class Engine:
 
     @property
     def trim_delay_s(self) -> float:
-        """Time enough to reclaim what another consumer of the group had pending."""
+        """The time needed to reclaim entries that another consumer of the group left pending."""
         idle_s = self.config.reclaim_idle_ms / 1000
         return idle_s * 1.2 + min(idle_s, SCAN_INTERVAL_MAX_S) + self.config.block_ms / 1000
 
     @property
     def kept_from(self) -> bytes:
-        """The inbox may be trimmed below this id: after the watermark of `trim_delay_s` ago."""
+        """The inbox trim boundary: the id just after the watermark of `trim_delay_s` ago."""
         until_s, marks = self.shared.clock.mono_s() - self.trim_delay_s, self._marks
         while len(marks) > 1 and marks[1][0] <= until_s:
             marks.popleft()
         return after(marks[0][1]) if marks and marks[0][0] <= until_s else ZERO_ID
 
     def _arm_timer(self) -> None:
-        """A tick when the first retry is due."""
+        """Schedule a tick for the earliest retry."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -364,7 +362,7 @@ class Engine:
             # A clock that jumped back must not delay a retry for ever.
             self._timer = loop.call_later(min(max(wait_ms, 10), 30_000) / 1000, self.poke)
 
-    # ------------------------------------------------------------ what the session asks
+    # ------------------------------------------------------------ interface for the Redis session
 
     def capacity(self) -> int:
         """How many entries may be read now."""
@@ -387,7 +385,7 @@ class Engine:
         self.post(lambda: self.intake.fetched(contents, self.ledger))
 
     def verify(self) -> None:
-        """Redis has confirmed the ledger: turns may move."""
+        """Allow state changes, now that Redis has confirmed the ledger."""
         self.verified = True
         self.poke()
 
@@ -397,12 +395,12 @@ class Engine:
         return self.ledger.notes(NOTES_SHOWN)
 
     def read_turn(self, conn: sqlite3.Connection, incarnation: int, entry: bytes) -> Turn | None:
-        """A turn that is not in memory any more."""
+        """Read a turn that is no longer in memory from the ledger."""
         self.ledger.use(conn)
         return self.ledger.by_entries(incarnation, [entry]).get(entry)
 
     def held_turn(self, turn: Turn | None) -> Turn:
-        """The turn when it is held. Raises when it is not: release and abandon need that."""
+        """Return the turn if it is held, as release and abandon require. Otherwise raise."""
         if turn is not None and turn.state is State.REPLYING and turn.intent is State.HELD:
             raise UnavailableError(
                 "this turn is about to be held: its notice is being sent", hint="try again"

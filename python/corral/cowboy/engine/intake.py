@@ -33,12 +33,12 @@ class Lookup(Protocol):
     def by_message(self, message_id: bytes, before_row: int) -> Turn | None: ...
     def parked_elsewhere(self, incarnation: int) -> Sequence[Turn]: ...
     def same_message(self, identity: bytes) -> tuple[bool, bool]:
-        """Whether this very message is known, and whether its id is known with other words."""
+        """Return whether the message is a duplicate, and whether its id has other content."""
         ...
 
 
 class Intake:
-    """The position of one source in its stream, and the rules for what is offered from it."""
+    """One source's position in its stream, and the rules for ingesting its entries."""
 
     def __init__(self, machine: Machine) -> None:
         config = machine.config
@@ -50,7 +50,7 @@ class Intake:
         self.last_taken = ZERO_ID
 
     def offer(self, entries: Sequence[Entry], lookup: Lookup) -> None:
-        """Take entries in the order given; known ones are never started again."""
+        """Ingest entries in order. A known entry is never started again."""
         book = self.machine.book
         known: Mapping[bytes, Turn] = {}
         old = [
@@ -79,22 +79,22 @@ class Intake:
             self.last_taken = max(self.last_taken, entry)
 
     def _never_taken(self, entry: bytes) -> bool:
-        """Whether an entry at or below the watermark that has no row was certainly never taken.
+        """Whether an entry at or below the watermark that has no row was certainly never ingested.
 
-        Rows outlive their entries by the retention, so a younger entry without one was read by
-        another consumer of the group, who left it pending until it was reclaimed.
+        Rows are kept for the retention period. A younger entry without a row was therefore read by
+        another consumer of the group, which left it pending until it was reclaimed.
         """
         age_ms = self.machine.batch.now_ms - int.from_bytes(entry[:8], "big")
         return age_ms < self.machine.config.retention_h * 3_600_000
 
     def passed_over(self, entry: bytes, lookup: Lookup) -> None:
-        """An entry that the group does not offer: it was set past it, or somebody else took it."""
+        """Record an entry that the group skipped, or delivered to another consumer."""
         open_turn = self.machine.book.by_entry.get((self.incarnation, entry))
         if open_turn is None and not lookup.by_entries(self.incarnation, [entry]):
             self.machine.batch.note("passed_over", entry)
 
     def deleted(self, entries: Sequence[bytes], lookup: Lookup) -> None:
-        """Entries that Redis took off the pending list itself, because they were deleted."""
+        """Handle deleted entries that Redis itself removed from the pending list."""
         book = self.machine.book
         known = lookup.by_entries(
             self.incarnation,
@@ -167,7 +167,7 @@ class Intake:
         )
 
     def _wait(self, turn: Turn) -> None:
-        """Into its channel's queue, or parked there when the channel has its share already."""
+        """Queue the turn in its channel, or park it if the channel's backlog is full."""
         book = self.machine.book
         lane = turn.lane
         if book.parked.get(lane) or book.lane_size(lane) >= self.machine.config.channel_backlog_max:
@@ -188,7 +188,7 @@ class Intake:
         book.batch.note("empty", turn.entry)
 
     def _again(self, turn: Turn, item: Entry) -> None:
-        """A turn whose entry is offered again: acknowledge it again, or leave it pending."""
+        """Handle a redelivered entry: acknowledge it again, or leave it pending."""
         machine, book = self.machine, self.machine.book
         if item.fields is None and turn.parked:
             self._payload_lost(turn)
@@ -205,11 +205,11 @@ class Intake:
             book.touch(turn)
             turn.ack = Ack.UNACKED
         turn.ack_attempts = max(turn.ack_attempts, 1)
-        if forgotten or turn.row not in book.flying:  # what flies may be its answer alone
+        if forgotten or turn.row not in book.flying:  # only its reply may be in flight
             book.acks[turn.row] = turn
 
     def _lost(self, entry: bytes) -> None:
-        """Trimmed before it was ever read: acknowledged, and the loss is on record."""
+        """Acknowledge an entry that was trimmed before it was read, and record the loss."""
         self.machine.book.loose[entry] = None
         self.machine.batch.note("trimmed", entry)
 
@@ -233,7 +233,7 @@ class Intake:
             book.parked.pop(turn.lane, None)
 
     def fetched(self, contents: Mapping[bytes, bytes | None], lookup: Lookup) -> None:
-        """The contents of parked turns of one channel, in order; None for one that is gone."""
+        """Unpark one channel's turns with their fetched content. None means a lost entry."""
         book = self.machine.book
         known = lookup.by_entries(self.incarnation, list(contents))
         for entry, content in contents.items():
@@ -249,7 +249,7 @@ class Intake:
             book.enqueue(turn)
 
     def room(self, lane: bytes) -> int:
-        """How many parked turns of a channel should be fetched now; 0 while it has enough."""
+        """Return how many parked turns to fetch for a channel; 0 while its queue is long enough."""
         book, share = self.machine.book, self.machine.config.channel_backlog_max
         size = book.lane_size(lane)
         if not book.parked.get(lane) or size > share // 2:
@@ -273,7 +273,7 @@ class Intake:
             self._payload_lost(turn)
 
     def restore(self, turns: Sequence[Turn], parked: Mapping[bytes, int]) -> list[Turn]:
-        """Take open turns back into memory; the cancel entries that still wait for their target."""
+        """Load open turns into memory. Return the cancel entries still waiting for a target."""
         book = self.machine.book
         book.parked = dict(parked)
         waiting: list[Turn] = []
@@ -296,7 +296,7 @@ class Intake:
         return waiting
 
     def resume_cancel(self, order: Turn, lookup: Lookup) -> None:
-        """A cancel entry that a crash left waiting: look at its target again."""
+        """Reapply a cancel entry that a crash left waiting."""
         if order.state is State.RECEIVED:
             self.machine.cancel(order, self._target(order.cancels, order, lookup))
 
@@ -323,7 +323,7 @@ class Intake:
         return self._in_memory(turn) if turn is not None else None
 
     def open_turn(self, incarnation: int, entry: bytes, lookup: Lookup) -> Turn:
-        """A turn to act upon, taken into memory if it was parked. UsageError: no such turn."""
+        """Return a turn, loading it into memory if it is parked. Raises UsageError if unknown."""
         turn = self.machine.book.by_entry.get((incarnation, entry))
         turn = turn or lookup.by_entries(incarnation, [entry]).get(entry)
         if turn is None:
@@ -356,7 +356,7 @@ class Intake:
         return incarnation, packed
 
     def describe(self) -> dict[str, str]:
-        """Position for `status`: ids as Redis writes them."""
+        """Return the position for `status`, with ids in Redis' text format."""
         return {
             "watermark": unpack_id(self.watermark).decode(),
             "last_taken": unpack_id(self.last_taken).decode(),

@@ -31,7 +31,7 @@ from corral.cowboy.engine.open_turns import Batch, Book, retry_delay_ms
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, RunOutcome, RunPhase, RunResult
 from corral.cowboy.turn import Turn
 
-# The runner could not start a run, for a reason that passes.
+# Temporary reasons for which the runner refuses to start a run.
 NO_ROOM = (
     "system_refused", "runs_max", "results_held_max", "other_attempt_not_over",
     AGENT_BUSY, CHANNEL_BUSY,
@@ -40,13 +40,13 @@ NO_ROOM_RETRY_MS = 1_000
 
 
 class Machine:
-    """Moves the turns of one source by the rules of `domain`."""
+    """Applies the state transitions of `domain` to one source's turns."""
 
     def __init__(
         self, agent: str, source: str, config: SourceConfig,
         slots_left: Callable[[], int] = lambda: 1_000_000,
     ) -> None:  # fmt: skip
-        """`slots_left`: how many runs the agent's own limit leaves to this source."""
+        """`slots_left` returns how many runs the agent's limit leaves to this source."""
         self.agent = agent
         self.source = source
         self.config = config
@@ -58,7 +58,7 @@ class Machine:
         self.slots_left = slots_left
         self.acks_at_dispatch = config.ack is AckPolicy.DISPATCH
 
-    # ------------------------------------------------------------ moves shared by all events
+    # ------------------------------------------------------------ transitions shared by all events
 
     @property
     def batch(self) -> Batch:
@@ -68,7 +68,7 @@ class Machine:
         self, turn: Turn, intent: State, outcome: Outcome, *, body: bytes | None = None,
         detail: str | None = None, dead_copy: bool = False,
     ) -> None:  # fmt: skip
-        """Persist an answer or a notice; `intent` is where the turn goes once the outbox has it."""
+        """Persist a reply or notice. `intent` is the turn's state after the outbox confirms it."""
         book = self.book
         book.touch(turn)
         if turn.state in (State.RECEIVED, State.HELD):
@@ -91,13 +91,13 @@ class Machine:
         self.want_ack(turn)
 
     def want_ack(self, turn: Turn) -> None:
-        """The entry has left `received`: under `ack = dispatch` its acknowledgement is due."""
+        """Under `ack = dispatch`, queue the acknowledgement of a turn that has left `received`."""
         if self.acks_at_dispatch and turn.ack is Ack.UNACKED and turn.ack_attempts == 0:
             turn.ack_attempts = 1
             self.book.acks[turn.row] = turn
 
     def dispatch(self, turn: Turn) -> None:
-        """Commit that the turn goes to the runner; the order to prepare follows the commit."""
+        """Mark the turn dispatched. The prepare order is sent after the commit."""
         book = self.book
         book.touch(turn)
         turn.move(State.DISPATCHED)
@@ -129,7 +129,7 @@ class Machine:
         if len(content) > self.config.runner.reply_max_bytes:
             self.reply(turn, State.DONE, Outcome.REPLY_TOO_LARGE)
             return
-        # As `reply` does, for a turn that is new and in no queue: most of all turns pass here.
+        # An inlined `reply` for a new, unqueued turn. This is the hot path.
         book = self.book
         turn.move(State.REPLYING)
         turn.intent, turn.outcome, turn.slot = State.DONE, Outcome.COMPLETED, Slot.REPLY
@@ -146,7 +146,7 @@ class Machine:
     # ------------------------------------------------------------ the runner's events
 
     def expects(self, turn_id: str, attempt: int) -> Turn | None:
-        """The dispatched turn that a runner's event is about; None for an older attempt."""
+        """Return the dispatched turn for a runner event, or None if the event is stale."""
         turn = self.book.by_id.get(turn_id)
         if turn is None or turn.state is not State.DISPATCHED or turn.attempt != attempt:
             return None
@@ -161,7 +161,7 @@ class Machine:
         self.book.refusals.pop(turn.row, None)
         self.book.behind_question.discard(turn.row)
         if turn.id in self.book.cancels:
-            if self._perhaps_woken(turn):  # only a run that goes withdraws its wake
+            if self._perhaps_woken(turn):  # only a started run withdraws its wake
                 self.book.orders.go.append((turn_id, attempt))
             self.book.orders.kill.append((turn_id, attempt))
             return
@@ -248,7 +248,7 @@ class Machine:
     def run_state(
         self, turn_id: str, attempt: int, phase: RunPhase, result: RunResult | None
     ) -> None:
-        """The runner's answer about a turn after a reconnection."""
+        """Apply the run state that the runner reports after a reconnection."""
         turn = self.expects(turn_id, attempt)
         if phase is RunPhase.FINISHED and result is not None:
             self.finished(turn_id, attempt, result)
@@ -262,8 +262,8 @@ class Machine:
         elif phase is RunPhase.NEVER_WENT:
             self.never_went(turn)
         elif turn.started_at_ms is None or self._perhaps_woken(turn):
-            # Go was never said: certainly not run. Or its session goes on without a runner: the
-            # same attempt is the same wake.
+            # Either `go` was never sent, so nothing ran, or the live session outlives the runner
+            # and repeating the attempt resends the same idempotent wake.
             self.book.orders.prepare.append(turn)
         else:
             self.interrupt(turn)
@@ -271,7 +271,7 @@ class Machine:
     def never_went(self, turn: Turn) -> None:
         """The run executed nothing: dispatch it again, unless it was cancelled."""
         if self._perhaps_woken(turn):
-            self.book.orders.prepare.append(turn)  # this run did nothing; one before it may have
+            self.book.orders.prepare.append(turn)  # an earlier run may have sent the wake
             return
         self.book.touch(turn)
         if turn.started_at_ms is not None:
@@ -304,11 +304,11 @@ class Machine:
             self.dispatch(turn)
 
     def _perhaps_woken(self, turn: Turn) -> bool:
-        """Whether a live session may know of the turn's present attempt: it stays the same."""
+        """Whether a live session may have seen this attempt, so that its number must not change."""
         return self.wakes and turn.started_at_ms is not None
 
     def answered(self, turn: Turn, outcome: Outcome, body: bytes, mark: str) -> None:
-        """A live session answers its dispatched turn, whose run ends by that."""
+        """Record a live session's reply to its dispatched turn, and end the run."""
         self.batch.points.add(crashpoints.ANSWERED)
         self.reply(turn, State.DONE, outcome, body=body, detail=mark)
         self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
@@ -355,7 +355,7 @@ class Machine:
         return True
 
     def cancelled(self, turn: Turn) -> None:
-        """The target's run is over (or never was): its notice is persisted with the same commit."""
+        """Mark a turn without a live run cancelled, and persist the notices in the same commit."""
         self.reply(turn, State.CANCELLED, Outcome.CANCELLED)
         self.settle_cancels(turn, Outcome.CANCEL_APPLIED)
 
@@ -363,10 +363,10 @@ class Machine:
         for order in self.book.cancels.pop(turn.id, []):
             self.reply(order, State.DONE, outcome)
 
-    # ------------------------------------------------------------ Redis' answers
+    # ------------------------------------------------------------ Redis responses
 
     def acked(self, turns: list[Turn], count: int) -> None:
-        """An XACK of these turns' entries was answered with a count. Zero is success."""
+        """Record the XACK response for these turns. A count of zero is also success."""
         book, fresh = self.book, 0
         for turn in turns:
             if turn.ack is Ack.ACKED or turn.row not in book.open:
@@ -400,13 +400,13 @@ class Machine:
         self, turn: Turn, field: str, outbox_id: bytes | None, dead_id: bytes | None,
         *, acked: bool,
     ) -> None:  # fmt: skip
-        """The outbox (and the dead-letter stream) have the effect that `field` marks."""
+        """Record that the outbox entry (and dead letter) keyed by `field` was written."""
         book = self.book
         book.forget.append(field)
         if turn.dead_copy or turn.dead_id is not None or dead_id is not None:
             book.forget.append(f"{field}:dead")
         if turn.state is not State.REPLYING or turn.effect_field != field or turn.intent is None:
-            return  # overtaken: the turn has another effect by now
+            return  # superseded by a newer outbox entry
         book.touch(turn)
         turn.outbox_id = outbox_id
         turn.dead_id = dead_id or turn.dead_id
@@ -454,7 +454,7 @@ class Machine:
     def release(self, turn: Turn) -> None:
         """Queue a held turn at the front of its channel, and record the release."""
         if turn.release:
-            return  # a second time while it waits: it must not run twice
+            return  # already queued: it must not run twice
         self.book.touch(turn)
         turn.release = True
         turn.generation += 1
@@ -463,7 +463,7 @@ class Machine:
     def cancel_by_operator(self, turn: Turn) -> None:
         """Cancel a turn, now or once its run has ended. Only its sender is notified.
 
-        One that is answered stays as it is. Raises UsageError for a turn that is a cancellation.
+        A turn that has a reply is unchanged. Raises UsageError for a cancel entry.
         """
         if turn.kind is Kind.CANCEL:
             raise UsageError(f"{turn.id} is itself a request to cancel")
@@ -474,5 +474,5 @@ class Machine:
         self.book.orders.kill.append((turn.id, turn.attempt))
 
     def abandon(self, turn: Turn) -> None:
-        """The operator ends a held turn: dead letter and a notice."""
+        """Dead-letter a held turn and notify its sender."""
         self.reply(turn, State.DEAD, Outcome.ABANDONED, dead_copy=True)

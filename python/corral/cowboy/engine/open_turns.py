@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from corral.cowboy.domain import Ack, Kind, State
 from corral.cowboy.turn import ANSWER_LANE_SUFFIX, Guard, Turn
 
-RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last repeats
+RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last delay repeats
 FORGOTTEN_RETRY_MS = 60_000
 
 
@@ -61,7 +61,7 @@ class Book:
     """
 
     def __init__(self, *, repeats: bool = False) -> None:
-        """`repeats`: a start may be repeated without harm, under the same attempt."""
+        """`repeats` means that starting the same attempt again is idempotent."""
         self.repeats = repeats
         self.open: dict[int, Turn] = {}
         self.by_entry: dict[tuple[int, bytes], Turn] = {}
@@ -78,11 +78,11 @@ class Book:
         self.forget: list[str] = []  # deduplication keys of recorded outbox ids
         self.retries: list[tuple[int, Turn]] = []
         self.forgotten_at_ms: int | None = None  # when to retry forgotten acknowledgements
-        self.prepare_again: list[tuple[int, Turn]] = []  # the runner had no room for these
-        self.refusals: dict[int, str] = {}  # by row: why the system lets its run not start
+        self.prepare_again: list[tuple[int, Turn]] = []  # refused by the runner for now
+        self.refusals: dict[int, str] = {}  # by row: the OS error that prevents its run
         self.ended_runs: list[tuple[str, int]] = []  # results that a former daemon committed
-        self.flying: set[int] = set()  # rows whose acknowledgement or effect is on the wire
-        self.repeated: set[int] = set()  # rows whose acknowledgement may have been done already
+        self.flying: set[int] = set()  # rows with an acknowledgement or effect in flight
+        self.repeated: set[int] = set()  # rows that may already be acknowledged
         self.lost_entries: set[bytes] = set()  # removed from the pending list by Redis itself
         self.batch = Batch(0)
         self.orders = Orders()
@@ -96,8 +96,8 @@ class Book:
         return self.batch
 
     def touch(self, turn: Turn) -> None:
-        """Call before changing a turn, so that its update is guarded by what it was."""
-        row, guards = turn.row, self.batch.guards  # all that is created or changed is guarded
+        """Call before changing a turn, so that its update is guarded by its previous state."""
+        row, guards = turn.row, self.batch.guards  # every created or changed row has a guard
         if row not in guards:
             guards[row] = Guard(turn.state, turn.generation)
             self.batch.changed[row] = turn
@@ -108,18 +108,18 @@ class Book:
         batch.fresh[turn.entry] = turn
         if turn.identity is not None:
             batch.said.setdefault(turn.identity[:16], set()).add(turn.identity)
-        # A guard for a row that is not there yet would fail: an empty entry marks it as new.
+        # Register a guard now, so that `touch` does not queue an update for the unwritten row.
         batch.guards[turn.row] = Guard(turn.state, turn.generation)
         self.adopt(turn)
 
     def adopt(self, turn: Turn) -> None:
-        """Take an open turn into memory."""
+        """Index an open turn in memory."""
         self.open[turn.row] = turn
         self.by_entry[turn.incarnation, turn.entry] = turn
         self.by_id[turn.id] = turn
 
     def drop(self, turn: Turn) -> None:
-        """A closed turn leaves memory."""
+        """Remove a closed turn from memory."""
         if self.open.pop(turn.row, None) is not None:
             self.by_entry.pop((turn.incarnation, turn.entry), None)
             self.by_id.pop(turn.id, None)
@@ -130,7 +130,7 @@ class Book:
 
     @property
     def slots_used(self) -> int:
-        """One person's unanswered question must not keep other channels waiting."""
+        """Excludes turns behind an unanswered question, which must not block other channels."""
         return len(self.busy) - len(self.behind_question)
 
     def lane_size(self, lane: bytes) -> int:
@@ -218,7 +218,7 @@ class Book:
         for row, turn in self.open.items():
             if turn.state is not State.REPLYING:
                 continue
-            if turn.effect_attempts:  # a reconnection must not hurry a refusing outbox
+            if turn.effect_attempts:  # a reconnection must not skip the backoff
                 self.retries.append(
                     (self.batch.now_ms + retry_delay_ms(turn.effect_attempts), turn)
                 )
@@ -241,7 +241,7 @@ class Book:
         self.forgotten_at_ms = self.batch.now_ms + FORGOTTEN_RETRY_MS if forgotten else None
 
     def due(self, now_ms: int) -> None:
-        """Move retries whose time has come back to the work that is due."""
+        """Requeue the retries that are due."""
         if self.forgotten_at_ms is not None and self.forgotten_at_ms <= now_ms:
             self._retry_forgotten()
         later: list[tuple[int, Turn]] = []
@@ -262,14 +262,14 @@ class Book:
                 self.orders.prepare.append(turn)
 
     def next_due_ms(self) -> int | None:
-        """When the first retry is due; None without one."""
+        """Return the time of the earliest retry, or None."""
         times = [at_ms for at_ms, _ in [*self.retries, *self.prepare_again]]
         if self.forgotten_at_ms is not None:
             times.append(self.forgotten_at_ms)
         return min(times, default=None)
 
     def states(self) -> dict[str, int]:
-        """Open turns by state, parked ones among the received."""
+        """Count open turns by state. Parked turns count as `received`."""
         counts: dict[str, int] = {}
         for turn in list(self.open.values()):
             counts[turn.state] = counts.get(turn.state, 0) + 1
@@ -279,6 +279,6 @@ class Book:
         return counts
 
     def oldest_unanswered(self) -> Turn | None:
-        """The open message turn that was received first and has no confirmed answer."""
+        """Return the oldest open message turn without a confirmed reply."""
         waiting = [t for t in list(self.open.values()) if not t.terminal and t.kind is Kind.MESSAGE]
         return min(waiting, key=lambda turn: turn.received_at_ms, default=None)

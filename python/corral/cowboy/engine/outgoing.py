@@ -100,7 +100,7 @@ def progress_strings(turn: Turn, text: bytes, activity: bytes) -> list[bytes | s
 
 
 def dead_strings(turn: Turn) -> list[bytes | str]:
-    """Fields and values of a dead letter: what was asked, and the answer if there is one."""
+    """Fields and values of a dead letter: the message, and its reply if there is one."""
     strings: list[bytes | str] = [
         "content", turn.content or b"",
         "entry", turn.entry_text,
@@ -151,7 +151,7 @@ class Outgoing:
         self._engine.post(resend)
 
     def close(self) -> None:
-        """The session is over; what was on the wire may or may not have been done."""
+        """Detach the session. The outcome of in-flight writes is unknown."""
         self.attached = False
         self.packets.clear()
         self.fetches.clear()
@@ -234,20 +234,20 @@ class Outgoing:
         effects.append(Effect(name, False, own_ack, outbox_strings(turn)))
         packet.effects.append((turn, name, dead))
 
-    # ------------------------------------------------------------ answers
+    # ------------------------------------------------------------ responses
 
     def sent(self, packet: Packet) -> None:
-        """The first packet is done; unless a reload has dropped it meanwhile."""
+        """Dequeue the first packet, unless a reload has already dropped it."""
         if self.packets and self.packets[0] is packet:
             self.packets.popleft()
 
     def answered(self, packet: Packet, answer: Settled) -> None:
-        """Redis has done the packet: the next tick records it."""
+        """Post Redis' response to a packet, for the next tick to record."""
         if packet.machine is self._engine.machine:
             self._engine.post(lambda: _record(packet, answer))
 
     def refused(self, packet: Packet, fault: RedisFault) -> None:
-        """Redis refused the whole script: each of its parts is refused."""
+        """Record every part of the packet as refused, after Redis rejected the whole script."""
         count = len(packet.work.effects)
         effects: list[tuple[bytes | RedisFault, int | RedisFault | None]] = [(fault, None)] * count
         self.answered(packet, Settled(fault, effects))

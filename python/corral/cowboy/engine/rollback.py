@@ -63,7 +63,7 @@ def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes, *, cer
             continue  # released since its `held` notice: a reply will follow
         if turn.slot is Slot.REPLY or outcome is None:
             outcome, detail = Outcome.REPLY_LOST, f"outcome: {outcome}"
-        # This takes back the outbox's confirmation. It is the only way out of a terminal state.
+        # Revoke the outbox confirmation. This is the only way out of a terminal state.
         turn.state, turn.terminal_at_ms = State.REPLYING, None
         machine.reply(turn, state, outcome, detail=detail)
     if lost or certain:

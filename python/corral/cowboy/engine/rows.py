@@ -8,7 +8,7 @@ from corral.cowboy.turn import Guard, Turn
 
 COLUMNS: Final = 36
 
-# SQLite asks an adapter for every value that is not exactly a str: a microsecond each.
+# sqlite3 looks up an adapter for every value that is not exactly a str: a microsecond each.
 _TEXT: Mapping[object, str | None] = {None: None} | {
     member: member.value
     for names in (State, Ack, Kind, Outcome, Slot)
@@ -17,7 +17,7 @@ _TEXT: Mapping[object, str | None] = {None: None} | {
 
 
 def values(source_id: int, turn: Turn) -> tuple[object, ...]:
-    """For `insert_turn`: all columns, in the order of the table."""
+    """Return the parameters of `insert_turn`: all columns, in table order."""
     return (
         turn.row,
         source_id,
@@ -59,7 +59,7 @@ def values(source_id: int, turn: Turn) -> tuple[object, ...]:
 
 
 def turn_of(row: Sequence[object]) -> Turn:
-    """A turn from a whole row (the columns of the table, in order; a later release adds others)."""
+    """Build a turn from a full row in table order. Columns added by later releases are ignored."""
     whole = list(row[:COLUMNS])
     del whole[11]  # closed: derived
     del whole[1]  # source_id
@@ -106,7 +106,7 @@ def turn_of(row: Sequence[object]) -> Turn:
 
 
 def update(turn: Turn, guard: Guard) -> tuple[object, ...]:
-    """For `update_turn`: all that may change, then what the row must still be."""
+    """Return the parameters of `update_turn`: the mutable columns, then the guard."""
     return (
         _TEXT[turn.state],
         _TEXT[turn.intent],
@@ -160,7 +160,7 @@ def is_answered(turn: Turn) -> bool:
 
 
 def answered(source_id: int, turn: Turn) -> tuple[object, ...]:
-    """For `insert_answered`; only of a turn for which `is_answered` holds."""
+    """Return the parameters of `insert_answered`. Requires `is_answered(turn)`."""
     return (
         turn.row,
         source_id,
@@ -193,7 +193,7 @@ def is_done(turn: Turn, guard: Guard) -> bool:
 
 
 def finish(turn: Turn, guard: Guard) -> tuple[object, ...]:
-    """For `finish_turn`: what changes with the end of a turn that was `replying`."""
+    """Return the parameters of `finish_turn`, for a `replying` turn that became terminal."""
     return (
         _TEXT[turn.state],
         turn.generation,

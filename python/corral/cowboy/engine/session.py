@@ -40,33 +40,33 @@ class Blocked(CorralError):
 
 
 class Session:
-    """Runs one engine against Redis, again and again."""
+    """Connects one engine to Redis, and reconnects after failures."""
 
     def __init__(self, engine: Engine, connect: Callable[[float], Wire]) -> None:
         self._engine = engine
         self._connect = connect
         self.state = "disconnected"
         self.fault: CorralError | None = None
-        self.full = False  # Redis refuses producers, whether or not an answer waits
+        self.full = False  # Redis rejects producers, even if no reply is waiting
         self.last_poll_s: float | None = None  # monotonic
         self.adopt = False  # an operator accepted the consequences
         self._retry = asyncio.Event()
         self._restorable = ZERO_ID  # entries up to this id may have come back in a rollback
         self._confirmed = 0  # the ledger sequence that Redis has confirmed to this process
-        self._passed = ZERO_ID  # the last that was put on record as passed over
+        self._passed = ZERO_ID  # the last entry recorded as skipped
 
     def retry_now(self) -> None:
         self._retry.set()
 
     async def run(self) -> None:
-        """Connect, serve, and come back after every fault. Returns only by cancellation."""
+        """Connect, serve, and reconnect after every failure, until cancelled."""
         backoff = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
         while True:
             await self._engine.loaded.wait()
             pause = 0.0
             try:
-                # In a task of its own: before Python 3.13 a task group that failed leaves a
-                # cancellation counted on its task, and the timeout below would obey it.
+                # Use a separate task. Before Python 3.13, a failed task group leaves its task's
+                # cancellation count raised, which would confuse the timeout below.
                 await asyncio.create_task(self._serve(backoff))
             except* ClusterError as group:
                 if self.last_poll_s is None:
@@ -82,7 +82,7 @@ class Session:
                 self._down("disconnected", group)
             task = asyncio.current_task()
             if task is not None and task.cancelling():
-                # A task group that fails while it is cancelled raises its failure alone.
+                # A task group that fails during cancellation raises only its failure.
                 raise asyncio.CancelledError
             self._retry.clear()
             try:
@@ -134,7 +134,7 @@ class Session:
         await self._engine.out.restart.wait()
         raise self._engine.storage_error or Unreachable("the ledger was reloaded")
 
-    # ------------------------------------------------------------ whose ledger is it
+    # ------------------------------------------------------------ ledger ownership
 
     async def _attach(self, settler: Settler) -> Attachment:
         """Compare the stream's keys with the ledger. Raises `Blocked`; may start a stream epoch."""
@@ -214,7 +214,7 @@ class Session:
         self._confirmed = 0
 
     async def _adopt(self, found: Attachment) -> None:
-        """Lift this ledger over what Redis has seen, so that the stream is its own from now on."""
+        """Take over the stream by raising this ledger's sequence above the one in Redis."""
         engine = self._engine
 
         def lift() -> None:
@@ -231,7 +231,7 @@ class Session:
         self.state = "running"
         self._engine.settled.set()
         idle = False
-        blind = False  # the stream has entries above `seen` that the group does not offer
+        blind = False  # the group skips the stream's entries above `seen`
         awaited = await self._next_one(reader, seen)
         scan_at_s = 0.0
         while True:
@@ -246,7 +246,7 @@ class Session:
             trimmer.observe(new, full=reader.full)
             self._polled()
             backoff.reset()
-            if claim and claimed.cursor == b"0-0":  # once around the pending list
+            if claim and claimed.cursor == b"0-0":  # the pending list is fully scanned
                 scan_at_s = self._engine.shared.clock.mono_s() + self._scan_interval_s()
             self._offer(claimed, new)
             if new:
@@ -260,12 +260,12 @@ class Session:
             idle = not new and claimed.cursor == b"0-0"
 
     async def _next_one(self, reader: Reader, seen: bytes) -> bytes | None:
-        """The first entry that the group must offer; None in a stream that nothing was taken of."""
+        """Return the next entry that the group should deliver; None if none was ever ingested."""
         taken = self._last_taken()
         return await reader.first_after(max(seen, taken)) if taken != ZERO_ID else None
 
     def _compare(self, awaited: bytes, new: list[Entry]) -> None:
-        """Puts on record that the group does not offer the entry that it must."""
+        """Record an anomaly if the group skipped the expected entry."""
         engine = self._engine
         if awaited != self._passed and awaited not in [item.entry for item in new]:
             self._passed = awaited
@@ -295,7 +295,7 @@ class Session:
         incarnation = engine.intake.incarnation
 
         def offer() -> None:
-            # What was read from a stream that is gone must not count as of the new one.
+            # Entries read from a deleted stream must not be ingested into the new stream epoch.
             if engine.intake.incarnation != incarnation:
                 return
             fresh = entries
@@ -306,14 +306,14 @@ class Session:
         engine.post(offer)
 
     async def _ticked(self) -> None:
-        """Wait while the ticks are behind with what was read."""
+        """Wait while too many entries are read but not yet ingested."""
         engine = self._engine
         while engine.offered > OFFERED_MAX_BATCHES * engine.config.read_count:
             engine.taken.clear()
             await engine.taken.wait()
 
     async def _room(self) -> int:
-        """How many entries may be read; 0 while the backlog is full (reclaiming goes on slowly)."""
+        """Return how many entries may be read; 0 if the backlog is full (reclaiming continues)."""
         engine = self._engine
         limit = engine.config.read_count
         await self._ticked()
@@ -331,7 +331,7 @@ class Session:
         return max(min(limit, engine.capacity()), 0)
 
     async def _drain(self, reader: Reader) -> bytes:
-        """Offer the own pending list from its beginning: what a crash or a lost answer left.
+        """Ingest this consumer's whole pending list, left by a crash or a lost response.
 
         Returns the last id of the list.
         """
@@ -349,7 +349,7 @@ class Session:
         engine.offer_done()
         return at
 
-    # ------------------------------------------------------------ settling
+    # ------------------------------------------------------------ replies and acknowledgements
 
     async def _settle_loop(self, settler: Settler, trimmer: Trimmer) -> None:
         out = self._engine.out

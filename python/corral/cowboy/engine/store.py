@@ -44,7 +44,7 @@ class Position:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """Something that happened to an entry without a turn, or another anomaly."""
+    """A recorded anomaly, such as an entry that did not become a turn."""
 
     at_ms: int
     kind: str
@@ -53,7 +53,7 @@ class Note:
 
 
 def open_ledger(conn: sqlite3.Connection, agent: str, now_ms: int) -> Identity:
-    """The ledger's identity, created at the first call. A ledger of another agent is refused."""
+    """Return the ledger's identity, creating it if new. Rejects another agent's ledger."""
     conn.execute(SQL["create_ledger"], (new_uuid(), agent, now_ms))
     uuid, owner = conn.execute(SQL["read_ledger"]).fetchone()
     if owner != agent:
@@ -65,7 +65,7 @@ def open_ledger(conn: sqlite3.Connection, agent: str, now_ms: int) -> Identity:
 
 
 class Rows:
-    """Row numbers for new turns: one counter for all sources, as there is one writer."""
+    """Allocates row numbers for new turns. All sources share one writer and one counter."""
 
     def __init__(self) -> None:
         self._last = -1
@@ -101,14 +101,14 @@ class SourceLedger:
     # ------------------------------------------------------------ reading
 
     def attach(self) -> Position:
-        """The source's position; its row is made at the first call."""
+        """Return the source's position, creating its row on the first call."""
         self.conn.execute(SQL["create_source"], (self.name,))
         row = self.conn.execute(SQL["read_source"], (self.name,)).fetchone()
         self.source_id = row[0]
         return Position(*row)
 
     def open_turns(self) -> list[Turn]:
-        """Every turn that is not closed, parked ones aside, in the order of their entries."""
+        """Return all open turns except parked ones, in entry order."""
         turns = turns_of(self.conn.execute(SQL["open_turns"], (self.source_id,)))
         for turn in turns:
             extras = dict(self.conn.execute(EXTRAS_SQL["kept_in_memory"], (turn.row,)))
@@ -149,7 +149,7 @@ class SourceLedger:
     def last_row(self) -> int:
         return self._rows.last(self.conn)
 
-    # the Lookup of `intake`
+    # These methods implement `intake.Lookup`.
 
     def next_row(self) -> int:
         return self._rows.next(self.conn)
@@ -175,7 +175,7 @@ class SourceLedger:
         key = identity[:16]
         bounds = (self.source_id, key + b"\0" * 16, key + b"\xff" * 16)
         known = self.conn.execute(SQL["same_message"], bounds).fetchall()
-        if not known:  # as nearly always
+        if not known:  # the common case
             return False, False
         same = (identity,) in known
         return same, len(known) > same
@@ -244,7 +244,7 @@ class SourceLedger:
             )
 
     def raise_sequence(self, at_least: int = 0) -> int:
-        """Count this commit; the new number. `at_least` lifts it over what Redis has seen."""
+        """Increment and return the commit sequence. `at_least` raises it above Redis' value."""
         row = self.conn.execute(SQL["raise_sequence"], (at_least, self.source_id)).fetchone()
         return int(row[0])
 
@@ -259,7 +259,7 @@ class SourceLedger:
             raise GuardError(f"source {self.name}: its stream epoch is not {before} any more")
 
     def purge(self, position: Position, first: int, last: int, before_ms: int) -> int:
-        """Delete old tombstones with row numbers in (first, last]; how many went."""
+        """Delete expired tombstones with row numbers in (first, last]. Return their number."""
         values = (first, last, before_ms, self.source_id, position.incarnation, position.watermark)
         gone = self.conn.execute(SQL["purge_turns"], values).rowcount
         self.conn.execute(SQL["purge_notes"], (self.source_id, self.source_id, before_ms, 500))
@@ -267,5 +267,5 @@ class SourceLedger:
 
 
 def turns_of(rows: Iterable[Sequence[object]]) -> list[Turn]:
-    """Turns from whole rows that another connection read (status, tests)."""
+    """Build turns from full rows, which may come from another connection."""
     return [turn_of(row) for row in rows]

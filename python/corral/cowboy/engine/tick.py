@@ -60,7 +60,7 @@ class Command:
             self.failure = error
 
     def end(self, error: CorralError | None) -> None:
-        if self.done.done():  # its caller has gone
+        if self.done.done():  # the caller was cancelled
             return
         if error is None:
             self.done.set_result(None)

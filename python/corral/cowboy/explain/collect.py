@@ -22,7 +22,7 @@ ASK_TIMEOUT_S: Final = 30.0
 
 @dataclass(frozen=True)
 class Case:
-    """One entry of one source with all that is known of it."""
+    """Everything known about one entry of one source."""
 
     source: SourceConfig
     entry: str
@@ -73,7 +73,7 @@ def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None
 def _turns_of_answer(
     settings: CowboySettings, agent: str, name: str, source: str | None
 ) -> list[str]:
-    """The turns whose answer is that entry of an outbox; none when the daemon is unreachable."""
+    """Return the turns whose reply is this outbox entry; none if the daemon is unreachable."""
     request = {"op": "find", "id": name, "source": source, "answer": True}
     try:
         told = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
@@ -119,7 +119,7 @@ def _ask_daemon(settings: CowboySettings, agent: str, name: str, source: str | N
 
 
 def _known(name: str, source: str, told: _Told) -> tuple[str, Known]:
-    """The entry id that the name stands for in a source, and the daemon's knowledge of it."""
+    """Resolve an id to an entry id in one source, and return it with its ledger state."""
     part = told.found.get(source, {})
     turns = part.get("turns", [])
     entry = name if kind_of(name) == "entry" else unpack_id(parse_turn_id(name)[3]).decode()
@@ -135,7 +135,7 @@ def _known(name: str, source: str, told: _Told) -> tuple[str, Known]:
 def _turns_of_message(
     settings: CowboySettings, agent: str, name: str, source: str | None
 ) -> list[str]:
-    """The turns that carry a producer's own id, newest first."""
+    """Return the turns with this producer's message id, newest first."""
     told = _ask_daemon(settings, agent, name, source)
     if told.why_not:
         raise UnavailableError(

@@ -9,8 +9,8 @@ from corral.cowboy.explain.facts import Delivery, Evidence, Fields, Pending, Que
 from corral.cowboy.streams.admin import groups_of, is_absence, pairs_of
 from corral.cowboy.streams.connection import RedisFault, Wire
 
-SEARCH_PAGE: Final = 50  # outbox entries per question: each may hold a whole answer
-SEARCH_MAX: Final = 5_000  # outbox entries looked through for one entry
+SEARCH_PAGE: Final = 50  # entries per request: each may hold a whole reply
+SEARCH_MAX: Final = 5_000  # entries searched per lookup
 DEAD_MAX: Final = 1_000  # dead letters, newest first
 
 
@@ -19,7 +19,7 @@ async def gather(
 ) -> Evidence:
     """Read everything that a source's streams hold about an entry. Raises `Unreachable`.
 
-    `outbox_id`: where the ledger says that the answer is, however long the outbox.
+    `outbox_id` is the reply's id in the ledger. It is found even beyond the search limit.
     """
     stream = source.stream
     found, info, groups, pending, outbox_groups, outbox = await wire.pipeline(
@@ -59,7 +59,7 @@ async def gather(
 
 
 def _trimmed_upto(info: Mapping[str, Any]) -> str | None:
-    """From `XINFO STREAM`, which is empty for a stream that does not exist."""
+    """Derive `Seen.trimmed_upto` from `XINFO STREAM`, which is empty for a missing stream."""
     whole = info.get("entries-added") == info.get("length")
     return "0-0" if whole else _text(info["last-generated-id"])
 
@@ -85,7 +85,7 @@ def _pending(reply: Any) -> Pending | None:
 async def _answers(
     wire: Wire, source: SourceConfig, entry: str, reader: Mapping[str, Any] | None
 ) -> tuple[list[Queued], bool]:
-    """Outbox entries about an inbox entry, and whether all that could be one were looked at."""
+    """Return the outbox entries for an inbox entry, and whether the search was complete."""
     at = entry.partition("-")[0] + "-0"
     answers: list[Queued] = []
     for _ in range(0, SEARCH_MAX, SEARCH_PAGE):
@@ -136,7 +136,7 @@ async def _dead_letter(
 
 
 async def _resubmitted(wire: Wire, source: SourceConfig, entry: str) -> str | None:
-    """The entry that says it was sent again in place of this one, if it is still in the inbox."""
+    """Return the id of this entry's resubmission, if it is still in the inbox."""
     at = "(" + entry
     for _ in range(0, SEARCH_MAX, SEARCH_PAGE):
         (page,) = await wire.pipeline([("XRANGE", source.stream, at, "+", "COUNT", SEARCH_PAGE)])

@@ -13,7 +13,7 @@ class Delivery(StrEnum):
 
     NO_READER = "no_reader"
     UNREAD = "unread"
-    READ = "read"  # by its reader, who has not acknowledged it
+    READ = "read"  # but not acknowledged
     ACKNOWLEDGED = "acknowledged"
     TRIMMED = "trimmed"  # gone: readers trim what they have acknowledged
     LOST = "lost"  # gone, but not trimmed: Redis lost it
@@ -31,7 +31,7 @@ class Queued:
 
 @dataclass(frozen=True, slots=True)
 class Pending:
-    """The pending entry of the group: who read it, how long ago, how often it was delivered."""
+    """A pending-list entry: its consumer, idle time and delivery count."""
 
     consumer: str
     idle_ms: int
@@ -43,7 +43,7 @@ class Seen:
     """An entry's state in Redis. None means unreadable; `refused` has the errors."""
 
     present: bool | None = None
-    last_id: str | None = None  # the newest id that the stream ever gave
+    last_id: str | None = None  # the stream's last generated id
     last_delivered: str | None = None  # None: the group is missing
     pending: Pending | None = None
     answers: tuple[Queued, ...] = ()
@@ -60,15 +60,15 @@ class Known:
     why_not: str = ""
     turn: Mapping[str, Any] | None = None
     notes: tuple[Mapping[str, Any], ...] = ()
-    unhealthy: str = ""  # why its source does not work at present
-    verified: bool = True  # Redis has confirmed that this is the right ledger, and no older copy
+    unhealthy: str = ""  # why its source is unhealthy
+    verified: bool = True  # Redis has confirmed that this is the right ledger, not an older copy
 
 
 @dataclass(frozen=True)
 class Evidence:
-    """`seen` without content; `fields` of the inbox entry, and of its dead letter, with it."""
+    """`seen` has no content. `fields` (the inbox entry) and `dead` (its dead letter) do."""
 
     seen: Seen
     fields: Fields | None = None
     dead: Fields | None = None
-    resubmitted_as: str | None = None  # an unfinished search says nothing
+    resubmitted_as: str | None = None  # None also if the search was incomplete

@@ -30,7 +30,7 @@ class ResubmitRefusedError(UsageError):
 
 @dataclass(frozen=True)
 class Again:
-    """The new entry, less its own id: fields as they go to `XADD`."""
+    """The fields of the resubmitted entry, for `XADD`."""
 
     message_id: str
     resubmit_of: str
@@ -46,11 +46,11 @@ class Again:
 
 
 def decide(entry: str, known: Known, evidence: Evidence, note: str, content: bytes | None) -> Again:
-    """The entry to add in place of `entry`. Raises ResubmitRefusedError with the reason.
+    """Return the entry that replaces `entry`. Raises ResubmitRefusedError with the reason.
 
-    `content` is the operator's copy, for a message whose own is gone; it is not to be given when
-    there is one. The same turn is always sent again under the same message id, which cowboy takes
-    once: a repeated command is harmless, a second resubmission needs the new turn's id.
+    `content` is the operator's copy of a lost message, and must match any stored content. A turn is
+    always resubmitted under the same message id, which cowboy deduplicates. Repeating the command
+    is therefore safe, and a second resubmission needs the new turn's id.
     """
     reason, hint = refusal(known, evidence)
     original = _content(evidence)
@@ -154,7 +154,7 @@ def _content(evidence: Evidence) -> bytes | None:
 
 
 def _binding(turn: Mapping[str, Any], evidence: Evidence) -> dict[str, bytes]:
-    """What routes the reply: byte for byte from Redis, else as the ledger kept it."""
+    """Return the routing fields: byte for byte from Redis, or else from the ledger."""
     fields = evidence.fields or evidence.dead
     kept = {}
     for name in _KEPT:

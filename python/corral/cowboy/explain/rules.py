@@ -68,7 +68,7 @@ def _told_by_ledger(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) 
     return _without_turn(entry, seen, known, reclaim_idle_ms)
 
 
-# ---------------------------------------------------------------- a turn that the ledger has
+# ---------------------------------------------------------------- a turn in the ledger
 
 
 def _of_turn(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
@@ -170,7 +170,7 @@ _OPEN: Final[Mapping[str, Callable[[Mapping[str, Any], Seen, Known], Explanation
     "held": _held,
 }
 
-# Verdict of an ended turn by its outcome: what is certain, what is not, whether effects may be.
+# Outcomes of terminal turns: those with a reply, and those with possible side effects.
 _ANSWERED: Final = ("completed", "input_required", "failed")
 _MAY_HAVE_ACTED: Final = ("interrupted", "timeout", "exit_nonzero", "output_invalid",
                           "reply_too_large", "poisoned", "abandoned", "cancelled",
@@ -380,7 +380,7 @@ def _gone(entry: str, seen: Seen) -> Explanation:
 
 
 def times(count: int) -> str:
-    """`once`, `3 times`."""
+    """Format a count: `once`, `3 times`."""
     return "once" if count == 1 else f"{count} times"
 
 

@@ -74,7 +74,7 @@ class _Entry:
 
 
 class RunBook:
-    """``send`` gives an event to the live connection, and drops it when there is none.
+    """The run table. ``send`` passes an event to the live connection, or drops it if none.
 
     ``on_change`` is called whenever `unfinished` or `held` may have changed.
     """
@@ -139,7 +139,7 @@ class RunBook:
 
     def _prepare(self, request: PrepareRequest) -> None:
         if self._stopping:
-            return  # not refused: the daemon asks again after its next hello
+            return  # not refused: the daemon retries after its next hello
         entry = self._find(request.turn, request.attempt)
         if entry is None:
             crashpoint(PREPARE_RECEIVED)

@@ -9,7 +9,7 @@ from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
 
 
 def plans(sources: SourcesFile, inherited: Mapping[str, str] | None = None) -> dict[str, Plan]:
-    """The plan of every source, by its name; its runs get ``inherited``, too.
+    """Return each source's plan by name. ``inherited`` is added to the runs' environment.
 
     Raises `ConfigError` naming the key.
     """

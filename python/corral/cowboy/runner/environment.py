@@ -20,7 +20,7 @@ _NAMES = frozenset({
 
 
 def for_runs(environ: Mapping[str, str]) -> dict[str, str]:
-    """The variables that are passed on."""
+    """Return the variables that runs inherit."""
     return {
         name: value
         for name, value in environ.items()

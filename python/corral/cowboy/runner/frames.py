@@ -19,7 +19,7 @@ class FrameError(CorralError):
 
 
 def dump(fields: Mapping[str, object], max_bytes: int) -> bytes:
-    """The frame of ``fields``, newline included. Raises `FrameError` when it is too long."""
+    """Encode ``fields`` as a frame with its newline. Raises `FrameError` if it is too long."""
     line = json.dumps(fields, separators=(",", ":")).encode("ascii") + b"\n"
     if len(line) > max_bytes:
         raise FrameError(f"the frame has {len(line)} bytes, at most {max_bytes} are allowed")
@@ -27,7 +27,7 @@ def dump(fields: Mapping[str, object], max_bytes: int) -> bytes:
 
 
 def load(line: bytes, max_bytes: int) -> "Fields":
-    """The object in one line. Raises `FrameError`."""
+    """Parse one line as a JSON object. Raises `FrameError`."""
     if len(line) > max_bytes:
         raise FrameError(f"the frame has {len(line)} bytes, at most {max_bytes} are allowed")
     try:
@@ -101,10 +101,10 @@ class Fields:
 
 
 class FrameSplitter:
-    """Feeds bytes in, gives whole lines without their newline.
+    """Splits a byte stream into lines, without their newlines.
 
-    A line of more than ``max_bytes``, its newline included, raises `FrameError` before more of
-    it is kept.
+    A line longer than ``max_bytes``, newline included, raises `FrameError` before more of it is
+    buffered.
     """
 
     def __init__(self, max_bytes: int) -> None:

@@ -31,7 +31,7 @@ from corral.cowboy.runner.supervision.store import RecordStore
 
 EXIT_OK = 0
 EXIT_INTERNAL = 70
-# How long a stopping runner waits for the daemon to commit results that it was given.
+# How long a stopping runner waits for the daemon to commit held results.
 STOP_LINGER_S = 2.0
 REAP_PAUSE_S = 0.05
 
@@ -40,11 +40,11 @@ _log = logs.get("cowboy.runner")
 
 @dataclass(frozen=True, slots=True)
 class RunnerOptions:
-    """``socket`` is ``runner.sock``, ``runs`` the folder of records beside it.
+    """``socket`` is ``runner.sock``, and ``runs`` is the record directory beside it.
 
-    ``daemon_uid`` is the daemon's uid when it is not the runner's own. The socket's mode is then
-    open and the peer's uid decides: the daemon's or root's, not the own one, which runs have too.
-    ``use_cgroups`` false never makes cgroups, even where the machine allows it.
+    ``daemon_uid`` is set if the daemon runs as another user. The socket is then world-writable and
+    access depends on the peer's uid: the daemon and root are allowed, but not the runner's own uid,
+    which its runs share. ``use_cgroups=False`` disables cgroups even where they are available.
     """
 
     agent: str
@@ -57,7 +57,7 @@ class RunnerOptions:
 
 
 def main(options: RunnerOptions) -> int:
-    """Runs until SIGTERM or SIGINT; the exit status. Raises `CorralError` when it cannot start."""
+    """Run until SIGTERM or SIGINT and return the exit status. Raises `CorralError` at startup."""
     _open_standard_streams()
     sockets.check_path(options.socket, "runtime_dir")
     store = RecordStore(options.runs)
@@ -95,7 +95,7 @@ class _Runner:
         server = self._server(boot)
         book = RunBook(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, book)
-        gc.freeze()  # what is loaded stays; a forked child then copies fewer pages
+        gc.freeze()  # so that a forked child copies fewer pages
         await server.start(book.handle)
         self._notifier.ready(f"serves {self._options.agent}")
         _log.info("runner_ready", agent=self._options.agent, runner=server.welcome.runner)
@@ -144,11 +144,14 @@ class _Runner:
             await self._changed.wait()
 
     def _fail(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
-        """An unexpected error: end at once. The next runner proves all runs gone."""
+        """Exit at once on an unexpected error.
+
+        The next runner verifies that all runs have exited.
+        """
         error = context.get("exception")
         exception = error if isinstance(error, BaseException) else None
         if isinstance(error, OSError) and "socket" in context:
-            _log.warning("accept_failed", error=error.strerror)  # asyncio tries again
+            _log.warning("accept_failed", error=error.strerror)  # asyncio retries
             return
         _log.error("runner_failed", why=context.get("message"), exc_info=exception)
         self._failed = True
@@ -161,7 +164,7 @@ class _Runner:
             asyncio.get_running_loop().call_later(REAP_PAUSE_S, self._reap, book)
 
     def _reap(self, book: RunBook) -> None:
-        """Reaps orphans that were adopted. Leaders are reaped by their run, after its proof."""
+        """Reap adopted orphans. A run reaps its own leader after verifying its exit."""
         self._reaping = False
         leaders = book.leaders
         for pid in processes.children():
@@ -177,14 +180,14 @@ class _Runner:
 
 
 def access(daemon_uid: int | None, own_uid: int) -> tuple[frozenset[int], int]:
-    """The uids that are served, and the mode of the socket that lets them in."""
+    """Return the allowed uids and the socket mode that lets them connect."""
     if daemon_uid is None or daemon_uid == own_uid:
         return frozenset({own_uid, 0}), 0o600
     return frozenset({daemon_uid, 0}), 0o666
 
 
 def _open_standard_streams() -> None:
-    """A pipe must not get the number of a standard stream that we were started without."""
+    """Open any closed standard stream, so that no pipe gets its descriptor number."""
     while True:
         fd = os.open(os.devnull, os.O_RDWR)
         if fd > 2:

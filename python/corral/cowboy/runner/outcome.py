@@ -46,9 +46,9 @@ class _NotAReplyError(ValueError):
 
 
 def classify(rules: OutputRules, end: End, output: bytes) -> RunResult:
-    """The result of a run that is over. ``output`` is what was read of its standard output.
+    """Return a finished run's result. ``output`` is its captured standard output.
 
-    A kill or timeout that came when the leader had already ended by itself changes nothing.
+    A kill or timeout is ignored if the leader had already exited.
     """
     if not end.went:
         why = end.note or end.start_error or "exited before the start signal"

@@ -17,7 +17,7 @@ TOKEN_VARIABLE = b"CORRAL_RUN_TOKEN"
 
 
 class MetadataError(ValueError):
-    """A value that no environment variable can hold (a NUL byte). Names the variable only."""
+    """A value contains a NUL byte. The message names the variable, never the value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ class OutputRules:
 
     @property
     def read_max_bytes(self) -> int:
-        """Most bytes of output that can still be a reply within the limit.
+        """The largest output that can still yield a reply within the limit.
 
         JSON may write each byte of the text as a six-byte escape, and adds the envelope's own keys.
         """

@@ -26,7 +26,7 @@ from corral.cowboy.runner.frames import Fields
 
 PROTOCOL_VERSION = 1
 FRAME_MAX_BYTES = 16 * 1024 * 1024
-# A reply is sent as base64 in one frame: the largest reply_max_bytes a source may ask for.
+# A reply is sent as base64 in one frame, so this is the maximum for reply_max_bytes.
 REPLY_MAX_BYTES_LIMIT = 8 * 1024 * 1024
 TURN_MAX_CHARS = 160
 ATTEMPT_MAX = 1_000_000
@@ -71,7 +71,7 @@ class RunResult:
     """``outcome`` is a value of `RunOutcome`; ``reply`` is empty unless the outcome carries one.
 
     ``detail`` is a short text without content ("exit status 3", "signal 9"). ``went`` is false only
-    when the run was never told to go, so that it certainly executed nothing.
+    when the run never received ``go``, so it certainly executed nothing.
     """
 
     outcome: str
@@ -93,7 +93,7 @@ class RunResult:
 
 @dataclass(frozen=True, slots=True)
 class RunIdentity:
-    """Where a run lives: the leader, its start time in clock ticks since boot, and its group.
+    """Identifies a run: its leader's pid, start time in clock ticks since boot, and group.
 
     ``group`` is ``pgid:<number>``, ``cgroup:<path>`` or ``none`` (a run without a process).
     """
@@ -115,10 +115,10 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class PrepareRequest:
-    """Start a run up to its barrier. Bytes are given to the run unchanged.
+    """Start a run up to its barrier. Bytes are passed to the run unchanged.
 
-    ``waited_ms`` is how long ago the same attempt was started by a runner that is dead; 0 but for
-    a live session, whose wake may be repeated.
+    ``waited_ms`` is the time since a dead runner started the same attempt. It is 0 except for a
+    live session, whose wake may be resent.
     """
 
     turn: str
@@ -167,7 +167,7 @@ Request = Hello | PrepareRequest | Go | Query | Kill | Forget
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """Answers a hello. ``runner`` is one process of it, ``boot`` one boot of the machine."""
+    """The response to a hello. ``runner`` identifies the process and ``boot`` the host's boot."""
 
     protocol: int
     runner: str
@@ -176,7 +176,7 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True)
 class Rejected:
-    """The runner does not go on with this connection and closes it."""
+    """The runner rejects this connection and closes it."""
 
     reason: str
 
@@ -190,7 +190,7 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The run was not prepared; nothing of it exists. ``reason`` is a short stable text."""
+    """The run was not prepared and left nothing behind. ``reason`` is a short, stable text."""
 
     turn: str
     attempt: int
@@ -199,7 +199,7 @@ class Refused:
 
 @dataclass(frozen=True, slots=True)
 class RunState:
-    """Answers a query. ``result`` is set exactly when ``state`` is `RunPhase.FINISHED`."""
+    """The response to a query. ``result`` is set exactly when ``state`` is `RunPhase.FINISHED`."""
 
     turn: str
     attempt: int
@@ -209,7 +209,7 @@ class RunState:
 
 @dataclass(frozen=True, slots=True)
 class Finished:
-    """The run and everything it started is proven gone."""
+    """The run and all its descendants are verified to have exited."""
 
     turn: str
     attempt: int
@@ -239,7 +239,7 @@ def encode_request(request: Request) -> bytes:
 
 
 def decode_request(line: bytes) -> Request:
-    """The request in one frame. Raises `FrameError`. Unknown keys are ignored."""
+    """Decode a request frame, ignoring unknown keys. Raises `FrameError`."""
     frame = frames.load(line, FRAME_MAX_BYTES)
     match frame.text("op"):
         case "hello":
@@ -264,7 +264,7 @@ def encode_event(event: Event) -> bytes:
 
 
 def decode_event(line: bytes) -> Event:
-    """The event in one frame. Raises `FrameError`. Unknown keys are ignored."""
+    """Decode an event frame, ignoring unknown keys. Raises `FrameError`."""
     frame = frames.load(line, FRAME_MAX_BYTES)
     match frame.text("ev"):
         case "hello":

@@ -39,7 +39,7 @@ READ_BYTES = 64 * 1024
 
 
 class ExecRun:
-    """A program. ``on_over`` is called once, when it and all it started is proven gone."""
+    """Runs a program. ``on_over`` is called once, after it and all its descendants have exited."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class ExecRun:
 
     @property
     def ending(self) -> bool:
-        """Whether its leader has ended or was killed; it is not proven over yet."""
+        """Whether the leader has exited or was killed. Its descendants may still be alive."""
         return self._cause is not None or self._settling is not None
 
     @property
@@ -83,7 +83,7 @@ class ExecRun:
         return self._cause is Cause.STOP and not own_end
 
     def go(self) -> None:
-        """Writes the barrier's byte, once. A leader that was killed at the barrier stays so."""
+        """Release the start barrier, once. Does nothing if the leader was killed while waiting."""
         try:
             os.write(self._child.barrier, spawn.GO)
         except BrokenPipeError:
@@ -97,7 +97,7 @@ class ExecRun:
         self._feed_prompt()
 
     def end(self, cause: Cause, note: str) -> None:
-        """Kills the run. One that has ended by itself keeps its own result."""
+        """Kill the run. A run that has already exited keeps its own result."""
         if not self.ending and not spawn.ended(self._child):
             self._cause = cause
             self._note = note
@@ -114,7 +114,7 @@ class ExecRun:
             self._loop.add_writer(self._child.stdin, self._feed_prompt)
             return
         except BrokenPipeError:
-            pass  # it need not read its prompt
+            pass  # the program need not read its prompt
         self._close("stdin")
 
     def _read_output(self) -> None:
@@ -153,7 +153,7 @@ class ExecRun:
         self._settling = watched(self._loop.create_task(self._settle()))
 
     def _take_buffered_output(self) -> None:
-        """Reads what the pipe held when the run was killed; others may still hold its other end."""
+        """Read only the buffered output: other processes may still hold the pipe's write end."""
         if self._child.stdout < 0 or self.phase is RunPhase.PREPARED:
             return
         buffered = array.array("i", [0])
@@ -210,7 +210,7 @@ class ExecRun:
 
 
 class EchoRun:
-    """Answers with its prompt; has no process, so it cannot be killed halfway."""
+    """Replies with its prompt. It has no process, so it cannot be killed halfway."""
 
     def __init__(self, plan: EchoPlan, prompt: bytes, on_over: Callable[[], None]) -> None:
         self.identity = RunIdentity(0, 0, "none")

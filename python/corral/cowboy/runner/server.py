@@ -17,7 +17,7 @@ from corral.cowboy.runner.active_runs import BookRequest
 from corral.cowboy.runner.frames import FrameError, FrameSplitter
 from corral.cowboy.runner.protocol import Event, Hello, Rejected, Welcome
 
-# A daemon that does not read: its connection is given up, a new one begins with a query.
+# Drop the connection of a daemon that stops reading. It queries again after reconnecting.
 SEND_BUFFER_MAX_BYTES = 64 * 1024 * 1024
 CONNECTIONS_MAX = 16
 LOCK_WAIT_S = 2.0
@@ -26,10 +26,10 @@ _log = logs.get("cowboy.runner")
 
 
 def lock(path: Path) -> int:
-    """Takes the lock that makes this the only runner of its agent; gives its descriptor.
+    """Acquire the agent's exclusive runner lock and return its descriptor.
 
-    A killed runner's last child has it until it sees that its runner is gone. So it is waited for,
-    at most `LOCK_WAIT_S`. Blocks. Raises `UnavailableError` when another runner has it.
+    A killed runner's last child holds the lock until it notices the runner's death, so this blocks
+    for up to `LOCK_WAIT_S`. Raises `UnavailableError` if another runner holds it.
     """
     fd = sockets.lock(path, wait_s=LOCK_WAIT_S)
     if fd is None:
@@ -65,13 +65,13 @@ class RunnerServer:
         return self._live is not None
 
     async def start(self, handle: Callable[[BookRequest], None]) -> None:
-        """Accepts connections; ``handle`` gets every request of the live one, in order."""
+        """Accept connections, and pass the live connection's requests to ``handle`` in order."""
         self.handle = handle
         loop = asyncio.get_running_loop()
         self._server = await loop.create_unix_server(lambda: _Connection(self), sock=self._listener)
 
     def refuse_more(self) -> None:
-        """No connection is accepted any more; the live one goes on."""
+        """Stop accepting connections, but keep the live one."""
         if self._server is not None:
             self._server.close()
 
@@ -81,7 +81,7 @@ class RunnerServer:
             self._live.abort()
 
     def send(self, event: Event) -> None:
-        """To the live connection; dropped when there is none: a daemon asks after its hello."""
+        """Send to the live connection, or drop the event: a daemon queries after its hello."""
         if self._live is not None:
             self._live.send(event)
 

@@ -44,7 +44,7 @@ def source_of(turn: str) -> str:
 
 
 class RefusedError(Exception):
-    """The run is not prepared; the text is the reason in the answer."""
+    """The run was not prepared. The message is the reason sent to the daemon."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Started:
 
 
 class Starter:
-    """``runs_max`` is how many runs the limit of open descriptors allows, at most ``RUNS_MAX``."""
+    """``runs_max`` is the number of runs that the descriptor limit allows, up to ``RUNS_MAX``."""
 
     def __init__(
         self,

@@ -44,4 +44,4 @@ async def is_live(socket: str, endpoint_id: str) -> bool:
         cursor = page.get("cursor")
         if cursor is None:
             return False
-    return True  # too many to tell
+    return True  # too many endpoints to check; assume it is live

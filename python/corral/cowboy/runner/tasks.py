@@ -4,7 +4,7 @@ import asyncio
 
 
 def watched(task: asyncio.Task[None]) -> asyncio.Task[None]:
-    """Gives an exception of the task to the loop's handler, at once. Returns the task."""
+    """Pass the task's exception to the loop's handler immediately. Return the task."""
     task.add_done_callback(_check)
     return task
 

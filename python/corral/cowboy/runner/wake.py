@@ -38,8 +38,8 @@ WAKE_WITHDRAWN = register("runner.wake.withdrawn", "the wake is withdrawn; no re
 
 CLIENT_ID: Final = "cowboy"
 WITHDRAW_MAX_S: Final = 10.0
-LOOK_AGAIN_S: Final = 0.3  # after a look that did not find the session
-SHOWN_MAX_BYTES: Final = 128  # of a sender and of a channel, in the line above a message
+LOOK_AGAIN_S: Final = 0.3  # after a poll that did not find the session
+SHOWN_MAX_BYTES: Final = 128  # per sender and channel, in a message's header line
 RETRY_INITIAL_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
 
@@ -70,9 +70,9 @@ class TamqRun:
         self._note = ""
         self._told = asyncio.Event()
         self._over = False
-        self._message: str | None = None  # of TAMQ
+        self._message: str | None = None  # TAMQ's message id
         self._doubtful = request.waited_ms > 0  # a wake may exist whose response was lost
-        self._missed = 0  # looks in a row that did not find the session
+        self._missed = 0  # consecutive polls that did not find the session
         self._life: asyncio.Task[None] | None = None
         self._retry = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
 
@@ -82,7 +82,7 @@ class TamqRun:
 
     @property
     def stopped(self) -> bool:
-        """Whether the runner's own stop ended it: the next runner repeats the wake."""
+        """Whether the runner's shutdown ended the run. The next runner resends the wake."""
         own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
         return self._cause is Cause.STOP and not own_end
 
@@ -91,7 +91,7 @@ class TamqRun:
         self._life = watched(asyncio.get_running_loop().create_task(self._live()))
 
     def end(self, cause: Cause, note: str) -> None:
-        """Ends it, unless it is about to end by itself."""
+        """End the run, unless it is already ending."""
         if self.ending:
             return
         self._cause, self._note = cause, note
@@ -116,7 +116,7 @@ class TamqRun:
         self._on_over()
 
     async def _until_over(self) -> RunResult | None:
-        """None when the runner stops: what becomes of the wake is for the next one."""
+        """Return the result, or None on shutdown, which leaves the wake to the next runner."""
         while True:
             if self._cause is Cause.STOP:
                 return None
@@ -154,7 +154,7 @@ class TamqRun:
     # ------------------------------------------------------------ TAMQ
 
     async def _send(self) -> None:
-        """Admits the wake, or finds it; where its session ended unwoken, another one gets it."""
+        """Send the wake idempotently. TAMQ rebinds it if its session ended without seeing it."""
         crashpoint(WAKE_SENDING)
         answer = await ask(self._plan.socket, wake_of(self._plan, self._request))
         crashpoint(WAKE_SENT)
@@ -185,7 +185,7 @@ class TamqRun:
 
     def _refused(self, error: AskError) -> RunResult | None:
         """Return a result only if the wake certainly was not and will not be admitted."""
-        # After a conflict there is a wake of this key, with words of before a change.
+        # A conflict means that a wake with this key exists, with an earlier version of the text.
         self._doubtful = self._doubtful or error.doubtful or error.code == "idempotency_conflict"
         if error.retryable or error.code in _PASSING or self._message or self._doubtful:
             _log.info("wake_waits", turn_id=self._request.turn, why=error.code)
@@ -209,12 +209,12 @@ class TamqRun:
     async def _acknowledge(self) -> bool:
         message = self._message or await self._found()
         if message is None:
-            return False  # what was asked and not answered may yet be done
+            return False  # a send without a response may still take effect
         receipt = await ask(self._plan.socket, {"op": "ack", "message_id": message})
         return receipt["state_before"] == "pending" and not receipt["attempts_total"]
 
     async def _found(self) -> str | None:
-        """The wake of this attempt, if TAMQ has one."""
+        """Return the message id of this attempt's wake, if TAMQ has one."""
         asked = {"op": "history", "client_id": CLIENT_ID, "correlation_id": self._request.turn}
         page = await ask(self._plan.socket, {**asked, "limit": 100})
         key = key_of(self._request)
@@ -263,7 +263,7 @@ def _body(request: PrepareRequest) -> str:
 
 
 def _line(value: bytes) -> str:
-    """A field for one line of text, cut to its limit."""
+    """Format a field as one printable line, truncated to its limit."""
     text = "".join(one if one.isprintable() else " " for one in value.decode(errors="replace"))
     return text.encode()[:SHOWN_MAX_BYTES].decode(errors="ignore")
 

@@ -1,4 +1,4 @@
--- What the operator's commands ask about one entry, on a connection of its own.
+-- Lookups for the operator's commands. They run on a separate connection.
 
 -- name: turns_of_entry
 SELECT t.* FROM turns t JOIN sources s ON s.id = t.source_id

@@ -32,8 +32,8 @@ INSERT INTO turns (
 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?,
         ?, ?, ?, ?, ?);
 
--- The common new turn: a message that is answered in the tick that takes it in. Binding thirty-six
--- values is half of an insert.
+-- The fast path for a new turn that gets its reply in the tick that ingests it. Binding all 36
+-- values would be half the cost of the insert.
 -- name: insert_answered
 INSERT INTO turns (
   id, source_id, turn_id, incarnation, entry, kind, received_at_ms, state, intent, generation, ack,
@@ -52,8 +52,8 @@ UPDATE turns SET
   body = ?, content = ?
 WHERE id = ? AND state = ? AND generation = ?;
 
--- The common change: the outbox has the answer. The binding stays, the content goes. The first is
--- of a turn that is acknowledged too, at the first attempt of everything.
+-- The common update: the outbox has the reply. Routing fields are kept and content is erased.
+-- `finish_done` is for a turn that is also acknowledged, with no retries.
 -- name: finish_done
 UPDATE turns SET
   state = 'done', intent = NULL, generation = generation + 1, ack = 'acked', closed = 1,
@@ -110,8 +110,8 @@ ON CONFLICT DO UPDATE SET count = count + excluded.count;
 -- name: read_tallies
 SELECT name, count FROM tallies WHERE source_id = ?;
 
--- Tombstones go only below the watermark, when acknowledged, and not before their retention.
--- The plus keeps SQLite from walking a whole index of the source instead of a few row numbers.
+-- Tombstones are purged only when acknowledged, below the watermark and past their retention. The
+-- unary plus makes SQLite scan the row range instead of the source's whole index.
 -- name: purge_turns
 DELETE FROM turns WHERE id IN (
   SELECT id FROM turns WHERE id > ? AND id <= ? AND closed = 1 AND terminal_at_ms < ?

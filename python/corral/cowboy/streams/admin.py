@@ -14,7 +14,7 @@ from corral.cowboy.settings import RedisEndpoint
 from corral.cowboy.streams.connection import RedisFault, Unreachable, Wire
 
 ANSWER_TIMEOUT_S: Final = 10.0
-LAG_COUNTED_MAX: Final = 100  # entries, with their content
+LAG_COUNTED_MAX: Final = 100  # entries; counting them reads their content
 LAG_CHECKED_MAX: Final = 10
 
 
@@ -26,7 +26,7 @@ class UncertainSendError(UnavailableError):
 
 @dataclass(frozen=True)
 class Message:
-    """A message for an inbox; absent fields are not sent. `message_id` makes repeats harmless."""
+    """An inbox message. Absent fields are not sent, and `message_id` deduplicates retries."""
 
     content: bytes
     message_id: str
@@ -35,7 +35,7 @@ class Message:
     thread: str | None = None
 
     def check(self, source: SourceConfig) -> None:
-        """Refuses what the daemon would not hand to the agent. Raises UsageError."""
+        """Raise UsageError for a message that the daemon would not pass to the agent."""
         if not self.content.strip():
             raise UsageError("the content is empty", hint="the agent would never see it")
         if len(self.content) > source.content_limit_bytes:
@@ -54,7 +54,7 @@ class Message:
                 raise UsageError(f"{name} is not plain text")
 
     def metadata(self) -> list[tuple[str, str]]:
-        """The fields beside the content that are there."""
+        """Return the metadata fields that are set."""
         fields = (
             ("message_id", self.message_id),
             ("sender", self.sender),
@@ -74,7 +74,7 @@ def _is_unicode(text: str) -> bool:
 
 @contextlib.asynccontextmanager
 async def connected(endpoint: RedisEndpoint) -> AsyncIterator[Wire]:
-    """A private connection, closed at the end. Raises RedisFault when there is none."""
+    """Open a dedicated connection for the block. Raises RedisFault if connecting fails."""
     wire = Wire.to(endpoint, ANSWER_TIMEOUT_S)
     try:
         await wire.connect()
@@ -84,10 +84,10 @@ async def connected(endpoint: RedisEndpoint) -> AsyncIterator[Wire]:
 
 
 async def send(endpoint: RedisEndpoint, source: SourceConfig, message: Message) -> str:
-    """Adds a message to the source's inbox; its entry id.
+    """Add a message to the source's inbox and return its entry id.
 
-    Raises UsageError for a message that the source does not take, RedisFault when it was certainly
-    not added, UncertainSendError when it may have been.
+    Raises UsageError for an invalid message, RedisFault if it was certainly not added, and
+    UncertainSendError if it may have been.
     """
     message.check(source)
     fields: list[str | bytes] = ["content", message.content]
@@ -103,7 +103,7 @@ async def add(
     message_id: str,
     repeat: str = "",
 ) -> str:
-    """Adds an entry of these fields; its id. `repeat` says how to repeat it when it is uncertain.
+    """Add an entry and return its id. `repeat` is the retry hint for an uncertain outcome.
 
     Raises RedisFault when it was certainly not added, UncertainSendError when it may have been.
     """
@@ -203,7 +203,7 @@ async def _lag(wire: Wire, stream: str, length: object, group: Mapping[str, Any]
 
 
 def is_absence(fault: RedisFault) -> bool:
-    """A stream or group that is not there yet is no refusal."""
+    """Whether the error only means that the stream or group does not exist yet."""
     return "no such key" in fault.message.lower() or fault.code == "redis_no_group"
 
 
@@ -222,7 +222,7 @@ def groups_of(reply: object) -> dict[str, dict[str, Any]]:
 
 
 def pairs_of(item: object) -> dict[str, Any]:
-    """A table that RESP2 sends as a flat list and RESP3 as a map; empty for anything else."""
+    """Convert a RESP2 flat list or a RESP3 map to a dict. Anything else gives an empty dict."""
     if isinstance(item, list):
         item = dict(zip(item[::2], item[1::2], strict=True))
     return {key.decode(): value for key, value in item.items()} if isinstance(item, Mapping) else {}

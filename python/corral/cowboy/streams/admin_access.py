@@ -20,15 +20,15 @@ parse_env = files.parse_env
 
 
 def operator_endpoint(settings: CowboySettings) -> RedisEndpoint:
-    """Redis as the operator, or as the user that the settings name; enters the namespace.
+    """Return the Redis endpoint for the operator (or configured user), and enter its namespace.
 
-    Without a `redis_url` the host's `operator_env` is read, as a shell would. Raises ConfigError,
-    NamespaceError, and UnavailableError when only root may read that file.
+    Without `redis_url`, the host's `operator_env` file is read. Raises ConfigError, NamespaceError,
+    or UnavailableError if only root may read that file.
     """
     settings = with_operator_env(settings)
     endpoint = settings.redis_endpoint(OPERATOR)
     name = configured_namespace(settings)
-    # The path of a Unix socket leads there from every network namespace.
+    # A Unix socket is reachable from every network namespace.
     if name is not None and endpoint.socket is None:
         netns.enter(name)
     return endpoint
@@ -90,7 +90,7 @@ def with_operator_env(settings: CowboySettings) -> CowboySettings:
 
 
 def split_url(url: str) -> tuple[str, str | None, str | None]:
-    """The URL without user and password, and those."""
+    """Return the URL without credentials, the username and the password."""
     if "@" not in url:
         return url, None, None
     parts = urlsplit(url)
@@ -109,5 +109,5 @@ def is_set_up(settings: CowboySettings) -> bool:
     except (FileNotFoundError, NotADirectoryError):
         return False
     except OSError:
-        pass  # it is there, or may be: reading it gives the reason
+        pass  # it may exist, and reading it will report the error
     return True

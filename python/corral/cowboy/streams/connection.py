@@ -94,7 +94,7 @@ class ScriptGone(RedisFault):
 
 
 def fault_of(text: str) -> RedisFault:
-    """The fault that an error text of Redis stands for (its code is the first word)."""
+    """Classify a Redis error message by its first word, the error code."""
     if text.startswith("OOM"):
         return Full(
             "Redis has reached maxmemory",
@@ -112,7 +112,7 @@ def fault_of(text: str) -> RedisFault:
 
 
 def as_fault(error: BaseException) -> RedisFault:
-    """The fault that an exception of the client library stands for."""
+    """Classify an exception from the client library."""
     if isinstance(error.__cause__, AuthenticationError):  # wrapped while connecting
         error = error.__cause__
     text = str(error)
@@ -139,7 +139,7 @@ def as_fault(error: BaseException) -> RedisFault:
 
 
 class Wire:
-    """A connected, private connection: commands go out once, answers come back in order."""
+    """A dedicated Redis connection. Commands are sent once and responses arrive in order."""
 
     def __init__(self, connection: Connection, replicas: redis.ReplicaAck | None = None) -> None:
         self._connection: Any = connection
@@ -183,22 +183,22 @@ class Wire:
         await self._connection.disconnect(nowait=True)
 
     async def call(self, *args: Any) -> Reply:
-        """One command, one answer. Raises a `RedisFault`."""
+        """Send one command and return its response. Raises `RedisFault`."""
         (reply,) = await self.pipeline([args])
         if isinstance(reply, RedisFault):
             raise reply
         return reply
 
     async def pipeline(self, commands: Sequence[Sequence[Any]]) -> list[Reply]:
-        """Commands in one write; a refused one's answer is a `RedisFault` in the list.
+        """Send commands in one write. A rejected command yields a `RedisFault` in the list.
 
-        Raises `Unreachable` when any answer is missing; the connection is then closed. A command
-        that is cancelled closes the connection too.
+        Raises `Unreachable` and closes the connection if any response is missing. Cancellation also
+        closes the connection.
         """
         connection = self._connection
         asked = _cancellations()
         try:
-            # The client library's own packing, in Python, was a third of the daemon's work.
+            # The client library's pure-Python packing would take a third of the daemon's CPU time.
             packed = b"".join([pack_command(tuple(command)) for command in commands])
             await connection.send_packed_command(packed, check_health=False)
             await self._obey(asked)
@@ -217,10 +217,10 @@ class Wire:
         return replies
 
     async def _obey(self, asked: int) -> None:
-        """Raise a cancellation that came after `asked` of them, and that was swallowed.
+        """Re-raise a swallowed cancellation. `asked` is the cancellation count before the call.
 
-        The client library sends within `asyncio.wait_for`, which before Python 3.12 returns as if
-        nothing were when the sending ends at that instant.
+        The client library sends inside `asyncio.wait_for`. Before Python 3.12, that swallows a
+        cancellation that arrives just as the send completes.
         """
         if _cancellations() > asked:
             await self._connection.disconnect(nowait=True)

@@ -30,8 +30,8 @@ from corral.cowboy.streams.connection import (
 
 CLAIM_COUNT = 10
 DRAIN_COUNT = 100
-SETTLE_MAX = 256  # turns in one settle script: Lua's unpack and a fair share of the server
-_PAST_ALL = f"{2**64 - 1}-0"  # not the very last id: to Redis that one means ">"
+SETTLE_MAX = 256  # turns per script: limited by Lua's unpack and by fairness to other clients
+_PAST_ALL = f"{2**64 - 1}-0"  # not the maximum id, which Redis treats as ">"
 _LUA = files("corral.cowboy.lua")
 SCRIPTS = {
     name: (_LUA / f"{name}.lua").read_text()
@@ -63,7 +63,7 @@ class Effect:
 
 @dataclass(slots=True)
 class Settlement:
-    """One script call: what is acknowledged, added and cleaned up."""
+    """One script call: acknowledgements, entries to add and deduplication keys to delete."""
 
     sequence: int
     acks: list[bytes] = field(default_factory=list)
@@ -73,13 +73,13 @@ class Settlement:
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """The answer: counts and ids, or the fault that stands in their place."""
+    """The script's response: a count, an id or an error for each part."""
 
     acked: int | RedisFault
     effects: list[tuple[bytes | RedisFault, int | RedisFault | None]]
 
     def later(self) -> NotNow | None:
-        """The first part that Redis could not serve at present; None when there is none."""
+        """Return the first transient error in the response, or None."""
         for part in (self.acked, *chain.from_iterable(self.effects)):
             if isinstance(part, NotNow):
                 return part
@@ -120,7 +120,7 @@ def flat_entries(reply: Sequence[Any]) -> list[Entry]:
 
 @dataclass(frozen=True, slots=True)
 class Claimed:
-    """An answer of `XAUTOCLAIM`: where to go on, entries, ids whose entries were deleted."""
+    """An `XAUTOCLAIM` response: the next cursor, the entries, and the ids of deleted entries."""
 
     cursor: bytes
     entries: list[Entry]
@@ -128,14 +128,14 @@ class Claimed:
 
 
 def claimed_of(reply: Reply) -> Claimed:
-    """Redis 7 answers three elements; 6.2 answered two and gave nil for deleted entries."""
+    """Parse `XAUTOCLAIM`. Redis 7 returns three elements; 6.2 two, with nil for deleted entries."""
     entries = [item for item in reply[1] if item is not None]
     deleted = reply[2] if len(reply) > 2 else []
     return Claimed(reply[0], flat_entries(entries), [pack_id(item) for item in deleted])
 
 
 class Connector(Protocol):
-    """Makes a connection whose reads time out after so many seconds."""
+    """Creates a connection with the given read timeout, in seconds."""
 
     def __call__(self, timeout_s: float) -> Wire: ...
 
@@ -152,7 +152,7 @@ class Reader:
         self.full = False  # at the last poll, Redis had reached maxmemory
 
     async def pending(self, after: bytes) -> list[Entry]:
-        """A page of the own pending list after this packed id."""
+        """Return a page of this consumer's pending list after this packed id."""
         config = self._config
         reply = await self._wire.call(
             "XREADGROUP", "GROUP", config.group, config.consumer, "COUNT", DRAIN_COUNT,
@@ -161,7 +161,7 @@ class Reader:
         return entries_of(reply)
 
     async def poll(self, count: int, *, claim: bool = True) -> tuple[Claimed, list[Entry]]:
-        """Reclaim, then read up to `count` new entries. The cursor moves only with an answer."""
+        """Reclaim, then read up to `count` new entries. The cursor advances only on a response."""
         config = self._config
         args = (self._fence, config.group, config.consumer, config.reclaim_idle_ms, self.cursor,
                 CLAIM_COUNT if claim else 0, count)  # fmt: skip
@@ -188,7 +188,7 @@ class Reader:
     async def wait(self, after: bytes | None) -> bool:
         """Block until an entry above this packed id exists (None: until one is added).
 
-        False when `block_ms` passed without one. Takes nothing: only `poll` does.
+        Returns False after `block_ms` without one. It consumes nothing; only `poll` does.
         """
         config = self._config
         start = b"$" if after is None else unpack_id(after)
@@ -198,14 +198,14 @@ class Reader:
         return bool(reply)
 
     async def first_after(self, after: bytes) -> bytes | None:
-        """The packed id of the first entry above this one, whoever was offered it."""
+        """Return the packed id of the next entry in the stream, regardless of delivery."""
         start = "(" + unpack_id(after).decode()
         reply = await self._wire.call("XRANGE", self._config.stream, start, "+", "COUNT", 1)
         return pack_id(reply[0][0]) if reply else None
 
 
 class Settler:
-    """The connection that attaches, settles, fetches and trims."""
+    """The non-blocking connection: it attaches, replies, acknowledges, fetches and trims."""
 
     def __init__(self, wire: Wire, config: SourceConfig) -> None:
         self._wire = wire
@@ -214,10 +214,10 @@ class Settler:
         self._fence = b""
 
     async def attach(self, uuid: str, sequence: int, *, take_over: bool) -> Attachment:
-        """Load the scripts, read the ledger key, take a fence, make sure of the group.
+        """Load the scripts, read the ledger key, acquire a fence, and create the group if needed.
 
-        The fence is empty, and nothing was changed, when the source belongs to another ledger or
-        to a newer copy of this one; unless it is taken over.
+        If the source belongs to another ledger or a newer copy of this one, the fence is empty and
+        nothing changes, unless `take_over` is set.
         """
         config = self._config
         names = ("attach", "claim", "oldest", "settle")
@@ -237,7 +237,10 @@ class Settler:
         return Attachment(self._fence, owner, int(seen or 0), int(incarnation or 0), gone, last)
 
     async def _ensure_group(self) -> bool:
-        """The group exists afterwards, from the stream's beginning; whether the stream did not."""
+        """Create the group at the stream's start if needed.
+
+        Return whether the stream was missing.
+        """
         create = ("XGROUP", "CREATE", self._config.stream, self._config.group, "0")
         (reply,) = await self._wire.pipeline([create])
         if not isinstance(reply, RedisFault) or "BUSYGROUP" in str(reply):
@@ -252,7 +255,7 @@ class Settler:
         return True
 
     async def _has_group(self) -> bool:
-        """By a read that finds nothing: a full Redis refuses `XGROUP CREATE` before it looks."""
+        """Check by an empty read: a full Redis rejects `XGROUP CREATE` even if the group exists."""
         config = self._config
         read = ("XREADGROUP", "GROUP", config.group, config.consumer, "STREAMS", config.stream)
         try:
@@ -269,7 +272,7 @@ class Settler:
         incarnation: int,
         last_outbox: bytes | None = None,
     ) -> None:
-        """Write whose ledger this is; `LedgerGone` when the former owner is not the expected."""
+        """Record this ledger as the owner. Raises `LedgerGone` if the owner is not `expected`."""
         keys = (self._config.fence_key, self._config.ledger_key)
         args = [self._fence, expected, uuid, sequence, incarnation]
         if last_outbox is not None:
@@ -312,12 +315,12 @@ class Settler:
         return Settled(_count(reply[1]), effects)
 
     async def markers(self) -> list[str]:
-        """Fields of the replies hash: effects in flight, or left by a crash after their commit."""
+        """Return the deduplication keys: of writes in flight, or left by a crash after a commit."""
         reply = await self._wire.call("HKEYS", self._config.replies_key)
         return [item.decode(errors="replace") for item in reply]
 
     async def fetch(self, entries: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """The contents of entries by id; None for one that is gone or has none."""
+        """Fetch the content of entries by id. A missing entry or content gives None."""
         ids = [unpack_id(entry) for entry in entries]
         commands = [("XRANGE", self._config.stream, item, item) for item in ids]
         contents: dict[bytes, bytes | None] = {}
@@ -354,7 +357,7 @@ class Settler:
         return True
 
     async def trim(self, keep_from: bytes) -> int:
-        """Drop inbox entries below this packed id; how many went."""
+        """Delete inbox entries below this packed id, and return their number."""
         return int(
             await self._wire.call("XTRIM", self._config.stream, "MINID", unpack_id(keep_from))
         )
@@ -373,7 +376,7 @@ def _id(item: Reply) -> bytes | RedisFault:
 
 
 def _count(item: Reply) -> int | RedisFault:
-    """`XACK` must answer an integer: anything else is not an acknowledgement."""
+    """Parse an `XACK` response. Only an integer counts as an acknowledgement."""
     if isinstance(item, int):
         return item
     if isinstance(item, bytes) and item[:1] == b"!":

@@ -29,9 +29,9 @@ def of_process(pid: int) -> tuple[int, int]:
 
 
 def enter(name: str, folder: Path = NAMESPACES) -> None:
-    """Moves this thread, and the threads it starts later, into the namespace. Only root can.
+    """Move this thread, and those it starts later, into the namespace. Requires root.
 
-    Does nothing when it is there already. Raises NamespaceError with the reason.
+    Does nothing if it is already there. Raises NamespaceError.
     """
     path = folder / name
     try:
@@ -59,7 +59,7 @@ def enter(name: str, folder: Path = NAMESPACES) -> None:
 
 
 def _set(path: Path) -> None:
-    library = ctypes.CDLL(None, use_errno=True)  # os.setns exists from Python 3.12 on
+    library = ctypes.CDLL(None, use_errno=True)  # os.setns needs Python 3.12
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         if library.setns(handle, _CLONE_NEWNET) != 0:

@@ -22,7 +22,7 @@ from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordPhase
 from corral.cowboy.runner.tasks import watched
 
-# The SDK is slow to import and makes every fork dearer, so only runners that need it load it.
+# The SDK is slow to import and slows every fork, so only runners that need it load it.
 if TYPE_CHECKING:
     from acp.connection import Connection, StreamEvent
 
@@ -71,7 +71,7 @@ class Permission:
 
 @dataclass(slots=True)
 class Question:
-    """The permission request that was shown, last as the reply to `turn`."""
+    """An open permission request. `turn` is the last turn whose reply showed it."""
 
     id: str
     turn: str
@@ -237,7 +237,7 @@ class Conversation:
         return can_resume and await self._reopen("session/resume", stored)
 
     async def _reopen(self, method: str, stored: str) -> bool:
-        """Retry an error that may pass, such as a locked database: a new session is for good."""
+        """Retry transient errors, such as a locked database: a new session loses the history."""
         for delay_s in (0, *LOAD_RETRY_DELAYS_S):
             await asyncio.sleep(delay_s)
             try:

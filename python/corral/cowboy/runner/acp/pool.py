@@ -45,7 +45,7 @@ class Pool:
             return CHANNEL_BUSY
         if found.question is None or request.approval is not None:
             return None
-        # A yes without the id decides nothing, but its sender should hear that now.
+        # A yes without the id decides nothing, but its sender should be told at once.
         misplaced = request.sender == found.asker and approvals.is_bare(request.prompt, self.agent)
         return None if misplaced else CHANNEL_BUSY
 

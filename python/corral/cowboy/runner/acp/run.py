@@ -70,7 +70,7 @@ class AcpRun:
 
     @property
     def stopped(self) -> bool:
-        """Whether the runner's shutdown ended the turn, which leaves its outcome unknown."""
+        """Whether the runner's shutdown ended the turn, leaving its outcome unknown."""
         own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
         return self._cause is Cause.STOP and not own_end
 

@@ -57,10 +57,10 @@ def own_directory(self_cgroup: str, mountinfo: str) -> Path | None:
 
 
 class CgroupRoot:
-    """The runner's own cgroup directory, in which runs get theirs.
+    """The runner's own cgroup directory, the parent of the runs' cgroups.
 
-    Names begin with ``prefix``, which must be of this deployment only: everything under it is
-    killed when a runner starts.
+    Their names begin with ``prefix``, which must be unique to this deployment: a starting runner
+    kills every cgroup with that prefix.
     """
 
     def __init__(self, directory: Path, prefix: str) -> None:
@@ -72,7 +72,7 @@ class CgroupRoot:
         return self._directory
 
     def create(self, token: str) -> Path:
-        """A new empty cgroup. Raises `OSError`."""
+        """Create an empty cgroup. Raises `OSError`."""
         path = self._directory / f"{self._prefix}{token}"
         path.mkdir()
         return path
@@ -81,9 +81,9 @@ class CgroupRoot:
         return sorted(self._directory.glob(f"{self._prefix}*"))
 
     def sweep(self) -> None:
-        """Removes empty cgroups that any deployment left behind (its directory is gone, say).
+        """Remove empty cgroups left by any deployment, such as one whose directory was deleted.
 
-        A cgroup is empty for a moment when it is new, so only old ones are removed.
+        A new cgroup is briefly empty, so only old ones are removed.
         """
         oldest_s = time.time() - SWEEP_AGE_S
         for path in self._directory.glob(f"{NAME_PREFIX}*"):
@@ -92,7 +92,7 @@ class CgroupRoot:
                     removed(path)
 
     def probe(self) -> str | None:
-        """Why runs cannot have cgroups here; None when they can. Takes a few milliseconds."""
+        """Return why per-run cgroups do not work here, or None. Takes a few milliseconds."""
         try:
             path = self.create("probe")
         except FileExistsError:
@@ -158,14 +158,14 @@ def _find_own_directory() -> Path | None:
 
 
 def choose(runs: Path) -> tuple[CgroupRoot | None, str]:
-    """The cgroup in which runs get theirs, or None; and the reason, for the log."""
+    """Return the parent cgroup for runs, or None, and the path or reason to log."""
     try:
         directory = _find_own_directory()
     except OSError as error:  # a kernel without cgroups
         return None, f"{error.filename}: {error.strerror}"
     if directory is None:
         return None, "no cgroup v2 hierarchy is mounted"
-    # No two directories that exist at one time share device and inode.
+    # Device and inode identify the directory uniquely while it exists.
     place = runs.stat()
     root = CgroupRoot(directory, f"{NAME_PREFIX}{place.st_dev:x}-{place.st_ino:x}-")
     refusal = root.probe()
@@ -192,7 +192,7 @@ def kill(path: Path) -> None:
 
 
 def populated(path: Path) -> bool:
-    """Whether a living process is in the cgroup or below. One that was removed has none."""
+    """Whether the cgroup or a descendant has a live process. False if it was removed."""
     try:
         events = (path / "cgroup.events").read_text("ascii")
     except OSError as error:
@@ -203,7 +203,7 @@ def populated(path: Path) -> bool:
 
 
 def names_of(pid: int) -> frozenset[str]:
-    """The names of the v2 cgroup that a process is in and of those above; empty when it is gone."""
+    """Return the names of a process's v2 cgroup and its ancestors; empty if it has exited."""
     try:
         lines = Path(f"/proc/{pid}/cgroup").read_text("utf-8", "surrogateescape").splitlines()
     except (FileNotFoundError, ProcessLookupError):
@@ -212,7 +212,7 @@ def names_of(pid: int) -> frozenset[str]:
 
 
 def removed(path: Path) -> bool:
-    """Removes an empty cgroup and those that its run made below; false when one is in use."""
+    """Remove an empty cgroup and its descendants. Return False if one is in use."""
     try:
         for directory, _, _ in os.walk(path, topdown=False):
             os.rmdir(directory)  # noqa: PTH106

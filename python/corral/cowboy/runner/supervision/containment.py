@@ -35,13 +35,13 @@ class Containment(Protocol):
         """As in the protocol: ``pgid:<number>`` or ``cgroup:<path>``."""
 
     def kill(self) -> None:
-        """SIGKILLs the leader and all that can be reached at once."""
+        """SIGKILL the leader and every process that can be reached immediately."""
 
     async def prove_gone(self) -> None:
-        """Returns when nothing of the run lives any more, and kills until then."""
+        """Kill the run's processes until none is left."""
 
     def release(self) -> None:
-        """The leader is about to be reaped."""
+        """Stop tracking the leader, which is about to be reaped."""
 
 
 class GroupContainment:
@@ -66,14 +66,14 @@ class GroupContainment:
 
 
 class Strays:
-    """Finds processes that moved themselves out of their run's cgroup, which their uid may do.
+    """Finds processes that moved themselves out of their run's cgroup, as their uid permits.
 
-    When their run's cgroup has ended, the topmost of them is a child of the runner, which adopts
-    orphans. A child that is no leader and in no run's cgroup is such a stray.
+    Once the cgroup is killed, the topmost of them is a child of the runner, which adopts orphans. A
+    stray is any child that is neither a leader nor in a run's cgroup.
     """
 
     def __init__(self) -> None:
-        self._cgroups: dict[int, str] = {}  # by leader: a fork may not have joined its own yet
+        self._cgroups: dict[int, str] = {}  # by leader, which may not have joined it yet
 
     def add(self, leader: int, cgroup: str) -> None:
         self._cgroups[leader] = cgroup
@@ -82,7 +82,7 @@ class Strays:
         del self._cgroups[leader]
 
     async def end(self) -> None:
-        """Kills strays; returns when two looks in a row found none."""
+        """Kill strays until two consecutive scans find none."""
         clean_looks = 0
         while True:
             found = self._find()
@@ -131,7 +131,7 @@ class CgroupContainment:
 
 
 def kill_leader(leader: int) -> None:
-    """The leader is not reaped, so its pid is certainly its own."""
+    """Kill the leader. It is not reaped yet, so its pid cannot have been reused."""
     with _refusals_logged(leader):
         os.kill(leader, signal.SIGKILL)
 
@@ -148,5 +148,5 @@ def _refusals_logged(leader: int) -> Iterator[None]:
     try:
         yield
     except PermissionError:
-        # A program with another uid (setuid). The run is over when it ends by itself.
+        # A setuid program cannot be killed. The run ends when it exits.
         _log.warning("kill_refused", leader=leader)

@@ -20,10 +20,10 @@ boot_id = procfs.boot_id
 
 
 class Process(NamedTuple):
-    """One process; ``start_ticks`` is in clock ticks since boot. Not ``alive``: only to be reaped.
+    """One process. ``start_ticks`` counts from boot, and ``alive`` is false for a zombie.
 
-    A leader thread that ended while other threads go on looks like a zombie, and is alive.
-    ``session`` is 0 when its leader is outside this PID namespace, as in a container.
+    A process whose main thread has exited looks like a zombie, but is alive while others run.
+    ``session`` is 0 if the session leader is outside this PID namespace, as in a container.
     """
 
     pid: int
@@ -51,13 +51,13 @@ def _process(stat: procfs.Stat) -> Process:
 
 
 def table() -> dict[int, Process]:
-    """Every process that can be seen, by pid. Raises `OSError` when /proc cannot be read."""
+    """Return all visible processes by pid. Raises `OSError` if /proc cannot be read."""
     found = (read(int(name)) for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
     return {process.pid: process for process in found if process is not None}
 
 
 def tokens(pid: int) -> frozenset[str]:
-    """Run tokens in the environment the process was started with; empty when it is not ours."""
+    """Return the run tokens in the process's initial environment; empty if it is unreadable."""
     environment = _environment(f"/proc/{pid}") or _environment_of_threads(pid)
     return frozenset(match.decode() for match in _TOKEN.findall(environment))
 
@@ -65,7 +65,7 @@ def tokens(pid: int) -> frozenset[str]:
 def in_exec(process: Process) -> bool:
     """Whether the process may be inside execve, where its environment cannot be seen yet.
 
-    A program that was started without any environment looks the same, for as long as it lives.
+    A program that was started without any environment looks the same for its whole life.
     """
     if not process.alive or process.of_kernel:
         return False
@@ -76,9 +76,9 @@ def in_exec(process: Process) -> bool:
 
 
 def kill(process: Process) -> bool:
-    """SIGKILLs exactly this process; false when it is not ours to kill.
+    """SIGKILL exactly this process. Return False if permission is denied.
 
-    A pid that was given to another process in the meantime is left alone.
+    If the pid has been reused, the new process is left alone.
     """
     try:
         pidfd = procfs.pidfd_open(process.pid)
@@ -102,18 +102,18 @@ def children() -> list[int]:
     own = os.getpid()
     try:
         listed = _contents(f"/proc/self/task/{own}/children")
-    except FileNotFoundError:  # a kernel built without it
+    except FileNotFoundError:  # a kernel without this file
         return [process.pid for process in table().values() if process.ppid == own]
     return [int(pid) for pid in listed.split()]
 
 
 def adopt_orphans() -> None:
-    """Makes descendants whose parent died children of this process, instead of init's."""
+    """Become a subreaper: orphaned descendants become children of this process, not of init."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def die_with_parent() -> None:
-    """Asks for SIGKILL when the parent dies. Lost by a program that changes its uid (setuid)."""
+    """Request SIGKILL when the parent dies. Executing a setuid program clears the request."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
@@ -124,14 +124,14 @@ def _prctl(option: int, value: int) -> None:
 
 
 def _environment(task: str) -> bytes:
-    """Empty for a kernel thread, for what has ended, and for what is not ours to see."""
+    """Return the environment; empty for a kernel thread, an exited task, or without permission."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
         return _contents(f"{task}/environ")
     return b""
 
 
 def _environment_of_threads(pid: int) -> bytes:
-    """When the leader thread has ended, only the others still have the environment."""
+    """Read the other threads' environment, which outlasts an exited main thread."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
         others = (f"/proc/{pid}/task/{name}" for name in threads if int(name) != pid)

@@ -27,16 +27,16 @@ from corral.cowboy.runner.supervision.verify_exit import (
 RECOVER_BEFORE = register("runner.recover.before", "records are read, nothing is killed yet")
 RECOVER_KILLED = register("runner.recover.killed", "old runs are gone, their records are not")
 
-# How long a process may be without a visible environment before it counts as one without any.
+# After this long without a visible environment, a process is assumed to have none.
 EXEC_MAX_S = 0.1
 
 _log = logs.get("cowboy.runner")
 
 
 async def recover(store: RecordStore, boot: str, cgroup_root: CgroupRoot | None) -> dict[str, int]:
-    """Proves that every recorded run is over; gives turn and attempt of those that never went.
+    """Kill all recorded runs, and return the turn and attempt of those that never started.
 
-    Raises `StorageError` for a record that cannot be read. Returns only when all is gone.
+    Returns only after all their processes have exited. Raises `StorageError` for a bad record.
     """
     records = store.load()
     crashpoint(RECOVER_BEFORE)
@@ -81,7 +81,7 @@ class _Veiled:
         self._since_s: dict[tuple[int, int], float] = {}
 
     def none_new(self, table: Mapping[int, Process], oldest_ticks: int) -> bool:
-        """Whether all there are have been so for longer than an execve takes."""
+        """Whether all such processes have lacked an environment for longer than an execve takes."""
         now_s = mono_s()
         self._since_s = {
             key: self._since_s.get(key, now_s)
@@ -93,7 +93,7 @@ class _Veiled:
 
 
 async def end_cgroup(path: Path) -> None:
-    """Kills the cgroup, returns when nothing lives in it, and removes it."""
+    """Kill the cgroup, wait until it is empty, and remove it."""
     pauses = Backoff(initial_s=0.0005, max_s=0.1, jitter=0.0)
     warned_s = mono_s()
     while True:
@@ -112,9 +112,9 @@ def leftovers(
     own_pid: int,
     tokens_of: TokensOf,
 ) -> list[Process]:
-    """The living processes of the recorded runs, their descendants included.
+    """Return the live processes of the recorded runs, including descendants.
 
-    A process that has a run's number is taken only when that number is still the run's.
+    A matching session or group id counts only if that id still belongs to the run.
     """
     oldest = min((record.start_ticks for record in records), default=0)
     young = [process for process in table.values() if process.start_ticks >= oldest]

@@ -27,17 +27,17 @@ _BARRIER_FD = 3
 _FAILURE_FD = 4
 _FIRST_FREE_FD = 5
 _FAILURE = struct.Struct("!i")
-# Statuses of a child that executed nothing; the failure pipe says more.
+# Exit statuses of a child that executed nothing. The failure pipe has the details.
 _NEVER_WENT_STATUS = 0
 _START_FAILED_STATUS = 127
 
 
 @dataclass(slots=True)
 class Child:
-    """A run's leader as its parent sees it. The descriptors are the runner's own, non-blocking.
+    """The runner's handle on a run's leader. The descriptors are non-blocking.
 
-    The leader's pid is its process group and its session. It is not reaped before its group is
-    gone, so the kernel gives the number to nobody else.
+    The leader's pid is also its process group and session id. It is reaped only after its group is
+    gone, so the kernel cannot reuse the pid.
     """
 
     pid: int
@@ -50,7 +50,7 @@ class Child:
     failure: int
 
     def close(self, name: str) -> None:
-        """Closes one descriptor by its field's name, once."""
+        """Close the descriptor in the named field, if it is open."""
         fd: int = getattr(self, name)
         if fd >= 0:
             setattr(self, name, -1)
@@ -61,7 +61,7 @@ class Child:
             self.close(name)
 
     def start_error(self) -> str | None:
-        """Why the program could not be executed; None when it was. Asked after the leader ended."""
+        """Return why the exec failed, or None if it succeeded. Call after the leader exits."""
         with contextlib.suppress(BlockingIOError):
             report = os.read(self.failure, _FAILURE.size)
             if len(report) == _FAILURE.size:
@@ -76,16 +76,16 @@ def spawn(
     nofile_soft: int,
     cwd: Path | None = None,
 ) -> Child:
-    """Forks a child that waits at the barrier. Raises `OSError`; nothing is left then.
+    """Fork a child that waits at the barrier. Raises `OSError` and then leaves nothing behind.
 
-    ``nofile_soft`` is the soft limit of open descriptors that the program gets.
+    ``nofile_soft`` is the program's soft limit on open descriptors.
     """
     with contextlib.ExitStack() as undo:
         pipes = [_pipe(undo) for _ in range(5)]
         (stdin_r, stdin_w), (stdout_r, stdout_w), (stderr_r, stderr_w), barrier, failure = pipes
         theirs = [stdin_r, stdout_w, stderr_w, barrier[0], failure[1]]
         place = None if cgroup is None else os.fsencode(cgroup)
-        # No handler of ours may run in the child.
+        # The runner's signal handlers must not run in the child.
         old_mask = signal.pthread_sigmask(signal.SIG_BLOCK, _signals_not_default())
         try:
             pid = os.fork()
@@ -101,7 +101,7 @@ def spawn(
 
 
 def reap(child: Child) -> tuple[int | None, int | None]:
-    """Exit status and signal of the leader, one of them None. It must have ended."""
+    """Reap the exited leader. Return its exit status and signal, one of which is None."""
     _, status = os.waitpid(child.pid, 0)
     if os.WIFSIGNALED(status):
         return None, os.WTERMSIG(status)
@@ -109,20 +109,20 @@ def reap(child: Child) -> tuple[int | None, int | None]:
 
 
 def abandon(child: Child) -> None:
-    """Ends a child that still waits at its barrier, and reaps it. It has executed nothing."""
+    """Kill and reap a child that is still at its barrier and has executed nothing."""
     os.kill(child.pid, signal.SIGKILL)
     reap(child)
     child.close_all()
 
 
 def ended(child: Child) -> bool:
-    """Whether the leader has ended. It is not reaped by this."""
+    """Whether the leader has exited. Does not reap it."""
     options = os.WEXITED | os.WNOHANG | os.WNOWAIT
     return os.waitid(os.P_PID, child.pid, options) is not None
 
 
 def raise_nofile_limit() -> tuple[int, int]:
-    """Raises the soft limit of descriptors to the hard one; gives the former soft, and the hard."""
+    """Raise the soft descriptor limit to the hard one. Return the old soft and the hard limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return soft, hard
@@ -144,7 +144,7 @@ def _parent(pid: int, ours: list[int]) -> Child:
         for fd in ours:
             os.set_blocking(fd, False)
     except OSError:
-        os.kill(pid, signal.SIGKILL)  # not reaped yet, so the pid is still its own
+        os.kill(pid, signal.SIGKILL)  # not reaped yet, so the pid is not reused
         os.waitpid(pid, 0)
         raise
     stdin, stdout, stderr, barrier, failure = ours
@@ -164,7 +164,7 @@ def _child(
     try:
         os.setsid()
         _reset_signals()
-        processes.die_with_parent()  # the next runner finds the rest; this only makes it sooner
+        processes.die_with_parent()  # an optimisation: the next runner kills whatever survives
         failure = _keep_only(theirs)
         resource.setrlimit(
             resource.RLIMIT_NOFILE, (nofile_soft, resource.getrlimit(resource.RLIMIT_NOFILE)[1])
@@ -193,13 +193,13 @@ def _yield_to_oom_killer() -> None:
 
 @functools.cache
 def _signals_not_default() -> tuple[int, ...]:
-    """Signals that this process handles or ignores. All handlers are there before a first run."""
+    """Return the signals that are handled or ignored. All handlers exist before the first run."""
     default = {signal.SIG_DFL, None}
     return tuple(n for n in signal.valid_signals() if signal.getsignal(n) not in default)
 
 
 def _reset_signals() -> None:
-    # They stay blocked until the handlers are gone; ignored ones would survive the exec.
+    # Signals stay blocked until the handlers are reset. Ignored ones would survive the exec.
     signal.set_wakeup_fd(-1)
     for number in _signals_not_default():
         signal.signal(number, signal.SIG_DFL)
@@ -207,14 +207,14 @@ def _reset_signals() -> None:
 
 
 def _keep_only(theirs: list[int]) -> int:
-    """Moves the child's ends to 0..4 and closes everything else; gives the failure pipe's end."""
-    # Out of the way first: an end may have one of the numbers that it must not end up with.
+    """Move the pipe ends to descriptors 0-4, close all others, and return the failure pipe."""
+    # Move them to high numbers first, because a pipe end may occupy another's target.
     high = [fcntl.fcntl(fd, fcntl.F_DUPFD, 64) for fd in theirs]
     for target, fd in enumerate(high):
         os.dup2(fd, target, inheritable=target < _BARRIER_FD)
-    # Not closerange: where the system call is missing it tries every number up to its end.
+    # Not closerange: without the system call, it tries every descriptor up to the limit.
     for fd in [int(name) for name in os.listdir("/proc/self/fd")]:  # noqa: PTH208
         if fd >= _FIRST_FREE_FD:
-            with contextlib.suppress(OSError):  # the listing's own
+            with contextlib.suppress(OSError):  # the listing's descriptor
                 os.close(fd)
     return _FAILURE_FD

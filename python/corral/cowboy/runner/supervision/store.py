@@ -46,7 +46,7 @@ class RunRecord(NamedTuple):
 
 
 class RecordStore:
-    """The directory of records. One runner process uses it at a time (its lock sees to that)."""
+    """The record directory. The runner's lock ensures that one process uses it at a time."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -61,7 +61,7 @@ class RecordStore:
             raise self._failed(error) from error
 
     def save(self, record: RunRecord) -> None:
-        """Replaces the run's record. Raises `OSError`; the former record is then untouched."""
+        """Replace the run's record. On `OSError` the previous record is unchanged."""
         target = f"{self._directory}/{record.file_name}"
         temporary = target + _TEMPORARY
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
@@ -80,9 +80,9 @@ class RecordStore:
         (self._directory / record.file_name).unlink(missing_ok=True)
 
     def load(self) -> list[RunRecord]:
-        """Every record. Raises `StorageError` for one that cannot be read.
+        """Load all records. Raises `StorageError` for an unreadable one.
 
-        An empty file is what a power failure leaves of one: its run is gone with that boot.
+        An empty file is left by a power failure, which also ended its run.
         """
         try:
             texts = {path: path.read_bytes() for path in self._directory.glob("*.json")}

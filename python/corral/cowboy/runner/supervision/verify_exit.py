@@ -15,7 +15,7 @@ from corral.cowboy.runner.supervision import processes
 from corral.cowboy.runner.supervision.processes import Process
 from corral.cowboy.runner.tasks import watched
 
-# One empty look could have missed a process that was just being forked; two in a row do not.
+# One scan can miss a process that is being forked; two consecutive scans cannot.
 CLEAN_SCANS = 2
 SCAN_PAUSE_FIRST_S = 0.001
 SCAN_PAUSE_MAX_S = 0.1
@@ -43,11 +43,11 @@ def survivors(
     own_pid: int,
     tokens_of: TokensOf,
 ) -> dict[str, list[Process]]:
-    """The living processes of each run in ``ending``, by its token.
+    """Return the live processes of each run in ``ending``, by token.
 
-    ``live`` are all runs whose leader is not reaped yet, those in ``ending`` included: only their
-    numbers are certainly still theirs. Environments are read by ``tokens_of``, and only of
-    processes that are not older than the oldest run in ``ending``.
+    ``live`` lists all runs whose leader is not reaped yet, including ``ending``: only their ids
+    cannot have been reused. ``tokens_of`` reads an environment, and is called only for processes no
+    older than the oldest run in ``ending``.
     """
     found: dict[str, list[Process]] = {marks.token: [] for marks in ending}
     oldest = min(marks.start_ticks for marks in ending)
@@ -84,7 +84,7 @@ class _Ownership:
         chain = []
         while pid not in self._known:
             process = self._table.get(pid)
-            # Loops cannot be, but the table was not taken at one instant.
+            # The table is not an atomic snapshot, so it may contain a cycle.
             if process is None or pid in chain:
                 break
             chain.append(pid)
@@ -112,7 +112,7 @@ class _Ending:
 
 
 class Scanner:
-    """Kills what is left of runs and proves them gone; one scan serves all runs that are ending."""
+    """Kills leftover processes and verifies their exit. One scan serves all ending runs."""
 
     def __init__(self, own_pid: int) -> None:
         self._own_pid = own_pid
@@ -121,7 +121,7 @@ class Scanner:
         self._scanning: asyncio.Task[None] | None = None
 
     def add(self, marks: Marks) -> None:
-        """A leader was forked."""
+        """Track a newly forked leader."""
         self._live[marks.token] = marks
 
     def discard(self, marks: Marks) -> None:
@@ -129,7 +129,7 @@ class Scanner:
         self._live.pop(marks.token, None)
 
     async def prove_gone(self, marks: Marks) -> None:
-        """Returns when two scans in a row found nothing of the run; kills what they find."""
+        """Kill the run's processes until two consecutive scans find none."""
         ending = _Ending(marks, asyncio.get_running_loop().create_future())
         self._ending[marks.token] = ending
         if self._scanning is None or self._scanning.done():
@@ -145,7 +145,7 @@ class Scanner:
                 await asyncio.sleep(pause_s)
 
     def _scan(self) -> bool:
-        """One look at all processes; true when nothing of any ending run was found."""
+        """Scan all processes once. Return True if no ending run has any left."""
         ending = [entry.marks for entry in self._ending.values()]
         try:
             table = processes.table()
