@@ -54,7 +54,7 @@ class Client:
             except OSError as error:
                 raise _not_there(self.path, error) from error
             try:
-                # A server that refuses early may close before it has read all; its answer counts.
+                # A server that refuses early may close mid-request. Still read its response.
                 with suppress(BrokenPipeError, ConnectionResetError):
                     connection.sendall(frame)
                 line = _read(connection, deadline)
@@ -131,7 +131,7 @@ def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
         return UnavailableTamqError(
             f"no permission to use {path}", hint="it belongs to another user"
         )
-    if error.errno is None:  # of Python: the path does not fit the address
+    if error.errno is None:  # raised by Python itself: the path is too long
         return UnavailableTamqError(f"{path} cannot be a socket: {error}", hint="set TAMQ_SOCKET")
     return UnavailableTamqError(
         f"cannot connect to {path}: {error.strerror or error}",

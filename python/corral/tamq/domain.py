@@ -103,7 +103,7 @@ class Policy:
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """The intervals of delivery, in milliseconds. `ValueError` for one that is not positive."""
+    """Delivery intervals, in milliseconds. Raises `ValueError` unless all are positive."""
 
     retry_delays_ms: tuple[int, ...] = RETRY_DELAYS_MS
     ack_deadline_ms: int = ACK_DEADLINE_MS
@@ -142,12 +142,12 @@ class Progress:
 
     @property
     def is_open(self) -> bool:
-        """Whether delivery still has something to do."""
+        """Whether the message is not yet in a terminal state."""
         return self.state in OPEN
 
 
 def admitted(policy: Policy, now_ms: int) -> Progress:
-    """A new message: eligible at once."""
+    """Return the state of a new message, which is eligible immediately."""
     return Progress(State.PENDING, 1, policy, next_attempt_at_ms=now_ms)
 
 
@@ -169,7 +169,7 @@ def lease(was: Progress, times: Times, now_ms: int) -> Progress:
 
 
 def written(was: Progress, serial: int, times: Times, now_ms: int) -> Progress:
-    """The attempt's text is in the terminal, with evidence. `StaleError` if its lease is over."""
+    """Record a verified write to the terminal. Raise `StaleError` if the lease is closed."""
     _fence(was, serial)
     if was.policy.ack_mode is AckMode.INJECTED:
         return _to(was, State.INJECTED, terminal_at_ms=now_ms)
@@ -192,7 +192,7 @@ def ack_timed_out(was: Progress, serial: int, now_ms: int) -> Progress:
 
 
 def acknowledged(was: Progress, now_ms: int) -> Progress:
-    """An explicit acknowledgement, late ones included: it wins in every state."""
+    """Record an explicit acknowledgement. It applies in every state, even if late."""
     if was.state is State.ACKNOWLEDGED:
         return was
     return _to(was, State.ACKNOWLEDGED, acknowledged_at_ms=now_ms, terminal_at_ms=now_ms)
@@ -256,7 +256,7 @@ def _again(was: Progress, reason: str, at_ms: int, now_ms: int) -> Progress:
 
 
 def _to(was: Progress, state: State, **changes: object) -> Progress:
-    """The next generation. Deadlines and ends that are not given are cleared."""
+    """Return the next generation, clearing the deadlines and timestamps not in `changes`."""
     if state not in TRANSITIONS[was.state]:
         raise TransitionError(was.state)
     cleared: dict[str, object] = {

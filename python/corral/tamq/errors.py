@@ -14,7 +14,7 @@ class TamqError(CorralError):
     retryable: ClassVar[bool] = False
 
     def wire(self) -> dict[str, object]:
-        """The `error` object of an answer."""
+        """Return the `error` object of a response."""
         fields: dict[str, object] = {
             "code": self.code,
             "message": self.message,

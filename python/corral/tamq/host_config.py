@@ -31,7 +31,7 @@ def own_name() -> str | None:
 
 
 def settings_file(user: str | None) -> Path | None:
-    """The host's file for a user, if there is one."""
+    """Return the user's system-wide settings file, if it exists."""
     if not user or "/" in user or user.startswith("."):
         return None
     found = FOLDER / user / "settings.json"
@@ -50,7 +50,7 @@ def socket_of(user: str | None) -> Path | None:
 
 
 def adopt(user: str | None) -> None:
-    """Read the settings from the host's file for the user, unless the environment names another."""
+    """Select the user's system-wide settings file, unless the environment names another."""
     file = settings_file(user or own_name())
     if file is not None:
         os.environ.setdefault(CONFIG, str(file))

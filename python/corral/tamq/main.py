@@ -15,7 +15,7 @@ from corral.tamq.cli.connect import Place
 
 
 class TamqGroup(ProgramGroup):
-    """The program `tamq`."""
+    """The `tamq` command group."""
 
     program: ClassVar[str] = "tamq"
 
@@ -157,7 +157,7 @@ def check_config(output: Output, file: Path) -> None:
     from corral.tamq.settings import TamqSettings
 
     for variable in [name for name in os.environ if name.startswith("TAMQ_")]:
-        del os.environ[variable]  # the file is in question, not this shell
+        del os.environ[variable]  # validate only the file, not this environment
     os.environ[host_config.CONFIG] = str(file)
     try:
         settings = load(TamqSettings)
@@ -166,7 +166,7 @@ def check_config(output: Output, file: Path) -> None:
             raise
         text = error.message.removeprefix(
             f"{host_config.CONFIG}: "
-        )  # it is not there that FILE was named
+        )  # FILE came from the command line, not from this variable
         raise ConfigError(text, ids={"path": str(file)}) from None
     sockets.check_path(settings.socket, "socket")
     known = settings.profiles if settings.profiles and settings.profiles.exists() else None

@@ -17,7 +17,7 @@ FILE_MAX_BYTES: Final = 1_048_576
 
 
 class Registry:
-    """The names in `repos.csv`. Reads the disk: not for the event loop."""
+    """The names in `repos.csv`. It reads the disk, so use it off the event loop."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -25,7 +25,7 @@ class Registry:
         self._paths: dict[str, list[str]] = {}
 
     def check(self, sender: str, target: str) -> None:
-        """`UnknownRepoError` unless both are registered once; `local` is always a sender."""
+        """Raise `UnknownRepoError` unless each is listed exactly once. `local` may always send."""
         self.refresh()
         if self.knows(sender, target):
             return

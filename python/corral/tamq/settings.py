@@ -101,7 +101,7 @@ class TamqSettings(ServiceSettings):
     @field_validator("socket")
     @classmethod
     def _from_here(cls, path: Path) -> Path:
-        return path.absolute()  # other programs, which are elsewhere, are told of it
+        return path.absolute()  # passed to programs with another working directory
 
     @property
     def database(self) -> Path:

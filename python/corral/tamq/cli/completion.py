@@ -18,7 +18,7 @@ CommandT = TypeVar("CommandT", bound=Callable[..., Any])
 
 
 def repos(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
-    """Names of the registry."""
+    """Complete repository names from the registry."""
     from corral.core.settings import load
     from corral.tamq.registry import Registry
     from corral.tamq.settings import TamqSettings

@@ -27,7 +27,7 @@ POLL_S: Final = 0.25
 
 
 def exit_status(receipt: dict[str, Any]) -> int:
-    """1 for a message that is terminally failed."""
+    """Return 1 for a failed message, otherwise 0."""
     return EXIT_FAILED if receipt["state"] == "failed" else 0
 
 
@@ -305,7 +305,7 @@ def _user() -> str:
 
 def _body(text: str) -> str:
     data = sys.stdin.buffer.read(frames.BODY_MAX_BYTES + 1) if text == "-" else os.fsencode(text)
-    if text == "-" and len(data) > frames.BODY_MAX_BYTES:  # how much more is not known
+    if text == "-" and len(data) > frames.BODY_MAX_BYTES:  # the full length is unknown
         raise BodyTooLargeError(
             f"body: standard input has more than {frames.BODY_MAX_BYTES} bytes",
             hint="put the text in a file and send its path",
@@ -324,7 +324,7 @@ def _metadata(text: str | None) -> object:
 
 
 def _wait(place: Place, receipt: dict[str, Any], wait_s: float) -> tuple[dict[str, Any], int]:
-    """The newest receipt, and the exit status that it stands for."""
+    """Poll until the message is terminal or time is up. Return its receipt and the exit status."""
     deadline = time.monotonic() + wait_s
     sent = {"deduplicated": receipt["deduplicated"], "rebound": receipt["rebound"]}
     while True:

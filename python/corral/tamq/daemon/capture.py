@@ -82,7 +82,7 @@ class Capture:
     async def around(
         self, handle: Handle, fields: dict[str, Any], peer: Peer
     ) -> Mapping[str, object]:
-        """Handle a request and note it with its answer, or with the error that refused it."""
+        """Handle a request, and capture it with its response or error."""
         try:
             answer = await handle(fields, peer)
         except CorralError as error:
@@ -134,7 +134,7 @@ class Capture:
         fd = os.open(path, flags, 0o600)
         try:
             size = os.fstat(fd).st_size
-            if size and os.pread(fd, 1, size - 1) != b"\n":  # a kill or a full disk cut a record
+            if size and os.pread(fd, 1, size - 1) != b"\n":  # truncated by a kill or a full disk
                 data = b"\n" + data
             while data:
                 data = data[os.write(fd, data) :]

@@ -23,8 +23,8 @@ from corral.tamq.storage import admission, endpoints, messages, rows
 from corral.tamq.storage.messages import Peer
 from corral.tamq.storage.rows import Endpoint
 
-ANSWER_SPARE_BYTES: Final = 4_096  # of a frame: what a page has besides its items
-READERS_MAX: Final = 4  # connections to the database at once, each with descriptors and a thread
+ANSWER_SPARE_BYTES: Final = 4_096  # reserved in a frame for a page's other fields
+READERS_MAX: Final = 4  # concurrent database connections; each has descriptors and a thread
 
 Fields = dict[str, Any]
 Answer = Mapping[str, object]
@@ -218,7 +218,7 @@ def _endpoint_id(fields: Fields) -> str:
 def _page(
     name: str, items: list[tuple[int, dict[str, object]]], cursor: int | None
 ) -> dict[str, object]:
-    """As many items as fit a frame; the cursor goes on after the last one shown."""
+    """Return as many items as fit in a frame, with a cursor after the last one."""
     shown: list[dict[str, object]] = []
     last = 0
     left = frames.FRAME_MAX_BYTES - ANSWER_SPARE_BYTES

@@ -32,7 +32,7 @@ from corral.tamq.storage.rows import Message
 
 TOGETHER_MAX: Final = 256
 TOKEN_BYTES: Final = 16
-STATEMENT_ROWS: Final = (64, 16, 4, 1)  # few texts, so that each stays prepared
+STATEMENT_ROWS: Final = (64, 16, 4, 1)  # few distinct statements, so that all stay prepared
 
 _log = logs.get("tamq.intake")
 _SQL = load_sql("corral.tamq", "sql/queue.sql")
@@ -51,11 +51,11 @@ class Asked:
     now_ms: int
     room: bool
     answered: Answered
-    message: Message | None = None  # once it is admitted with others
+    message: Message | None = None  # set if the batch insert admitted it
 
 
 class Target(NamedTuple):
-    """A live endpoint, and the newest row of all messages."""
+    """A live endpoint, and the highest message row number."""
 
     newest: int
     row: int
@@ -65,10 +65,10 @@ class Target(NamedTuple):
 
 @dataclass(slots=True)
 class Group:
-    """Sends that are admitted in one request to the writer."""
+    """A batch of sends, admitted in one request to the writer."""
 
     sends: list[Asked] = field(default_factory=list)
-    begun: bool = False  # whether the writer came to it at all
+    begun: bool = False  # whether the writer started on it
 
 
 class Intake:
@@ -82,8 +82,8 @@ class Intake:
         self._registry = registry
         self._clock = clock
         self._waiting: deque[Asked] = deque()
-        self._called = False  # whether the writer is on its way to what waits
-        self._crowded = False  # whether the last group was more than one send
+        self._called = False  # whether a writer request for the waiting sends is queued
+        self._crowded = False  # whether the last batch had more than one send
         self._alone: set[asyncio.Task[None]] = set()
 
     def send(self, request: Send, peer: Peer, answered: Answered) -> None:
@@ -94,7 +94,7 @@ class Intake:
             return
         self._called = True
         if self._crowded:
-            # Not before the loop has read what else has arrived: one commit for all of it.
+            # Let the loop read other pending requests first, so that they share one commit.
             asyncio.get_running_loop().call_soon(self._call_writer)
         else:
             self._call_writer()
@@ -109,7 +109,8 @@ class Intake:
         now_ms = self._clock.wall_ms()
         await self._writer.submit(lambda conn: probe.send_and_delete(conn, peer, now_ms))
 
-        def check_registry(_: sqlite3.Connection) -> None:  # it belongs to the writer's thread
+        # the registry is confined to the writer's thread
+        def check_registry(_: sqlite3.Connection) -> None:
             self._registry.refresh()
             for repo in sorted(repos):
                 self._registry.check(LOCAL_SENDER, repo)
@@ -129,7 +130,7 @@ class Intake:
 
     def _admit(self, conn: sqlite3.Connection, group: Group) -> None:
         group.begun = True
-        self._called = False  # who comes from now on calls again
+        self._called = False  # later sends need a new writer request
         while self._waiting and len(group.sends) < TOGETHER_MAX:
             group.sends.append(self._waiting.popleft())
         simple = self._simple(group.sends)
@@ -138,7 +139,7 @@ class Intake:
         except sqlite3.Error:
             if not conn.in_transaction:
                 raise
-            for asked in simple:  # the statement undid itself; whose fault it was is found alone
+            for asked in simple:  # rolled back; retry each alone to find the culprit
                 asked.message = None
 
     def _simple(self, asked: Sequence[Asked]) -> list[Asked]:
@@ -157,11 +158,11 @@ class Intake:
 
     def _admitted(self, group: Group, _: object, error: BaseException | None) -> None:
         self._crowded = len(group.sends) > 1
-        if error is not None and not group.begun:  # no transaction could be begun
+        if error is not None and not group.begun:  # the transaction could not start
             group.sends.extend(self._waiting)
             self._waiting.clear()
             self._called = False
-        if self._waiting and not self._called:  # more than one group's
+        if self._waiting and not self._called:  # more sends than fit in one batch
             self._called = True
             self._call_writer()
         for asked in group.sends:
@@ -179,7 +180,7 @@ class Intake:
         times = self._deliverer.times
 
         def check() -> None:
-            """In the writer's thread, and only for what would be new."""
+            """Runs in the writer's thread, only for a new message."""
             self._registry.check(request.sender_repo, request.target_repo)
             if not asked.room:
                 raise _full()
@@ -202,11 +203,11 @@ class Intake:
             asked.answered(shown | rows.receipt(admitted.message, body=False), None)
         else:
             asked.answered(rows.admitted_frame(admitted.message), None)
-        # In the same step of the loop, so that whatever the client asks next finds it known.
+        # Schedule in the same loop iteration, so that the client's next request sees it.
         self._deliverer.release()
         try:
             self._deliverer.note(admitted.message)
-        except Exception as fault:  # the others of its group must be answered
+        except Exception as fault:  # the rest of the batch still needs responses
             _log.error(
                 "a stored message could not be scheduled; restart TAMQ",
                 message_id=str(admitted.message.id), error=type(fault).__name__, exc_info=True,
@@ -225,7 +226,7 @@ def _full() -> BusyError:
 
 
 def _copied(error: BaseException) -> BaseException:
-    """An exception is not shared by two callers."""
+    """Copy a storage error, so that two callers never share one exception."""
     if isinstance(error, StorageError):
         return type(error)(error.message, hint=error.hint, ids=error.ids)
     return error
@@ -274,7 +275,7 @@ def _target(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> Tar
     newest, row, name, max_attempts, ack_mode = found[0]
     try:
         return Target(newest, row, name, Policy(max_attempts, AckMode(ack_mode)))
-    except (ValueError, TypeError):  # damaged: `admission.send` says so
+    except (ValueError, TypeError):  # a corrupt row, which `admission.send` reports
         return None
 
 
@@ -302,7 +303,7 @@ def _message(asked: Asked, ident: MessageId, target: Target) -> Message:
 
 
 def _values(message: Message) -> tuple[object, ...]:
-    """In the order of the columns of `admit_all`."""
+    """Return the values in the column order of `admit_all`."""
     progress = message.progress
     return (
         message.id.row, message.id.token, message.client_id, message.idempotency_key,

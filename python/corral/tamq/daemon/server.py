@@ -33,20 +33,20 @@ CONNECTIONS_MAX: Final = 1_024
 READ_TIMEOUT_S: Final = 10.0
 WRITE_TIMEOUT_S: Final = 10.0
 STOP_TIMEOUT_S: Final = 10.0
-LINGER_S: Final = 1.0  # for a refused client that is still writing, so that it gets its answer
+LINGER_S: Final = 1.0  # lets a refused client that is still writing receive the error
 LINGERING_MAX: Final = 128
 BACKLOG: Final = 1_024
-ACCEPTED_MAX: Final = 64  # in one go, before the loop looks after others
-ACCEPT_PAUSE_S: Final = 1.0  # when the system has no descriptor left
-COMPLAINT_PAUSE_S: Final = 60.0  # between lines of the log about that
-READ_BYTES: Final = 16_384  # at once
-OVERFLOW_UID: Final = 65_534  # stands for users that this user namespace does not know
+ACCEPTED_MAX: Final = 64  # per loop iteration, so that other work is not starved
+ACCEPT_PAUSE_S: Final = 1.0  # backoff after running out of descriptors
+COMPLAINT_PAUSE_S: Final = 60.0  # between log lines about accept errors
+READ_BYTES: Final = 16_384  # per read
+OVERFLOW_UID: Final = 65_534  # the uid of users not mapped in this user namespace
 
 
 Handler = Callable[[dict[str, Any], Peer], Awaitable[Mapping[str, object]]]
-# The fields of an answer, or its frame; or the error that refuses.
+# Receives a response (as fields or an encoded frame) or an error.
 Answered = Callable[[Mapping[str, object] | bytes | None, BaseException | None], None]
-# Whether it takes a request that needs no task; then it calls back, once. May refuse by raising.
+# The fast path, without a task. If it returns True, it calls back once. It raises to refuse.
 Quick = Callable[[dict[str, Any], Peer, Answered], bool]
 
 _TELLS_PEERS: Final = hasattr(socket, "SO_PEERCRED")
@@ -79,12 +79,12 @@ class Server:
         self._listener: socket.socket | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._idle = asyncio.Event()
-        self._crowd = 1  # how many are likely to connect at once
+        self._crowd = 1  # estimated number of simultaneous new connections
         self._complain_at_s = 0.0
 
     @property
     def count(self) -> int:
-        """Connections that are read or answered."""
+        """The number of connections being read or served."""
         return len(self.reading) + len(self.working)
 
     async def start(self, listener: socket.socket) -> None:
@@ -109,7 +109,7 @@ class Server:
         await asyncio.gather(*late, return_exceptions=True)
 
     def done(self, connection: "Connection") -> None:
-        """A request is answered, or its client is gone."""
+        """Record that a connection has its response, or that its client has disconnected."""
         self.working.discard(connection)
         if not self.working:
             self._idle.set()
@@ -151,7 +151,7 @@ class Server:
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 self._crowd = max(number, 1)
                 return
-            except OSError as error:  # no descriptor is left, or no memory
+            except OSError as error:  # out of descriptors or memory
                 self._complain(error)
                 self.loop.remove_reader(listener.fileno())
                 self.loop.call_later(ACCEPT_PAUSE_S, self._accept_again)
@@ -178,7 +178,7 @@ class Server:
 
 
 class Connection:
-    """One request and its answer."""
+    """One request and its response."""
 
     __slots__ = (
         "_buffer", "_peer", "_server", "_socket", "_timer", "_unsent", "_watched", "task",
@@ -187,7 +187,7 @@ class Connection:
 
     def __init__(self, server: Server, accepted: socket.socket) -> None:
         self.task: asyncio.Task[None] | None = None  # if its request needs one
-        self.until_s = 0.0  # of the loop's time: then its line must be complete
+        self.until_s = 0.0  # read deadline, in loop time
         self._server = server
         self._socket = accepted
         self._buffer = bytearray()
@@ -255,7 +255,7 @@ class Connection:
             self._watch(self._readable)
 
     def _complete(self, data: bytes) -> bool:
-        """Whether nothing more is to be read: there is a whole line, or too much of one."""
+        """Buffer `data`. Return True once the line is complete or exceeds the limit."""
         buffer, seen, limit = self._buffer, len(self._buffer), self._server.limits.frame_max_bytes
         buffer += data
         end = buffer.find(b"\n", seen)
@@ -380,7 +380,7 @@ def _frame_of(error: BaseException | None) -> bytes:
 
 
 def _foreign(error: CorralError) -> TamqError:
-    """An error of another layer as one of the protocol."""
+    """Convert another layer's error to a protocol error."""
     if isinstance(error, StorageError):
         return UnavailableTamqError(
             f"nothing was stored: {error.message}", hint=error.hint, ids=error.ids
@@ -393,7 +393,7 @@ def _foreign(error: CorralError) -> TamqError:
 def peer_of(connection: socket.socket, own_uid: int) -> Peer:
     """Identify the peer. Raise `UnauthorizedError` unless it is our own user."""
     if not _TELLS_PEERS:
-        return Peer(own_uid, 0)  # the file's mode is the guard
+        return Peer(own_uid, 0)  # only the socket's mode restricts access
     try:
         pid, uid, _ = sockets.credentials(connection)
     except OSError:
@@ -402,7 +402,7 @@ def peer_of(connection: socket.socket, own_uid: int) -> Peer:
 
 
 def admitted(uid: int, pid: int, own_uid: int) -> Peer:
-    """`UnauthorizedError` for another user, and for one that has no name in this namespace."""
+    """Return the peer. Raise `UnauthorizedError` for another user or an unmapped uid."""
     if uid == OVERFLOW_UID:
         raise UnauthorizedError(f"user {uid} is the overflow uid and cannot be identified")
     if uid != own_uid:
@@ -413,7 +413,7 @@ def admitted(uid: int, pid: int, own_uid: int) -> Peer:
 
 
 def listen(path: Path) -> tuple[socket.socket, int]:
-    """As `sockets.listen`, in a folder that is this user's alone. Blocks."""
+    """Like `sockets.listen`, but require a private directory. Blocking."""
     sockets.check_path(path, "socket")
     sockets.private_folder(path.parent, "socket")
     return sockets.listen(path, "socket", backlog=BACKLOG)

@@ -29,9 +29,9 @@ PURGE_INTERVAL_S: Final = 600.0
 PURGE_BATCH_ROWS: Final = 200
 MS_PER_DAY: Final = 86_400_000
 GC_AFTER_OBJECTS: Final = 50_000
-SOCKET_LOOK_S: Final = 5.0  # between looks whether its file is still there
-DESCRIPTORS_OWN: Final = 64  # the queue and its readers, locks, logs
-DESCRIPTORS_OF_SESSION: Final = 8  # while it is looked at: a client of tmux and its three pipes
+SOCKET_LOOK_S: Final = 5.0  # between checks that the socket file still exists
+DESCRIPTORS_OWN: Final = 64  # for the database, its readers, locks and logs
+DESCRIPTORS_OF_SESSION: Final = 8  # while its screen is read: a tmux client and three pipes
 
 _log = logs.get("tamq.daemon")
 
@@ -63,14 +63,14 @@ def lock(path: Path, what: str) -> int:
             f"another TAMQ serves {what}",
             hint="stop it first; 'tamq ping' shows whether it responds",
         )
-    with suppress(OSError):  # a full disk: then it has no number
+    with suppress(OSError):  # on a full disk, the lock file has no pid
         os.ftruncate(handle, 0)
         os.pwrite(handle, f"{os.getpid()}\n".encode(), 0)
     return handle
 
 
 def check_state(folder: Path, database: Path) -> None:
-    """`ConfigError` when others can write to the folder of the queue. Blocks."""
+    """Raise `ConfigError` if other users can write to the state directory. Blocking."""
     found = folder.stat()
     hint = f"chmod 700 {folder}"
     if found.st_uid != os.getuid() or found.st_mode & 0o022:
@@ -189,9 +189,9 @@ class Daemon:
                 group.create_task(metrics.export(self.deliverer, self.settings.metrics_dir)),
                 group.create_task(self._keep_socket(server)),
             ]
-            # What is there now stays: the collector need not look at it again. Open messages are
-            # kept, too, and make no cycles: without this, each many thousand would cost a look
-            # at all of them, 10 ms and more in which nobody is answered.
+            # Exempt startup objects from garbage collection, and collect less often. Open messages
+            # are long-lived and have no cycles, but each full collection would scan them all and
+            # block responses for 10 ms or more.
             gc.freeze()
             gc.set_threshold(GC_AFTER_OBJECTS, *gc.get_threshold()[1:])
             self.notifier.ready(f"{len(self.deliverer.schedule)} open messages")

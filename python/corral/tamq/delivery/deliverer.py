@@ -33,7 +33,7 @@ _log = logs.get("tamq.deliverer")
 
 
 class Deliverer:
-    """Runs in the event loop that opened the writer; `load` before `run`."""
+    """Runs in the event loop that opened the writer. Call `load` before `run`."""
 
     def __init__(
         self,
@@ -65,7 +65,7 @@ class Deliverer:
         for endpoint in await self.writer.submit(endpoints.live):
             try:
                 self._add(endpoint)
-            except CorralError as error:  # its profile, for example, is not there any more
+            except CorralError as error:  # for example, its profile no longer exists
                 _log.error("endpoint cannot be used", **error.as_dict())
                 await self.endpoint_gone(endpoint.endpoint_id, "unusable")
         for message in messages:
@@ -100,7 +100,7 @@ class Deliverer:
             self.note(await self.writer.submit(lambda conn: store.get(conn, ident)))
 
     def reserve(self) -> bool:
-        """Whether one more message may be admitted; the place is held until `release`."""
+        """Reserve a slot until `release`. Return whether one more message may be admitted."""
         self._reserved += 1
         return len(self.schedule) + self._reserved <= self._open_messages_max
 
@@ -109,7 +109,7 @@ class Deliverer:
         self._reserved -= 1
 
     def add_endpoint(self, endpoint: Endpoint) -> None:
-        """An endpoint was registered, or registered again."""
+        """Start a worker for a new endpoint, or update the worker of a re-registered one."""
         lane = self.lanes.get(endpoint.row)
         if lane is not None:
             lane.changed(endpoint)
@@ -185,7 +185,7 @@ class Deliverer:
     async def _expire(self, known: Known) -> None:
         try:
             message = await self._expired(known)
-        except StaleError:  # acknowledged, or recorded, a moment before
+        except StaleError:  # just acknowledged, or its result just recorded
             await self.refresh(known.id)
             return
         except StorageError as error:

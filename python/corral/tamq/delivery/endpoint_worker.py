@@ -79,16 +79,16 @@ class Lane:
         self._pause = Backoff(pace.look_first_s, pace.look_max_s)
 
     def wake(self) -> None:
-        """Something may be eligible."""
+        """Signal that a message may have become eligible."""
         self._something.set()
 
     def changed(self, endpoint: Endpoint) -> None:
-        """It was registered again, perhaps with another profile."""
+        """Apply a new registration, which may have another profile."""
         self.endpoint = endpoint
         self.wake()
 
     def stop(self) -> None:
-        """Deliver no more. An injection that runs is cut off: its outcome stays unknown."""
+        """Stop delivering. A running injection is cancelled, and its outcome stays unknown."""
         self._over = True
         if self.task is not None and self.task is not asyncio.current_task():
             self.task.cancel()
@@ -216,7 +216,7 @@ class Lane:
             message, unsure = await owner.writer.submit(
                 lambda conn: messages.lease(conn, known.id, endpoint, owner.times, now_ms)
             )
-        except StaleError:  # another change was committed before ours, and is about to be noted
+        except StaleError:  # another change was committed first, and is about to be scheduled
             await owner.refresh(known.id)
             await owner.clock.sleep(self._pause.next_s())
             return
@@ -272,13 +272,13 @@ class Lane:
         owner.note(after)
         owner.attempt_ended(after, injection)
 
-    # ---- the session's process
+    # ---- watching the session's process
 
     def _watch_process(self) -> int | None:
         """Watch for the registered process to exit. Return the pidfd."""
         try:
             fd = procfs.pidfd_open(self._terminal.address.process.pid)
-        except OSError:  # it ended already, or the kernel lets nobody watch
+        except OSError:  # it has already exited, or pidfds are unavailable
             self.wake()
             return None
         asyncio.get_running_loop().add_reader(fd, self._process_ended, fd)
@@ -297,7 +297,7 @@ def _wake(message: Message, attempt: int, unsure: Unsure) -> Wake:
 
 
 async def wait(event: asyncio.Event, seconds: float | None, clock: Clock) -> bool:
-    """Whether the event was set within a time, on the clock given."""
+    """Wait up to `seconds` on `clock`, and return whether the event is set."""
     waiters: list[asyncio.Future[Any]] = [asyncio.ensure_future(event.wait())]
     if seconds is not None:
         waiters.append(asyncio.ensure_future(clock.sleep(seconds)))

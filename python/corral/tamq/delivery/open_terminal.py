@@ -26,7 +26,7 @@ class Sessions:
         return address.as_dict(found)
 
     def open(self, fields: Mapping[str, Any], profile: str) -> Terminal:
-        """The terminal; `UsageError` as for `check`."""
+        """Open the terminal. Raises `UsageError` like `check`."""
         return open_terminal(address.parse(fields), self.profile(profile))
 
     def profile(self, name: str) -> profiles.Profile:

@@ -60,7 +60,7 @@ class Schedule:
         return None
 
     def postpone(self, known: Known, mono_s: float) -> None:
-        """Let it be due at `mono_s`."""
+        """Set the message's timer to `mono_s`."""
         heapq.heappush(self._timers, (mono_s, known.id.row, known.generation))
 
     def next_s(self) -> float | None:
@@ -82,7 +82,7 @@ class Schedule:
         return expired, ready
 
     def head(self, endpoint: int) -> Known | None:
-        """The oldest message that may be attempted at this endpoint now."""
+        """Return the endpoint's oldest eligible message."""
         queue = self._eligible.get(endpoint, [])
         while queue:
             known = self._current(*queue[0])
@@ -111,7 +111,10 @@ class Schedule:
         return sum(known.endpoint == endpoint for known in self._known.values())
 
     def forget_queue(self, endpoint: int) -> None:
-        """The endpoint is gone. Its messages stay known: they may be bound to another."""
+        """Drop an ended endpoint's queue.
+
+        Its messages stay tracked, because they may be rebound.
+        """
         self._eligible.pop(endpoint, None)
 
     def _make_eligible(self, known: Known) -> int:

@@ -38,14 +38,14 @@ def _no_constant(_: str) -> NoReturn:
     raise ValueError("NaN and Infinity are not JSON")
 
 
-# Made once: the functions of the module `json` make one for each call that is not their default.
+# Created once: `json.dumps` and `json.loads` build one per call with non-default options.
 _ENCODER: Final = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False, allow_nan=False)
-quoted: Final = json.encoder.encode_basestring  # a text as JSON
+quoted: Final = json.encoder.encode_basestring  # encodes a string as JSON
 _DECODER: Final = json.JSONDecoder(parse_constant=_no_constant)
 
 
 def encode(fields: Mapping[str, object]) -> bytes:
-    """One frame. `InvalidRequestError` when it is too long or holds what JSON or UTF-8 cannot."""
+    """Encode a frame. Raises `InvalidRequestError` if it is too long or not encodable."""
     try:
         frame = _ENCODER.encode(fields).encode() + b"\n"
     except (ValueError, TypeError, RecursionError) as error:
@@ -93,7 +93,7 @@ def refusal(error: TamqError) -> bytes:
 
 
 def check_protocol(value: object) -> None:
-    """`IncompatibleProtocolError` unless the major version is ours; minor versions may differ."""
+    """Raise `IncompatibleProtocolError` if the major version differs from ours."""
     if not isinstance(value, str):
         raise InvalidRequestError('protocol: must be a string such as "0.1"')
     if value.partition(".")[0] != PROTOCOL.partition(".")[0]:

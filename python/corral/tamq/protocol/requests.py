@@ -60,7 +60,7 @@ class Send:
 
     @classmethod
     def parse(cls, fields: Fields) -> "Send":
-        """From a request. Sizes are bytes of UTF-8."""
+        """Validate a request's fields. Sizes are in UTF-8 bytes."""
         return cls(
             client_id=text(fields, "client_id", frames.ID_MAX_BYTES),
             idempotency_key=text(fields, "idempotency_key", frames.ID_MAX_BYTES),
@@ -76,7 +76,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """`terminal` is the object that says where the session is; its own parser reads it."""
+    """`terminal` is the session's address, which `terminal.address` parses."""
 
     repos: tuple[str, ...]
     terminal: dict[str, Any]
@@ -97,7 +97,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """Newest first, below `before`. A cursor is the row of the last one seen."""
+    """A page of rows below `before`, newest first. A cursor is the last row seen."""
 
     limit: int
     before: int

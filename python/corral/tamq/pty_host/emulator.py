@@ -21,14 +21,14 @@ from wcwidth import wcwidth
 
 from corral.tamq.terminal.screen import Line, Screen, line
 
-CARRY_MAX_CHARS: Final = 4_096  # of a sequence whose end has not come yet
-ATTRIBUTES_MAX: Final = 256  # combinations of colours and looks whose cells are kept at hand
+CARRY_MAX_CHARS: Final = 4_096  # buffered for an incomplete escape sequence
+ATTRIBUTES_MAX: Final = 256  # attribute combinations whose cells are cached
 CLUSTER_MAX_CHARS: Final = 32  # of a letter with its marks
 _BRACKETED_PASTE: Final = 2004 << 5  # as pyte keeps private modes
 _ALTERNATE: Final = frozenset({47, 1047, 1049})
-_COLUMNS_132: Final = 3  # no terminal of today obeys it
+_COLUMNS_132: Final = 3  # DECCOLM, which modern terminals ignore
 
-# A string (title, link, image, request) with its end; a control sequence.
+# A terminated string (title, link, image or request), or a control sequence.
 _SEQUENCE: Final = re.compile(
     r"\x1b[P\]X^_][^\x07\x1b\x9c]*(?:\x07|\x9c|\x1b\\|(?=\x1b)|\Z)"
     r"|\x1b\[(?P<private>[<=>])?[0-?]*(?P<between>[ -/]*)[@-~]"
@@ -42,7 +42,7 @@ _PIECES: Final = re.compile(r"(?=\x1b)")
 
 
 class Emulator:
-    """Fed with output, it shows the screen. `answer` gets what a terminal replies to queries."""
+    """Renders output to a screen. `answer` receives the terminal's responses to queries."""
 
     def __init__(
         self, columns: int, rows: int, answer: Callable[[bytes], None] | None = None
@@ -67,7 +67,7 @@ class Emulator:
         for piece in _PIECES.split(_SEQUENCE.sub(_known, text[:end])):
             try:
                 self._stream.feed(piece)
-            except Exception:  # whatever a program sends, its screen goes on
+            except Exception:  # malformed output must not stop the emulator
                 self._stream.feed(_CONTROL.sub("", piece))
 
     def resize(self, columns: int, rows: int) -> None:
@@ -82,7 +82,7 @@ class Emulator:
 
 
 def _known(found: re.Match[str]) -> str:
-    """The sequence as pyte knows it; nothing, when it does not."""
+    """Translate a sequence for pyte, or return "" if pyte does not support it."""
     text = found[0]
     if not text.startswith("\x1b[") or found["private"] or found["between"]:
         return ""
@@ -98,7 +98,7 @@ def _row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
     reverse: list[int] = []
     for column in range(columns):
         cell = cells[column]
-        data = cell.data  # nothing in the second cell of a wide character
+        data = cell.data  # empty in the second cell of a wide character
         # Overwriting one half of a wide character blanks the other, which pyte omits.
         if not data and not _is_wide(cells[column - 1]):
             data = " "
@@ -106,7 +106,7 @@ def _row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
             data = " "
         at = range(len(text), len(text) + len(data))
         text += data
-        if cell.blink:  # stands for faint, see below
+        if cell.blink:  # blink represents faint; see `select_graphic_rendition`
             faint += at
         if cell.reverse:
             reverse += at
@@ -139,7 +139,7 @@ class _Screen(pyte.Screen):
                 super().draw(part) if drawn else self._combine(part)
 
     def _combine(self, marks: str) -> None:
-        """What takes no room goes into the cell before it; pyte stops drawing at most of it."""
+        """Add zero-width characters to the previous cell. pyte stops drawing at most of them."""
         marks = "".join(one for one in marks if unicodedata.category(one)[0] in "LM")
         column = self.cursor.x - 1
         row = self.buffer[self.cursor.y]
@@ -151,7 +151,7 @@ class _Screen(pyte.Screen):
         row[column] = row[column]._replace(data=text[:CLUSTER_MAX_CHARS])
 
     def _draw_plain(self, data: str) -> None:
-        """As pyte's `draw`, ten times as fast, for most of what programs write."""
+        """A fast path for plain text: like pyte's `draw`, but ten times faster."""
         cursor = self.cursor
         if len(self._cells) > ATTRIBUTES_MAX:
             self._cells.clear()
@@ -172,7 +172,7 @@ class _Screen(pyte.Screen):
             data = data[len(part) :]
 
     def select_graphic_rendition(self, *attrs: int, **kwargs: Any) -> None:
-        """pyte knows no faint: blinking, which is of no interest, stands for it."""
+        """pyte has no faint attribute, so store faint as blink, which we do not need."""
         if kwargs:
             return
         rest = iter(attrs)
@@ -221,10 +221,10 @@ class _Screen(pyte.Screen):
         if self._answer is not None:
             self._answer(data.encode())
 
-    # ---- what pyte lacks --------------------------------------------------------------------
+    # ---- features missing from pyte
 
     def resize(self, lines: int | None = None, columns: int | None = None) -> None:
-        """A smaller window loses the blank rows at its end first, as terminals do it."""
+        """Resize like a real terminal: shrinking drops the rows below the cursor first."""
         lines = lines or self.lines
         if lines < self.lines:
             away = max(0, self.cursor.y - lines + 1)

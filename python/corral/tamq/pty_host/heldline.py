@@ -6,19 +6,19 @@ Program output can hide a half-typed line, so the screen alone would show no dra
 from typing import Final
 
 _ENDS: Final = frozenset(b"\r\n\x04")  # Enter, end of file: the program gets the line
-_FLUSHES: Final = frozenset(b"\x03\x1a\x1c\x15")  # signals, and the key that kills a line
+_FLUSHES: Final = frozenset(b"\x03\x1a\x1c\x15")  # signal keys and the line-kill key
 _ERASES: Final = frozenset(b"\x7f\x08")
 _ERASES_WORD: Final = 0x17
 
 
 class HeldLine:
-    """Follows what is typed, by the usual keys of a terminal."""
+    """Tracks the typed line, assuming the default terminal control keys."""
 
     def __init__(self) -> None:
         self._data = bytearray()
 
     def typed(self, data: bytes, *, canonical: bool) -> None:
-        """These bytes were written. Without `canonical` the program gets them one by one."""
+        """Record written bytes. Outside canonical mode the kernel buffers no line."""
         if not canonical:
             self._data.clear()
             return
@@ -37,14 +37,14 @@ class HeldLine:
         return self._data.decode(errors="replace")
 
     def _erase(self) -> int:
-        """One character; its first byte, or 0 when there is none."""
+        """Erase one character. Return its first byte, or 0 if the line is empty."""
         first = 0x80
         while self._data and first & 0xC0 == 0x80:
             first = self._data.pop()
         return first if first != 0x80 else 0
 
     def _erase_word(self) -> None:
-        """As the kernel does it: blanks and signs, then letters, by the first byte of each."""
+        """Erase a word like the kernel: separators, then letters, judged by their first byte."""
         letters = False
         while self._data:
             before = bytes(self._data)

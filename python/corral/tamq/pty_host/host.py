@@ -32,16 +32,16 @@ from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Sight
 from corral.tamq.terminal.profiles import Profile
 from corral.tamq.terminal.text import Paste
 
-KEY_SETTLE_MS: Final = 150  # from the person's last key until its echo must be on the screen
-# Why nothing is read from one of the two terminals.
+KEY_SETTLE_MS: Final = 150  # time allowed for the user's last key to be echoed
+# Reasons for pausing input from one of the two terminals.
 INJECTING: Final = "injecting"
 FULL: Final = "full"
 ENDED: Final = "ended"
-OUTCOMES_MAX: Final = 64  # attempts whose outcome is remembered for a daemon that was killed
+OUTCOMES_MAX: Final = 64  # outcomes remembered in case the daemon is killed
 
 
 class HostPort(Port):
-    """The pseudo-terminal as the injector writes to it."""
+    """The injector's port to the pseudo-terminal."""
 
     def __init__(self, child: Spawned, emulator: Emulator, inlet: Inlet, outlet: Outlet) -> None:
         self._child = child
@@ -95,21 +95,21 @@ class HostPort(Port):
         self.type(data)
 
     def type(self, data: bytes) -> None:
-        """Every byte of the program's input goes this way, but for answers to its queries."""
+        """Write input to the program. Only responses to terminal queries bypass this."""
         with contextlib.suppress(OSError, termios.error):
             self._held.typed(data, canonical=process.line_mode(self._child.master).canonical)
         self._outlet.write(data)
 
 
 class Host:
-    """Joins the two terminals and answers the daemon. All of it in one event loop."""
+    """Connects the two terminals and serves the daemon, in one event loop."""
 
     def __init__(
         self, child: Spawned, profile: Profile, size: Size, person: tuple[int, int], *, alone: bool
     ) -> None:
-        """`person` is where the person's keys come from, and where the program's output goes.
+        """`person` holds the descriptors of the user's input and output.
 
-        `alone`: no terminal is there to answer the program's queries, so the emulator does.
+        `alone` means that there is no terminal, so the emulator responds to the program's queries.
         """
         self._child = child
         self._alone = alone
@@ -172,7 +172,7 @@ class Host:
     # ---- the daemon -------------------------------------------------------------------------
 
     async def handle(self, fields: dict[str, Any], _peer: Peer) -> Mapping[str, object]:
-        """One request of `hostwire`."""
+        """Handle one `hostwire` request."""
         match fields.get("op"):
             case "readiness":
                 given = fields.get("wake")
@@ -211,7 +211,7 @@ class Host:
         return await asyncio.shield(running)
 
     def _earlier(self, wake: Wake | None) -> list[asyncio.Future[Injection]]:
-        """The attempts of this message whose outcome the daemon does not know, and we do."""
+        """Return our outcomes for this message's attempts that the daemon lists as uncertain."""
         if wake is None:
             return []
         asked = ((wake.message_id, attempt) for attempt in wake.earlier_attempts)

@@ -25,7 +25,7 @@ from corral.tamq.terminal import process
 from corral.tamq.terminal.base import Address, PtyAddress
 from corral.tamq.terminal.profiles import Profile
 
-HANGUP_AFTER_S: Final = 2.0  # from SIGTERM, which a shell ignores, to what it does not
+HANGUP_AFTER_S: Final = 2.0  # from SIGTERM, which a shell ignores, to SIGHUP
 UNREGISTER_MAX_S: Final = 2.0
 _FORWARDED: Final = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 
@@ -39,16 +39,16 @@ class Session:
     child: Spawned
     profile: Profile
     path: Path
-    settings: list[Any] | None  # of the person's terminal; None: there is none
+    settings: list[Any] | None  # termios settings of the user's terminal, if there is one
 
 
 def run(command: Sequence[str], *, profile: Profile, runtime_dir: Path, register: Register) -> int:
-    """Runs the command until it ends and returns its exit status (128 and more: a signal).
+    """Run the command and return its exit status (128 and above for a signal).
 
-    `register(address)` runs beside it and is cancelled at its end; when it fails, the session goes
-    on, and only the queue does not know of it. `runtime_dir` is the user's own, of mode 0700; the
-    socket for the daemon is made in it. `NotStartedError` (with the exit code of a shell),
-    `ConfigError`, `UsageError` before anything was started.
+    `register(address)` runs concurrently and is cancelled when the command exits. If it fails, the
+    session continues unregistered. The socket for the daemon is created in `runtime_dir`, which
+    must be the user's own, with mode 0700. Raises `NotStartedError` (with a shell's exit code),
+    `ConfigError` or `UsageError` before anything starts.
     """
     if not command:
         raise UsageError("no command to run", hint="tamq run --repo NAME -- COMMAND …")
@@ -71,11 +71,11 @@ def _size() -> Size:
 
 @contextlib.contextmanager
 def _raw(settings: list[Any] | None) -> Iterator[None]:
-    """Every key goes to the program; its own terminal makes signals and echoes of them."""
+    """Use raw mode, so that the program's own terminal handles signal keys and echo."""
     if settings is None:
         yield
         return
-    tty.setraw(0, termios.TCSADRAIN)  # what was typed already is kept
+    tty.setraw(0, termios.TCSADRAIN)  # keeps type-ahead
     try:
         yield
     finally:
@@ -106,7 +106,7 @@ async def _run(session: Session, listener: socket.socket, register: Register) ->
 async def _registered(session: Session, register: Register) -> None:
     host, target = process.identify(os.getpid()), process.identify(session.child.pid)
     if host is None or target is None:
-        return  # it is over already
+        return  # it has already exited
     try:
         await register(PtyAddress(str(session.path), host, target))
     except CorralError as error:
@@ -116,7 +116,7 @@ async def _registered(session: Session, register: Register) -> None:
 
 
 async def _ended(pid: int) -> int:
-    """The exit status, when the process has ended and was reaped."""
+    """Wait for the process to exit, reap it, and return its exit status."""
     try:
         pidfd = procfs.pidfd_open(pid)
     except OSError as error:
@@ -146,7 +146,7 @@ def _forward_signals(session: Session, host: Host) -> None:
         if number == signal.SIGTERM:
             loop.call_later(HANGUP_AFTER_S, send, signal.SIGHUP)
 
-    def again() -> None:  # the shell that stopped us has set its own mode
+    def again() -> None:  # the shell changed the terminal mode while we were stopped
         if session.settings is not None:
             with contextlib.suppress(termios.error):
                 tty.setraw(0, termios.TCSADRAIN)

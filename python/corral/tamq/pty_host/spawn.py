@@ -18,7 +18,7 @@ COLUMNS_DEFAULT: Final = 80
 
 
 class NotStartedError(CorralError):
-    """The program could not be started; the exit codes are what a shell answers."""
+    """The program could not be started. The exit codes match a shell's."""
 
     code = "not_started"
     exit_code = 126
@@ -32,10 +32,7 @@ class NotFoundError(NotStartedError):
 
 
 class Spawned(NamedTuple):
-    """`master` is ours, non-blocking, and closed in every program that we start.
-
-    `path` is the program's side of it.
-    """
+    """`master` is the pty master, non-blocking and close-on-exec. `path` is the slave's path."""
 
     pid: int
     master: int
@@ -57,15 +54,15 @@ def size_of(fd: int) -> Size:
 
 
 def set_size(fd: int, size: Size) -> None:
-    """The kernel tells the program (SIGWINCH)."""
+    """Set the terminal's size. The kernel sends the program SIGWINCH."""
     fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("HHHH", size.rows, size.columns, 0, 0))
 
 
 def spawn(command: Sequence[str], size: Size, settings: list[Any] | None) -> Spawned:
-    """The program leads a session with the pseudo-terminal as its controlling terminal.
+    """Start the program as a session leader, with a new pty as its controlling terminal.
 
-    `settings` are those of the person's terminal, which a program expects to find. Raises
-    `NotStartedError` when the command cannot be executed.
+    `settings` are the termios settings of the user's terminal, which the pty copies. Raises
+    `NotStartedError` if the command cannot be executed.
     """
     master, slave = os.openpty()
     failed, report = os.pipe()  # closed by a successful exec
@@ -93,16 +90,16 @@ def spawn(command: Sequence[str], size: Size, settings: list[Any] | None) -> Spa
 
 
 def _is_nowhere(name: str) -> bool:
-    """A folder of PATH that cannot be read, or is none, has the last word in execvp()."""
+    """Whether PATH lacks the program. A bad PATH entry can hide that in execvp()'s errno."""
     found = (os.access(Path(folder) / name, os.F_OK) for folder in os.get_exec_path())
     return "/" not in name and not any(found)
 
 
 def _become(command: Sequence[str], slave: int, report: int) -> NoReturn:
-    """In the child. Nothing may come back from here."""
+    """Execute the command in the child. Never returns."""
     try:
         os.login_tty(slave)
-        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and so would it
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # ignored by Python, and inherited
             signal.signal(number, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, [])
         os.execvp(command[0], list(command))

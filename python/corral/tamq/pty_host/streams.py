@@ -8,14 +8,15 @@ from typing import Final
 
 CHUNK_BYTES: Final = 65_536
 NOT_STARTED: Final = "not started"
-PENDING_MAX_BYTES: Final = 262_144  # what may wait for a slow reader before the writer waits, too
+PENDING_MAX_BYTES: Final = 262_144  # buffered for a slow reader before the writer is paused
 
 
 def reopen(fd: int, flags: int) -> int:
-    """The same file, opened anew and non-blocking.
+    """Reopen a descriptor's file as non-blocking.
 
-    The flag would hold for everybody who shares our standard streams, the shell that started us
-    included. What cannot be opened again (a socket, another user's terminal) is only duplicated.
+    Setting the flag on the original would affect every process that shares our standard streams,
+    including the calling shell. A file that cannot be reopened (a socket, another user's terminal)
+    is only duplicated.
     """
     try:
         return os.open(f"/proc/self/fd/{fd}", flags | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC)
@@ -24,7 +25,7 @@ def reopen(fd: int, flags: int) -> int:
 
 
 class Outlet:
-    """Writes to one file, in order. What a reader that is gone does not take is dropped."""
+    """Writes to one file, in order. Data is dropped once the reader has closed."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -89,9 +90,9 @@ class Outlet:
 
 
 class Inlet:
-    """Reads one file and hands on what comes; `b""` once, at its end.
+    """Reads one file and passes the data to a callback, then `b""` once at end of file.
 
-    It can be paused for several reasons at once, and reads when none is left. It begins paused.
+    It starts paused. It can be paused for several reasons at once, and resumes when none remains.
     """
 
     def __init__(self, fd: int, take: Callable[[bytes], None]) -> None:
@@ -122,7 +123,7 @@ class Inlet:
             self._reading = False
 
     def drain(self) -> None:
-        """Take what is there now."""
+        """Read all data that is available now."""
         while not self._ended and self._read(CHUNK_BYTES):
             pass
 

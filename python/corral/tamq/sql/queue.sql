@@ -1,4 +1,4 @@
--- The statements of the queue; each runs inside a transaction of the one writer.
+-- The queue's statements. Each runs inside a transaction of the single writer.
 
 -- name: instance
 SELECT uuid FROM instance WHERE one = 1;
@@ -30,7 +30,7 @@ INSERT INTO messages (
 );
 
 -- name: target
--- The live endpoints that serve a repository, or the named one if it does; two say as much as more.
+-- The live endpoints that serve a repository, or only the named one. Two rows prove ambiguity.
 SELECT (SELECT coalesce(max(id), 0) FROM messages), e.id, e.endpoint_id, e.max_attempts, e.ack_mode
 FROM serving AS s JOIN endpoints AS e ON e.id = s.endpoint
 WHERE s.repo = :repo AND e.gone_at_ms IS NULL
@@ -38,7 +38,7 @@ WHERE s.repo = :repo AND e.gone_at_ms IS NULL
 LIMIT 2;
 
 -- name: admit_all
--- Many at once: this, rows of `admit_row`, `admit_new`. Whose key is known is left out.
+-- Batch insert: this text, one `admit_row` per message, then `admit_new`, which skips known keys.
 INSERT INTO messages (
   id, token, client_id, idempotency_key, digest, endpoint, sender_repo, target_repo, sender_pid,
   correlation_id, provenance, metadata, body, admitted_at_ms,
@@ -55,7 +55,7 @@ ON CONFLICT (client_id, idempotency_key) DO NOTHING;
 SELECT id FROM messages WHERE id >= ?;
 
 -- name: advance
--- The guard: the state and generation that the decision was made from.
+-- Guarded by the state and generation from which the transition was computed.
 UPDATE messages SET
   state = :state, generation = :generation, max_attempts = :max_attempts, ack_mode = :ack_mode,
   attempt_count = :attempt_count, serial = :serial, next_attempt_at_ms = :next_attempt_at_ms,
@@ -114,8 +114,8 @@ SELECT a.*, e.endpoint_id FROM attempts AS a JOIN endpoints AS e ON e.id = a.end
 WHERE a.message = :id ORDER BY a.serial DESC LIMIT :limit;
 
 -- name: unsure_attempts
--- Attempts into this endpoint whose text may still be in its composer. What came before one that is
--- known to be written is settled: a redelivery must not be taken for the end of such an attempt.
+-- Attempts at this endpoint whose text may still be in its composer. Those before a confirmed write
+-- are excluded, so that a redelivery is not mistaken for their completion.
 SELECT serial, reason IS 'not_read' AS unread FROM attempts
 WHERE message = :id AND endpoint = :endpoint AND serial < :serial
   AND outcome IN ('open', 'failed') AND typed
@@ -127,7 +127,7 @@ WHERE message = :id AND endpoint = :endpoint AND serial < :serial
 ORDER BY serial;
 
 -- name: newest_unsure
--- As `unsure_attempts`, of many messages; the last one typed comes first.
+-- Like `unsure_attempts`, for several messages; the most recently typed comes first.
 SELECT a.message FROM json_each(:messages) AS one JOIN attempts AS a ON a.message = one.value
 WHERE a.endpoint = :endpoint AND a.outcome IN ('open', 'failed') AND a.typed
   AND a.reason IS NOT 'ack_timeout'

@@ -30,7 +30,7 @@ _SQL = load_sql("corral.tamq", "sql/queue.sql")
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """The answer to a send, and whether another endpoint took the message over."""
+    """The result of a send. `rebound` means that the message moved to another endpoint."""
 
     message: Message
     deduplicated: bool

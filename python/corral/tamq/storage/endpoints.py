@@ -23,10 +23,10 @@ _SQL = load_sql("corral.tamq", "sql/queue.sql")
 def register(
     conn: sqlite3.Connection, request: Register, now_ms: int, endpoints_max: int = ENDPOINTS_MAX
 ) -> tuple[Endpoint, bool]:
-    """A live endpoint for this terminal, and whether it was there already.
+    """Register a terminal. Return its endpoint and whether it was already registered.
 
-    Registering the same live session again keeps its id and takes the new repositories, profile
-    and policy for messages to come. `BusyError` at the limit.
+    Registering a live session again keeps its id, and applies the new repositories, profile and
+    policy to future messages. Raises `BusyError` at the limit.
     """
     terminal = frames.compact(dict(sorted(request.terminal.items())))
     known = messages.one(conn, "endpoint_at", {"terminal": terminal})
@@ -59,7 +59,7 @@ def register(
 
 
 def get(conn: sqlite3.Connection, endpoint_id: str) -> Endpoint:
-    """A live endpoint. `NotFoundError` when there is none of that id."""
+    """Return the live endpoint with this id, or raise `NotFoundError`."""
     row = messages.one(conn, "endpoint", {"endpoint_id": endpoint_id})
     if row is None or row["gone_at_ms"] is not None:
         raise _not_found(endpoint_id)
@@ -72,9 +72,9 @@ def live(conn: sqlite3.Connection) -> list[Endpoint]:
 
 
 def heartbeat(conn: sqlite3.Connection, endpoint_id: str, now_ms: int) -> Endpoint:
-    """The session's host is alive. `NotFoundError` when the endpoint is gone.
+    """Record a heartbeat from the session's host. Raises `NotFoundError` if the endpoint is gone.
 
-    `InvalidStateError` when somebody detached it: its host is not to register it again.
+    Raises `InvalidStateError` if it was detached, in which case the host must not re-register it.
     """
     params = {"endpoint_id": endpoint_id, "now_ms": now_ms}
     if conn.execute(_SQL["heartbeat"], params).rowcount != 1:

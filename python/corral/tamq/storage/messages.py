@@ -25,9 +25,9 @@ from corral.tamq.storage import rows
 from corral.tamq.storage.rows import Endpoint, Message
 
 APPLICATION_ID: Final = 0x5441_4D51  # identifies the file's owner; never change it
-HISTORY_SCAN_MAX_ROWS: Final = 10_000  # looked at for one page
-STANDING_MAX: Final = 3  # messages whose text may stand in one composer: looked for at most
-DETAILS_MAX: Final = 50  # newest attempts and retries that one answer shows
+HISTORY_SCAN_MAX_ROWS: Final = 10_000  # scanned per page
+STANDING_MAX: Final = 3  # most messages whose leftover text is searched for in one composer
+DETAILS_MAX: Final = 50  # newest attempts and retries in one response
 
 _SQL = load_sql("corral.tamq", "sql/queue.sql")
 MIGRATIONS = migrations("corral.tamq")
@@ -51,7 +51,7 @@ class Failure:
 
 @dataclass(frozen=True, slots=True)
 class Unsure:
-    """Former attempts whose text may still be in the composer; `unread`: or was not read yet."""
+    """Earlier attempts whose text may still be in the composer or, if `unread`, in unread input."""
 
     attempts: tuple[int, ...]
     unread: bool
@@ -66,7 +66,7 @@ def open_writer(path: Path) -> SqliteWriter:
 
 
 def instance(conn: sqlite3.Connection, now_ms: int) -> str:
-    """The id of this queue; made when the database is new."""
+    """Return the queue's id, creating it for a new database."""
     row = one(conn, "instance", {})
     if row is not None:
         return str(row["uuid"])
@@ -114,7 +114,7 @@ def unsure_attempts(conn: sqlite3.Connection, ident: MessageId) -> Unsure:
 
 
 def newest_unsure(conn: sqlite3.Connection, endpoint: Endpoint, messages: list[int]) -> list[int]:
-    """Which of these messages were typed into the endpoint last, newest first: `STANDING_MAX`."""
+    """Return up to `STANDING_MAX` of these messages, the most recently typed first."""
     params = {"messages": json.dumps(messages), "endpoint": endpoint.row, "limit": STANDING_MAX}
     return [row["message"] for row in many(conn, "newest_unsure", params)]
 
@@ -122,7 +122,7 @@ def newest_unsure(conn: sqlite3.Connection, endpoint: Endpoint, messages: list[i
 def written(
     conn: sqlite3.Connection, ident: MessageId, serial: int, times: Times, now_ms: int
 ) -> Message:
-    """The attempt's text is in the terminal. `StaleError` when its lease is not open any more."""
+    """Record that the text is in the terminal. Raises `StaleError` if the lease has ended."""
     message = get(conn, ident)
     now = domain.written(message.progress, serial, times, now_ms)
     end_attempt(conn, message, AttemptOutcome.WRITTEN, None, now_ms)
@@ -137,7 +137,7 @@ def attempt_failed(
     times: Times,
     now_ms: int,
 ) -> Message:
-    """The attempt failed, or its lease expired. `StaleError` as in `written`."""
+    """Record a failed attempt or an expired lease. Raises `StaleError` like `written`."""
     message = get(conn, ident)
     now = domain.attempt_failed(message.progress, serial, failure.reason, times, now_ms)
     end_attempt(conn, message, AttemptOutcome.FAILED, failure.reason, now_ms, typed=failure.typed)
@@ -200,7 +200,7 @@ def purge(conn: sqlite3.Connection, before_ms: int, limit: int) -> int:
 
 
 def get(conn: sqlite3.Connection, ident: MessageId) -> Message:
-    """`NotFoundError` for an id that this queue never gave out."""
+    """Return a message. Raises `NotFoundError` for an id that this queue never issued."""
     row = one(conn, "message", {"id": ident.row})
     if row is None or not secrets.compare_digest(row["token"], ident.token):
         raise NotFoundError(
@@ -212,7 +212,7 @@ def get(conn: sqlite3.Connection, ident: MessageId) -> Message:
 
 
 def details(conn: sqlite3.Connection, ident: MessageId) -> dict[str, object]:
-    """The receipt of one message with its newest attempts and decisions about it, newest first."""
+    """Return a message's receipt with its latest attempts, retries and rebindings, newest first."""
     params = {"id": ident.row, "limit": DETAILS_MAX}
     return {
         **rows.receipt(get(conn, ident), body=True),
@@ -228,9 +228,9 @@ def open_messages(conn: sqlite3.Connection) -> list[Message]:
 
 
 async def history(reader: SqliteReader, page: Page) -> tuple[list[Message], int | None]:
-    """Messages below the page's cursor, newest first, and the next cursor unless it is the end.
+    """Return messages below the cursor, newest first, and the next cursor (None at the end).
 
-    Looks at `HISTORY_SCAN_MAX_ROWS` rows: a page may be short, even empty, and have a cursor.
+    Scans at most `HISTORY_SCAN_MAX_ROWS` rows, so even a short or empty page may have a cursor.
     """
     newest = await reader.fetch(_SQL["newest"])
     before = min(page.before, int(newest[0][0]) + 1)
@@ -284,7 +284,7 @@ def end_attempt(
     *,
     typed: bool = True,
 ) -> None:
-    """`typed`: whether the attempt's text may be in the terminal."""
+    """End the current attempt. `typed` means that its text may be in the terminal."""
     params = {
         "id": message.id.row,
         "serial": message.progress.serial,

@@ -38,14 +38,14 @@ class DamagedError(StorageError):
 
 
 class Row(Protocol):
-    """A row by the names of its columns."""
+    """A row indexed by column name."""
 
     def __getitem__(self, key: str, /) -> Any: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """One message. `endpoint` is the row, `endpoint_id` the name of what it is bound to."""
+    """A stored message. `endpoint` is its endpoint's row number and `endpoint_id` its public id."""
 
     id: MessageId
     endpoint: int
@@ -106,9 +106,9 @@ def progress_of(row: Row) -> Progress:
 
 
 def message_of(row: Row) -> Message:
-    """A row of `messages` with `endpoint_id` and `gone_at_ms` of its endpoint.
+    """Convert a `messages` row joined with its endpoint's `endpoint_id` and `gone_at_ms`.
 
-    What is pending for a session that ended waits for that, whatever it waited for before.
+    If the session has ended, that overrides a pending message's stored waiting reason.
     """
     names = (
         "endpoint", "endpoint_id", "client_id", "idempotency_key", "digest", "sender_repo",
@@ -160,7 +160,7 @@ def progress_values(progress: Progress) -> dict[str, object]:
 
 @functools.lru_cache(maxsize=64)
 def moment(at_ms: int | None) -> str | None:
-    """A time as answers show it: RFC 3339, UTC, milliseconds."""
+    """Format a time for responses: RFC 3339, UTC, with milliseconds."""
     if at_ms is None:
         return None
     return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds")

@@ -8,14 +8,14 @@ from typing import Final
 from corral.core.errors import UsageError
 from corral.tamq.terminal.base import Address, ProcessId, PtyAddress, TmuxAddress
 
-PATH_MAX_BYTES: Final = 107  # of a Unix socket: sun_path less its end
+PATH_MAX_BYTES: Final = 107  # of a Unix socket: sun_path without its NUL
 PANE_MAX_CHARS: Final = 12
 BOOT_ID_MAX_CHARS: Final = 64
 NUMBER_MAX: Final = 2**63 - 1
 
 
 class AddressError(UsageError):
-    """The description of a terminal is not one. The message begins with the path of the key."""
+    """A terminal address is invalid. The message starts with the key's path."""
 
 
 def as_dict(address: Address) -> dict[str, object]:
@@ -30,7 +30,7 @@ def as_dict(address: Address) -> dict[str, object]:
 
 
 def parse(fields: Mapping[str, object]) -> Address:
-    """`AddressError` for everything that `as_dict` does not write."""
+    """Parse the output of `as_dict`. Raises `AddressError` for anything else."""
     kind = fields.get("kind")
     if kind == "tmux":
         _only(fields, {"kind", "socket", "pane", "server", "process"})
@@ -44,7 +44,7 @@ def parse(fields: Mapping[str, object]) -> Address:
 
 
 def of_boot(address: Address, boot_id: str) -> Address:
-    """The same, with its processes in that boot."""
+    """Return the address with its processes' boot id replaced."""
     target = address.process._replace(boot_id=boot_id)
     if isinstance(address, TmuxAddress):
         return replace(address, process=target, server=address.server._replace(boot_id=boot_id))

@@ -12,10 +12,7 @@ _FORMAT = "#{pid}|#{pane_id}|#{pane_dead}|#{pane_pid}|#{pane_tty}"
 
 
 def pane_of(environ: Mapping[str, str]) -> tuple[str, str]:
-    """The socket and the pane that a process inside of tmux finds in its environment.
-
-    `UsageError` outside of tmux.
-    """
+    """Return the tmux socket and pane from the environment. Raises `UsageError` outside tmux."""
     socket = environ.get("TMUX", "").rpartition(",")[0].rpartition(",")[0]
     pane = environ.get("TMUX_PANE", "")
     if not socket or not pane:
@@ -35,7 +32,7 @@ async def discover(socket: str, pane: str) -> TmuxAddress:
         raise UnavailableError(f"tmux {socket}, pane {pane}: {why}", ids={"pane": pane})
     server_pid, pane_id, dead, pane_pid, tty = answer.output.strip().split("|")
     server = process.identify(int(server_pid))
-    # tmux answers for a pane that does not exist with empty fields, and no failure.
+    # For a missing pane, tmux succeeds and returns empty fields.
     target = (
         None
         if dead == "1" or not pane_pid
@@ -58,7 +55,7 @@ def _foreground(pane_pid: int, tty: process.Tty | None) -> ProcessId | None:
 
 
 def _shell_of_ours() -> int:
-    """Who started our process group: the nearest ancestor outside of it."""
+    """Return the nearest ancestor outside our process group, which is the calling shell."""
     stat = process.read(os.getpid())
     while stat is not None and stat.pgid == os.getpgrp():
         stat = process.read(stat.ppid)

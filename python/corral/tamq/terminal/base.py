@@ -9,14 +9,13 @@ from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-# `readiness` and `capture` answer within the first, `inject` within the second: a lease must be
-# longer than that.
+# Time limits of `readiness` and `capture`, and of `inject`. A lease must be longer.
 LOOK_MAX_MS: Final = 5_000
 INJECT_MAX_MS: Final = 20_000
 
 
 class ProcessId(NamedTuple):
-    """A process by pid and start time (clock ticks since boot), of one boot of the machine."""
+    """Identifies a process by pid, start time (clock ticks since boot) and boot id."""
 
     pid: int
     start_ticks: int
@@ -25,10 +24,10 @@ class ProcessId(NamedTuple):
 
 @dataclass(frozen=True)
 class TmuxAddress:
-    """A pane: the server's socket and the pane's id (`%7`), never a name.
+    """A tmux pane, identified by the server's socket and the pane's id (`%7`), never by name.
 
-    `server` is the tmux server that was registered, `process` the program in the pane that the
-    messages are for: the leader of its foreground process group when it registered.
+    `server` is the registered tmux server. `process` is the messages' recipient: the leader of the
+    pane's foreground process group at registration.
     """
 
     socket: str
@@ -39,7 +38,7 @@ class TmuxAddress:
 
 @dataclass(frozen=True)
 class PtyAddress:
-    """A pseudo-terminal that `tamq run` holds: that program's own socket, and the two processes."""
+    """A pseudo-terminal hosted by `tamq run`: the host's socket, the host and the program."""
 
     socket: str
     host: ProcessId
@@ -53,12 +52,14 @@ Address = TmuxAddress | PtyAddress
 class Wake:
     """One attempt to deliver one message.
 
-    `message_id` is random (128 bits or more, lower-case hex or a UUID) and made after the body
-    was admitted: that is why no body can contain the line that ends its envelope. `sender` is
-    what the daemon verified, for display. `earlier_attempts` are the attempts of this message
-    into this endpoint whose outcome was `NOT_SUBMITTED`, `UNKNOWN` or never recorded: their text
-    may still be in the composer, where it is no draft. `unread`: one of them is on record as
-    `not_read`: its line was entered, and the program had not read it then.
+    `message_id` is random (128 bits or more, lower-case hex or a UUID) and is generated after the
+    body is admitted, so no body can contain its envelope's end line. `sender` is the name that the
+    daemon verified, for display.
+
+    `earlier_attempts` are this message's attempts at this endpoint whose outcome was
+    `NOT_SUBMITTED`, `UNKNOWN` or never recorded. Their text may still be in the composer, and does
+    not count as a draft. `unread` means that one of them ended as `not_read`: its line was entered,
+    but the program had not read it yet.
     """
 
     message_id: str
@@ -74,20 +75,20 @@ class Ready(enum.StrEnum):
 
     READY = "ready"
     BUSY = "busy"  # no composer is visible, or the program is working
-    DRAFT = "draft"  # somebody's text is in the composer
+    DRAFT = "draft"  # the composer holds a user's text
     COPY_MODE = "copy_mode"  # tmux would swallow the keys
-    DIALOG = "dialog"  # a menu or a question: a key would answer it
-    OTHER_PROGRAM = "other_program"  # the registered one is alive, but not in the foreground
-    UNREACHABLE = "unreachable"  # the tmux server or `tamq run` does not answer in time
-    GONE = "gone"  # the pane, its server or the registered process is no more
+    DIALOG = "dialog"  # a keystroke would answer an open menu or question
+    OTHER_PROGRAM = "other_program"  # the registered program is not in the foreground
+    UNREACHABLE = "unreachable"  # the tmux server or `tamq run` timed out
+    GONE = "gone"  # the pane, its server or the registered process no longer exists
 
 
 @dataclass(frozen=True)
 class Readiness:
     """`reason` is a stable code for the operator, never content: `draft`, `pane_dead`, …
 
-    `pasted`: nothing of this message has to be written but, perhaps, Enter: the composer holds
-    exactly its text (or, `draft_mixed`, more), or the program has got it.
+    `pasted` means that at most Enter remains to be sent: the composer holds exactly this message's
+    text (or more, for `draft_mixed`), or the program has already received it.
     """
 
     state: Ready
@@ -98,18 +99,18 @@ class Readiness:
 class Outcome(enum.StrEnum):
     """The result of `inject`. All but `INJECTED` are failed attempts."""
 
-    INJECTED = "injected"  # seen: the composer took the text and drained (or the shell shows it)
-    NOT_READY = "not_ready"  # nothing was written: it was no longer ready
-    GONE = "gone"  # nothing was written: the session is no more
+    INJECTED = "injected"  # the composer showed the text and emptied (or a shell shows it)
+    NOT_READY = "not_ready"  # nothing was written: the terminal was no longer ready
+    GONE = "gone"  # nothing was written: the session has ended
     NOT_SUBMITTED = "not_submitted"  # the text is in the composer, Enter did nothing
-    UNKNOWN = "unknown"  # something was written, and what became of it was not seen
+    UNKNOWN = "unknown"  # something was written, but the result was not observed
 
 
 @dataclass(frozen=True)
 class Injection:
-    """`typed`: our text (or part of it) may have reached the session. `enters`: how many were sent.
+    """The result of one injection. `reason` is a stable code, never content.
 
-    `reason` is a stable code, never content.
+    `typed` means that some of our text may have reached the session. `enters` counts Enter keys.
     """
 
     outcome: Outcome

@@ -9,14 +9,14 @@ from corral.tamq.terminal.profiles import Layout, Profile
 from corral.tamq.terminal.screen import Line, Screen
 from corral.tamq.terminal.text import squeeze
 
-BOX_FOOTER_MAX_LINES: Final = 16  # hints, menus and a status line; a box above more is transcript
+BOX_FOOTER_MAX_LINES: Final = 16  # hints, menus and status line; a higher box is transcript
 
 
 @dataclass(frozen=True)
 class Composer:
-    """`text` is squeezed, without prompt, border or placeholder.
+    """`text` is normalised by `squeeze`, and excludes the prompt, border and placeholder.
 
-    `scrolled`: the agent shows that text is hidden above. `tall`: some may be.
+    `scrolled` means that the agent indicates hidden text above; `tall`, that there may be some.
     """
 
     rows: range
@@ -97,7 +97,7 @@ def _last_block(screen: Screen) -> range:
 
 
 def _read_growing(screen: Screen, profile: Profile, rows: range) -> Composer:
-    """Read a composer that may scroll without saying so, once it fills a third of the screen."""
+    """Read a composer that may scroll without a marker once it fills a third of the screen."""
     found = _read(screen, profile, rows)
     return replace(found, tall=found.tall or rows.start == 0 or 3 * len(rows) >= len(screen.lines))
 

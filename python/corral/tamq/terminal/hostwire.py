@@ -22,14 +22,14 @@ _WAKE_TYPES: Mapping[str, type] = {
 
 
 def wake_as_dict(wake: Wake) -> dict[str, object]:
-    """Without `unread`: the host outlives the daemon, and remembers by itself."""
+    """Serialise a wake without `unread`, which the host tracks itself across daemon restarts."""
     return {key: getattr(wake, key) for key in _WAKE_TYPES} | {
         "earlier_attempts": list(wake.earlier_attempts)
     }
 
 
 def parse_wake(fields: object) -> Wake:
-    """`InvalidRequestError` for anything else than `wake_as_dict` writes."""
+    """Parse the output of `wake_as_dict`. Raises `InvalidRequestError` for anything else."""
     if not isinstance(fields, Mapping) or set(fields) != set(_WAKE_TYPES):
         raise InvalidRequestError("wake: has other keys")
     for key, kind in _WAKE_TYPES.items():

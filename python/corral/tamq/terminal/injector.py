@@ -49,9 +49,9 @@ DRAINED_MAX_MS: Final = 2_500  # from an Enter until the composer is empty
 LATE_PASTE_MAX_MS: Final = 30_000  # a starting agent may read a paste long before it draws it
 TURN_START_MAX_MS: Final = 1_500  # from a submission until the agent shows that it works
 READ_MAX_MS: Final = 5_000  # from an Enter until the program has read a line that was echoed
-UNREAD_MAX: Final = 64  # attempts that are remembered for a daemon that did not record them
+UNREAD_MAX: Final = 64  # unread attempts remembered in case the daemon did not record them
 ENTERS_MAX: Final = 3
-LINE_MAX_BYTES: Final = 4_095  # what the kernel keeps of a line that a program reads whole
+LINE_MAX_BYTES: Final = 4_095  # the kernel's line limit in canonical mode
 
 
 @dataclass(frozen=True)
@@ -96,7 +96,7 @@ class Port(ABC):
 
     @abstractmethod
     def exclusive(self) -> AbstractAsyncContextManager[None]:
-        """Keeps other writers of this session out, as far as that can be done."""
+        """Exclude other writers from this session, as far as possible."""
 
 
 class Injector:
@@ -118,7 +118,7 @@ class Injector:
             return Readiness(Ready.UNREACHABLE, "look_timeout")
 
     async def _settled(self, wake: Wake | None) -> Readiness:
-        """Distrust an empty composer while the agent may yet draw our last paste or its turn."""
+        """Return the readiness, allowing for an agent that has not yet drawn our paste or turn."""
         while True:
             readiness = self._judge(await self._port.sight(), wake)[0]
             if readiness.pasted or readiness.state is Ready.DRAFT:
@@ -174,17 +174,17 @@ class Injector:
             return Injection(Outcome.NOT_READY, "inject_timeout")
 
     def _judge(self, sight: Sight, wake: Wake | None) -> tuple[Readiness, Paste | None]:
-        """The readiness, and which of the message's texts is in the composer already."""
+        """Return the readiness, and the earlier paste that is already in the composer, if any."""
         if sight.hindrance is not None or sight.screen is None:
             return sight.hindrance or Readiness(Ready.UNREACHABLE, "no_screen"), None
-        if sight.unread:  # the screen does not show them yet, be they a person's or ours
+        if sight.unread:  # the screen does not show this input yet, whoever typed it
             return Readiness(Ready.BUSY, "unread_input"), None
         view = see(sight, sight.screen, self._profile)
         before = None if wake is None else self._left(wake, sight, view)
         if before is not None:
             return before
         if view.reason == "no_composer" and any(view.texts) and not _is_canonical(sight):
-            return Readiness(Ready.DRAFT, "draft"), None  # of several lines, in a line editor
+            return Readiness(Ready.DRAFT, "draft"), None  # a multi-line draft in a line editor
         if view.state is not Ready.READY:
             return Readiness(view.state, view.reason), None
         return self._fits(sight, wake), None
@@ -203,23 +203,23 @@ class Injector:
                 return Readiness(Ready.READY, "pasted", pasted=True), paste
         known = view.typed is not None or self._profile.layout is not Layout.LINE
         if view.state is Ready.DRAFT and known and any(map(view.holds_part_of, pastes)):
-            # Which is a failed attempt.
+            # The caller records this as a failed attempt.
             return Readiness(Ready.READY, "draft_mixed", pasted=True), None
         return None
 
     def _fits(self, sight: Sight, wake: Wake | None) -> Readiness:
         """Check for a password prompt and the kernel's line length limit."""
         if sight.mode is not None and sight.mode.canonical:
-            if not sight.mode.echo:  # somebody is asked for a password
+            if not sight.mode.echo:  # a password prompt
                 return Readiness(Ready.DIALOG, "no_echo")
             if wake is not None:
                 paste = self.paste(wake, sight)
                 if len(paste.typed(bracketed=False)) > LINE_MAX_BYTES:
-                    return Readiness(Ready.READY, "line_too_long")  # which is a failed attempt
+                    return Readiness(Ready.READY, "line_too_long")  # counts as a failed attempt
         return Readiness(Ready.READY, "ready")
 
     def paste(self, wake: Wake, sight: Sight, attempt: int | None = None) -> Paste:
-        """The text, in one line when the program would take a line end for Enter."""
+        """Render the text, on one line if the program would treat a newline as Enter."""
         return render(wake, attempt=attempt, one_line=not is_bracketed(sight, self._profile))
 
 
@@ -286,7 +286,7 @@ class _Attempt:
             bracketed = is_bracketed(sight, self._profile)
             paste = render(wake, one_line=not bracketed)
             crashpoint(crashpoints.TYPING)
-            self.typed = True  # until it is known that it did not
+            self.typed = True  # assume so until proven otherwise
             try:
                 await self._port.paste(paste, bracketed=bracketed)
             except NotWrittenError as error:
@@ -305,7 +305,7 @@ class _Attempt:
                 return self._end(Outcome.UNKNOWN, "gone_after_paste")
             seen = view.state
             if self._ours(view, paste):
-                # From now, not from the write: a busy program may have read it only just.
+                # Wait from now, not from the write: a busy program may have only just read it.
                 await self._clock.sleep(self._profile.submit_delay_ms / 1000)
                 return await self._submit(paste)
             if view.holds_part_of(paste) and view.state is Ready.DRAFT:
@@ -322,7 +322,7 @@ class _Attempt:
             if view is None:
                 return self._end(Outcome.UNKNOWN, "gone_after_paste")
             if not self._ours(view, paste):
-                # Somebody else typed or pressed Enter; or a question came up.
+                # Someone else typed or pressed Enter, or a dialog opened.
                 return self._not_ours(view, paste)
             if view.working:  # a turn started after the paste, and Enter could cut it off
                 return self._end(Outcome.NOT_SUBMITTED, "working")
@@ -341,13 +341,13 @@ class _Attempt:
         """Wait for the result of Enter. Return `None` if our text is still in the composer."""
         ours = unread = False
         seen_by_s = self._clock.mono_s() + DRAINED_MAX_MS / 1000
-        await self._clock.sleep(POLL_MS / 1000)  # until the kernel has echoed it and counts it
+        await self._clock.sleep(POLL_MS / 1000)  # let the kernel echo and count the input
         async for view in self._views(READ_MAX_MS):
             if view is None:
                 return self._end(Outcome.UNKNOWN, "gone_after_enter")
             ours = self._ours(view, paste)
             drained = not ours and bool(view.texts) and not view.holds_part_of(paste)
-            # Without a composer a question covers it.
+            # If no composer is visible, a dialog covers it.
             if not drained and (view.texts or squeeze(paste.head) not in view.all):
                 if self._clock.mono_s() >= seen_by_s:
                     break
@@ -369,7 +369,7 @@ class _Attempt:
         return self._end(Outcome.UNKNOWN, "text_vanished")
 
     def _ours(self, view: View, paste: Paste) -> bool:
-        # Neither shows an empty input afterwards, so neither gets a second Enter.
+        # Neither case shows an empty composer afterwards, so neither gets a second Enter.
         if not self.enters and (view.overflows(paste) or (self.pasted and view.covered(paste))):
             return True
         return view.shows(paste) or shows_collapsed(view, paste, self._profile)

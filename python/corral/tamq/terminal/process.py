@@ -19,7 +19,7 @@ boot_id = procfs.boot_id
 
 
 class Stat(NamedTuple):
-    """`foreground` is the process group that its terminal's keys go to; -1 without a terminal."""
+    """`foreground` is the terminal's foreground process group, or -1 without a terminal."""
 
     pid: int
     ppid: int
@@ -44,19 +44,19 @@ def parse_stat(text: bytes) -> Stat:
 
 
 def read(pid: int) -> Stat | None:
-    """The process with this pid now; `None` when there is none, or only its remains. `OSError`."""
+    """Return the process with this pid, or `None` if it is gone or a zombie. Raises `OSError`."""
     stat = procfs.read_stat(pid)
     return Stat(*stat[:-1]) if stat is not None and stat.alive else None
 
 
 def identify(pid: int) -> ProcessId | None:
-    """The full name of the process that has this pid now."""
+    """Return the `ProcessId` of the process that currently has this pid."""
     stat = read(pid)
     return None if stat is None else ProcessId(pid, stat.start_ticks, boot_id())
 
 
 def find(process: ProcessId) -> Stat | None:
-    """This very process, or `None` when it ended (whoever has its pid now). `OSError`."""
+    """Return this exact process, or `None` if it has exited, even if its pid was reused."""
     if process.boot_id != boot_id():
         return None
     stat = read(process.pid)
@@ -73,7 +73,7 @@ def command(pid: int) -> str:
 
 
 class Tty(NamedTuple):
-    """A terminal: its device as `Stat.tty` has it, and how many bytes wait to be read there."""
+    """A terminal's device number (as in `Stat.tty`), line mode and count of unread input bytes."""
 
     device: int
     mode: LineMode
@@ -81,7 +81,7 @@ class Tty(NamedTuple):
 
 
 def terminal_at(path: str) -> Tty | None:
-    """The terminal at a path; `None` if it is none. `OSError` when it cannot be looked at."""
+    """Inspect the terminal at a path; `None` if there is none. Raises `OSError` if unsure."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError as error:
@@ -98,6 +98,6 @@ def terminal_at(path: str) -> Tty | None:
 
 
 def line_mode(fd: int) -> LineMode:
-    """Of an open terminal, or the master of a pseudo-terminal. `termios.error` for other files."""
+    """Return the line mode of a terminal or pty master. Raises `termios.error` for other files."""
     flags = termios.tcgetattr(fd)[3]
     return LineMode(bool(flags & termios.ICANON), bool(flags & termios.ECHO))

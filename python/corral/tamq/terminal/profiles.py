@@ -23,11 +23,11 @@ SUBMIT_DELAY_MAX_MS: Final = 2_000
 class Layout(StrEnum):
     """How to find the composer."""
 
-    LINE = "line"  # the line with the cursor, behind a prompt
+    LINE = "line"  # the cursor's line, after a prompt
     BOX = "box"  # between the last two rules; its first line begins with the prompt
     TAIL = "tail"  # from the last line that begins with the prompt to the footer
     CURSOR = "cursor"  # from the prompt above the cursor to the next rule or the last block of rows
-    GUTTER = "gutter"  # the rows above the last rule that all begin with the prompt, less the last
+    GUTTER = "gutter"  # the prompt-prefixed rows above the last rule, except the last one
 
 
 @dataclass(frozen=True)
@@ -60,8 +60,8 @@ _INTERRUPT_HINT: Final = r"(?:^ +|· )esc to interrupt(?=$|  | ·)"
 SHELL: Final = Profile(
     name="shell",
     layout=Layout.LINE,
-    # Up to the first sign that ends a prompt. A ">" alone, or behind only words ("> ", "dquote> "),
-    # asks for the rest of a command, which is somebody's draft.
+    # Matches up to the first prompt terminator. A ">" alone or after only words ("> ", "dquote> ")
+    # is a continuation prompt, which means that a user has a draft.
     prompt=re.compile(r"(?:[^$#%❯➜>]*[$#%❯➜]|(?=[^>]*[^\w\s>])[^$#%❯➜>]*\S>)(?:\s|$)"),
     submits=False,
 )
@@ -142,7 +142,7 @@ OPENCODE: Final = Profile(
     collapsed=re.compile(r"\[Pasted ~(?P<lines>\d+) lines\]"),
     bracketed=True,
 )
-# An operator's file may use the other names: it could do so before they were built in.
+# Only these names are reserved. An operator's file may override the other built-in profiles.
 _RESERVED: Final = frozenset(one.name for one in (SHELL, PLAIN, CLAUDE_CODE, CODEX))
 BUILT_IN: Final[Mapping[str, Profile]] = {
     one.name: one for one in (SHELL, PLAIN, CLAUDE_CODE, CODEX, GEMINI, OPENCODE)
@@ -175,7 +175,7 @@ def load(path: Path) -> dict[str, Profile]:
 
 
 def parse(name: str, table: object) -> Profile:
-    """A profile from its table. `ConfigError` names the key."""
+    """Build a profile from its TOML table. Raises `ConfigError` naming the key."""
     if name in _RESERVED:
         raise ConfigError(f"{name}: is a built-in profile", hint="give yours another name")
     if not isinstance(table, Mapping):

@@ -20,7 +20,7 @@ from corral.tamq.terminal.base import (
     Wake,
 )
 
-ANSWER_SLACK_MS: Final = 500  # the host's own bounds end first
+ANSWER_SLACK_MS: Final = 500  # so that the host's own timeouts expire first
 
 
 class PtyTerminal(Terminal):
@@ -65,7 +65,7 @@ class PtyTerminal(Terminal):
         except (TamqError, ValueError, KeyError) as error:
             if isinstance(error.__cause__, FileNotFoundError | ConnectionRefusedError):
                 return Injection(Outcome.NOT_READY, "host_silent")
-            # It may have been written, or not: the host knows, if it lives when it is asked again.
+            # The outcome is unknown. If the host survives, it reports it on the next attempt.
             return Injection(Outcome.UNKNOWN, "host_silent", typed=True)
 
     async def capture(self) -> tuple[str, ...]:
@@ -88,16 +88,16 @@ class PtyTerminal(Terminal):
             gone = self._gone()
         except OSError:
             return Readiness(Ready.UNREACHABLE, "cannot_look")
-        if gone is not None:  # in the meantime
+        if gone is not None:  # it exited during the request
             return Readiness(Ready.GONE, gone)
         return Readiness(Ready.UNREACHABLE, "host_silent")
 
     def _is_private(self) -> bool:
-        """Whether the socket is our user's: the client does not ask the kernel who listens."""
+        """Whether our user owns the socket. The client does not check peer credentials."""
         try:
             fd = os.open(self._address.socket, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
         except OSError:
-            return True  # connecting says what is wrong
+            return True  # connecting will report the error
         try:
             found = os.fstat(fd)
         finally:

@@ -7,7 +7,7 @@ from typing import Final
 
 from wcwidth import wcwidth
 
-# What a row may contain besides text: SGR, other CSI, OSC (links), and shifts to line drawing.
+# Escapes in a captured row: SGR, other CSI, OSC (links), and shifts to line drawing.
 _ESCAPES = re.compile(
     r"\x1b\[(?P<sgr>[0-9;:]*)m|\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)"
     r"|(?P<shift>[\x0e\x0f])|\x1b."
@@ -17,7 +17,7 @@ _LINE_DRAWING: Final = str.maketrans("qx", "─│")
 
 @dataclass(frozen=True)
 class Line:
-    """One row without the blanks at its end. The sets hold indexes into `text`."""
+    """One row, without trailing spaces. The sets hold indexes into `text`."""
 
     text: str
     faint: frozenset[int] = frozenset()
@@ -25,11 +25,11 @@ class Line:
 
     @property
     def width(self) -> int:
-        """In columns."""
+        """The display width, in columns."""
         return sum(max(0, wcwidth(one)) for one in self.text)
 
     def index(self, column: int) -> int:
-        """Where in `text` the cell of a column is; beyond the end when the row is shorter."""
+        """Return the index in `text` of a column; past the end if the row is shorter."""
         at = 0
         for position, one in enumerate(self.text):
             if at >= column:
@@ -40,7 +40,7 @@ class Line:
 
 @dataclass(frozen=True)
 class Screen:
-    """The visible rows, and the cursor by row and column, both from 0."""
+    """The visible rows, and the cursor's zero-based row and column."""
 
     lines: tuple[Line, ...]
     row: int
@@ -54,7 +54,7 @@ class Screen:
 
     @property
     def last(self) -> int:
-        """The last row with anything on it, or the cursor's."""
+        """The last non-empty row, or the cursor's row if that is lower."""
         written = (number for number, line in enumerate(self.lines) if line.text)
         return max([*written, self.row])
 
@@ -62,7 +62,7 @@ class Screen:
 def from_rows(
     rows: Iterable[str], row: int, column: int, columns: int = 80, title: str = ""
 ) -> Screen:
-    """From rows with SGR escapes, as `tmux capture-pane -e` prints them."""
+    """Build a screen from rows with SGR escapes, as `tmux capture-pane -e` prints them."""
     looks = _Looks()
     return Screen(tuple(looks.line(one) for one in rows), row, column, columns, title)
 
@@ -119,7 +119,7 @@ class _Looks:
 
 
 def line(text: str, faint: Iterable[int], reverse: Iterable[int]) -> Line:
-    """A row, less the blanks at its end."""
+    """Build a row, stripping trailing spaces."""
     kept = text.rstrip(" ")
     inside = range(len(kept))
     return Line(

@@ -23,14 +23,15 @@ GARBLED_MAX_CHARS: Final = 4  # per character of disputed width
 PASTE_BEGIN: Final = b"\x1b[200~"
 PASTE_END: Final = b"\x1b[201~"
 
-# C0 except tab and newline, DEL, C1: no terminal function is left, and no end of the paste.
+# C0 except tab and newline, DEL and C1. Without them, text cannot control the terminal or end a
+# bracketed paste.
 _CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 _JOINED = str.maketrans({"\n": " \\n ", "\t": " \\t "})
 
 
 @dataclass(frozen=True)
 class Paste:
-    """The text for one terminal, its first line, and its last, by which a part is recognised."""
+    """The text to paste, with its first and last lines, which identify a partial paste."""
 
     text: str
     head: str
@@ -41,7 +42,10 @@ class Paste:
         return self.text.count("\n") + 1
 
     def typed(self, *, bracketed: bool) -> bytes:
-        """The bytes for a pseudo-terminal: as every terminal does, line ends are sent as CR."""
+        """Return the bytes for a pseudo-terminal.
+
+        Newlines become CR, as in any terminal's paste.
+        """
         data = self.text.replace("\n", "\r").encode()
         return PASTE_BEGIN + data + PASTE_END if bracketed else data
 
@@ -56,7 +60,7 @@ def harmless(text: str) -> str:
 
 
 def label(text: str, *, max_chars: int = SENDER_MAX_CHARS) -> str:
-    """A displayed field of the header: one line, no brackets, nothing invisible, bounded."""
+    """Format a header field: one line of limited length, with brackets and invisibles escaped."""
     shown = "".join(
         f"\\u{ord(one):04x}" if one in "[]" or unicodedata.category(one) in _UNSEEN else one
         for one in " ".join(text.split())
@@ -68,9 +72,9 @@ _UNSEEN: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
 
 
 def render(wake: Wake, *, attempt: int | None = None, one_line: bool = False) -> Paste:
-    """The paste of an attempt (of this one, if not another is named).
+    """Render the paste for `attempt`, by default the wake's own.
 
-    `one_line` is for a program that would take a line end for Enter: `\\n` and `\\t` are shown.
+    `one_line` is for a program that would treat a newline as Enter: `\\n` and `\\t` are shown.
     """
     number = wake.attempt if attempt is None else attempt
     message_id = label(wake.message_id)
@@ -89,7 +93,7 @@ def squeeze(text: str) -> str:
     """Normalise text for comparison with a screen: drop whitespace and zero-width characters."""
     if text.isascii():
         return text.translate(_ASCII_DROPPED)
-    # First what no terminal keeps: letters and marks on both sides of it may be composed then.
+    # Drop what terminals discard first, so that the letters and marks around it can compose.
     seen = (one for one in text if unicodedata.category(one) not in _DROPPED)
     return "".join(
         one
@@ -99,10 +103,10 @@ def squeeze(text: str) -> str:
 
 
 def is_rendering(shown: str, text: str) -> bool:
-    """Whether `shown`, squeezed, is what a terminal makes of the text.
+    """Whether the squeezed text `shown` is a terminal's rendering of `text`.
 
-    Terminals lose parts of long clusters (tmux the fourth of a family): what stands behind a
-    joiner may be missing, nothing may be added.
+    Terminals drop parts of long grapheme clusters (tmux drops the fourth member of a family emoji).
+    A character after a zero-width joiner may therefore be missing, but none may be added.
     """
     whole = squeeze(text)
     if shown == whole:
@@ -143,7 +147,7 @@ def _has_disputed_width(character: str) -> bool:
 
 
 def _is_within(part: str, whole: str) -> bool:
-    """Whether the characters of `part` are in `whole` in this order."""
+    """Whether `part` is a subsequence of `whole`."""
     rest = iter(whole)
     return all(one in rest for one in part)
 
@@ -159,7 +163,7 @@ def _visible(found: re.Match[str]) -> str:
 
 
 def _without(message_id: str, body: str) -> str:
-    """The body with its own id broken, which no body holds unless ids can be guessed."""
+    """Escape the message's own id in its body. It can only occur there if ids are guessable."""
     if not message_id or message_id.lower() not in body.lower():
         return body
     pattern = re.compile(re.escape(message_id), re.IGNORECASE)

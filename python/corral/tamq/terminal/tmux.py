@@ -29,7 +29,7 @@ from corral.tamq.terminal.screen import from_rows
 from corral.tamq.terminal.text import Paste
 
 COMMAND_MAX_MS: Final = LOOK_MAX_MS - 500
-OUTPUT_MAX_BYTES: Final = 4 * 1024 * 1024  # of one look
+OUTPUT_MAX_BYTES: Final = 4 * 1024 * 1024  # per screen capture
 _FIELDS: Final = (
     "pid",
     "pane_id",
@@ -49,12 +49,12 @@ _REFUSED: Final = "corral-refused"
 _NO_SERVER: Final = ("no server running", "error connecting", "server exited", "lost server")
 _NO_PANE: Final = ("can't find pane", "can't find window", "can't find session")
 
-# One lock a pane, whoever opened it and how often.
+# One lock per pane, shared by all terminals opened on it.
 _locks: "weakref.WeakValueDictionary[tuple[str, str], asyncio.Lock]" = weakref.WeakValueDictionary()
 
 
 class TmuxTerminal(Terminal):
-    """A registered pane under a profile. Opening does no I/O and holds nothing."""
+    """A registered pane and its profile. Opening does no I/O and holds no resources."""
 
     def __init__(self, address: TmuxAddress, profile: Profile) -> None:
         self._address = address
@@ -96,7 +96,7 @@ class TmuxPort(Port):
     async def sight(self) -> Sight:
         try:
             return await self._sight()
-        except OSError:  # what we could not see, for want of a descriptor, is not gone
+        except OSError:  # running out of descriptors does not mean that the pane is gone
             return _hindered(Ready.UNREACHABLE, "cannot_look")
 
     async def _sight(self) -> Sight:
@@ -150,9 +150,9 @@ class TmuxPort(Port):
         return None
 
     async def paste(self, paste: Paste, *, bracketed: bool) -> None:
-        """tmux knows itself whether the program asked for bracketed paste (`-p`).
+        """Paste with `-p`, so that tmux brackets the text if the program asked for that.
 
-        So a line in one piece is text even to a shell, where it is typed keys otherwise.
+        A shell then receives even a single line as text rather than as keystrokes.
         """
         await self._write(paste.text.encode(), "-p ")
 
@@ -193,9 +193,9 @@ class Answer(NamedTuple):
 
 
 async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Answer | None:
-    """One command list, in order, by a client of its own; `None` when it does not end in time.
+    """Run a command list in a new tmux client. Return `None` on timeout.
 
-    Never starts a server (`-N`), and ends its client when it is cancelled.
+    Never starts a server (`-N`). Cancellation kills the client.
     """
     argv = ["tmux", "-N", "-u", "-S", socket]
     for number, command in enumerate(commands):
@@ -230,14 +230,14 @@ async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Ans
 
 
 def _environment() -> dict[str, str]:
-    """Without TMUX, which names another server, and in a locale that has every character."""
+    """Return a UTF-8 environment without TMUX, which may name another server."""
     kept = {key: value for key, value in os.environ.items() if key in {"PATH", "HOME", "TERM"}}
     return {"TERM": "xterm", **kept, "LC_ALL": "C.UTF-8"}
 
 
 def _failed(answer: Answer, address: TmuxAddress) -> Sight:
     if any(text in answer.error for text in _NO_SERVER):
-        if process.find(address.server) is not None:  # its socket's file is gone, for example
+        if process.find(address.server) is not None:  # for example, its socket was deleted
             return _hindered(Ready.UNREACHABLE, "server_silent")
         return _hindered(Ready.GONE, "server_gone")
     if any(text in answer.error for text in _NO_PANE):

@@ -24,12 +24,12 @@ from corral.tamq.terminal.text import Paste, is_rendering, resembles, squeeze
 # Blanks between the cursor and what a shell shows at the right edge (zsh's RPROMPT).
 RIGHT_PROMPT_GAP = 4
 BOX_FOOTER_MAX_LINES = composer.BOX_FOOTER_MAX_LINES
-WORKING_LINES = 24  # above the composer: what it is doing, a plan, messages that wait
+WORKING_LINES = 24  # searched above the composer: activity, plan and queued messages
 
 
 @dataclass(frozen=True)
 class View:
-    """The reading of one screen. All texts are squeezed."""
+    """The interpretation of one screen. All texts are normalised by `squeeze`."""
 
     state: Ready
     reason: str
@@ -45,22 +45,22 @@ class View:
     evidence: str = ""  # the pattern that matched; it quotes the screen, so never log it
 
     def shows(self, paste: Paste) -> bool:
-        """Whether the composer holds exactly this text, or as much of its end as can be seen."""
+        """Whether the composer holds exactly this text, or its visible end if scrolled."""
         return any(
             is_rendering(text, paste.text) or resembles(text, paste, scrolled=self.tall)
             for text in self.texts
         )
 
     def overflows(self, paste: Paste) -> bool:
-        """Whether nothing is seen but the end of this text: its beginning was scrolled away."""
+        """Whether the screen shows only the end of this text, the start having scrolled off."""
         return resembles(self.filled, paste, scrolled=True)
 
     def covered(self, paste: Paste) -> bool:
-        """Whether this text, just typed and not entered, is above the empty line at the cursor."""
+        """Whether this typed but unsubmitted text is above an empty line at the cursor."""
         return self.covers and self.state is Ready.READY and squeeze(paste.text) in self.all
 
     def holds_part_of(self, paste: Paste) -> bool:
-        """Whether the composer holds the line that ends this text, whatever else is in it."""
+        """Whether the composer contains this text's end line, possibly among other text."""
         texts = self.texts if self.typed is None else (self.typed,)
         return any(squeeze(paste.end) in text for text in texts)
 
@@ -82,7 +82,7 @@ def look(screen: Screen, profile: Profile, *, echoed: bool = False) -> View:
 
 
 def shows_collapsed(view: View, paste: Paste, profile: Profile) -> bool:
-    """Whether the composer holds only what a program shows instead of a paste just like ours."""
+    """Whether the composer holds only a collapsed-paste placeholder that matches our paste."""
     if profile.collapsed is None:
         return False
     pattern = squeeze_pattern(profile)
@@ -99,7 +99,7 @@ def shows_collapsed(view: View, paste: Paste, profile: Profile) -> bool:
 
 
 def squeeze_pattern(profile: Profile) -> "re.Pattern[str]":
-    """The pattern of a collapsed paste, for text without blanks."""
+    """Return the collapsed-paste pattern, adapted to squeezed text."""
     assert profile.collapsed is not None  # noqa: S101  the caller asked
     return re.compile(profile.collapsed.pattern.replace(" ", ""))
 
@@ -127,10 +127,10 @@ def _line(screen: Screen, profile: Profile, *, echoed: bool) -> View:
 
 
 def _typed(screen: Screen, profile: Profile, state: Ready, *, echoed: bool) -> str | None:
-    """The text, when it begins in the line with the cursor. What is above was printed then.
+    """Return the typed text if it starts on the cursor's line. Rows above are then output.
 
-    A line goes on in the next row when it fills its row. Without a prompt it may be the last of
-    several in a composer, but not if the kernel echoes it.
+    A full row wraps onto the next. A line without a prompt may be the last line of a multi-line
+    composer, unless the kernel is echoing it.
     """
     row = min(screen.row, len(screen.lines) - 1)
     if state is Ready.READY and screen.lines[row].text:
@@ -145,7 +145,7 @@ def _typed(screen: Screen, profile: Profile, state: Ready, *, echoed: bool) -> s
 
 
 def _before_prompt(screen: Screen, profile: Profile) -> list[tuple[str, ...]]:
-    """The rows to where the program may have printed its prompt behind what was typed."""
+    """Return the rows up to each position where a prompt may have been printed after the input."""
     if screen.row >= len(screen.lines) or any(screen.texts[screen.row + 1 :]):
         return []
     line = screen.lines[screen.row]
@@ -156,7 +156,7 @@ def _before_prompt(screen: Screen, profile: Profile) -> list[tuple[str, ...]]:
 
 
 def _reaches_cursor(screen: Screen) -> bool:
-    """Whether the text above goes on at the cursor. Behind a line end it is no longer typed."""
+    """Whether the text above continues at the cursor. After a newline it has been submitted."""
     line = screen.lines[screen.row] if screen.row < len(screen.lines) else Line("")
     if line.text or not screen.row:
         return True
@@ -177,7 +177,7 @@ def _at_cursor(screen: Screen, profile: Profile) -> tuple[Ready, str]:
     if typed.strip() or below or (behind.strip() and gap < RIGHT_PROMPT_GAP):
         return Ready.DRAFT, "draft"
     if at < len(line.text[: found.end()].rstrip()):
-        return Ready.BUSY, "no_composer"  # the cursor is inside of the prompt: not its place
+        return Ready.BUSY, "no_composer"  # the cursor is inside the prompt
     return Ready.READY, "ready"
 
 
@@ -206,7 +206,7 @@ def _working(screen: Screen, profile: Profile, rows: range) -> str:
     below = screen.texts[rows.stop :]
     if profile.busy_footer is None:
         near = [*(one.text for one in above), *(below if profile.layout is Layout.BOX else ())]
-    else:  # a faint bullet before normal text starts an answer, whatever that says
+    else:  # a faint bullet before normal text starts a reply, whatever its words
         near = [one.text for one in above if one.faint != {0, 1}]
     return (
         _match(profile, "title_busy", [screen.title])
