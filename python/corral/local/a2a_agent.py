@@ -33,7 +33,7 @@ _OLD_METHODS: Final = {
 
 @dataclass(frozen=True)
 class Options:
-    """How the agent presents itself. `wires` are the protocols that it really speaks."""
+    """The agent's card and options. `wires` are the protocol versions that it really supports."""
 
     card_version: str = "1.0"
     wires: tuple[str, ...] = ("1.0", "0.3")
@@ -126,7 +126,7 @@ class Server:
         return _result(call, shown if old else {"task": shown})
 
     def _allowed(self, request: web.Request) -> bool:
-        """The file is read anew each time, as the bridge does: a token may be rotated."""
+        """Check the token. Like the bridge, reread its file each time: it may be rotated."""
         if self._options.token_file is None:
             return True
         wanted = self._options.token_file.read_text().strip()
@@ -166,7 +166,7 @@ def _result(call: dict[str, Any], result: object) -> web.Response:
 async def serving(
     agent: Agent, options: Options, *, socket: Path | None, port: int
 ) -> AsyncIterator[str]:
-    """Serves meanwhile; gives the URL for the bridge's table of agents."""
+    """Serve during the block, and yield the URL for the bridge's agent table."""
     runner = web.AppRunner(Server(agent, options).app(), access_log=None)
     await runner.setup()
     try:

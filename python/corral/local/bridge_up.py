@@ -43,7 +43,7 @@ def _default_agent(options: Options) -> str:
 
 
 async def up(options: Options) -> None:
-    """Runs everything until it is cancelled."""
+    """Run all services until cancelled."""
     async with BridgeStack(options) as stack:
         if options.own:
             own_agent.save(options.own, options.directory)

@@ -62,7 +62,7 @@ KILLS_FROM_S = 1.0
 QUIET_TIMEOUT_S = 20.0
 LOOK_S = 0.1
 KEEP_IN = Path(".corral") / "demo"
-WAKES = "wakes"  # the folder of TAMQ, in the deployment's
+WAKES = "wakes"  # TAMQ's subdirectory of the deployment
 SEED_MAX = 2**31
 
 
@@ -75,8 +75,8 @@ class Settings:
     json: bool = False
     server: str | None = None
     keep: Path = KEEP_IN
-    report: Path | None = None  # of the page that shows the run
-    rooms: bool = True  # mentions in rooms, too
+    report: Path | None = None  # path of the HTML report
+    rooms: bool = True  # also send Matrix mentions
 
     @property
     def command(self) -> str:
@@ -100,7 +100,7 @@ def planned_messages(settings: Settings, rng: random.Random) -> list[Planned]:
 
 
 def planned_kills(rng: random.Random, end_s: float) -> list[Fault]:
-    """Every process is killed several times, alone and together, in a drawn order."""
+    """Plan the kills: each process several times, alone and together, in seeded order."""
     order = list(KILLS)
     rng.shuffle(order)
     step_s = (end_s - KILLS_FROM_S) / len(order)
@@ -117,7 +117,7 @@ async def play(
     mentions: Mentions | None,
     progress: Progress,
 ) -> bool:
-    """The whole run up to its rest; whether it came to rest in time."""
+    """Play the whole scenario. Return whether the services became idle in time."""
     rng = random.Random(f"demo:{settings.seed}")
     planned = planned_messages(settings, rng)
     early = [replace(item, at_s=0.0) for item in planned[:SENT_WHILE_DOWN]]
@@ -206,7 +206,7 @@ class Found:
 
 
 async def demo(settings: Settings) -> tuple[Reports, Path | None]:
-    """Runs it; the reports, and the folder that a failed run keeps."""
+    """Run the demo. Return the reports and, after a failure, the directory with its evidence."""
     others = {mentions_model.LIVE: live_session.woken_in(WAKES)}
     async with Deployment(Options(server=settings.server, others=others)) as deployment:
         supervisors = [deployment.supervisor]
@@ -352,7 +352,7 @@ def parse(argv: Sequence[str]) -> Settings:
 
 
 async def _interruptible(settings: Settings) -> tuple[Reports, Path | None]:
-    """SIGTERM ends the run as Ctrl-C does: everything that was started is ended."""
+    """Run the demo. SIGTERM stops all its processes, like Ctrl-C."""
     task = asyncio.current_task()
     if task is not None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
@@ -366,7 +366,7 @@ def main(argv: Sequence[str]) -> int:
         return 64 if error.code else 0
     began = time.monotonic()
     try:
-        if settings.rooms:  # name a missing server before anything starts
+        if settings.rooms:  # report a missing server before anything starts
             synapse.find_python()
             choose_postgres()
         print(f"seed {settings.seed}", file=sys.stderr, flush=True)

@@ -33,7 +33,7 @@ from corral.local.stack.operator_env import OPERATOR
 from corral.local.stack.topology import load_rendered
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
-STARTING_S = 5.0  # a `corral up` that was started a moment ago has not taken its lock yet
+STARTING_S = 5.0  # time for a `corral up` that has just started to take its lock
 FILE_TYPES = ("m.file", "m.image", "m.audio", "m.video")
 
 
@@ -79,7 +79,7 @@ class Conversation:
                 return body
 
     async def _next(self, ours: set[str], told: set[str]) -> Event:
-        """The agent's next event that belongs to one of ours."""
+        """Wait for the agent's next event that relates to one in `ours`."""
 
         def wanted(event: Event) -> bool:
             fresh = event["sender"] == self.ghost and event["event_id"] not in told
@@ -89,7 +89,7 @@ class Conversation:
 
 
 def related(event: Event) -> set[str]:
-    """The events that it is about."""
+    """Return the ids of the events that this one relates to."""
     relation = event.get("content", {}).get("m.relates_to", {})
     return {one for one in (relation.get("event_id"), replies_to(event)) if one}
 

@@ -43,12 +43,12 @@ def _settings(given: argparse.Namespace) -> Settings:
 
 
 def show(seen: Seen) -> None:
-    """One answer on the terminal, with what leads to its turn."""
+    """Print one reply or notice, with its turn id."""
     print(f"{seen.source}: {seen.outcome} ({seen.turn_id}): {seen.content!r}", flush=True)
 
 
 async def up(settings: Settings) -> None:
-    """Runs the processes until it is cancelled."""
+    """Run the processes until cancelled."""
     # No sweep: the shell that sourced our `env` looks like a process of ours.
     deployment = Deployment(
         Options(

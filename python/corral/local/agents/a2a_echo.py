@@ -173,7 +173,7 @@ def _seconds(text: str) -> float:
 
 
 async def serve(port: int, log: Path | None) -> None:
-    """Until it is cancelled."""
+    """Serve until cancelled."""
     agent = EchoAgent(f"http://{LOOPBACK}:{port}/", log)
     runner = web.AppRunner(agent.application(), access_log=None)
     await runner.setup()

@@ -49,7 +49,7 @@ class Order:
 
 
 def parse(text: str) -> Order:
-    """The order in a text; what is no order is `echo`."""
+    """Parse the instruction in a text. Anything else counts as `echo`."""
     words = text.split()
     at = next((n for n, word in enumerate(words) if word.lower() in WORDS), None)
     if at is None:
@@ -73,7 +73,7 @@ class AgentTask:
     context_id: str
     order: Order
     began_ms: int
-    messages: list[tuple[str, str]] = field(default_factory=list)  # id and text, of the user
+    messages: list[tuple[str, str]] = field(default_factory=list)  # the user's ids and texts
     answer: str | None = None  # to `ask`
     canceled: bool = False
 
@@ -106,7 +106,7 @@ class AgentTask:
         return "completed", rest
 
     def shown(self, now_ms: int, *, old: bool, history: int = 0) -> dict[str, Any]:
-        """The task as an answer has it, in 1.0 or (`old`) 0.3."""
+        """Return the task as in a response: A2A 1.0, or 0.3 if `old`."""
         state, text = self.state(now_ms)
         status: dict[str, Any] = {"state": _state(state, old=old)}
         if text:
@@ -160,7 +160,7 @@ def _state(name: str, *, old: bool) -> str:
 
 
 def garbage(kind: str, request_id: object, task: dict[str, Any], *, old: bool) -> bytes:
-    """An answer that is none, by its name in `GARBAGE`."""
+    """Return the invalid response named `kind` in `GARBAGE`."""
 
     def answer(shown: object, ident: object = request_id) -> bytes:
         result = shown if old else {"task": shown}

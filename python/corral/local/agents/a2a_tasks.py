@@ -35,7 +35,7 @@ class HttpRefusal(Exception):
 
 @dataclass
 class Agent:
-    """The tasks and the log. `idempotent`: a message that comes again has the task it had."""
+    """The tasks and the log. If `idempotent`, a repeated message returns its existing task."""
 
     log: Path
     idempotent: bool = False
@@ -77,7 +77,7 @@ class Agent:
     # ---- the calls -----------------------------------------------------------------------
 
     def send(self, message: dict[str, Any], user: str) -> AgentTask | str:
-        """The task, or the text of a message that answers at once."""
+        """Return the task, or the text of an immediate reply that has no task."""
         message_id, text = message["messageId"], message["parts"][0]["text"]
         ids = {"message_id": message_id, "text": text, "user": user}
         known = self.by_message.get(message_id)
@@ -137,7 +137,7 @@ class Agent:
 
 
 def read_log(path: Path) -> list[dict[str, Any]]:
-    """The whole lines of an effect log, in order."""
+    """Return the complete lines of an effect log, in order."""
     text = path.read_bytes() if path.exists() else b""
     return [json.loads(line) for line in text.split(b"\n")[:-1]]
 

@@ -14,7 +14,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-# The envelope, in one line: a program that asked for no bracketed paste gets no line ends.
+# The envelope on one line, as TAMQ sends it to a program without bracketed paste.
 MESSAGE = re.compile(
     r"\[TAMQ message (?P<id>\S+), attempt (?P<attempt>\d+)[^]]*\] \\n (?P<body>.*)"
     r" \\n \[end of TAMQ message (?P=id)\]"
@@ -25,7 +25,7 @@ CONFIRMING_MAX_S = 60.0
 
 
 def ask(path: str, fields: Mapping[str, Any]) -> dict[str, Any]:
-    """One request to TAMQ. Raises OSError or ValueError when there is no answer."""
+    """Send one request to TAMQ. Raises OSError or ValueError if there is no response."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(ANSWER_TIMEOUT_S)
         connection.connect(path)
@@ -35,7 +35,7 @@ def ask(path: str, fields: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def confirm(path: str, message_id: str) -> bool:
-    """Acknowledge, again and again while TAMQ is not there; whether it took it."""
+    """Acknowledge a message, retrying while TAMQ is unavailable. Return whether it succeeded."""
     over = time.monotonic() + CONFIRMING_MAX_S
     while time.monotonic() < over:
         try:
@@ -60,7 +60,7 @@ def note(log: int, found: "re.Match[str]") -> None:
 
 
 def main(argv: list[str]) -> None:
-    """Until its terminal is closed."""
+    """Run until the terminal is closed."""
     log_path, path, confirm_from = argv[1], argv[2], int(argv[3])
     log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     for line in sys.stdin:

@@ -23,7 +23,7 @@ from corral.local.agents.scripted import answer, parse
 
 JOURNAL = "PILOT_JOURNAL"
 TURN = re.compile(r"Answer with: cowboy reply (?P<turn>\S+) --file FILE")
-# How line ends are shown to a program that reads lines; an empty line is above the message.
+# Newlines as TAMQ shows them to a line-mode program. An empty line precedes the message.
 LINE_END, EMPTY_LINE = r" \n ", r" \n  \n "
 REPLY_WAIT_S = 60
 
@@ -53,7 +53,7 @@ def content(body: str) -> bytes:
 
 
 def work(journal: Journal, turn: str, prompt: bytes) -> None:
-    """Does a turn's work and answers it, unless that was done before."""
+    """Do a turn's work and reply, skipping the steps that the journal records as done."""
     if ("taken", turn) in journal:
         return
     if ("end", turn) not in journal:
@@ -72,7 +72,7 @@ def reply(turn: str, words: bytes) -> bool:
 
 
 def main(socket: str) -> None:
-    """Until its terminal is closed."""
+    """Run until the terminal is closed."""
     journal = Journal(Path(os.environ[JOURNAL]))
     woken: queue.SimpleQueue[tuple[str, bytes]] = queue.SimpleQueue()
 

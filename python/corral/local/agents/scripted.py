@@ -43,12 +43,12 @@ def parse(prompt: bytes) -> tuple[str, float]:
 
 
 def prompt_for(text: bytes, *, action: str = "answer", work_s: float = DEFAULT_WORK_S) -> bytes:
-    """A prompt that carries instructions."""
+    """Build a prompt with an instruction line."""
     return b"#work s=%.3f do=%s\n" % (work_s, action.encode()) + text
 
 
 def answer(prompt: bytes, turn_id: str) -> bytes:
-    """The one right answer to a prompt in a turn."""
+    """Return the expected reply to a prompt in a turn."""
     return f"answer {sha256(prompt).hexdigest()[:32]} {turn_id}".encode()
 
 
@@ -56,7 +56,7 @@ class Effects:
     """Appends lines to the effect log, each with one write."""
 
     def __init__(self) -> None:
-        self.run = os.getpid()  # the leader's, in the lines of its child too
+        self.run = os.getpid()  # the leader's pid, which its child logs too
         self._file = os.open(os.environ[EFFECTS], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
     def write(self, event: str, *, sync: bool, **more: object) -> None:
@@ -81,7 +81,7 @@ def child(effects: Effects, work_s: float) -> None:
 
 
 def main() -> int:
-    """One run: prompt on standard input, answer on standard output."""
+    """Do one run: prompt on standard input, reply on standard output."""
     effects = Effects()
     names = ("ENTRY_ID", "SENDER", "CHANNEL", "SESSION_ID", "RESUMED")
     binding = {name.lower(): os.environ.get(f"CORRAL_{name}") for name in names}

@@ -13,11 +13,11 @@ from pydantic import TypeAdapter
 
 Label = Literal[
     "normal",  # a message that the agent handles according to `action`
-    "duplicate",  # the same message_id and the same words as an earlier send
-    "conflict",  # the same message_id with other words
+    "duplicate",  # the same message_id and content as an earlier send
+    "conflict",  # the same message_id with other content
     "empty",  # no usable content
-    "large",  # more content than the source takes
-    "metadata",  # a field that is no text, or too long
+    "large",  # content over the source's limit
+    "metadata",  # a field that is not text, or is too long
     "unknown",  # an unsupported kind
     "cancel",  # asks to cancel another entry
 ]
@@ -76,7 +76,7 @@ class Seen:
     turn_id: str
     outcome: str
     slot: str
-    content: str  # at most 120 characters of it
+    content: str  # the first 120 characters at most
     content_sha: str
     binding: Binding
     seen_at_ms: int
@@ -89,7 +89,7 @@ class Seen:
 
 @dataclass(frozen=True)
 class Effect:
-    """One line of the agents' effect log: what really happened, whoever remembers it."""
+    """One line of the agents' effect log: the ground truth, independent of the ledger."""
 
     ev: str  # start, beat, end
     turn: str
@@ -104,7 +104,7 @@ class Effect:
 
 @dataclass(frozen=True)
 class TurnRow:
-    """One row of the ledger, as far as the model needs it."""
+    """The columns of a ledger row that the checker needs."""
 
     source: str
     turn_id: str
@@ -114,7 +114,7 @@ class TurnRow:
     outcome: str | None
     ack: str
     starts: int
-    scrubbed: bool  # neither the sender's content nor the agent's answer is left
+    scrubbed: bool  # both the content and the reply are erased
     message_id: str | None = None
     channel: str | None = None
 
@@ -153,7 +153,7 @@ class Leftovers:
 
 @dataclass(frozen=True)
 class Happening:
-    """A kill, or another end of a process."""
+    """A process event, such as a kill or an exit."""
 
     at_ms: int
     process: str
@@ -166,7 +166,7 @@ class Happening:
 
 @dataclass
 class Evidence:
-    """Everything the model looks at."""
+    """All input of the checker."""
 
     policies: dict[str, Policy] = field(default_factory=dict)
     sent: list[Sent] = field(default_factory=list)
@@ -177,11 +177,11 @@ class Evidence:
     happenings: list[Happening] = field(default_factory=list)
     leftovers: Leftovers = field(default_factory=Leftovers)
     removed: list[str] = field(default_factory=list)  # source/entry id that the test itself removed
-    released: dict[str, int] = field(default_factory=dict)  # turn id -> by the operator, how often
+    released: dict[str, int] = field(default_factory=dict)  # turn id -> number of operator releases
     abandoned: list[str] = field(default_factory=list)  # turn ids, by the operator
     blocked_loop: bool = False  # the watcher saw a blocking call in the daemon's event loop
-    quiet: bool = True  # everything came to rest within the bound
-    trouble: list[str] = field(default_factory=list)  # what the harness itself found wrong
+    quiet: bool = True  # all services became idle before the timeout
+    trouble: list[str] = field(default_factory=list)  # problems found by the harness itself
 
     def save(self, path: Path) -> None:
         path.write_bytes(_adapter.dump_json(self, indent=1))

@@ -19,7 +19,7 @@ ORDER_RULES = {"order", "overlap"}
 
 @dataclass
 class Summary:
-    """The numbers of the table. Times are milliseconds; counts are of messages or kills."""
+    """The summary table. Times are in milliseconds; counts are of messages or kills."""
 
     sent: int = 0
     answered: int = 0
@@ -39,7 +39,7 @@ class Summary:
     recovery_max_ms: int | None = None
 
     def add(self, other: "Summary") -> None:
-        """Sums two runs; the slowest recovery is the slower of both."""
+        """Add another run's counts, and keep the slower recovery."""
         slowest = [v for v in (self.recovery_max_ms, other.recovery_max_ms) if v is not None]
         for name, value in asdict(other).items():
             if name != "recovery_max_ms":
@@ -94,7 +94,7 @@ def _summary(case: Case, violations: list[Violation]) -> Summary:
 
 
 def recovery_times_ms(evidence: Evidence) -> list[int]:
-    """For each kill with work in flight: how long until the next answer was in the outbox."""
+    """For each kill with work in flight, return the time until the next outbox entry."""
     added = sorted(entry.added_ms for entry in evidence.seen)
     times = []
     for kill in evidence.happenings:

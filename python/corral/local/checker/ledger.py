@@ -21,7 +21,7 @@ def _id(packed: bytes | None) -> str | None:
 
 
 def copy_ledger(ledger: Path, directory: Path) -> Path:
-    """A copy of the ledger's files, so that reading it changes nothing. Returns the copy."""
+    """Copy the ledger's files, so that reading cannot change them. Return the copy's path."""
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     for suffix in ("", "-wal", "-shm"):
         part = ledger.with_name(ledger.name + suffix)
@@ -31,7 +31,7 @@ def copy_ledger(ledger: Path, directory: Path) -> Path:
 
 
 def read_ledger(copy: Path) -> tuple[list[TurnRow], list[Note], list[str]]:
-    """Turns, notes and faults of a ledger's copy."""
+    """Read the turns, notes and integrity errors of a ledger's copy."""
     with closing(sqlite3.connect(copy)) as conn:
         faults = [row[0] for row in conn.execute(SQL["integrity"]) if row[0] != "ok"]
         faults += [f"foreign key: {row}" for row in conn.execute(SQL["foreign_keys"])]
@@ -63,5 +63,5 @@ def read_effects(path: Path) -> list[Effect]:
     """The lines of the agents' effect log, in the order in which they were appended."""
     if not path.exists():
         return []
-    lines = path.read_bytes().split(b"\n")[:-1]  # of one that is being appended, a part may show
+    lines = path.read_bytes().split(b"\n")[:-1]  # the last line may be incomplete
     return [Effect(**json.loads(line)) for line in lines]

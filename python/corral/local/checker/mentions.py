@@ -17,7 +17,7 @@ from corral.local.checker.timings import Hop, Message
 from corral.local.servers.matrix_client import replies_to, shown
 
 LIVE: Final = "pilot"  # the agent whose turns a live session answers
-# The one right answer of each of the demo's agents: of what it was asked, and in which turn.
+# The demo agents' expected reply: a digest of the prompt, and the turn id.
 ANSWER: Final = re.compile(r"answer ([0-9a-f]{32}) (\S+)")
 DIGEST_CHARS: Final = 32
 FINE: Final = frozenset({State.DELIVERED, State.DENIED})
@@ -46,7 +46,7 @@ class Asked:
 class Told:
     """A ghost's reply to a mention, after all edits.
 
-    `final`: whether an edit, or no placeholder, stands there.
+    `final` is false while the reply is still an unedited placeholder.
     """
 
     agent: str
@@ -78,13 +78,13 @@ class MentionEvidence:
     trouble: list[str] = field(default_factory=list)
 
     def save(self, path: Path) -> None:
-        """As JSON, for whoever looks into a failed run. Blocks."""
+        """Save as JSON, for debugging a failed run. Blocking."""
         path.write_text(json.dumps(asdict(self), indent=1), encoding="utf-8")
 
 
 @dataclass(frozen=True)
 class MentionSummary:
-    """The numbers of the table. `kills`: of everything, `live_kills` of what is the session's."""
+    """The summary table. `kills` counts all kills; `live_kills`, those of the live agent."""
 
     asked: int
     asked_live: int
@@ -133,7 +133,7 @@ class Case:
                 self.starts[effect.turn].append(effect.at_ms)
 
     def answer(self, asked: Asked) -> tuple[str, str] | None:
-        """Digest and turn of the answer; None when it was no answer of the agent's."""
+        """Return the digest and turn id in the agent's reply, or None if it did not reply."""
         for told in self.told[asked.event_id]:
             if told.agent == asked.agent and (found := ANSWER.fullmatch(told.text)):
                 return found[1], found[2]
@@ -148,7 +148,7 @@ class Case:
 
 
 def judge(evidence: MentionEvidence) -> Report[MentionSummary]:
-    """By every rule."""
+    """Check a run against every rule."""
     case = Case(evidence)
     violations = [violation for rule in RULES for violation in rule(case)]
     count = {rule: sum(one.rule == rule for one in violations) for rule in COUNTED}
@@ -236,7 +236,7 @@ def _turns_end(case: Case) -> Iterator[Violation]:
 
 
 def _order(case: Case) -> Iterator[Violation]:
-    """In a room each agent begins in the order in which it was asked."""
+    """Within a room, each agent starts its turns in the order of the mentions."""
     rooms: dict[tuple[str, str], list[tuple[Asked, float]]] = defaultdict(list)
     for asked in sorted(case.evidence.asked, key=lambda one: one.place):
         answer = case.answer(asked)
@@ -275,7 +275,7 @@ RULES: Final = (
 )
 
 
-# ---- what was seen, as evidence -----------------------------------------------------------------
+# ---- collecting evidence
 
 
 def told_in(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> list[Told]:
@@ -321,7 +321,7 @@ def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> No
     evidence.jobs = {state: count for state, count in states.items() if state not in FINE}
 
 
-# ---- for the page that shows a run ------------------------------------------------------------
+# ---- data for the HTML report
 
 
 def messages(evidence: MentionEvidence) -> list[Message]:

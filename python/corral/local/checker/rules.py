@@ -54,7 +54,7 @@ CLOCK_TOLERANCE_MS = 5.0  # Redis stamps an entry with the start of its command,
 
 @dataclass(frozen=True)
 class Violation:
-    """A broken promise: the rule, what it was broken for, and how."""
+    """A broken guarantee: the rule, the ids concerned and a description."""
 
     rule: str
     ids: tuple[str, ...]
@@ -153,7 +153,7 @@ class Case:
         return self.evidence.policies.get(source, Policy())
 
     def finals(self, turn_id: str) -> list[Seen]:
-        """Outbox entries that end a turn: all but the word that it is held."""
+        """Return a turn's outbox entries, except `held` notices."""
         return [seen for seen in self.seen.get(turn_id, []) if seen.outcome != "held"]
 
     def starts(self, turn_id: str) -> list[Effect]:
@@ -161,7 +161,7 @@ class Case:
 
     @cached_property
     def runner_deaths_ms(self) -> list[int]:
-        """When the runner ended other than by being asked to."""
+        """The times at which the runner was killed or crashed."""
         return [
             happening.at_ms
             for happening in self.evidence.happenings
@@ -170,7 +170,7 @@ class Case:
         ]
 
     def runner_died_during(self, row: TurnRow) -> bool:
-        """Whether a runner died between the arrival of a turn's entry and its (last) answer."""
+        """Whether a runner died between the arrival of a turn's entry and its last outbox entry."""
         answers = [entry.added_ms for entry in self.seen.get(row.turn_id, [])]
         until_ms = max(answers, default=None)
         from_ms = entry_order(row.entry_id)[0]
@@ -188,7 +188,7 @@ Rule = Callable[[Case], Iterator[Violation]]
 
 
 def one_fate(case: Case) -> Iterator[Violation]:
-    """Every acknowledged `XADD` has exactly one terminal fate; one saying has one turn."""
+    """Every confirmed `XADD` is accounted for exactly once, and a message has one turn."""
     for group in case.groups:
         if len(group.rows) > 1:
             ids = tuple(row.turn_id for row in group.rows)
@@ -208,7 +208,7 @@ def one_fate(case: Case) -> Iterator[Violation]:
 
 
 def terminal(case: Case) -> Iterator[Violation]:
-    """Every turn has ended, or waits for the operator where the operator chose so."""
+    """Every turn is terminal, or held under `on_interrupt = hold`."""
     for row in case.evidence.rows:
         waits = row.state == "held" and case.policy(row.source).on_interrupt == "hold"
         if row.state not in TERMINAL and not waits:
@@ -266,7 +266,7 @@ def nothing_invented(case: Case) -> Iterator[Violation]:
 
 
 def right_answer(case: Case) -> Iterator[Violation]:
-    """The outcome is one that this message can have, and the answer is the agent's."""
+    """The outcome is possible for this message, and the reply is the expected one."""
     for group in case.groups:
         for row in group.rows:
             allowed = _allowed(case, group, row)
@@ -310,7 +310,7 @@ def _is_answer(case: Case, group: Group, row: TurnRow, entry: Seen) -> bool:
 
 
 def _cancels(case: Case) -> Iterator[Violation]:
-    """A cancel that was applied has a cancelled target; a known target is not unknown."""
+    """An applied cancel has a cancelled target, and a known target is never reported unknown."""
     for row in case.evidence.rows:
         group = case.group_of.get(row.turn_id)
         if group is None or group.first.label != "cancel" or row.outcome is None:

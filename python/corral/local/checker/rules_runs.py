@@ -134,14 +134,14 @@ def scrubbed(case: Case) -> Iterator[Violation]:
 
 
 def _held(case: Case, source: str) -> int:
-    """Entries that stay pending: of held turns, under the policy that acknowledges at the end."""
+    """Count the entries that stay pending: those of held turns under `ack = reply`."""
     if case.policy(source).ack != "reply":
         return 0
     return sum(row.source == source and row.state == "held" for row in case.evidence.rows)
 
 
 def nothing_left(case: Case) -> Iterator[Violation]:
-    """After the faults everything comes to rest, and leaves nothing behind."""
+    """After the faults, all services become idle and leave nothing behind."""
     left = case.evidence.leftovers
     if not case.evidence.quiet:
         yield Violation("not_quiet", (), "did not become idle before the timeout")
@@ -165,12 +165,12 @@ ENDED = (None, 0, -signal.SIGTERM)
 
 
 def processes_fine(case: Case) -> Iterator[Violation]:
-    """No process ended by itself with an error, and each ended when it was asked to."""
+    """No process exited with an error, and each stopped on request."""
     for happening in case.evidence.happenings:
         ids = (happening.process,)
         if happening.what == "overdue":
             yield Violation("process_failed", ids, "did not stop on request")
-        # A process that was asked to end while it still started had no handler yet: fine, too.
+        # Death by SIGTERM is allowed: a process that is still starting has no handler yet.
         elif happening.what == "ended" and not happening.lethal and happening.code not in ENDED:
             yield Violation("process_failed", ids, f"exit status {happening.code}")
     if case.evidence.blocked_loop:

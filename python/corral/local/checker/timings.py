@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Message:
-    """One message: `end_ms` is None when nothing came back, `sent_ms` when nothing had to."""
+    """One message. `end_ms` is None without a reply, and `sent_ms` if no reply was expected."""
 
     name: str
     group: str

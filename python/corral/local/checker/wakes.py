@@ -11,7 +11,7 @@ ACKNOWLEDGED = "acknowledged"
 
 @dataclass(frozen=True)
 class Wake:
-    """A wake whose `send` was answered: every id that it was ever answered with, in order."""
+    """A wake whose `send` succeeded, with the message id of every response, in order."""
 
     key: str
     repo: str
@@ -21,7 +21,7 @@ class Wake:
 
 @dataclass(frozen=True)
 class Shown:
-    """A message as the session of `repo` was shown it."""
+    """A message as displayed to the session of `repo`."""
 
     repo: str
     message_id: str
@@ -57,7 +57,7 @@ class WakeEvidence:
 
 @dataclass(frozen=True)
 class WakeSummary:
-    """The numbers of the table. `redelivered`: shown with more than one attempt number."""
+    """The summary table. `redelivered` counts messages shown under several attempt numbers."""
 
     sent: int
     acknowledged: int
@@ -109,7 +109,7 @@ def _shown(evidence: WakeEvidence) -> dict[str, list[Shown]]:
 
 
 def _killed_between(evidence: WakeEvidence) -> int:
-    """Messages that were shown, and shown again after TAMQ had been killed."""
+    """Count the messages that were shown both before and after a kill of TAMQ."""
     return sum(
         any(shown[0].at_ms < at_ms < shown[-1].at_ms for at_ms in evidence.kills_ms)
         for shown in _shown(evidence).values()

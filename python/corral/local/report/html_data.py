@@ -15,7 +15,7 @@ NOTHING_DUE: Final = frozenset({"duplicate", "empty"})
 
 
 def write(page: Page, path: Path) -> None:
-    """Blocks. UnavailableError when the file cannot be written."""
+    """Write the report. Blocking. Raises UnavailableError if the file cannot be written."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(render(page), encoding="utf-8")
@@ -26,7 +26,7 @@ def write(page: Page, path: Path) -> None:
 
 
 def lanes(timelines: Iterable[Sequence[Event]]) -> list[Lane]:
-    """One for each process, in the order in which they first ran."""
+    """Return one timeline row per process, in order of first start."""
     events = sorted((one for each in timelines for one in each), key=lambda one: one.at_ms)
     last_ms = events[-1].at_ms if events else 0
     spans: dict[str, list[tuple[int, int]]] = defaultdict(list)
@@ -101,7 +101,7 @@ def _legs(sent: Sent, start_ms: float, end_ms: float, seen: Seen) -> list[tuple[
 
 
 def _finals(evidence: Evidence) -> dict[tuple[str, str], Seen]:
-    """The entry that ended each message, by source and inbox entry."""
+    """Return each message's final outbox entry, by source and inbox entry."""
     found: dict[tuple[str, str], Seen] = {}
     for seen in evidence.seen:
         if seen.outcome != "held":

@@ -9,8 +9,8 @@ from typing import Final
 
 from corral.local.checker.timings import Hop, Message
 
-WIDTH: Final = 1000  # of a picture, in its own units
-LEFT: Final = 130  # of the time axis
+WIDTH: Final = 1000  # of the chart, in SVG units
+LEFT: Final = 130  # where the time axis starts
 LANE: Final = 15
 ROW_MIN: Final = 3
 ROWS_HEIGHT: Final = 240  # of all messages together
@@ -21,8 +21,7 @@ FINE: Final = frozenset({"answered", "acknowledged"})
 
 @dataclass(frozen=True)
 class Lane:
-    """A process. `up` are the spans in which it ran, `kills` the instants at which it was killed;
-    all in wall-clock milliseconds."""
+    """A process's timeline row: its uptime spans and kill times, in wall-clock milliseconds."""
 
     name: str
     up: Sequence[tuple[int, int]]
@@ -103,7 +102,7 @@ def _legend() -> str:
     )
 
 
-# ---- the picture ------------------------------------------------------------------------------
+# ---- timeline chart
 
 
 @dataclass(frozen=True)

@@ -39,7 +39,7 @@ PLAIN_INTERVAL_S = 2.0
 
 
 def wants_live(stream: TextIO) -> bool:
-    """Whether a display that is written over makes sense there."""
+    """Whether the stream supports a live, redrawn display."""
     return stream.isatty() and os.environ.get("CI", "") == "" and os.environ.get("TERM") != "dumb"
 
 
@@ -81,7 +81,7 @@ class Progress:
             self._live.stop()
 
     def enter(self, phase: str) -> None:
-        """A new part of the run begins."""
+        """Announce the next phase of the run."""
         self.phase = phase
         self._say(phase)
 
@@ -137,7 +137,7 @@ def worth_telling(event: Event) -> bool:
 
 
 def describe(event: Event) -> str:
-    """An event in words."""
+    """Format an event for display."""
     words = {
         "killed": "SIGKILL",
         "paused": "SIGSTOP",
@@ -151,7 +151,7 @@ def describe(event: Event) -> str:
 
 
 def rows(summary: Summary) -> list[tuple[str, str]]:
-    """The table: what is counted, and how many."""
+    """Return the summary table's labels and values."""
     slowest = summary.recovery_max_ms
     return [
         ("sent", str(summary.sent)),
@@ -173,7 +173,7 @@ def rows(summary: Summary) -> list[tuple[str, str]]:
 def print_table(
     rows: Sequence[tuple[str, str]], violations: Sequence[Violation], *, stream: TextIO
 ) -> None:
-    """The table, then every violation."""
+    """Print the table, then the first `VIOLATIONS_SHOWN` violations."""
     if wants_live(stream):
         table = Table(show_header=False)
         for name, value in rows:

@@ -19,7 +19,7 @@ KEPT_FILES_MAX_BYTES = 16 * 1024 * 1024
 
 
 async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
-    """Everything the model needs; stops daemon and runner first, the server answers to the end."""
+    """Collect the checker's evidence. Stops the daemon and runner, but leaves Redis running."""
     trouble: list[str] = []
     pending: dict[str, int] = {}
     undelivered: dict[str, int] = {}
@@ -82,7 +82,7 @@ def _plain(value: Any) -> str:
 
 
 def keep(deployment: Deployment, evidence: Evidence, folder: Path, notes: Iterable[str]) -> Path:
-    """Keeps what explains a failure: logs, configuration, ledger copy, evidence. Not secrets."""
+    """Save the logs, configuration, ledger copy and evidence of a failed run, but no secrets."""
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     evidence.save(folder / EVIDENCE_FILE)
     (folder / "notes.txt").write_text("".join(f"{note}\n" for note in notes), encoding="utf-8")

@@ -13,10 +13,10 @@ What = Literal["kill", "pause", "stall"]
 
 @dataclass(frozen=True)
 class Fault:
-    """Something done to processes, `at_s` after the workload began.
+    """A fault injected into processes, `at_s` seconds into the workload.
 
-    `pause` stops them for `for_s` seconds; `stall` stops them and kills them after `for_s`, so that
-    what was sent to them meanwhile is never answered.
+    `pause` stops them for `for_s` seconds. `stall` stops them and kills them after `for_s`, so that
+    requests sent meanwhile never get a response.
     """
 
     at_s: float
@@ -30,7 +30,7 @@ class Fault:
 
 
 async def inflict(supervisor: Supervisor, fault: Fault, start_s: float) -> None:
-    """Waits for the fault's time, then does it."""
+    """Wait until the fault is due, then inject it."""
     await wait.at(start_s + fault.at_s)
     if fault.what == "kill":
         _each(supervisor.kill, fault.processes)
@@ -51,7 +51,7 @@ def _each(act: Callable[[str], bool], names: Iterable[str]) -> list[str]:
 
 
 def resume_all(supervisor: Supervisor) -> None:
-    """No process stays stopped."""
+    """Resume every paused process."""
     for name, service in supervisor.services.items():
         if service.paused and service.running:
             supervisor.resume(name)

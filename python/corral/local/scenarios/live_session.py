@@ -30,7 +30,7 @@ from corral.local.stack.gateway import SOURCE
 from corral.tamq.client import AsyncClient
 from corral.tamq.errors import TamqError
 
-REPO: Final = "helm"  # as examples/demo.nix has it
+REPO: Final = "helm"  # must match examples/demo.nix
 PILOT_RUNNER: Final = f"{LIVE} {RUNNER}"
 PILOT_DAEMON: Final = f"{LIVE} {DAEMON}"
 PILOT_SESSION: Final = f"{LIVE} session"
@@ -58,9 +58,9 @@ class Left:
 
 
 class Pilot:
-    """Its processes are for a supervisor; `tamq` is the environment of the TAMQ's commands.
+    """Provides the pilot's processes to a supervisor. `tamq` is the environment of TAMQ commands.
 
-    An async context manager around them: leaving waits until the session's program is gone.
+    As an async context manager, it waits on exit until the session's program has ended.
     """
 
     def __init__(self, deployment: Deployment, tamq: Mapping[str, str]) -> None:
@@ -76,7 +76,7 @@ class Pilot:
         }
 
     def services(self) -> list[Service]:
-        """In the order of `PROCESSES`, which is that of their start."""
+        """Return the services in start order, as in `PROCESSES`."""
         module = [sys.executable, "-P", "-m"]
         program = [*module, "corral.local.agents.reply_session", self._session["TAMQ_SOCKET"]]
         line = [*module, "corral.tamq.main", "run", "--repo", REPO, "--max-attempts", "9"]
@@ -98,7 +98,7 @@ class Pilot:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """It is hung up when `tamq run` is ended."""
+        """Wait for the session's program, which gets SIGHUP when `tamq run` stops."""
         marker = f"{JOURNAL}={self.journal}"
         await wait.until_true(lambda: not left_behind(marker), END_S, "the session to exit")
 
@@ -117,10 +117,10 @@ class Pilot:
         )
         return bool(begun - over)
 
-    # ------------------------------------------------------------ what became of it
+    # ------------------------------------------------------------ results
 
     async def left(self, supervisor: Supervisor) -> Left:
-        """When it has come to rest; ends daemon and runner."""
+        """Wait until the pilot is idle, stop its daemon and runner, and return its evidence."""
         trouble = []
         try:
             await wait.until_async(self._quiet, QUIET_S, f"{LIVE} to become idle")
@@ -134,7 +134,7 @@ class Pilot:
         return Left(rows, effects, [*trouble, *faults])
 
     async def _quiet(self) -> bool:
-        """Nothing is in its streams, no turn is open, no wake waits."""
+        """Whether its streams are drained, no turn is open and no wake is pending."""
         with suppress(redis.RedisError, OSError, TamqError):
             asked = {"op": "history", "client_id": CLIENT_ID, "limit": 100}
             wakes = (await self.client.request(asked))["messages"]

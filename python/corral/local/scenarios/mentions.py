@@ -41,12 +41,12 @@ PEOPLE: Final = ("ada", "grace", "edsger")
 ROOMS: Final = 6
 ENCRYPTED_ROOM: Final = ROOMS - 1
 MENTIONS: Final = 60
-# A session works on one turn after the other, and a room's later mentions wait for it: in turn one
-# of these rooms asks it, each room's others ask the program.
+# A session handles one turn at a time, which blocks a room's later mentions. So these rooms take
+# turns to mention it, and all other mentions go to the program.
 LIVE_ROOMS: Final = 3
 SENDING_S: Final = 12.0
 WORK_S: Final[Mapping[str, tuple[float, float]]] = {AGENT: (0.05, 0.4), LIVE: (0.05, 0.3)}
-# Each at least twice; Synapse needs seconds to come back, and everything waits for it.
+# Each is killed twice. Synapse takes seconds to restart, and everything waits for it.
 KILLS: Final = (BRIDGE, GATEWAY, POSTGRES, SYNAPSE) * 2
 PILOT_KILLS: Final = (PILOT_DAEMON, PILOT_RUNNER) * 2
 # A session is not a service, so it is killed only once: the first time it is busy after this.
@@ -80,7 +80,7 @@ def plan(rng: random.Random, count: int = MENTIONS) -> list[Planned]:
 
 
 def plan_kills(rng: random.Random, processes: Sequence[str]) -> list[tuple[float, str]]:
-    """When which process is killed, in a drawn order. Pure."""
+    """Plan when each process is killed, in seeded order. Pure."""
     order = list(processes)
     rng.shuffle(order)
     step_s = (SENDING_S - KILLS_FROM_S) / len(order)
@@ -91,7 +91,7 @@ def plan_kills(rng: random.Random, processes: Sequence[str]) -> list[tuple[float
 
 
 class Mentions:
-    """Use it as an async context manager: entering starts everything and lets people into rooms."""
+    """An async context manager. Entering starts the services and joins the people to the rooms."""
 
     def __init__(
         self, deployment: Deployment, pilot: Pilot, rng: random.Random, count: int = MENTIONS
@@ -184,7 +184,7 @@ class Mentions:
                 looking.cancel()
 
     async def _ask(self, planned: Planned, start_s: float) -> None:
-        """Until it is answered, under one transaction id: as any client does."""
+        """Send a mention, retrying under one transaction id as any client does."""
         await wait.at(start_s + planned.at_s)
         person, room_id = self._people[planned.person], self._rooms[planned.room]
         mention, txn = [ghost_of(planned.agent)], f"mention-{planned.key}"
@@ -229,13 +229,13 @@ class Mentions:
         return sum(asked.event_id not in self.ended for asked in self.asked.values())
 
     def counts(self) -> str:
-        """For whoever watches."""
+        """Return a progress line."""
         return f"mentions sent {len(self.asked)} of {len(self.planned)}, ended {len(self.ended)}"
 
-    # ------------------------------------------------------------ what became of it
+    # ------------------------------------------------------------ results
 
     async def evidence(self) -> MentionEvidence:
-        """For the model, but for what the deployment behind the gateway knows (see `add_turns`)."""
+        """Collect the checker's evidence. `add_turns` adds the records from behind the gateway."""
         left = await self.pilot.left(self.supervisor)
         evidence = MentionEvidence(
             planned=len(self.planned),
@@ -274,8 +274,8 @@ class Mentions:
         return list(answer["jobs"])
 
     def keep_logs(self, folder: Path) -> None:
-        """Beside the logs of the deployment, where they are searched and kept. Blocks."""
-        terminal = self.supervisor.log_file(PILOT_SESSION)  # it shows what it was sent
+        """Copy the logs to the deployment's, where they are scanned and kept. Blocking."""
+        terminal = self.supervisor.log_file(PILOT_SESSION)  # it echoes message content
         for log in {*self.supervisor.logs.iterdir()} - {terminal}:
             shutil.copyfile(log, folder / log.name)
 

@@ -33,7 +33,7 @@ from corral.tamq.errors import TamqError
 
 TAMQ, TMUX, RUN = "tamq", "tmux", "tamq run"  # the processes
 PANE, PTY = "shop", "docs"  # the repositories, and which session serves each
-CONFIRM_FROM: Final[Mapping[str, int]] = {PANE: 1, PTY: 2}  # the attempt that is confirmed
+CONFIRM_FROM: Final[Mapping[str, int]] = {PANE: 1, PTY: 2}  # first acknowledged attempt
 WAKES_EACH: Final = 4
 SENDING_S: Final = 6.0
 KILLS_S: Final = ((2.5, 5.0), (5.5, 8.0))  # besides the one right after a first delivery
@@ -52,7 +52,7 @@ SETTINGS: Final = {
 
 @dataclass(frozen=True)
 class Planned:
-    """A wake to come, `at_s` seconds after the start."""
+    """A planned wake, `at_s` seconds after the start."""
 
     at_s: float
     repo: str
@@ -61,7 +61,7 @@ class Planned:
 
 
 def plan(rng: random.Random) -> tuple[list[Planned], list[float]]:
-    """The wakes, in order of their time (the first go out at once), and when to kill."""
+    """Return the wakes in time order (the first are immediate), and the kill times."""
     planned = []
     for repo in (PANE, PTY):
         for number in range(WAKES_EACH):
@@ -73,9 +73,9 @@ def plan(rng: random.Random) -> tuple[list[Planned], list[float]]:
 
 
 class Wakes:
-    """TAMQ and its two sessions, in a new folder. An async context manager: leaving ends all of it.
+    """TAMQ and its two sessions in a new directory, as an async context manager.
 
-    `repos`: those that sessions of others serve. Raises UnavailableError where there is no tmux.
+    `repos` are extra repositories, served by other sessions. Raises UnavailableError without tmux.
     """
 
     def __init__(self, folder: Path, rng: random.Random, repos: Sequence[str] = ()) -> None:
@@ -98,7 +98,7 @@ class Wakes:
         }  # fmt: skip
         self.client = AsyncClient(self.socket)
         self.adapter = AsyncCoordinationEngineAdapter(self.socket)
-        self.ids: dict[str, list[str]] = defaultdict(list)  # what each key was answered with
+        self.ids: dict[str, list[str]] = defaultdict(list)  # message ids returned for each key
         self.over: set[str] = set()  # ids that are acknowledged
         self.trouble: list[str] = []
         self.supervisor = Supervisor(folder, in_flight=self._in_flight)
@@ -128,7 +128,7 @@ class Wakes:
         confirm_from = str(CONFIRM_FROM[repo])
         return [sys.executable, "-S", "-E", "-I", code, log, str(self.socket), confirm_from]
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ lifecycle
 
     async def __aenter__(self) -> Self:
         try:
@@ -148,7 +148,7 @@ class Wakes:
         exc: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """The programs of the sessions are hung up when tmux and `tamq run` are ended."""
+        """Stop tmux and `tamq run`, and wait for the sessions' programs to exit on SIGHUP."""
         await self.supervisor.abandon()
         pids = [one["terminal"]["process"]["pid"] for one in self._sessions.values()]
         await wait.until_true(lambda: not any(map(_exists, pids)), START_S, "the sessions to exit")
@@ -193,7 +193,7 @@ class Wakes:
         return output.decode().strip()
 
     async def _ask(self, fields: Mapping[str, object]) -> dict[str, Any]:
-        """Asked until there is an answer; TAMQ is killed now and then."""
+        """Send a request, retrying until TAMQ responds: it may have been killed."""
         answers: list[dict[str, Any]] = []
 
         async def answered() -> bool:
@@ -210,7 +210,7 @@ class Wakes:
     # ------------------------------------------------------------ the run
 
     async def play(self) -> None:
-        """Sends, kills, and waits until every wake is acknowledged, or too long for that."""
+        """Send wakes and kill TAMQ, then wait for every acknowledgement or a timeout."""
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             watching = group.create_task(self._be_a_person())
@@ -222,12 +222,12 @@ class Wakes:
                 await asyncio.wait(work)
             except wait.WaitTimeoutError as error:
                 self.trouble.append(str(error))
-            for one in self.planned:  # once more: the same keys are the same messages
+            for one in self.planned:  # resend: each key must return the same message
                 await self._send(one, start_s)
             watching.cancel()
 
     async def _send(self, planned: Planned, start_s: float) -> None:
-        """Until it is answered, as a coordination engine does it."""
+        """Send a wake, retrying until TAMQ responds, as a coordination engine does."""
         await wait.at(start_s + planned.at_s)
         request = WakeRequest(planned.key, "demo", planned.repo, planned.body)
 
@@ -248,7 +248,7 @@ class Wakes:
         self.supervisor.kill(TAMQ)
 
     async def _kill_after_a_delivery(self) -> None:
-        """The session on the pty saw its first wake and confirms nothing: now."""
+        """Kill TAMQ once the pty session has seen its first wake, which it does not acknowledge."""
         seen = self.folder / "seen" / PTY
         await wait.until_true(lambda: seen.exists() and seen.stat().st_size, START_S, "a delivery")
         self.supervisor.kill(TAMQ)
@@ -274,10 +274,10 @@ class Wakes:
                     await self._tmux("send-keys", "-t", self._pane, "Enter")
                     since_s = time.monotonic()
 
-    # ------------------------------------------------------------ what became of it
+    # ------------------------------------------------------------ results
 
     async def evidence(self) -> WakeEvidence:
-        """For the model; before the sessions are ended."""
+        """Collect the checker's evidence. Call before the sessions are stopped."""
         evidence = WakeEvidence(planned=len(self.planned), trouble=self.trouble)
         for planned in self.planned:
             if ids := tuple(self.ids[planned.key]):
@@ -310,13 +310,13 @@ class Wakes:
         return len(self.ids) - len(self.over)
 
     def counts(self) -> str:
-        """For whoever watches."""
+        """Return a progress line."""
         sent = sum(map(bool, self.ids.values()))
         return f"wakes sent {sent} of {len(self.planned)}, acknowledged {len(self.over)}"
 
 
 def socket_in(folder: Path) -> Path:
-    """Where the TAMQ of a folder listens."""
+    """Return the socket path of the TAMQ in this directory."""
     return folder / "run" / "tamq.sock"
 
 

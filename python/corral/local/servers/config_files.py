@@ -30,7 +30,7 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
                 write_private(Path(f"{path}.proposed"), text)
                 _note(f"warning: the new options are NOT applied; merge them from {path}.proposed")
             return files.read_config(path)
-        if not copy.exists():  # release 0.1 kept no copy, and its files name programs that moved
+        if not copy.exists():  # from an older release: it may name programs that moved
             path.replace(f"{path}.old")
             _note(f"regenerating {path}; the previous file is kept as {path.name}.old")
     write_private(path, text)

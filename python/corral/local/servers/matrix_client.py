@@ -22,9 +22,9 @@ ANSWER_TIMEOUT_S = 60.0
 SYNC_WAIT_MS = 1000
 Event = dict[str, Any]
 T = TypeVar("T")
-SERVER_TROUBLE = 500  # and above: of the HTTP status
+SERVER_TROUBLE = 500  # this HTTP status and above
 TOO_MANY = 429
-# A homeserver that is being started again is neither a refusal nor an answer.
+# Errors while the homeserver restarts. They are neither a refusal nor a response.
 TROUBLE = (aiohttp.ClientError, OSError, TimeoutError, ValueError)
 
 
@@ -44,7 +44,7 @@ class Person:
     """One user of the homeserver at `url`, logged in by `register` or `login`.
 
     Use it as a context manager: it owns a connection pool. `timeline` has, by room, every event
-    that `sync` brought, in order.
+    that `sync` returned, in order.
     """
 
     url: str
@@ -77,7 +77,7 @@ class Person:
         body: Mapping[str, Any] | None = None,
         query: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
-        """One request below `/_matrix/client/v3`; `MatrixError` unless it was answered 2xx."""
+        """Send a request under `/_matrix/client/v3`. Raises `MatrixError` unless it gets a 2xx."""
         if self._http is None:
             raise UnavailableError(f"{self.localpart} is not entered as a context manager")
         headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
@@ -135,7 +135,7 @@ class Person:
     async def state(self, room_id: str, kind: str) -> dict[str, Any]:
         return await self.call("GET", f"/rooms/{quote(room_id)}/state/{quote(kind)}")
 
-    # ------------------------------------------------------------ speaking
+    # ------------------------------------------------------------ sending
 
     async def send(
         self,
@@ -144,7 +144,7 @@ class Person:
         kind: str = "m.room.message",
         txn: str | None = None,
     ) -> str:
-        """Under the same `txn` it is the same event, however often it is sent."""
+        """Send an event and return its id. Sends with the same `txn` are idempotent."""
         number = txn or f"p{next(self._numbers)}"
         path = f"/rooms/{quote(room_id)}/send/{quote(kind)}/{quote(number)}"
         event_id: str = (await self.call("PUT", path, content))["event_id"]
@@ -160,7 +160,7 @@ class Person:
         thread: str | None = None,
         txn: str | None = None,
     ) -> str:
-        """A text message, as current clients send it: who is mentioned stands in `m.mentions`."""
+        """Send a text message, with mentions in `m.mentions` as current clients do."""
         content: Event = {"msgtype": "m.text", "body": text, "m.mentions": {}}
         if mention:
             content["m.mentions"] = {"user_ids": list(mention)}
@@ -191,10 +191,10 @@ class Person:
         redaction_id: str = (await self.call("PUT", path, {}))["event_id"]
         return redaction_id
 
-    # ------------------------------------------------------------ seeing
+    # ------------------------------------------------------------ receiving
 
     async def sync(self, wait_ms: int = SYNC_WAIT_MS) -> None:
-        """Adds what is new to `timeline`; waits up to `wait_ms` when nothing is."""
+        """Append new events to `timeline`, waiting up to `wait_ms` if there are none."""
         query = {"timeout": str(wait_ms if self.since else 0)}
         query["filter"] = json.dumps({"room": {"timeline": {"limit": 500}}})
         if self.since:
@@ -207,13 +207,13 @@ class Person:
     async def until(
         self, room_id: str, wanted: Callable[[Event], bool], what: str, timeout_s: float = 60.0
     ) -> Event:
-        """The first event of the room, seen already or yet to come, that is wanted."""
+        """Return the room's first matching event, waiting for one if needed."""
 
         async def look() -> Event | None:
             for event in self.timeline.get(room_id, []):
                 if wanted(event):
                     return event
-            # A client goes on when its homeserver was restarted.
+            # Keep syncing across a homeserver restart.
             with contextlib.suppress(aiohttp.ClientError):
                 await self.sync()
             return None
@@ -235,25 +235,25 @@ class Person:
             query["from"] = answer["end"]
 
 
-# ---- what clients read of events, and what they live with --------------------------------------
+# ---- event helpers and transient errors
 
 
 def replies_to(event: Mapping[str, Any]) -> str:
-    """The event that this one replies to; empty when it is no reply."""
+    """Return the id of the event that this one replies to, or "" if it is not a reply."""
     relation = event.get("content", {}).get("m.relates_to", {})
     return str(relation.get("m.in_reply_to", {}).get("event_id", ""))
 
 
 def shown(event: Mapping[str, Any]) -> str:
-    """The text of an event; of an edit, what it is then."""
+    """Return an event's text; for an edit, the new text."""
     content = event.get("content", {})
     return str(content.get("m.new_content", content).get("body", ""))
 
 
 async def unless_down(call: Awaitable[T]) -> T | None:
-    """None for what a client meets while its homeserver is down: it tries again.
+    """Await the call. Return None on a transient error, so that the caller can retry.
 
-    `MatrixError` for a refusal that is not for the moment only.
+    Raises `MatrixError` for a permanent refusal.
     """
     try:
         return await call

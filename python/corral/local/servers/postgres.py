@@ -53,7 +53,7 @@ class Binaries:
 
 @functools.cache
 def find_postgres() -> Mapping[int, Binaries]:
-    """The usable versions on this machine, from 15 on, the newest first."""
+    """Return the installed versions from 15 on, newest first."""
     found: dict[int, Binaries] = {}
     for folder in _folders():
         major = _major(folder / "postgres")
@@ -63,7 +63,7 @@ def find_postgres() -> Mapping[int, Binaries]:
 
 
 def choose_postgres() -> Binaries:
-    """The newest one; UnavailableError names the fix."""
+    """Return the newest version. Raises UnavailableError with an installation hint."""
     for found in find_postgres().values():
         return found
     raise UnavailableError(
@@ -92,7 +92,7 @@ def _major(binary: Path) -> int | None:
 
 
 def _unprivileged() -> tuple[int, int] | None:
-    """Whom to run the server as; None: as we are."""
+    """Return the uid and gid for the server, or None to keep our own."""
     if os.geteuid() != 0:
         return None
     for name in ("postgres", "nobody"):
@@ -144,7 +144,7 @@ class PostgresServer(ServerProcess):
         return [str(self._bin / "postgres"), "-D", str(self.data), *options]
 
     def prepare(self) -> None:
-        """Makes the folders and, once, the cluster."""
+        """Create the directories, and the cluster on first use."""
         for folder in (self.directory, self.socket_dir):
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
             if self._user is not None:
@@ -178,8 +178,8 @@ class PostgresServer(ServerProcess):
                     f"PostgreSQL's user cannot access {self.directory}",
                     hint="choose a folder below one that everybody may enter",
                 ) from None
-        # The wheel's programs find their libraries by a path relative to themselves, in a folder
-        # beside their package: both keep their places.
+        # The wheel's programs find their libraries by a relative path, in a directory beside their
+        # package, so the copy keeps that layout.
         installed = self.binaries.folder.parent
         package = installed.parent
         copy = self.directory / "postgresql" / package.name / installed.name
@@ -205,7 +205,7 @@ class PostgresServer(ServerProcess):
         )
 
     def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Starts the server with the data it has and waits until it answers."""
+        """Start the server with its existing data, and wait until it responds."""
         self.prepare()
         environ = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
         self._spawn(self.argv(), self.log_file, environ)
@@ -219,11 +219,11 @@ class PostgresServer(ServerProcess):
         return said.returncode == 0
 
     def kill(self) -> None:
-        """SIGKILL of the server's main process; its others notice and end. Waits for that."""
+        """SIGKILL the main process, and wait for its children to exit."""
         main = self.pid
         children = Path(f"/proc/{main}/task/{main}/children").read_text(encoding="ascii").split()
         super().kill()
-        # They notice by themselves; until then the data directory counts as in use.
+        # The data directory counts as in use until the children notice and exit.
         wait.until(
             lambda: not any(Path("/proc", child).exists() for child in children),
             self.stop_timeout_s,

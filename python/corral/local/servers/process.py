@@ -26,11 +26,11 @@ class ServerProcess:
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Starts the server with the data it has and waits until it answers."""
+        """Start the server with its existing data, and wait until it responds."""
         raise NotImplementedError
 
     def _spawn(self, argv: list[str], log_file: Path, env: Mapping[str, str] | None = None) -> None:
-        """Starts the process; `argv` is tethered, so it ends with the thread that is in here."""
+        """Start the process. `argv` is tethered, so it dies with the calling thread."""
         with log_file.open("ab") as log:
             self._process = subprocess.Popen(
                 argv,
@@ -43,7 +43,7 @@ class ServerProcess:
             )
 
     def _must_run(self, hint: str) -> None:
-        """UnavailableError when the server that is waited for has ended."""
+        """Raise UnavailableError if the server exited during startup."""
         if not self.running:
             raise UnavailableError(
                 f"the {self.what} in {self.directory} exited during start-up", hint=hint
@@ -61,11 +61,11 @@ class ServerProcess:
         return self._process is not None and self._process.poll() is None
 
     def stop(self, timeout_s: float | None = None) -> None:
-        """Ends the server in good order; kills it when it does not end in time."""
+        """Stop the server gracefully, or kill it after the timeout."""
         if self._process is None:
             return
         if self.running:
-            self._process.send_signal(signal.SIGCONT)  # a paused one could not end
+            self._process.send_signal(signal.SIGCONT)  # in case it is paused
             self._process.send_signal(self.end_signal)
         try:
             self._process.wait(self.stop_timeout_s if timeout_s is None else timeout_s)
@@ -74,7 +74,7 @@ class ServerProcess:
         self._process = None
 
     def kill(self) -> None:
-        """SIGKILL, and waits until the process is gone."""
+        """SIGKILL the server and wait until it has exited."""
         os.kill(self.pid, signal.SIGKILL)
         if self._process is not None:
             self._process.wait()

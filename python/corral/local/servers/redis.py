@@ -39,8 +39,8 @@ START_TIMEOUT_S = 20.0
 STOP_TIMEOUT_S = 10.0
 ADMIN = "local-admin"
 
-# What the local server adds to the topology's settings. Durability is the append-only file alone:
-# a snapshot would only hide a mistake in it.
+# Added to the topology's settings. Only the append-only file provides durability, because a
+# snapshot could hide a mistake in it.
 BASE_SETTINGS: Mapping[str, str] = {
     "port": "0",
     "unixsocketperm": "600",
@@ -62,7 +62,7 @@ class Login:
 
 @functools.cache
 def _link_dir() -> Path:
-    """A directory of this user alone, the same for every process so that none is left behind."""
+    """Return a private per-user directory, shared by all processes so that none is leaked."""
     path = Path(tempfile.gettempdir()) / f"corral-servers-{os.getuid()}"
     with contextlib.suppress(FileExistsError):
         path.mkdir(mode=0o700)
@@ -112,7 +112,7 @@ def server_version(binary: Path) -> tuple[int, ...] | None:
 
 
 def find_servers() -> dict[str, Path]:
-    """The servers of this machine that are new enough: kind ("redis", "valkey") to program."""
+    """Return the installed servers that are new enough, by kind ("redis" or "valkey")."""
     candidates = {"redis": _redis_binary(), "valkey": _valkey_binary()}
     return {
         kind: path
@@ -122,7 +122,7 @@ def find_servers() -> dict[str, Path]:
 
 
 def find_server(kind: str | None = None) -> tuple[str, Path]:
-    """One server, of the wanted kind or else the first found; UnavailableError names the fix."""
+    """Return a server of this kind, or the first found. Raises UnavailableError with a hint."""
     found = find_servers()
     for candidate in [kind] if kind else ["redis", "valkey"]:
         if candidate in found:
@@ -193,7 +193,7 @@ class RedisServer(ServerProcess):
         return [str(self.binary), str(self.config_file)]
 
     def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Starts the server with the data it has and waits until it answers."""
+        """Start the server with its existing data, and wait until it responds."""
         self.write()
         self._spawn(tethered(self.argv()), self.log_file)
         wait.until(self._answers, timeout_s, f"the server on {self.socket} to respond")
@@ -223,7 +223,7 @@ def check_socket_path(path: Path) -> None:
 
 
 def write_private(path: Path, text: str) -> None:
-    """Writes a file that only its owner reads, in one step for whoever looks at it."""
+    """Atomically write a file that only its owner can read."""
     scratch = path.with_name(path.name + ".new")
     scratch.unlink(missing_ok=True)
     descriptor = os.open(scratch, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

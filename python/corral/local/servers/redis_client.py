@@ -43,7 +43,7 @@ def blocking_client(
         connection_class=redis.UnixDomainSocketConnection,
         path=str(socket),
         retry=Retry(NoBackoff(), 0),
-        # Over RESP3 the client asks for notifications that no identity may have.
+        # Over RESP3 the client would request notifications, which every identity's ACL denies.
         maint_notifications_config=MaintNotificationsConfig(enabled=False),
         **options,
     )
@@ -66,6 +66,6 @@ def client(
 
 
 async def command(connection: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
-    """One command as it is written; the answer in the shape that the client gives it."""
+    """Send a raw command and return the client's parsed response."""
     run = cast(Callable[..., Awaitable[Any]], connection.execute_command)
     return await run(*words)

@@ -23,7 +23,7 @@ from corral.local.servers.tether import tethered
 RESTART_FIRST_S = 0.02
 RESTART_MAX_S = 0.5
 QUICK_DEATH_S = 1.0
-# What passes: a full disk, or no more descriptors, processes or memory just now.
+# Transient errors: a full disk, or no descriptors, processes or memory available.
 PASSING_ERRORS = frozenset(
     {errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.EAGAIN, errno.ENOMEM}
 )
@@ -32,7 +32,7 @@ LAST_WORDS_S = 1.0
 
 
 class Child(Protocol):
-    """A running program, as `asyncio.subprocess.Process` is one."""
+    """A running program, such as an `asyncio.subprocess.Process`."""
 
     @property
     def pid(self) -> int: ...
@@ -43,11 +43,11 @@ class Child(Protocol):
     async def wait(self) -> int: ...
 
 
-# Starts a command line with environment, directory and log file; None to have it started as usual.
+# Starts a command with its environment, directory and log file. Returns None to use the default.
 Spawner = Callable[
     [Sequence[str], Mapping[str, str], Path, Path], Coroutine[None, None, Child | None]
 ]
-CommandLine = Callable[[int], Sequence[str]]  # by the number of the start, from 0
+CommandLine = Callable[[int], Sequence[str]]  # by start number, from 0
 
 
 def wall_ms() -> int:
@@ -113,7 +113,7 @@ class Supervisor:
         self.spawner: Spawner | None = None
 
     def add(self, service: Service) -> None:
-        """Makes a service known; `start` runs it."""
+        """Register a service. `start` runs it."""
         self.services[service.name] = service
 
     def log_file(self, name: str) -> Path:
@@ -141,17 +141,17 @@ class Supervisor:
 
         async def check() -> bool:
             if service.keeper is not None and service.keeper.done():
-                await service.keeper  # raises what ended it
+                await service.keeper  # re-raises its failure
             return service.running and (service.ready is None or await service.ready())
 
         await wait.until_async(check, timeout_s, f"{name} to be ready")
 
     def let_end(self, name: str) -> None:
-        """The process that runs is the last one until `start`, however it ends."""
+        """Do not restart the service when it exits, until `start` is called."""
         self.services[name].wanted = False
 
     async def ended(self, name: str, timeout_s: float) -> int:
-        """Waits until the last process of a service has ended: its exit status. TimeoutError."""
+        """Wait for a service's last process and return its exit status. Raises TimeoutError."""
         service = self.services[name]
         if service.process is None or service.keeper is None:
             raise UnavailableError(f"{name} was never started")
@@ -160,7 +160,7 @@ class Supervisor:
             return await service.process.wait()
 
     async def failure(self) -> None:
-        """Waits until a service can be kept no longer, and raises why."""
+        """Wait until a service can no longer be restarted, and raise the cause."""
         keepers = [service.keeper for service in self.services.values() if service.keeper]
         done, _ = await asyncio.wait(keepers, return_when=asyncio.FIRST_EXCEPTION)
         for keeper in done:
@@ -206,7 +206,7 @@ class Supervisor:
         return process
 
     def _note_pid(self, name: str, pid: int) -> None:
-        """Into `pids/<name>`; on a full disk there is no such file, rather than an old one."""
+        """Write `pids/<name>`. On a full disk, remove the file rather than leave it stale."""
         pid_file = self.pids / name
         scratch = pid_file.with_suffix(".new")
         try:
@@ -232,7 +232,7 @@ class Supervisor:
     # ------------------------------------------------------------ faults
 
     def kill(self, name: str, cause: str = "random") -> bool:
-        """SIGKILL. False when the service is not running just now, or was killed already."""
+        """Send SIGKILL. Return False if the service is not running or was already killed."""
         service = self.services[name]
         process = service.process
         if process is None or process.returncode is not None:
@@ -245,7 +245,7 @@ class Supervisor:
         return True
 
     def pause(self, name: str, cause: str = "random") -> bool:
-        """SIGSTOP: the process stays, and does nothing."""
+        """Suspend the process with SIGSTOP."""
         return self._signal(name, signal.SIGSTOP, "paused", cause)
 
     def resume(self, name: str) -> bool:
@@ -261,10 +261,10 @@ class Supervisor:
         self.record(name, what, pid=service.process.pid, cause=cause)
         return True
 
-    # ------------------------------------------------------------ ending
+    # ------------------------------------------------------------ stopping
 
     async def stop(self, *names: str, timeout_s: float = STOP_TIMEOUT_S) -> None:
-        """Ends services in the given order with SIGTERM; one that stays is killed and recorded."""
+        """Stop services in order with SIGTERM. One that times out is killed and recorded."""
         for name in names:
             service = self.services[name]
             service.wanted = False
@@ -297,7 +297,7 @@ class Supervisor:
 
     @classmethod
     def _kill_unwanted(cls, service: Service) -> None:
-        """A stop that came while the process was being started could not reach it."""
+        """Kill a process whose stop was requested while it was being started."""
         if not service.wanted:
             cls._kill_quietly(service)
 
@@ -323,9 +323,9 @@ class Supervisor:
 
 
 def left_behind(marker: str) -> dict[int, str]:
-    """Processes whose environment carries `marker` (a private path): pid to command line.
+    """Map pid to command line for processes with `marker` (a private path) in their environment.
 
-    For the end of a run, when none must be left. The calling process is not counted.
+    Used to check that a run left none behind. The calling process is excluded.
     """
     found: dict[int, str] = {}
     needle = os.fsencode(marker)

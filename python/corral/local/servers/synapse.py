@@ -28,7 +28,7 @@ from corral.local.servers.tether import tethered
 PYTHON_VARIABLE = "CORRAL_SYNAPSE_PYTHON"
 START_TIMEOUT_S = 120.0
 ANSWER_TIMEOUT_S = 5.0
-# Rates far above what a test or a person does: per second, and at once.
+# Rate and burst limits far above anything that a test or a person reaches.
 UNLIMITED = {"per_second": 1_000_000, "burst_count": 1_000_000}
 
 
@@ -51,9 +51,12 @@ def find_python() -> Path:
 
 @dataclass(frozen=True)
 class Options:
-    """`database` is Synapse's own setting, SQLite in its directory when None; `registrations` are
-    the documents of appservices; `settings` are added to the configuration, and win.
-    `retry_first_ms` and `retry_max_ms` bound the pause before a transaction is sent again."""
+    """Synapse's options.
+
+    `database` is Synapse's own setting; None means SQLite in its directory. `registrations` are the
+    appservice registrations. `settings` override the generated configuration. `retry_first_ms` and
+    `retry_max_ms` limit the backoff before a transaction is resent.
+    """
 
     server_name: str = "corral.test"
     port: int = 0
@@ -65,7 +68,7 @@ class Options:
 
 
 class Synapse(ServerProcess):
-    """The server process. Its data and keys survive `kill` and `stop`; `start` goes on."""
+    """The server process. Its data and keys survive `kill` and `stop`."""
 
     what = "Synapse"
 
@@ -88,7 +91,7 @@ class Synapse(ServerProcess):
     # ------------------------------------------------------------ configuration
 
     def write(self) -> None:
-        """Writes all that the server reads; keys only once, so that its identity is kept."""
+        """Write the server's files. The key is generated only once, to keep its identity."""
         self.directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         key = self.directory / "signing.key"
         if not key.exists():
@@ -148,7 +151,7 @@ class Synapse(ServerProcess):
             write_private(path, secrets.token_hex(16))
         return path.read_text(encoding="ascii")
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ lifecycle
 
     def argv(self) -> list[str]:
         return [
@@ -165,7 +168,7 @@ class Synapse(ServerProcess):
         return kept | {"PYTHONPATH": str(module_dir), "SYNAPSE_ASYNC_IO_REACTOR": "0"}
 
     def start(self, timeout_s: float = START_TIMEOUT_S) -> None:
-        """Starts the server with the data it has and waits until it answers."""
+        """Start the server with its existing data, and wait until it responds."""
         self.write()
         output = self.directory / "output.log"
         self._spawn(tethered(self.argv()), output, self.environment())
@@ -177,7 +180,7 @@ class Synapse(ServerProcess):
 
 
 def answers(url: str) -> bool:
-    """Whether a homeserver answers there; blocks for at most a few seconds."""
+    """Whether a homeserver responds at this URL. Blocks for at most a few seconds."""
     try:
         with urllib.request.urlopen(  # noqa: S310 - a loopback address that we chose
             f"{url}/_matrix/client/versions", timeout=ANSWER_TIMEOUT_S

@@ -16,19 +16,19 @@ SAME_USER = "-"
 
 
 def tethered(argv: list[str], user: tuple[int, int] | None = None) -> list[str]:
-    """The command line that runs `argv` tied to the life of the calling process: for the kernel, of
-    the thread that starts it, so that must be one that lasts.
+    """Return a command line that runs `argv` and dies with the calling process.
 
-    `user` is the uid and gid to run it as; only root may choose.
+    The kernel ties it to the starting thread, so that thread must be long-lived. `user` is the uid
+    and gid to run as, which only root may set.
     """
     who = SAME_USER if user is None else f"{user[0]}:{user[1]}"
     return [sys.executable, "-S", "-E", str(Path(__file__)), str(os.getpid()), who, *argv]
 
 
 def main(argv: list[str]) -> None:
-    """Asks for SIGKILL at the parent's death, then becomes the program."""
+    """Request SIGKILL on the parent's death, then execute the program."""
     parent, who, program = int(argv[1]), argv[2], argv[3:]
-    if who != SAME_USER:  # before the request: a change of the user would undo it
+    if who != SAME_USER:  # first, because changing the user clears the request
         uid, gid = (int(part) for part in who.split(":"))
         os.setgroups([])
         os.setgid(gid)
@@ -36,7 +36,7 @@ def main(argv: list[str]) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_PDEATHSIG)")
-    if os.getppid() != parent:  # it died before the request: nobody would end us
+    if os.getppid() != parent:  # the parent died before the request took effect
         sys.exit(1)
     os.execvp(program[0], program)
 

@@ -19,16 +19,16 @@ SPARING_MAX_S = 3.0
 
 
 class WaitTimeoutError(CorralError):
-    """A condition did not become true in time; the message names it and the bound."""
+    """A condition did not become true in time. The message names it and the timeout."""
 
     code = "wait_timeout"
     exit_code = 1
 
 
 def until(condition: Callable[[], T], timeout_s: float, what: str) -> T:
-    """The first truthy value of `condition`, asked again and again for `timeout_s` seconds.
+    """Poll `condition` for up to `timeout_s` seconds, and return its first truthy value.
 
-    Raises WaitTimeoutError, which names `what`, the bound and the last value seen.
+    Raises WaitTimeoutError, which names `what`, the timeout and the last value seen.
     """
     deadline = time.monotonic() + timeout_s
     pause_s = POLL_FIRST_S
@@ -45,7 +45,7 @@ def until(condition: Callable[[], T], timeout_s: float, what: str) -> T:
 async def until_async(
     condition: Callable[[], Awaitable[T]], timeout_s: float, what: str, *, sparing: bool = False
 ) -> T:
-    """As `until`, for a coroutine function. `sparing`: with the pauses of `sparing_pause_s`."""
+    """Like `until`, for a coroutine function. `sparing` selects `sparing_pause_s` as backoff."""
     began = time.monotonic()
     pause_s = POLL_FIRST_S
     while True:
@@ -69,7 +69,7 @@ def sparing_pause_s(waited_s: float, question_s: float) -> float:
 
 
 async def until_true(condition: Callable[[], T], timeout_s: float, what: str) -> T:
-    """As `until`, for a plain condition in a coroutine: the event loop goes on meanwhile."""
+    """Like `until`, for a synchronous condition, without blocking the event loop."""
 
     async def ask() -> T:
         return condition()
@@ -78,7 +78,7 @@ async def until_true(condition: Callable[[], T], timeout_s: float, what: str) ->
 
 
 async def at(mono_s: float) -> None:
-    """Returns when the monotonic clock has reached `mono_s`: the pace of a planned workload."""
+    """Sleep until the monotonic clock reaches `mono_s`. Paces a planned workload."""
     await asyncio.sleep(max(0.0, mono_s - time.monotonic()))
 
 

@@ -1,4 +1,4 @@
--- What the harness reads from a ledger after its daemon has ended.
+-- The checker's queries on a stopped daemon's ledger.
 
 -- name: turns
 SELECT s.name, t.turn_id, t.entry, t.kind, t.state, t.outcome, t.ack, t.starts,

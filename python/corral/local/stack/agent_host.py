@@ -17,7 +17,7 @@ PROCESSES: Final = (REDIS, RUNNER, DAEMON, GATEWAY)
 
 
 class GatewaySide:
-    """Use it as a context manager, which starts everything; `base` may be used again."""
+    """A context manager that starts all of the agent's services. `base` may be reused."""
 
     def __init__(self, base: Path, own: OwnAgent | None = None) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -32,16 +32,19 @@ class GatewaySide:
         self.supervisor.add(self.front.service())
 
     def variables(self) -> dict[str, str]:
-        """For `corral-gateway`, and for `cowboy` as the operator; no secret is in them."""
+        """Return the operator's environment for `corral-gateway` and `cowboy`.
+
+        It has no secrets.
+        """
         return {**self.front.variables(), **operator_variables(self.deployment)}
 
     async def start(self, timeout_s: float) -> None:
-        """Everything, in order, each when the one before is ready."""
+        """Start the services in order, each once the previous one is ready."""
         await self.deployment.__aenter__()
         await self.deployment.start(RUNNER, DAEMON, GATEWAY, timeout_s=timeout_s)
 
     async def stop(self) -> None:
-        """Ends what runs, also when not everything was started."""
+        """Stop the running services, even after a partial start."""
         await self.supervisor.stop(GATEWAY, DAEMON, RUNNER)
         await self.deployment.__aexit__(None, None, None)
 

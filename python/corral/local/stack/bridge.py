@@ -59,9 +59,12 @@ KEPT: Final = ("PATH", "HOME", "TMPDIR", "LANG", "LC_ALL")
 
 @dataclass(frozen=True)
 class Options:
-    """`synapse_database`: `sqlite` or `postgres`. `settings` are added to the bridge's file.
-    `agents`: those of the bridge's file, which run elsewhere; None: one that echoes runs here.
-    `gateway`: with another agent, behind a gateway."""
+    """The stack's options.
+
+    `synapse_database` is `sqlite` or `postgres`. `settings` are added to the bridge's
+    configuration. `agents` are externally run agents for the bridge; None starts a local echo
+    agent. `gateway` adds another agent behind a gateway.
+    """
 
     directory: Path
     synapse_database: str = "sqlite"
@@ -74,13 +77,13 @@ class Options:
 
 
 class BridgeStack:
-    """Use it as a context manager; `start` starts what is named, all by default."""
+    """A context manager for the stack. `start` starts the named processes, by default all."""
 
     def __init__(self, options: Options) -> None:
         self.options = options
         self.processes = tuple(one for one in PROCESSES if one != AGENT or options.agents is None)
         self.base = options.directory
-        # PostgreSQL may run as another user, who must reach its folder; what is secret is 0600.
+        # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)
         self.facts = self._remembered()
         self.postgres = PostgresServer(self.base / "pg", choose_postgres())
@@ -97,7 +100,7 @@ class BridgeStack:
     # ------------------------------------------------------------ files
 
     def _remembered(self) -> dict[str, Any]:
-        """Ports, tokens and the password of `you`: chosen once for a directory."""
+        """Return the ports, tokens and the password of `you`, generated once per directory."""
         path = self.base / "facts.json"
         if path.exists():
             facts: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
@@ -140,7 +143,7 @@ class BridgeStack:
         write_private(self.base / "env", "".join(lines))
 
     def environment(self) -> dict[str, str]:
-        """For `a2a-bridge` with this stack's settings."""
+        """Return the environment for `a2a-bridge` with this stack's settings."""
         key = {"BRIDGE_ENCRYPTION_KEY_FILE": str(self.key_file)} if self.key_file.exists() else {}
         return key | {
             "BRIDGE_CONFIG": str(self.config_file),
@@ -203,7 +206,7 @@ class BridgeStack:
             self.supervisor.add(one)
 
     async def start(self, *names: str) -> None:
-        """In order, each when the one before is ready; the far side, if there is one, first."""
+        """Start processes in order, each once the previous is ready. The gateway side is first."""
         if self.side is not None and not names:
             await self.side.start(START_TIMEOUT_S)
         for name in names or self.processes:
@@ -217,7 +220,7 @@ class BridgeStack:
         made = await asyncpg.connect(self.postgres.dsn())
         try:
             for name in ("bridge", SYNAPSE):
-                # Synapse insists on this order of characters.
+                # Synapse requires the C collation.
                 with contextlib.suppress(asyncpg.DuplicateDatabaseError):
                     await made.execute(
                         f"CREATE DATABASE {name} ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C' "
@@ -270,7 +273,10 @@ class BridgeStack:
         return [ghost_of(agent) for agent in self.settings.agents]
 
     async def person(self, localpart: str = PERSON) -> Person:
-        """An account with the directory's password, made at the first time; enter it before use."""
+        """Log in with the directory's password, registering if needed.
+
+        Enter the result to use it.
+        """
         made = Person(self.homeserver.url, localpart)
         async with made:
             try:
@@ -292,7 +298,7 @@ class BridgeStack:
             room_id = str(found["room_id"])
             members = await person.members(room_id)
             for ghost in self.ghosts:
-                if ghost not in members:  # of an agent that is new in this directory
+                if ghost not in members:  # an agent that is new to this directory
                     await person.invite(room_id, ghost)
         except MatrixError as error:
             if error.status != 404:
@@ -313,7 +319,7 @@ class BridgeStack:
 
 
 def ghost_of(agent: str) -> str:
-    """The user that stands for an agent."""
+    """Return the Matrix user id of an agent's ghost."""
     return f"@{agent}:{SERVER_NAME}"
 
 

@@ -60,13 +60,13 @@ class Options:
     settings: Mapping[str, str] = field(default_factory=dict)  # server settings, for tests
     launch: Callable[[Path], Launch] | None = None  # from the deployment's directory
     base: Path | None = None
-    through: str | None = None  # name of a socket in `base` by which the daemon reaches the server
-    sweep: bool = True  # at the end, kill whatever has `base` in its environment
+    through: str | None = None  # a socket in `base` through which the daemon reaches Redis
+    sweep: bool = True  # on exit, kill processes with `base` in their environment
     own: OwnAgent | None = None  # replaces the demo's program
 
 
 def plain_launch(agent: str) -> Launch:
-    """The services as a user starts them."""
+    """Return the ordinary command lines of the daemon and runner."""
     verbs = {DAEMON: "run", RUNNER: "runner"}
 
     def command(name: str, start: int) -> Sequence[str]:
@@ -77,10 +77,10 @@ def plain_launch(agent: str) -> Launch:
 
 
 class Deployment:
-    """Makes the private directory, then starts, watches and ends the processes in it.
+    """Creates a private directory, and starts, supervises and stops the processes in it.
 
-    Use as an async context manager: entering starts nothing but the server. Leaving ends whatever
-    still runs, and removes the directory unless `keep` was set.
+    Use it as an async context manager. Entering starts only Redis. Leaving stops all processes, and
+    removes the directory unless `keep` is set.
     """
 
     def __init__(self, options: Options) -> None:
@@ -149,7 +149,7 @@ class Deployment:
         runner.directory = Path(own.directory)
 
     def cowboy(self, agent: str, launch: Launch, prefix: str = "") -> list[Service]:
-        """An agent's runner and daemon, for a supervisor; `prefix` goes before their names."""
+        """Return an agent's runner and daemon as services, with `prefix` before their names."""
         environment = {
             RUNNER: self.topology.environment(agent, redis=False),
             DAEMON: self.topology.environment(agent, redis=True, protocol=self.options.protocol),
@@ -168,7 +168,7 @@ class Deployment:
             for name in (RUNNER, DAEMON)
         ]
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ lifecycle
 
     async def __aenter__(self) -> Self:
         self.server.write()
@@ -194,7 +194,7 @@ class Deployment:
         await self.supervisor.start(*(names or (RUNNER, DAEMON)), timeout_s=timeout_s)
 
     async def stop(self) -> None:
-        """Ends daemon and runner in good order; the server stays for the questions that follow."""
+        """Stop the daemon and runner gracefully. Redis keeps running, for later queries."""
         await self.supervisor.stop(DAEMON, RUNNER)
 
     def down(self) -> bool:
@@ -250,7 +250,7 @@ class Deployment:
             return bool((await self.control({"op": "status"}, agent)).get("ok"))
         return False
 
-    # ------------------------------------------------------------ questions
+    # ------------------------------------------------------------ queries
 
     async def admin(self) -> "redis.asyncio.Redis":
         """A client with the test-only admin identity. It is recreated after an error."""
@@ -266,13 +266,13 @@ class Deployment:
         self._admin = None
 
     async def ask(self, *words: str | bytes) -> Any:
-        """One question as the admin, asked again once when the connection turns out to be dead.
+        """Run a command as the admin, retrying once on a dead connection.
 
         Raises redis errors and OSError.
         """
         try:
             return await command(await self.admin(), *words)
-        except (redis.ConnectionError, OSError):  # the server was restarted since the last one
+        except (redis.ConnectionError, OSError):  # the server may have restarted
             await self._drop_admin()
         try:
             return await command(await self.admin(), *words)
@@ -318,7 +318,7 @@ class Deployment:
         }
 
     def processes_left(self) -> list[str]:
-        """Runs that are still there although daemon and runner ended."""
+        """List the processes that outlived the daemon and runner."""
         services = self.supervisor.services.values()
         ours = {service.process.pid for service in services if service.process is not None}
         found = left_behind(str(self.base))
@@ -335,7 +335,7 @@ class Deployment:
         return found
 
     async def until_quiet(self, timeout_s: float, *, awaiting: bool = True) -> bool:
-        """Waits until every answer is in and nothing is pending; False when it takes too long."""
+        """Wait until all replies have arrived and nothing is pending. Return False on timeout."""
 
         async def quiet() -> bool:
             if awaiting and self.board.waiting:
@@ -343,7 +343,7 @@ class Deployment:
             with suppress(redis.RedisError, OSError):
                 for name in self.sources:
                     pending, lag, markers = await self.state_of(name)
-                    # Under `ack = reply` the entry of a held turn is acknowledged at its end.
+                    # Under `ack = reply`, a held turn's entry stays pending until it ends.
                     waits = self.board.held(name) if self.sources[name]["ack"] == "reply" else 0
                     if pending > waits or lag or markers:
                         return False

@@ -21,9 +21,9 @@ SOURCE: Final = "a2a"
 
 
 class Front:
-    """Makes the files in `base`; `service` is for a supervisor. `agents`: name to description.
+    """Writes the gateway's files in `base`. `service` is its process, for a supervisor.
 
-    What is in `base` is kept: the token, and the tasks.
+    `agents` maps names to descriptions. An existing token and tasks in `base` are kept.
     """
 
     def __init__(self, deployment: Deployment, base: Path, agents: Mapping[str, str]) -> None:
@@ -57,11 +57,11 @@ class Front:
         }
 
     def variables(self) -> dict[str, str]:
-        """For `corral-gateway`; no secret is in them."""
+        """Return the environment for `corral-gateway`. It has no secrets."""
         return {"GATEWAY_CONFIG": str(self.config_file)}
 
     def agent_entries(self) -> dict[str, dict[str, Any]]:
-        """The agents as the bridge's settings have them: messages may be sent again."""
+        """Return the agents' entries for the bridge's settings, marked as idempotent."""
         return {
             agent: {
                 "url": f"unix:{quote(str(self.socket))}:/a2a/{agent}/",

@@ -28,7 +28,7 @@ LOOK_S = 0.2
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Makes the directory (0700) and holds its lock. UnavailableError when another has it."""
+    """Create the directory (0700) and hold its lock. Raises UnavailableError if it is taken."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         fd = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -93,7 +93,7 @@ async def tell(supervisor: Supervisor) -> None:
 
 
 async def _until_asked(work: Coroutine[Any, Any, None]) -> None:
-    """SIGTERM ends it as Ctrl-C does: everything that was started is ended."""
+    """Run `work`. SIGTERM stops all its processes, like Ctrl-C."""
     task = asyncio.current_task()
     if task is not None:
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)

@@ -27,7 +27,7 @@ def operator_variables(deployment: Deployment) -> dict[str, str]:
 
 
 def write_environment(deployment: Deployment) -> Path:
-    """The file to source before `./corral cowboy`: as the operator, no secret in it."""
+    """Write the operator's environment, without secrets, to source before `./corral cowboy`."""
     values = operator_variables(deployment)
     lines = [f"export {name}={shlex.quote(value)}\n" for name, value in values.items()]
     path = deployment.base / "env"

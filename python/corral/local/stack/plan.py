@@ -46,9 +46,9 @@ class Planned:
 
 @dataclass(frozen=True)
 class Mix:
-    """How a workload is made up. Weights are relative; times are seconds.
+    """The composition of a workload. Weights are relative, and times are in seconds.
 
-    `work_s` bounds the time that the agent works on one message.
+    `work_s` is the range of the agent's work time per message.
     """
 
     sources: tuple[str, ...]
@@ -60,7 +60,7 @@ class Mix:
     large_bytes: int = 64 * 1024
     content_max_bytes: int = 1024 * 1024
     plain: bool = False  # only messages that the agent answers
-    hang: bool = False  # also runs that end by their timeout
+    hang: bool = False  # also include runs that time out
 
 
 WEIGHTS: dict[str, int] = {
@@ -192,6 +192,6 @@ class Planner:
             fields[b"cancels"] = self.rng.choice([b"1-1", b"no-such-message"])
             self._put(at_s, self.rng.choice(self.mix.sources), "cancel", fields)
             return
-        # Late ones are mostly finished, the last ones mostly queued or running.
+        # Favour the latest send, which is probably queued or running. Older ones have mostly ended.
         first = self.rng.choice([earlier[-1], earlier[-1], self.rng.choice(list(earlier))])
         self._put(at_s, first.source, "cancel", fields, target=first.key)

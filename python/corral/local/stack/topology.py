@@ -56,7 +56,7 @@ def private_base(prefix: str = "corral-") -> Path:
 
 
 def passable_base(prefix: str) -> Path:
-    """The same, but that others may pass through it: PostgreSQL may run as another user."""
+    """Like `private_base`, but traversable by others: PostgreSQL may run as another user."""
     base = private_base(prefix)
     base.chmod(0o711)
     return base
@@ -83,8 +83,8 @@ class Topology:
         """Writes config, secrets and directories below `base` (which must exist).
 
         `edits` (agent name to function) and `first` (every agent) change a copy of `sources_json`
-        before it is written: the explicit way for a test to run with other limits. A secret that
-        `base` already has is kept: who read it before a restart may go on.
+        before it is written: the explicit way for a test to run with other limits. Existing secrets
+        in `base` are kept, so that clients keep working across a restart.
         """
         for agent in edits or {}:
             if agent not in rendered["agents"]:
@@ -187,7 +187,7 @@ class Topology:
         return list(self._secrets.values())
 
     def environment(self, agent: str, *, redis: bool, protocol: int = 3) -> dict[str, str]:
-        """The environment of an agent's process; `redis` adds the daemon's way to Redis.
+        """Return the environment of an agent's process. `redis` adds the daemon's Redis login.
 
         Nothing else is inherited, so a run behaves the same from every shell.
         """
@@ -213,7 +213,7 @@ class Topology:
 
 
 def _kept(credential: Path) -> str:
-    """The secret of an earlier start; empty when there is none, or not one of ours."""
+    """Return the secret from an earlier start, or "" if it is missing or malformed."""
     try:
         secret = credential.read_text(encoding="ascii").removesuffix("\n")
     except (OSError, UnicodeDecodeError):

@@ -32,7 +32,7 @@ LOST = (redis.ConnectionError, redis.TimeoutError, OSError)
 
 
 class Place(Protocol):
-    """Where a Redis is, and who the senders are to it."""
+    """A Redis address, and the senders' logins for it."""
 
     @property
     def redis_socket(self) -> Address: ...
@@ -51,12 +51,12 @@ class Board:
     refused: int = 0  # sends that a full Redis rejected, and that were retried
 
     def note_trying(self, sent: Sent) -> None:
-        """Called before each send, for whoever may lose its memory before `note_sent`."""
+        """A hook called before each send, for recorders that may crash before `note_sent`."""
 
     def note_sent(self, sent: Sent) -> None:
         self.sent.append(sent)
         at = (sent.source, sent.entry_id)
-        # A repeated send may be the duplicate of one that arrived: it is no promise of an answer.
+        # A retried send may duplicate one that arrived, so it may get no reply.
         promised = sent.label not in {"empty", "duplicate"} and not sent.lost_answers
         if promised and at not in self.answered:
             self.waiting[at] = sent
@@ -72,7 +72,7 @@ class Board:
         return True
 
     def expect_again(self, held: Seen) -> None:
-        """An operator decides about a held turn: its sender will hear of it once more."""
+        """Expect another outbox entry for a held turn, after an operator acts on it."""
         later = any(
             seen.turn_id == held.turn_id and seen.added_ms >= held.added_ms and seen is not held
             for seen in self.seen.values()
@@ -82,7 +82,7 @@ class Board:
                 self.waiting[sent.source, sent.entry_id] = sent
 
     def held(self, source: str) -> int:
-        """Turns of a source whose sender knows that they are held, and nothing newer."""
+        """Count a source's turns whose latest outbox entry is a `held` notice."""
         last = {
             seen.in_reply_to: seen.outcome
             for (of, _), seen in sorted(self.seen.items(), key=lambda item: item[1].added_ms)
@@ -91,12 +91,12 @@ class Board:
         return sum(outcome == "held" for outcome in last.values())
 
     def in_flight(self) -> int:
-        """Acknowledged messages that wait for their answer."""
+        """Count the accepted messages that have no reply yet."""
         return len(self.waiting)
 
 
 class Sender:
-    """Sends a plan's messages of one sender through one source, in order."""
+    """Sends one sender's planned messages to one source, in order."""
 
     def __init__(
         self,
@@ -130,7 +130,7 @@ class Sender:
             await self._client.aclose()
 
     async def send(self, item: Planned) -> Sent:
-        """Sends one message until its `XADD` is answered."""
+        """Send one message, retrying until its `XADD` succeeds."""
         fields = dict(item.fields)
         if item.target is not None:
             fields[b"cancels"] = self._target(item.target)
@@ -160,11 +160,11 @@ class Sender:
         return sent
 
     async def _until_added(self, fields: dict[bytes, bytes]) -> tuple[str, int]:
-        """The entry's id, and how many answers to earlier tries were lost."""
+        """Return the entry id, and the number of earlier attempts whose response was lost."""
         lost = 0
         while True:
             try:
-                await self._client.ping()  # what cannot connect has sent nothing
+                await self._client.ping()  # a failed connect is not a lost XADD
             except LOST:
                 await wait.at(time.monotonic() + RETRY_S)
                 continue
@@ -213,11 +213,11 @@ class Reader:
         self._client = client(place.redis_socket, login.username, login.password, protocol=protocol)
 
     def stop(self) -> None:
-        """Has `run` return soon, whatever becomes of a cancellation."""
+        """Make `run` return soon, even if a cancellation is swallowed."""
         self._stopped = True
 
     async def run(self) -> None:
-        """Reads until stopped; a lost connection begins again with what was not acknowledged."""
+        """Read until stopped. After a lost connection, resume with the unacknowledged entries."""
         try:
             while not self._stopped:
                 try:
