@@ -34,7 +34,7 @@ class Ending:
 
 
 class Bounded:
-    """One at a time: it owns SIGCHLD and reaps every child of this process."""
+    """Use only one instance at a time: it owns SIGCHLD and reaps every child of this process."""
 
     def __init__(self) -> None:
         libc = ctypes.CDLL(None, use_errno=True)
@@ -59,7 +59,7 @@ class Bounded:
         return Ending(child.returncode, took_s, timed_out, interrupted, leftovers)
 
     def _ended(self, pid: int, deadline: float, wake: socket.socket) -> bool:
-        """Reap until `pid` is over (true) or the deadline is (false)."""
+        """Reap children until `pid` exits (true) or the deadline passes (false)."""
         while True:
             self._reap()
             if pid in self._statuses:
@@ -81,7 +81,7 @@ class Bounded:
                 break
 
     def _end_leftovers(self, wake: socket.socket, *, patient: bool) -> list[str]:
-        """Name, then kill what the command left running; each kill may orphan more to us."""
+        """List and kill the leftover processes. Each kill may reparent more orphans to this one."""
         deadline = time.monotonic() + (LEFTOVER_GRACE_S if patient else 0.0)
         while self._children() and time.monotonic() < deadline:
             self._reap()
@@ -131,7 +131,7 @@ def _processes() -> Iterator[Path]:
 
 
 def _parent_of(entry: Path) -> int | None:
-    """The parent's id; None when the process is gone. The name before it may hold anything."""
+    """Return the parent's pid, or None if the process is gone. Its name may hold any character."""
     try:
         return int((entry / "stat").read_text().rpartition(")")[2].split()[1])
     except OSError:

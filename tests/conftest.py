@@ -11,7 +11,7 @@ from tests import seeds, suites
 
 _seed = pytest.StashKey[int]()
 
-# A machine that stalls says nothing about a test: neither of an example, nor of drawing one.
+# A stalled machine must not fail a test, either while running an example or generating one.
 _untimed = hypothesis.settings(
     deadline=None,
     derandomize=False,
@@ -61,13 +61,13 @@ def pytest_terminal_summary(
 
 @pytest.fixture(scope="session")
 def session_seed(pytestconfig: pytest.Config) -> int:
-    """The seed of this session: printed, and given again by the environment's CORRAL_SEED."""
+    """The session's seed. It is printed, and CORRAL_SEED sets it."""
     return pytestconfig.stash[_seed]
 
 
 @pytest.fixture
 def seed(request: pytest.FixtureRequest, session_seed: int) -> int:
-    """A seed of the test's own, the same whichever other tests run beside it (31 bits)."""
+    """A 31-bit seed for this test, independent of which other tests run."""
     return random.Random(f"{session_seed}:{request.node.nodeid}").getrandbits(31)
 
 

@@ -22,7 +22,7 @@ LOOK_EVERY_S = 0.2
 
 @dataclass(frozen=True)
 class Job:
-    """A command. One that works `alone` begins after all before it, and none runs beside it."""
+    """A command. An `alone` job starts after all earlier jobs, and none runs in parallel to it."""
 
     name: str
     argv: Sequence[str]
@@ -44,7 +44,7 @@ class _Running:
 
 @dataclass
 class Lanes:
-    """Runs jobs; `folder` keeps what they print. Each is a process group of its own."""
+    """Runs each job in its own process group, with its output stored in `folder`."""
 
     folder: Path
     env: Mapping[str, str]
@@ -52,10 +52,9 @@ class Lanes:
     _begun: list[_Running] = field(default_factory=list)
 
     def run(self, jobs: Sequence[Job]) -> dict[str, int]:
-        """The exit status of each job that began, by name; minus the signal that ended it.
+        """Return each started job's exit status by name. A negative status is a signal number.
 
-        A KeyboardInterrupt is passed on as SIGTERM: no other job begins, and those that run are
-        waited for.
+        A KeyboardInterrupt sends SIGTERM to the running jobs, waits for them, and starts no others.
         """
         waiting = list(jobs)
         shown = 0
@@ -101,7 +100,7 @@ class Lanes:
         self._begun.append(_Running(job, process, path.open("rb"), procfs.pidfd_open(process.pid)))
 
     def _show(self, shown: int) -> int:
-        """Of those from number `shown` on: the first that runs, and all that ended before it."""
+        """Print the output from job `shown` up to and including the first that still runs."""
         for one in self._begun[shown:]:
             over = one.process.poll() is not None
             one.show()

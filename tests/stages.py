@@ -79,10 +79,10 @@ class Result:
 
 @dataclass(frozen=True)
 class Selection:
-    """What to run: stages; within them perhaps only some tests, which may then be nowhere.
+    """The stages to run, optionally narrowed to some tests, which a stage may not have.
 
-    `results`: this is one stage beside others, and tells there what came of it; `until`, of the
-    monotonic clock, is when all must have ended.
+    `results` is the file to which a parallel stage writes its result. `until` is the monotonic
+    deadline for all stages.
     """
 
     stages: tuple[Stage, ...]
@@ -213,14 +213,14 @@ class Runner:
 
 
 def deadline(*, ci: bool) -> float:
-    """By the monotonic clock: when all stages must have ended, if they begin now."""
+    """The monotonic deadline for all stages, if they start now."""
     return time.monotonic() + (TOTAL_BOUND_CI_S if ci else 24 * 3600)
 
 
 def judge(
     result: Result, ending: Ending, selection: Selection, *, bound_s: float, ci: bool
 ) -> None:
-    """Add the failures that no test stands for."""
+    """Add the failures that belong to no single test."""
     result.took_s = ending.took_s
     result.interrupted = ending.interrupted
     ran = result.passed + result.failed + result.skipped
@@ -267,7 +267,7 @@ def main(arguments: Sequence[str]) -> int:
     except UsageError as error:
         print(f"corral: {error}", file=sys.stderr)
         return EXIT_USAGE
-    # A polite end (a time limit around us) ends the stage and its processes as Control-C does.
+    # Treat SIGTERM (from an outer timeout) like Ctrl-C, which stops the stage and its processes.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     ci = os.environ.get("CI") == "true"
     if selection.results is None and (missing := unprepared(selection)):
@@ -289,7 +289,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def unprepared(selection: Selection) -> str | None:
-    """What only root can prepare and did not: said before the other stages, not after them."""
+    """Return the error for missing setup that needs root, to report it before any stage."""
     if os.geteuid() == 0 or all(stage.folder != "vm" for stage in selection.stages):
         return None
     try:
@@ -312,7 +312,7 @@ def _run_all(selection: Selection, runner: Runner) -> list[Result]:
 
 
 def _run_side_by_side(selection: Selection, seed: int, until: float) -> list[Result]:
-    """Each stage is run by a process like this one, which owns what the stage leaves behind."""
+    """Run each stage in a child runner process, which cleans up the stage's leftovers."""
     with tempfile.TemporaryDirectory(prefix="corral-lanes-") as scratch:
         told = {stage.name: Path(scratch) / f"{n}.json" for n, stage in enumerate(STAGES)}
         this = [sys.executable, "-P", "-m", "tests.stages", "--until", str(until)]
@@ -333,12 +333,12 @@ def _run_side_by_side(selection: Selection, seed: int, until: float) -> list[Res
 
 
 def _turn(stage: Stage) -> tuple[bool, int]:
-    """What runs alone comes last; before it, what is not named in EARLY."""
+    """Sort key: the stages in EARLY, then the others, then those that run alone."""
     return stage.alone, EARLY.index(stage.name) if stage.name in EARLY else len(EARLY)
 
 
 def told_of(stage: Stage, file: Path, status: int | None) -> Result:
-    """What a stage's process told of it; one that told nothing has failed."""
+    """Read the result that a stage's process wrote. A missing result is a failure."""
     if file.exists():
         return Result(stage, **json.loads(file.read_text()))
     result = Result(stage)

@@ -12,7 +12,7 @@ from tests.harness import promtool
 
 ROOT: Final = Path(__file__).parents[2]
 RUNBOOKS: Final = ROOT / "docs" / "runbooks"
-# An hour, a value each 15 s; what goes past its limit does so after half of it.
+# One hour of samples, 15 s apart. A series crosses its threshold after 30 minutes.
 INTERVAL: Final = "15s"
 
 
@@ -24,7 +24,7 @@ def series(name: str, labels: Mapping[str, str]) -> str:
 
 @dataclass(frozen=True)
 class Case:
-    """An alert: what goes past its limit after half an hour, and what is then said."""
+    """An alert: the series that crosses its threshold after 30 minutes, and the expected text."""
 
     changed: str
     values: str
@@ -38,7 +38,7 @@ class Case:
 
 @dataclass(frozen=True)
 class Rules:
-    """A file of rules. `at_limit`: each series, for an hour at its limit and not past it."""
+    """A rules file. `at_limit` holds an hour of each series exactly at its threshold."""
 
     file: Path
     at_limit: Mapping[str, str]
@@ -49,7 +49,7 @@ class Rules:
         assert f"SUCCESS: {len(self.cases)} rules found" in said
 
     def fire(self, folder: Path) -> None:
-        """`folder`: empty, for the tests that are written."""
+        """Run the rule tests, which are written to the empty `folder`."""
         tests = [self._test("at the limit", {}, _silent("59m", list(self.cases)))]
         for name, case in self.cases.items():
             change = {case.changed: case.values, **case.more}
@@ -60,15 +60,15 @@ class Rules:
         assert "SUCCESS" in run_promtool("test", "rules", file)
 
     def names(self) -> list[str]:
-        """Of the alerts in the file."""
+        """The names of the alerts in the file."""
         return re.findall(r"alert: (\w+)", self.file.read_text(encoding="utf-8"))
 
     def used(self, prefix: str) -> set[str]:
-        """Of the metrics that the file uses, without their prefix."""
+        """The metrics that the file uses, without their prefix."""
         return set(re.findall(rf"\b{prefix}_(\w+)", self.file.read_text(encoding="utf-8")))
 
     def have_pages(self) -> None:
-        """The index leads from each alert to its page, and the page names it."""
+        """Check that the runbook index lists each alert and that its runbook names it."""
         index = (RUNBOOKS / "README.md").read_text(encoding="utf-8")
         for name, case in self.cases.items():
             assert f"`{name}`" in index, name
@@ -87,7 +87,7 @@ class Rules:
         }
 
     def _fires(self, name: str, case: Case) -> list[dict[str, Any]]:
-        """Not at half an hour, this one alone at three quarters."""
+        """Expect no alert at 30 minutes, and only this case's alerts at 45."""
         alert = {
             "exp_labels": {**case.labels, "severity": case.severity},
             "exp_annotations": {
@@ -104,7 +104,7 @@ class Rules:
 
 
 def run_promtool(*arguments: str | Path) -> str:
-    """What it printed; it must succeed."""
+    """Run promtool, which must succeed, and return its output."""
     done = subprocess.run(
         [promtool.find(), *arguments], capture_output=True, text=True, check=False
     )

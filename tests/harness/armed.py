@@ -47,7 +47,7 @@ class Arm:
 
     @classmethod
     def parse(cls, text: str) -> "Arm":
-        """From `POINT:N[=VICTIM[+VICTIM]]`. ValueError when it is not of that form."""
+        """Parse `POINT:N[=VICTIM[+VICTIM]]`, or raise ValueError."""
         where, _, victims = text.partition("=")
         point, _, nth = where.partition(":")
         arm = cls(point, int(nth or 1), tuple(victims.split("+")) if victims else (SELF,))
@@ -60,7 +60,7 @@ class Arm:
 
 
 def known_points(program: str = "cowboy") -> dict[str, str]:
-    """The crash points of a program with their texts, after importing all modules that have any."""
+    """Import the program's modules and return its crash points with their descriptions."""
     for package in ("corral.core", f"corral.{program}"):
         module = importlib.import_module(package)
         for info in pkgutil.walk_packages(module.__path__, prefix=f"{package}."):
@@ -74,7 +74,7 @@ def known_points(program: str = "cowboy") -> dict[str, str]:
 
 
 class Trap:
-    """The observer of an armed process."""
+    """Observes the crash points of an armed process."""
 
     def __init__(self, arms: Sequence[Arm], hits: Path | None, pids: Path | None) -> None:
         self.arms = list(arms)
@@ -91,7 +91,7 @@ class Trap:
         crashpoints.set_observer(self.passed)
 
     def obey(self, orders: Path) -> None:
-        """Arms what the file says, counted from now; the file is gone when that is done."""
+        """Arm the points in the file, counting passes from now, then delete the file."""
         for text in orders.read_text(encoding="utf-8").split():
             arm = Arm.parse(text)
             arm = replace(arm, nth=arm.nth + self.counts.get(arm.point, 0))
@@ -101,9 +101,9 @@ class Trap:
         orders.unlink()
 
     def passed(self, name: str) -> None:
-        """Called at every pass, in the thread that passes."""
-        # What follows is the harness's own, and may block. Only the event loop is watched: if the
-        # ledger's thread did this too, it would end the pause of the other.
+        """Called at every pass of a crash point, in the thread that passes it."""
+        # The harness may block here, so pause the detector. Only the event loop's thread does so:
+        # otherwise the ledger's thread could end the loop's pause early.
         watched = self.detector if _in_event_loop() else None
         if watched is not None:
             watched.deactivate()
@@ -193,7 +193,7 @@ def parse(argv: Sequence[str]) -> tuple[argparse.Namespace, list[str]]:
 
 
 def tell_where(number: int, frame: FrameType | None) -> None:
-    """SIGUSR1: where the event loop's tasks are, for a process that does not end."""
+    """On SIGUSR1, dump the threads and asyncio tasks, to diagnose a hung process."""
     del number, frame
     faulthandler.dump_traceback(all_threads=True)
     try:

@@ -15,8 +15,10 @@ PATIENCE_S = 120.0
 
 
 class ArmedProcess:
-    """`module` takes what `tests.harness.armed` does. In `folder`: a log for all its lives, and a
-    file for each with the points that it passed."""
+    """`module` takes the arguments of `tests.harness.armed`.
+
+    `folder` gets one log for all starts, and for each start a file of the points passed.
+    """
 
     def __init__(
         self,
@@ -50,16 +52,16 @@ class ArmedProcess:
             )
 
     def words(self, hits: Path, arms: Sequence[str]) -> list[str]:
-        """The command line of a life."""
+        """The command line for one start."""
         python = [sys.executable, "-W", "error", "-P", "-m", self.module]
         return [*python, "--hits", str(hits), *arms, "--", *self.arguments]
 
     def ended(self) -> int | None:
-        """The status of a process that has ended by itself."""
+        """The exit status, if the process has exited by itself."""
         return None if self.process is None else self.process.poll()
 
     async def died(self) -> None:
-        """It killed itself at its point."""
+        """Wait for the process to kill itself at its crash point."""
         process = self.process
         assert process is not None
         await until_true(lambda: process.poll() is not None, PATIENCE_S, "the kill")

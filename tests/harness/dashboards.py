@@ -12,7 +12,7 @@ _DERIVED = ("_bucket", "_total")  # what Prometheus adds to the name of a histog
 
 
 class Dashboard:
-    """`labels`: the labels of each metric that may be asked for, by its whole name."""
+    """`labels` maps the full name of each exported metric to its labels."""
 
     def __init__(self, name: str, labels: Mapping[str, tuple[str, ...]]) -> None:
         self.labels = labels
@@ -25,7 +25,7 @@ class Dashboard:
         return [target["expr"] for panel in self.panels for target in panel["targets"]]
 
     def selectors(self) -> Iterator[tuple[str, dict[str, str]]]:
-        """Each metric that is asked for, with the labels that it is narrowed by."""
+        """Yield each queried metric with its label filters."""
         variables = self.whole["templating"]["list"]
         expressions = [*self.queries(), *(v["definition"] for v in variables if "definition" in v)]
         for expression in expressions:
@@ -47,7 +47,7 @@ class Dashboard:
         assert {name for name, _ in found} == set(self.labels)
 
     def check_legends(self) -> None:
-        """They use labels that the series has."""
+        """Check that legends use only labels that their series has."""
         for panel in self.panels:
             for target in panel["targets"]:
                 [(name, _), *_] = self._metric.findall(target["expr"])
@@ -55,7 +55,7 @@ class Dashboard:
                 assert used <= {*self.labels[self._known(name)]}, target
 
     def check_panels(self) -> None:
-        """They are whole, and none covers another."""
+        """Check that the panels are complete and do not overlap."""
         panels = self.whole["panels"]
         for panel in self.panels:
             assert panel["title"]

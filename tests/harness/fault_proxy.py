@@ -17,7 +17,7 @@ CHUNK_BYTES = 1 << 16
 
 
 class Fault(StrEnum):
-    """What becomes of a connection once the rule's needle was seen in what the client sent."""
+    """The fault to inject once the client has sent the rule's `needle` bytes."""
 
     CUT_REQUEST = "cut request"  # after `after_bytes` of the bytes with the needle
     DROP_ANSWER = "drop answer"  # the server gets all of it; then the connection is cut
@@ -51,7 +51,7 @@ class Place:
 class FaultProxy(Listener):
     """`async with FaultProxy(Place(path=server), Place(path=here)) as proxy`.
 
-    With `Place()` to listen at, a free port is taken: `proxy.port`.
+    If `here` is `Place()`, the proxy listens on a free port, `proxy.port`.
     """
 
     def __init__(self, server: Place, here: Place) -> None:
@@ -62,7 +62,7 @@ class FaultProxy(Listener):
         self._released = asyncio.Event()
         self.port = 0
         self.connections = 0
-        self.client_bytes = 0  # as they came from the client, passed on or not
+        self.client_bytes = 0  # received from the client, whether forwarded or not
 
     async def _listen(self) -> asyncio.Server:
         if self._here.path is not None:
@@ -79,7 +79,7 @@ class FaultProxy(Listener):
         return rule
 
     def release(self) -> None:
-        """What is held goes on."""
+        """Forward the held traffic."""
         self._released.set()
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -93,7 +93,7 @@ class FaultProxy(Listener):
             ends.append(to_server)
             await _Link(self._judge, self._released).run((reader, writer), (from_server, to_server))
         except OSError:
-            pass  # one side is not there any more: the other one sees its connection end
+            pass  # one side disconnected; the other sees its connection close
         finally:
             for end in ends:
                 end.transport.abort()

@@ -15,7 +15,7 @@ TOKEN = "anns-token"
 
 
 class GatewayProcess(ArmedProcess):
-    """`folder` is made: state, socket, token, log."""
+    """Creates `folder` for the state, socket, token and log."""
 
     def __init__(self, folder: Path, topology: Topology, agent: str) -> None:
         folder.mkdir(mode=0o700)

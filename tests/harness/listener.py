@@ -7,7 +7,7 @@ from typing import Self
 
 
 class Listener(ABC):
-    """Use it as an async context manager: it serves until left."""
+    """An async context manager that serves connections until it exits."""
 
     def __init__(self) -> None:
         self._links: set[asyncio.Task[None]] = set()
@@ -15,11 +15,11 @@ class Listener(ABC):
 
     @abstractmethod
     async def _listen(self) -> asyncio.Server:
-        """Begins to listen, with `_accept` for each connection."""
+        """Start listening, and call `_accept` for each connection."""
 
     @abstractmethod
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """One connection, from its beginning to its end."""
+        """Serve one connection until it closes."""
 
     async def __aenter__(self) -> Self:
         self._listener = await self._listen()

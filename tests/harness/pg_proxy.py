@@ -32,9 +32,9 @@ class PgProxy(Listener):
         return await asyncio.start_unix_server(self._accept, str(path))
 
     def arm(self, needle: str, *, at_commit: bool = False) -> None:
-        """The next execution of a statement that contains `needle` is done, then cut.
+        """Cut the connection after the next statement that contains `needle` has executed.
 
-        `at_commit`: not that one, but the COMMIT that follows on the same connection.
+        With `at_commit`, cut after the next COMMIT on that connection instead.
         """
         self._needle, self._at_commit = needle, at_commit
 
@@ -61,7 +61,7 @@ class PgProxy(Listener):
                 one.cancel()
             await asyncio.gather(replies, requests, return_exceptions=True)
         except OSError:
-            pass  # the server is not there
+            pass  # the server is unavailable
         finally:
             for end in (writer, to_server):
                 if end is not None:
@@ -69,7 +69,7 @@ class PgProxy(Listener):
 
 
 class _Link:
-    """What one client sends, message by message."""
+    """Parses one client's stream into messages."""
 
     def __init__(
         self, proxy: PgProxy, client: asyncio.StreamReader, server: asyncio.StreamWriter
@@ -111,7 +111,7 @@ async def _replies(link: _Link, server: asyncio.StreamReader, client: asyncio.St
     with suppress(OSError):
         while data := await server.read(CHUNK_BYTES):
             if link.cut:
-                # All that was asked is done once the server is ready for more.
+                # ReadyForQuery means that the server has executed everything sent so far.
                 while READY not in data and (more := await server.read(CHUNK_BYTES)):
                     data = data[-len(READY) :] + more
                 return

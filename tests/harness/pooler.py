@@ -19,15 +19,17 @@ READY, LEAVES, IDLE = b"Z", b"X", b"I"
 
 
 class Pooler(Listener):
-    """Listens in `folder` under PostgreSQL's own socket name. `strict`: refuses settings that it
-    does not know, as PgBouncer does unless it is told to ignore them."""
+    """Listens in `folder` under PostgreSQL's socket name.
+
+    With `strict`, it rejects unknown settings, as PgBouncer does by default.
+    """
 
     def __init__(self, server: Path, folder: Path, *, strict: bool = False) -> None:
         super().__init__()
         self.folder = folder
         self._server = server
         self._strict = strict
-        self.idle: list[_Backend] = []  # the one that was used last is used next
+        self.idle: list[_Backend] = []  # the most recently used is reused first
 
     async def _listen(self) -> asyncio.Server:
         self.folder.mkdir(mode=0o700, exist_ok=True)
@@ -83,15 +85,15 @@ class Pooler(Listener):
 
 
 class _Lending:
-    """What one client has of the server's connections: none, or one until it is ready again."""
+    """A client's hold on at most one server connection, which lasts until that is idle again."""
 
     def __init__(self, pooler: Pooler, client: asyncio.StreamWriter) -> None:
         self.backend: _Backend | None = None
         self._pooler = pooler
         self._client = client
         self._replies: asyncio.Task[None] | None = None
-        self._rounds = 0  # that are not answered yet
-        self._amid = False  # of a round
+        self._rounds = 0  # round trips that await a response
+        self._amid = False  # in the middle of a round trip
 
     def begin(self, backend: "_Backend") -> None:
         self.backend = backend
@@ -116,7 +118,7 @@ class _Lending:
         self._client.transport.abort()
 
     async def end(self) -> None:
-        """A client that leaves amid a transaction takes the connection with it."""
+        """Close the server connection if the client disconnects during a transaction."""
         if self._replies is not None:
             self._replies.cancel()
             await asyncio.gather(self._replies, return_exceptions=True)
@@ -125,7 +127,7 @@ class _Lending:
 
 
 class _Backend:
-    """One connection of the server. `greeting`: what it said at its beginning."""
+    """One server connection. `greeting` holds the server's startup messages."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.greeting = b""

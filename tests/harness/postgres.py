@@ -52,7 +52,7 @@ async def create(server: PostgresServer, name: str) -> Target:
 
 @contextlib.asynccontextmanager
 async def no_claims(target: Target) -> AsyncIterator[None]:
-    """No worker is within a claim meanwhile: they wait for its lock. The intake goes on."""
+    """Hold the claim lock, so that no worker can claim a job. The intake is unaffected."""
     async with connection(target) as made:
         await made.execute("SET idle_in_transaction_session_timeout = 0")
         await made.execute(WORK["begin_claim"])
@@ -60,13 +60,16 @@ async def no_claims(target: Target) -> AsyncIterator[None]:
 
 
 def intake_first(target: Target, point: str) -> contextlib.AbstractAsyncContextManager[None]:
-    """Until the kill at a point. The worker hears of a job before the intake hears of its commit:
-    a kill at the intake must not find it in the middle of the call."""
+    """Block claims until the kill, if `point` is in the intake.
+
+    The worker learns of a job before the intake learns of its commit, and the kill must not hit the
+    worker during its call.
+    """
     return no_claims(target) if point == crashpoints.INTAKE else contextlib.nullcontext()
 
 
 async def empty(target: Target) -> None:
-    """Nothing is in the tables any more, and nobody is connected but us."""
+    """Terminate all other connections and truncate the tables."""
     async with connection(target) as made:
         await made.execute(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"

@@ -16,7 +16,7 @@ _APT = ("apt-get", "-q", "-y", "-o", "APT::Sandbox::User=root", "-o", "DPkg::Loc
 
 
 def find() -> Path:
-    """The program. AssertionError says what to install when there is none."""
+    """Return promtool's path. If it is unavailable, an AssertionError says what to install."""
     known = shutil.which("promtool")
     if known is not None:
         return Path(known)
@@ -31,14 +31,14 @@ def _unpack(program: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="promtool-") as name:
         folder = Path(name)
         if not _download(folder) and os.geteuid() == 0:
-            _run([*_APT, "update"], folder)  # the lists may be old, or none may be there
+            _run([*_APT, "update"], folder)  # the package lists may be stale or missing
             _download(folder)
         packages = list(folder.glob("prometheus_*.deb"))
         if not packages:
             raise AssertionError("promtool is missing: install it, or Debian's package prometheus")
         _run(["dpkg-deb", "-x", str(packages[0]), "x"], folder)
         program.parent.mkdir(exist_ok=True)
-        # Another run may do the same: each renames a whole file.
+        # Another run may do this concurrently, so each renames a complete file into place.
         copy = program.with_name(f"promtool.{os.getpid()}")
         shutil.copy(folder / "x" / "usr" / "bin" / "promtool", copy)
         copy.replace(program)

@@ -32,7 +32,7 @@ PROGRAMS = {
     "cowboy": "corral.cowboy.main",
     "tamq": "corral.tamq.main",
 }
-# What the commands import when they are called.
+# The modules that the commands import lazily.
 MODULES = (
     "asyncpg", "aiosqlite", "redis.asyncio",
     "corral.bridge.ledger.database", "corral.bridge.ledger.admin", "corral.bridge.settings",
@@ -60,7 +60,7 @@ with socket.socket(socket.AF_UNIX) as server:
 
 @dataclass
 class Warm:
-    """Use it as a context manager: `commands` is for PATH meanwhile."""
+    """A context manager. While it is active, put `commands` on PATH."""
 
     folder: Path
 
@@ -91,13 +91,13 @@ class Warm:
         self._process.wait()
 
 
-# ------------------------------------------------------------ the process that has imported them
+# ------------------------------------------------------------ the fork server
 
 
 def serve(path: str) -> NoReturn:
     for module in (*PROGRAMS.values(), *MODULES):
         importlib.import_module(module)
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for the forks
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap the children automatically
     with socket.socket(socket.AF_UNIX) as server:
         server.bind(f"{path}.new")
         server.listen(64)
@@ -111,7 +111,7 @@ def serve(path: str) -> NoReturn:
 
 
 def _answer(connection: socket.socket) -> NoReturn:
-    """In the fork."""
+    """Run one command in the forked child."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     status = 70
     try:

@@ -32,7 +32,7 @@ LINE_MAX_BYTES = 1 << 20
 
 @dataclass
 class Order:
-    """What a child becomes: the launcher with these arguments."""
+    """A request to start the launcher with these arguments."""
 
     argv: list[str]
     environment: dict[str, str]
@@ -41,7 +41,7 @@ class Order:
 
 
 def serve(channel: socket.socket) -> Order | None:
-    """Forks for each order. Returns in the child with its order, in the zygote at its end."""
+    """Fork for each order. Return the order in the child, and None in the zygote at shutdown."""
     wake_read, wake_write = os.pipe()
     os.set_blocking(wake_read, False)
     os.set_blocking(wake_write, False)
@@ -82,7 +82,7 @@ def _reap(channel: socket.socket) -> None:
 
 
 def become(order: Order, parent: int) -> None:
-    """In the child: what `exec` would have given it, then the launcher."""
+    """In the child, set up the state that `exec` would provide, then run the launcher."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -120,7 +120,7 @@ def main() -> None:
 
 @dataclass
 class Child:
-    """A process that a zygote forked: like `asyncio.subprocess.Process`, as far as needed."""
+    """A zygote's child, with the needed subset of `asyncio.subprocess.Process`."""
 
     pid: int
     returncode: int | None = None
@@ -136,9 +136,9 @@ class Child:
 
 
 class Zygote:
-    """The handle of a worker process on its zygote. It outlives the event loops of the trials.
+    """A worker process's handle on its zygote. It outlives the trials' event loops.
 
-    `modules`: what it imports before the first start.
+    The zygote imports `modules` before the first start.
     """
 
     def __init__(self, modules: Sequence[str] = PRELOADED) -> None:
@@ -159,12 +159,12 @@ class Zygote:
         return self._process.pid
 
     def close(self) -> None:
-        """Ends the zygote, and with it what it forked."""
+        """Stop the zygote and its children."""
         self._channel.close()
         self._process.wait()
 
     def attach(self) -> None:
-        """Listens in the running event loop; forgets the children of an earlier one."""
+        """Listen in the running event loop, and discard the children of an earlier loop."""
         self._children.clear()
         asyncio.get_running_loop().add_reader(self._channel, self._read)
 

@@ -29,7 +29,7 @@ START_TIMEOUT_S = 60
 
 @dataclass(frozen=True)
 class Peer:
-    """A running agent. `url` is for the bridge's table; `log` is empty for the SDK's."""
+    """A running agent. `url` is for the bridge's configuration; SDK agents leave `log` empty."""
 
     process: "subprocess.Popen[bytes]"
     place: Path
@@ -41,11 +41,11 @@ class Peer:
 
     @property
     def effects(self) -> list[dict[str, Any]]:
-        """What the scriptable agent was asked and did."""
+        """The scriptable agent's log of requests and actions."""
         return a2a_tasks.read_log(self.log)
 
     def starts(self, message_id: str) -> int:
-        """How often a message began something."""
+        """Count how often the message started work."""
         return a2a_tasks.starts(self.log).get(message_id, 0)
 
 
@@ -96,7 +96,7 @@ def _agent(*words):
 
 @contextlib.contextmanager
 def scripted_agent(*options: str, folder: Path | None = None) -> Iterator[Peer]:
-    """The scriptable agent (`corral.local.a2a_agent`); a folder keeps its log for the next one."""
+    """Run `corral.local.a2a_agent`. With `folder`, its log is kept for the next start."""
     with _folder() if folder is None else contextlib.nullcontext(folder) as here:
         place, log = here / "agent", here / "effects"
         place.unlink(missing_ok=True)
@@ -108,7 +108,7 @@ def scripted_agent(*options: str, folder: Path | None = None) -> Iterator[Peer]:
 
 @contextlib.contextmanager
 def _folder() -> Iterator[Path]:
-    """Short enough for the name of a socket."""
+    """A temporary folder whose path is short enough for a socket."""
     with tempfile.TemporaryDirectory(prefix="corral-a2a-") as name:
         yield Path(name)
 
@@ -137,7 +137,7 @@ def _running(
 
 
 def accepts(place: Path) -> bool:
-    """Whether somebody listens at the socket."""
+    """Whether the socket accepts connections."""
     with socket.socket(socket.AF_UNIX) as channel:
         try:
             channel.connect(str(place))

@@ -39,7 +39,7 @@ FILE = b"\x89PNG\r\n\x1a\n made up"
 
 
 class Scripted(AgentExecutor):  # type: ignore[misc]  # not installed where types are checked
-    """Does what the message says."""
+    """Executes the command in the message."""
 
     def __init__(self, log: str | None) -> None:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT

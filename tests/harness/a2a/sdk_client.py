@@ -21,7 +21,7 @@ IS_1 = importlib.metadata.version("a2a-sdk").startswith("1.")
 
 
 def message(text: str, **ids: Any) -> Any:
-    """A message of the user; `ids`: message_id, context_id, task_id."""
+    """Build a user message. `ids` may hold message_id, context_id and task_id."""
     from a2a.types import Message, Part, Role
 
     ids.setdefault("message_id", uuid.uuid4().hex)
@@ -33,13 +33,13 @@ def message(text: str, **ids: Any) -> Any:
 
 
 class Talk:
-    """One client, and what came of each call: state, text and ids in the same words for both."""
+    """A client whose results (state, text and ids) have the same form for both SDK releases."""
 
     def __init__(self, client: Any) -> None:
         self.client = client
 
     async def events(self, sent: Any) -> list[dict[str, str]]:
-        """What `send_message` gave, one after the other."""
+        """Return the events that `send_message` yields."""
         if IS_1:
             from a2a.types import SendMessageRequest
 
@@ -51,7 +51,7 @@ class Talk:
         return [seen_task(task) async for task, _ in self.client.send_message(sent)]
 
     async def send(self, text: str, **ids: Any) -> dict[str, str]:
-        """The last event."""
+        """Send a message and return the last event."""
         return (await self.events(message(text, **ids)))[-1]
 
     async def get(self, task_id: str) -> dict[str, str]:
@@ -101,7 +101,7 @@ class Talk:
         return [part.root.text for one in history for part in one.parts]
 
     async def call_me(self, task_id: str) -> None:
-        """Asks to be called when the task changes."""
+        """Request push notifications for the task."""
         if IS_1:
             from a2a.types import TaskPushNotificationConfig
 
@@ -115,7 +115,7 @@ class Talk:
         await self.client.set_task_callback(wanted)
 
     async def listed(self, context_id: str, *, page_size: int = 50, **more: Any) -> list[list[str]]:
-        """The ids on each page."""
+        """List the context's task ids, page by page."""
         if not IS_1:
             return []
         from a2a.types import ListTasksRequest
@@ -156,16 +156,16 @@ def seen_task(task: Any) -> dict[str, str]:
 
 
 async def refusal(call: Any) -> str:
-    """The class of the error that a call ends with."""
+    """Return the type and message of the error that `call` raises."""
     try:
         await call
-    except Exception as error:  # whatever the SDK makes of it
+    except Exception as error:  # the type depends on the SDK
         return f"{type(error).__name__}: {error}"
     return ""
 
 
 async def tell(http: httpx.AsyncClient, url: str) -> dict[str, Any]:
-    """Everything, in one go."""
+    """Run all client scenarios and return their results."""
     card = await A2ACardResolver(http, url).get_agent_card()
     factories = {
         name: ClientFactory(ClientConfig(httpx_client=http, **config))
@@ -212,7 +212,7 @@ async def tell_more(http: httpx.AsyncClient, card: Any, talks: dict[str, "Talk"]
     found["stream conflict"] = await refusal(streaming.send("say other", message_id="m-1"))
     try:
         found["stream over"] = await streaming.follow(ids["task_id"])
-    except Exception as error:  # as 1.0 has it
+    except Exception as error:  # SDK 1.0 raises here
         found["stream over"] = f"{type(error).__name__}: {error}"
     for number in range(2):
         await blocking.send(f"fail {number}", context_id="c-2")

@@ -34,11 +34,11 @@ def main(argv: list[str]) -> None:
 
 
 def answer(python: str, turn: str, log: str) -> None:
-    """As an agent does: a command, and what it printed is looked at."""
+    """Run `cowboy reply` as an agent would, and log its output."""
     command = [python, "-m", "corral.cowboy.main", "reply", turn, "--wait", "60", "--file", "-"]
     done = subprocess.run(command, input=f"done: {turn}".encode(), capture_output=True, check=False)
     told = done.stdout + done.stderr
-    with open(f"{log}.replies", "ab") as file:  # noqa: PTH123  no pathlib: it starts in no time
+    with open(f"{log}.replies", "ab") as file:  # noqa: PTH123  pathlib would slow startup
         file.write(b"%d %s\n" % (done.returncode, told.strip().replace(b"\n", b" ")))
 
 

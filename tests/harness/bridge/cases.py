@@ -28,7 +28,7 @@ BESIDE: Final = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
 
 @dataclass(frozen=True)
 class Case:
-    """Mentions in one room, the person's part, and the ends when nothing is killed."""
+    """Mentions in one room, the user's actions, and the terminal states without a kill."""
 
     name: str
     texts: tuple[str, ...]
@@ -37,7 +37,7 @@ class Case:
     policy: Mapping[str, Any] = field(default_factory=dict)
     answers: bool = False
     cancels: bool = False
-    crowds: bool = False  # the second mention comes, and is refused, while the first is worked on
+    crowds: bool = False  # a second mention is rejected while the first is in progress
 
 
 REPLY = Case("reply", ("reply hello",), (ANSWERED,), ("hello",))
@@ -70,7 +70,7 @@ CROWD = Case(
 
 @dataclass(frozen=True)
 class Kill:
-    """A point, the case that passes it, and how that ends if the bridge dies there."""
+    """A crash point, the case that reaches it, and the outcome if the bridge dies there."""
 
     point: str
     case: Case
@@ -125,7 +125,7 @@ Deliver = Callable[[Classified], Awaitable[object]]
 
 
 class Person:
-    """Who mentions, answers questions and cancels, by what is seen in the room."""
+    """A simulated user who sends mentions, answers questions and cancels."""
 
     def __init__(self, case: Case, world: World, deliver: Deliver) -> None:
         self._case = case
@@ -133,7 +133,7 @@ class Person:
         self._deliver = deliver
 
     async def run(self) -> None:
-        """Ends when there is nothing left to say; questions are answered as long as it runs."""
+        """Send the case's messages, and answer questions while running."""
         agent = self._world.agent
         for number, text in enumerate(self._case.texts):
             if number and self._case.crowds:
@@ -149,10 +149,10 @@ class Person:
 
     async def _cancel(self) -> None:
         agent = self._world.agent
-        # Else a kill at the intake could find the worker at a boundary of its own.
+        # Otherwise a kill in the intake could hit the worker at one of its own boundaries.
         async with agent.during_a_poll():
             await self._deliver(Cancel("$cancel", ROOM, ALICE, "$m0", 0))
-            # A worker does its controls before each poll: who polls on is not going to cancel.
+            # A worker handles controls before each poll, so one that keeps polling will not cancel.
             agent.finish(after_polls=2)
 
     async def _answer(self) -> None:
@@ -170,7 +170,7 @@ class Person:
 def problems(
     case: Case, ends: tuple[End, ...], world: World, rows: list[Any], controls: list[Any]
 ) -> list[str]:
-    """What is wrong in the end."""
+    """Return the violations in the final state."""
     found = [f"{row['event_id']} is {row['state']}" for row in rows if row["state"] not in TERMINAL]
     if (got := tuple((row["state"], row["reason"]) for row in rows)) != ends:
         found.append(f"ended as {got}, not {ends}")

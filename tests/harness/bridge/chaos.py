@@ -59,9 +59,9 @@ def run_trials(
     told: Callable[[Result], None] = lambda _: None,
     keep_in: Path | None = None,
 ) -> list[Result]:
-    """So many at once, each lane on a server of its own; `told` hears of each as it ends.
+    """Run `at_once` trials in parallel, each job on its own server. Pass each result to `told`.
 
-    An interruption lets the trials that run come to their end, and no others.
+    An interrupt lets running trials finish and starts no new ones.
     """
     left, lock, stop = iter(trials), threading.Lock(), threading.Event()
 
@@ -98,7 +98,7 @@ def run_trials(
 
 @dataclass
 class Total:
-    """What all seeds came to, told as they end."""
+    """Collects and prints the results of all seeds as they finish."""
 
     seeds: int
     points: tuple[str, ...]
@@ -172,7 +172,7 @@ class Total:
 
 
 def repeat_command(trial: Trial) -> str:
-    """What differs from the defaults is said."""
+    """The command that reproduces the trial, with only its non-default options."""
     default = Trial(trial.seed)
     names = ("jobs", "rooms", "faults")
     extra = [
@@ -230,7 +230,7 @@ def drawn(asked: argparse.Namespace, first: int, points: tuple[str, ...]) -> lis
 
 
 def sends(trials: Sequence[send_trial.Trial]) -> int:
-    """One after another. Status 0 when no rule was broken, else 1."""
+    """Run the trials in sequence. Return 0 if no rule was broken, else 1."""
     good = True
     for trial in trials:
         print(f"killing calls: {trial.to}, seed {trial.seed}", file=sys.stderr, flush=True)

@@ -10,7 +10,7 @@ from corral.bridge.ports import TaskState
 from tests.harness.bridge.cases import BESIDE
 from tests.harness.bridge.world import Event, World
 
-# What a mention does (see `Agent`), by its first word, and how that ends when nothing is killed.
+# The outcomes without a kill, by the first word of the mention (see `Agent`).
 ENDINGS: Mapping[str, frozenset[Reason]] = {
     "reply": frozenset({Reason.ANSWERED}),
     "task": frozenset({Reason.ANSWERED}),
@@ -24,21 +24,21 @@ ENDINGS: Mapping[str, frozenset[Reason]] = {
     "stream": frozenset({Reason.ANSWERED}),
     "fail": frozenset({Reason.TASK_FAILED}),
 }
-# Somebody cancels it: at once, in the middle, or too late.
+# The user cancels at once, midway or too late.
 CANCELLED = frozenset({Reason.ANSWERED, Reason.TASK_CANCELED, Reason.CANCELED})
-# A call was under way when the worker was killed; a room was full.
+# Always possible: the worker was killed during a call, or the room's queue was full.
 AT_ANY_TIME = frozenset({Reason.CALL_UNCERTAIN, Reason.ROOM_QUEUE_FULL})
 ANSWER = "blue"  # to every question
 UNDELIVERED = Reason.ANSWER_NOT_DELIVERED.value
 
 
 def told_once(event: Event) -> bool:
-    """Whether an event is the one visible end of a mention, or the placeholder that became it."""
+    """Whether an event is a mention's final message, or the placeholder edited into it."""
     return not _beside(event) and "edits" not in event.content
 
 
 def told(world: World) -> Counter[str]:
-    """How many ends each mention has in its room."""
+    """Count the final messages of each mention."""
     return Counter(str(e.content["reply_to"]) for e in world.rooms.events if told_once(e))
 
 
@@ -58,7 +58,7 @@ def violations(
     rows: Sequence[Any],
     controls: Sequence[Any],
 ) -> list[str]:
-    """`cancelled`: the events that somebody wanted to cancel."""
+    """Return all violations. `cancelled` holds the events that a user tried to cancel."""
     rows = [row for row in rows if row["reason"] != UNDELIVERED]
     found = _answers(world, rows, controls)
     by_event = {one.event_id: one for one in mentions}
@@ -139,7 +139,7 @@ def _cancel(row, text, world, controls):
 
 
 def _agent(world: World, rows: Sequence[Any]) -> list[str]:
-    """No message left twice or was executed twice; each room in the order of its mentions."""
+    """No message was sent or executed twice, and each room's mentions ran in order."""
     found = []
     for what, calls in (("left", world.agent.sends), ("begun", world.agent.begun)):
         often = Counter(one.message_id for one in calls)
@@ -163,7 +163,7 @@ def _agent(world: World, rows: Sequence[Any]) -> list[str]:
 def _rooms(
     world: World, rows: Sequence[Any], controls: Sequence[Any], by_event: Mapping[str, Mention]
 ) -> list[str]:
-    """One visible end for each mention: the answer, or the notice."""
+    """Each mention has exactly one final reply or notice."""
     events, count = world.rooms.events, told(world)
     found = [f"{name} was told {count[name]} times" for name in by_event if count[name] != 1]
     found += [f"{name} was told, and nobody asked" for name in count if name not in by_event]
@@ -196,7 +196,7 @@ def _beside(event: Event) -> bool:
 
 
 def answer_to(text: str) -> str:
-    """What the room is told when the agent did what it was asked."""
+    """The expected reply if the agent completes the command."""
     word, _, rest = text.partition(" ")
     match word:
         case "reply":

@@ -41,7 +41,7 @@ DELIVERED_S = 30.0
 
 
 def ready_to_start() -> None:
-    """Makes the environment that has Synapse, once for each checkout (about a minute)."""
+    """Create the Synapse environment, once per checkout (about a minute)."""
     if PYTHON_VARIABLE in os.environ:
         return
     subprocess.run([ROOT / "corral", "setup", "--synapse"], check=True)
@@ -65,7 +65,7 @@ def registration(port: int) -> Registration:
 
 
 def client_options(homeserver: Synapse, port: int, **more: Any) -> RoomsOptions:
-    """Of our client of the homeserver."""
+    """Options for the bridge's Matrix client."""
     ours = registration(port)
     return RoomsOptions(
         homeserver=homeserver.url,
@@ -78,7 +78,7 @@ def client_options(homeserver: Synapse, port: int, **more: Any) -> RoomsOptions:
 
 
 async def _until_noted(homeserver: Synapse, what: str, condition: str, *values: str) -> None:
-    """Waits until a query of the database of a homeserver on SQLite says true."""
+    """Wait until a query on the homeserver's SQLite database returns true."""
 
     def noted() -> bool:
         with closing(sqlite3.connect(homeserver.directory / "synapse.db")) as database:
@@ -88,23 +88,24 @@ async def _until_noted(homeserver: Synapse, what: str, condition: str, *values: 
 
 
 async def passed_on(homeserver: Synapse, event_id: str) -> None:
-    """Waits until an event is noted as handed to the homeserver's appservice sender."""
+    """Wait until Synapse records that it passed the event to its appservice sender."""
     passed = """SELECT noted.stream_ordering >= events.stream_ordering
         FROM appservice_stream_position AS noted, events WHERE event_id = ?"""
     await _until_noted(homeserver, "hand the event over", passed, event_id)
 
 
 async def held_back(homeserver: Synapse, event_id: str) -> None:
-    """Waits until an event is in a transaction that was not answered."""
+    """Wait until the event is in an unacknowledged transaction."""
     stored = "SELECT count(*) FROM application_services_txns WHERE instr(event_ids, ?)"
     await _until_noted(homeserver, "hold the event back", stored, event_id)
 
 
 async def delivered(homeserver: Synapse) -> None:
-    """Waits until all that was sent is noted as answered, and the appservice as up.
+    """Wait until Synapse records all transactions as acknowledged and the appservice as up.
 
-    What is said while Synapse ends a backlog may be stored and not sent before the next failure.
-    A bridge finds it by catching up; a test that has only the intake waits here before it speaks.
+    An event sent while Synapse finishes a backlog may be stored but not delivered until the next
+    failure. A full bridge finds it by catching up. A test with only the intake must wait here
+    first.
     """
     idle = """SELECT NOT EXISTS (SELECT 1 FROM application_services_txns)
         AND NOT EXISTS (SELECT 1 FROM application_services_state WHERE state = 'down')"""
@@ -112,8 +113,9 @@ async def delivered(homeserver: Synapse) -> None:
 
 
 async def restart_delivered(homeserver: Synapse) -> None:
-    """Kills and starts a homeserver on SQLite that has noted its deliveries: the numbers of its
-    transactions begin at 1 again. One that died before it noted the last would go on after that.
+    """Kill and restart a homeserver on SQLite, so that its transaction ids start at 1 again.
+
+    This needs all deliveries to be recorded first. Otherwise the ids would continue from the last.
     """
     await delivered(homeserver)
     homeserver.kill()
@@ -122,10 +124,10 @@ async def restart_delivered(homeserver: Synapse) -> None:
 
 @dataclass
 class Recording:
-    """An admission in memory, by the rules of the ledger's, that shows what came.
+    """In-memory admission that follows the ledger's rules and records its input.
 
-    It stands in where a test is about the homeserver's side and the ledger would only slow it down.
-    `fail` answers the next transactions with an exception.
+    It replaces the slower ledger in tests of the homeserver's side. `fail` holds exceptions to
+    raise for the next transactions.
     """
 
     reject_conflicts: bool = False
@@ -173,7 +175,7 @@ class Recording:
 
 @dataclass
 class Ledgered(Recording):
-    """The ledger's own admission, and what came to it."""
+    """The ledger's real admission, with its input recorded."""
 
     ledger: Admission | None = None
 
@@ -192,7 +194,7 @@ class Ledgered(Recording):
 
 @dataclass
 class Holding(Ledgered):
-    """Takes a transaction, and does not answer before it may."""
+    """Receives a transaction, and responds only once `go` is set."""
 
     came_in: asyncio.Event = field(default_factory=asyncio.Event)
     go: asyncio.Event = field(default_factory=asyncio.Event)
@@ -209,8 +211,10 @@ async def _always_ready() -> str | None:
 
 @dataclass
 class Endpoint:
-    """The intake on a port of its own. `lose` answers that many transactions with a cut line,
-    after they were committed."""
+    """The intake on its own port.
+
+    `lose` is the number of transactions whose connection is cut after their commit.
+    """
 
     admission: Recording
     port: int = field(default_factory=free_port)
@@ -225,7 +229,7 @@ class Endpoint:
 
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[str]:
-        """Until left; gives the base address. May be entered again afterwards."""
+        """Serve, and yield the base URL. The context can be entered again."""
         self.metrics = Metrics("bridge")
         intake = Intake(
             Options(self.hs_token, self.body_max_bytes, time.monotonic),

@@ -7,7 +7,7 @@ from corral.core.ids import new_uuid
 
 
 def _send_again() -> None:
-    """A call of which nobody knows is simply made again."""
+    """Resend a call whose outcome is unknown."""
     from corral.bridge.worker import submit
 
     async def eager(machine: Any, code: str) -> None:
@@ -18,14 +18,14 @@ def _send_again() -> None:
 
 
 def _new_transaction_ids() -> None:
-    """Each send of an event has an id of its own."""
+    """Use a new transaction id for each attempt to send an event."""
     from corral.bridge import ids
 
     ids.matrix_txn = lambda *_: new_uuid()
 
 
 def _new_control_ids() -> None:
-    """The id of a question is made when it is sent, not when it is planned."""
+    """Generate a question's id when it is sent instead of when it is planned."""
     from corral.bridge.worker import controls
     from corral.bridge.worker.send_event import post
 
@@ -36,7 +36,7 @@ def _new_control_ids() -> None:
 
 
 def _call_before_commit() -> None:
-    """The attempt is recorded when the agent has answered."""
+    """Record the attempt only after the agent has responded."""
     from corral.bridge.ledger.jobs import Held
 
     change, late = Held.change, {}

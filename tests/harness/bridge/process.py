@@ -21,10 +21,10 @@ from tests.harness.armed_process import PATIENCE_S, ArmedProcess
 
 
 class BridgeProcess(ArmedProcess):
-    """One worker. `name` tells several apart; each has an intake of its own.
+    """One worker with its own intake, identified by `name`.
 
-    `agent` is its policy; with `http` (fields of `a2a.Target`) it is called over HTTP, else it
-    is the world's.
+    `agent` is the agent's policy. With `http` (fields of `a2a.Target`), the agent is called over
+    HTTP. Otherwise the world's scripted agent is used.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class BridgeProcess(ArmedProcess):
 
     @contextlib.contextmanager
     def paused(self) -> Iterator[None]:
-        """SIGSTOP; it goes on afterwards, unless it was killed meanwhile."""
+        """Stop the process with SIGSTOP, and resume it afterwards unless it was killed."""
         process = self.process
         assert process is not None
         process.send_signal(signal.SIGSTOP)
@@ -69,7 +69,7 @@ class BridgeProcess(ArmedProcess):
             process.send_signal(signal.SIGCONT)
 
     async def deliver(self, *classified: Classified) -> Admitted:
-        """As a homeserver does: until it is answered; each time with other bytes."""
+        """Retry until acknowledged, with different bytes each time, as a homeserver does."""
         self._txn += 1
         txn_id, tries = f"{self.name}-{self._txn}", 0
         while True:
@@ -82,7 +82,7 @@ class BridgeProcess(ArmedProcess):
                 answer = await reader.read()
                 writer.close()
                 if answer:
-                    admitted: Admitted = pickle.loads(answer)  # noqa: S301  of our own process
+                    admitted: Admitted = pickle.loads(answer)  # noqa: S301  from our own process
                     return admitted
             await until_true(self.intake.exists, PATIENCE_S, "the intake")
             await at(time.monotonic() + 0.05)
@@ -97,7 +97,7 @@ async def ledger(target: Target) -> tuple[list[Any], list[Any]]:
 
 
 async def over(target: Target, count: int) -> tuple[list[Any], list[Any]]:
-    """Waits until `count` jobs have ended and the rooms were told."""
+    """Wait until `count` jobs have finished and their results are posted."""
 
     async def ended() -> bool:
         try:

@@ -17,10 +17,12 @@ from tests.harness.gateway_process import SOURCE, GatewayProcess
 
 
 class Side(ABC):
-    """`folder` is the trial's. `ends` are how its mentions may end; `agent` is the bridge's policy
-    for it, `http` where it is."""
+    """An agent under test, with its files in the trial's `folder`.
 
-    points: ClassVar[Sequence[str]] = ()  # at which it may kill itself
+    `ends` holds the allowed outcomes, `agent` the bridge's policy for it, and `http` its address.
+    """
+
+    points: ClassVar[Sequence[str]] = ()  # its crash points
     agent: ClassVar[Mapping[str, Any]] = {}
     ends: ClassVar[frozenset[Reason]]
     reconcile_timeout_s: ClassVar[float] = 1.0
@@ -33,24 +35,24 @@ class Side(ABC):
 
     @abstractmethod
     def live(self) -> AbstractAsyncContextManager[None]:
-        """Makes `process`, which is not started yet, and what it needs besides."""
+        """Create `process`, without starting it, and its dependencies."""
 
     @abstractmethod
     def begun(self, rows: Sequence[Any], texts: Mapping[str, str]) -> Counter[str]:
-        """How often the agent began, by event id. `rows`: the jobs; `texts`: what events say."""
+        """Count agent starts by event id. `rows` are the jobs, and `texts` the events' texts."""
 
     def noted(self) -> str:
-        """What the agent itself has written down."""
+        """The agent's own log of starts."""
         return (self.folder / "begun").read_text()
 
 
 class ThroughGateway(Side):
-    """The gateway, Redis, and cowboy with an agent that notes what it is asked."""
+    """The gateway, Redis and cowboy, with an agent that logs its prompts."""
 
     points = (points.SENT, points.ADDED, points.PUBLISHED)
     agent: ClassVar[Mapping[str, Any]] = {"idempotent": True}
     ends = frozenset({Reason.ANSWERED})
-    reconcile_timeout_s = 60.0  # as it comes
+    reconcile_timeout_s = 60.0  # the default
 
     @asynccontextmanager
     async def live(self) -> AsyncIterator[None]:
@@ -71,7 +73,7 @@ class ThroughGateway(Side):
 
 
 class SdkProcess(ArmedProcess):
-    """An agent of the SDK, which has no points of ours."""
+    """An SDK agent, which has no crash points."""
 
     def words(self, hits: Path, arms: Sequence[str]) -> list[str]:
         place = self.folder / "agent"
@@ -80,7 +82,7 @@ class SdkProcess(ArmedProcess):
 
 
 class PlainSdk(Side):
-    """An agent of the official SDK as it comes. Killed, it has forgotten its tasks."""
+    """An unmodified official SDK agent. It loses its tasks when killed."""
 
     ends = frozenset({Reason.ANSWERED, Reason.CALL_UNCERTAIN, Reason.TASK_LOST})
 
@@ -96,7 +98,7 @@ class PlainSdk(Side):
 
 
 class ReconciledSdk(PlainSdk):
-    """The same, asked what it has before a call is given up."""
+    """The same agent, but the bridge queries its tasks before abandoning a call."""
 
     agent: ClassVar[Mapping[str, Any]] = {"reconcile": True}
 

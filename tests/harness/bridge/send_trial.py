@@ -34,17 +34,17 @@ from tests.harness.bridge.send_sides import SIDES
 from tests.harness.bridge.world import World
 
 LOOK_EVERY_S: Final = 0.01
-BATCH: Final = 16  # mentions, and the calls that are open at once
-ROUNDS_MAX: Final = 3  # for each send that is to be killed: far more than it takes
-KILL_AFTER_S: Final = (0.0, 0.6)  # what does not kill itself
-OPEN_WANTED_MAX: Final = 12  # calls; more than are ever open in most of the batches
+BATCH: Final = 16  # mentions per batch, and concurrent calls
+ROUNDS_MAX: Final = 3  # per send to be killed; far more than needed
+KILL_AFTER_S: Final = (0.0, 0.6)  # delay of a kill from outside
+OPEN_WANTED_MAX: Final = 12  # open calls; most batches never reach this
 JOBS_OPEN_MAX: Final = 64
 ARMED_SHARE: Final = 0.8
-AWAY_SHARE: Final = 0.2  # of the batches meet an agent that is not there yet
+AWAY_SHARE: Final = 0.2  # share of batches that find the agent not yet started
 BOTH_SHARE: Final = 0.25
 NTH_MAX: Final = 8
 AROUND: Final = (points.PREPARED, points.CALLED, points.TASK)
-# Who is away for a second or two is waited for, so that each mention has its call.
+# Retry through short outages, so that every mention leads to a call.
 POLICY: Final[Mapping[str, Any]] = {
     "attempts_max": 1_000, "lease_s": 8.0, "retry_max_s": 0.5, "placeholder_after_s": 1.0,
 }  # fmt: skip
@@ -56,7 +56,7 @@ UNENDED: Final = "SELECT count(*) FROM bridge_delegations WHERE terminal_at IS N
 
 @dataclass(frozen=True)
 class Trial:
-    """`to`: one of `SIDES`. `sends`: so many are killed."""
+    """`to` is one of `SIDES`, and `sends` is the number of sends to kill."""
 
     to: str
     seed: int
@@ -66,7 +66,7 @@ class Trial:
 
 @dataclass
 class Result:
-    """`begun`: how often the agent began, by what it was asked."""
+    """`begun` counts agent starts by event id."""
 
     trial: Trial
     killed: set[str] = field(default_factory=set)  # events whose call was open at a kill
@@ -137,7 +137,7 @@ class Run:
     # ---- the kills
 
     async def rounds(self, bridge: BridgeProcess) -> None:
-        """Until enough sends were killed; then everything may come to its end."""
+        """Run rounds until enough sends were killed, then let all jobs finish."""
         async with Ledger(self.ledger, 1) as rows:
             for _ in range(ROUNDS_MAX * self.trial.sends):
                 for process in self.points:
@@ -163,29 +163,31 @@ class Run:
         return [f"{self.rng.choice(self.points[process])}:{self.rng.randint(1, NTH_MAX)}"]
 
     def killed(self) -> bool:
-        """Whether a process has killed itself already, in what went before."""
+        """Whether a process has already killed itself."""
         return any(one.ended() is not None for one in self.points)
 
     def ready(self) -> bool:
         return accepts(self.side.place) or self.killed()
 
     async def paced(self, rows: Ledger) -> bool:
-        """Far below the capacity of the queue, with what is on its way to it."""
+        """Whether the queue, including mentions in transit, is far below its capacity."""
         if self.killed():
             return True
         on_the_way = any(not one.done() for one in self.delivering)
         return not on_the_way and int(await rows.fetchval(UNENDED)) <= JOBS_OPEN_MAX
 
     async def mention(self, bridge: BridgeProcess) -> None:
-        """A batch, each in a room of its own."""
+        """Deliver a batch of mentions, each in its own room."""
         numbers = range(len(self.texts), len(self.texts) + BATCH)
         made = [mention(f"m{n}", text=f"say <{n}>", room=f"!r{n}") for n in numbers]
         self.texts |= {one.event_id: one.text for one in made}
         await bridge.deliver(*made)
 
     async def kill(self, rows: Ledger) -> None:
-        """Waits until a process has killed itself, or kills one, when as many calls are open as it
-        likes or soon; notes whose call was open then."""
+        """Wait for a process to kill itself, or kill one, and record the calls open at the time.
+
+        The kill comes once a random number of calls are open, or after a random delay.
+        """
         wanted, patience_s = self.rng.randint(1, OPEN_WANTED_MAX), self.rng.uniform(*KILL_AFTER_S)
         until = None
         while not self.killed():
@@ -205,7 +207,7 @@ class Run:
                 self.result.violations.append(f"{one.name} ended with status {one.ended()}")
         self.result.killed |= {row["event_id"] for row in await rows.fetch(OPEN)}
 
-    # ---- the reckoning
+    # ---- the checks
 
     def judge(self, rows: Sequence[Any]) -> None:
         result, seen = self.result, told(self.world)
@@ -244,7 +246,7 @@ class Run:
 
 
 def run_trial(trial: Trial, keep_in: Path | None = None) -> Result:
-    """With a PostgreSQL of its own. Of a trial that fails all is kept in a folder of `keep_in`."""
+    """Run a trial with its own PostgreSQL. A failed trial's files are kept under `keep_in`."""
     with (
         postgres.server(max(find_postgres())) as server,
         tempfile.TemporaryDirectory(prefix="corral-sends-") as name,

@@ -50,7 +50,7 @@ PAUSE_S = (0.05, 0.5)  # far below the lease
 LEASE_S = 8.0
 SMALL_ROOM = 2  # jobs, in some of the trials
 SMALL_ROOM_SHARE = 0.3
-ARMED_STARTS = 3  # the first of each worker; then nothing kills it but us
+ARMED_STARTS = 3  # per worker; later starts have no armed points
 NTH_MAX = 3
 
 
@@ -61,7 +61,7 @@ class Trial:
     seed: int
     jobs: int = 60
     rooms: int = 8
-    every_s: float = 1.0  # a fault, in the mean
+    every_s: float = 1.0  # mean time between faults
     faults: int = 6
     concurrency: int = 8
     arms: tuple[str, ...] = ()
@@ -132,7 +132,7 @@ class Run:
         self.cancelled: set[str] = set()
 
     def _arms(self) -> list[str]:
-        """A point for each of the first starts."""
+        """Choose a crash point for each of the first starts."""
         points = self.trial.arms
         return [
             f"{self.rng.choice(points)}:{self.rng.randint(1, NTH_MAX)}"
@@ -173,7 +173,7 @@ class Run:
         return self.result
 
     async def tell(self) -> None:
-        """A long trial says how far it is."""
+        """Print progress during a long trial."""
         while True:
             await at(time.monotonic() + TELL_EVERY_S)
             ended = len(finished(self.world))
@@ -185,7 +185,7 @@ class Run:
             )
 
     async def note_rows(self) -> None:
-        """For whoever looks for the cause."""
+        """Dump the ledger's rows to a file for debugging."""
         with contextlib.suppress(LedgerError):
             rows, controls = await ledger(self.ledger)
             lines = [repr(dict(row)) for row in (*rows, *controls)]
@@ -194,15 +194,17 @@ class Run:
     # ------------------------------------------------------------ the workload
 
     async def send(self) -> None:
-        """In order, in transactions of one to five, each until it is answered; as long as the
-        faults go on, so that they hit work."""
+        """Deliver the mentions in order, one to five per transaction, retrying each transaction.
+
+        They are spread over the period of the faults, so that kills hit work in flight.
+        """
         left, rng = list(self.mentions), random.Random(f"send:{self.trial.seed}")
         pause_s = 2 * self.trial.faults * self.trial.every_s / (len(left) / 3)
         async with Ledger(self.ledger, 1) as rows:
             while left:
                 size = rng.randint(1, 5)
                 batch, left = left[:size], left[size:]
-                # One worker takes transactions: order in a room is the order of delivery.
+                # One worker receives all transactions, so room order is delivery order.
                 answer = await self.workers[0].deliver(*batch)
                 if isinstance(answer, Conflict):
                     self.result.violations.append(f"{batch[0].event_id} was taken for another")
@@ -221,7 +223,7 @@ class Run:
         return 0
 
     async def person(self) -> None:
-        """Answers questions; cancels what is to be cancelled, sooner or later."""
+        """Answer questions, and send the planned cancellations after random delays."""
         rng = random.Random(f"person:{self.trial.seed}")
         answers = 0
         due = {
@@ -273,7 +275,7 @@ class Run:
         worker.start(*([arms.pop(0)] if arms else []))
 
     def count(self) -> None:
-        """A kill: into work in flight, if a mention was acknowledged whose end nobody has seen."""
+        """Count a kill. It is in flight if an acknowledged mention has no final message yet."""
         self.result.kills += 1
         self.result.kills_in_flight += self.in_flight()
 
@@ -281,7 +283,7 @@ class Run:
         return not finished(self.world).issuperset(self.acknowledged)
 
     async def keep(self, worker: BridgeProcess) -> None:
-        """Starts it again when it has killed itself at a point."""
+        """Restart the worker whenever it kills itself at a crash point."""
         while True:
             await at(time.monotonic() + LOOK_EVERY_S)
             code = worker.ended()
@@ -293,7 +295,7 @@ class Run:
             self.start(worker)
 
     async def disturb(self) -> None:
-        """From the first mention on: nothing is at work before."""
+        """Inject faults, starting once the first mention is accepted."""
         await until_true(lambda: self.acknowledged, START_S, "the first mention to be taken")
         for _ in range(self.trial.faults):
             await at(time.monotonic() + self.rng.uniform(0.3, 2 * self.trial.every_s))
@@ -331,7 +333,7 @@ def run_trial(
     restarts: ThreadPoolExecutor,
     keep_in: Path | None = None,
 ) -> Result:
-    """In a folder of its own; a trial that fails leaves its logs in one below `keep_in`."""
+    """Run a trial in a temporary folder. A failed trial's logs are kept under `keep_in`."""
     with tempfile.TemporaryDirectory(prefix="corral-bridge-") as name:
         folder = Path(name)
         result = asyncio.run(Run(trial, server, target, folder, restarts).play())

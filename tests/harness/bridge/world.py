@@ -68,8 +68,8 @@ class OneTask:
     answer: str = ""
     artifacts: tuple[Artifact, ...] = ()
     progress: tuple[str, ...] = ()
-    polls_left: int = 0  # that find it at work, however late they come
-    questions: int = 0  # to ask in all, in the same words
+    polls_left: int = 0  # polls that still see it working, however late they are
+    questions: int = 0  # total number of identical questions to ask
     answers: int = 0
     lag_s: float = 0.0  # the status stays unchanged for so long after an answer
     direct: bool = False  # an answer gets a direct reply, and the status never changes
@@ -111,17 +111,17 @@ class OneTask:
 
 @dataclass
 class Agent:
-    """Answers by the first words of the message; keeps every call.
+    """A scripted agent that records every call. A message's first words select the behaviour.
 
     `reply TEXT`, `task SECONDS TEXT`, `progress SECONDS TEXT`, `ask TEXT`, `artifacts N TEXT`,
-    `fail`, `reject`, `auth`, `refuse`, `lost TEXT` (done, the answer does not arrive),
-    `down N TEXT` (the first N calls never leave), `unauthorized N TEXT`,
-    `stream SECONDS TEXT` (partial output), `slow SECONDS TEXT` (asks, and is slow to change its
-    status), `quiz N TEXT` (asks N times), `direct TEXT` (asks, then replies without the task),
-    `show TEXT` (asks with a file).
+    `fail`, `reject`, `auth`, `refuse`, `lost TEXT` (executed, but the response is lost),
+    `down N TEXT` (the first N calls are not sent), `unauthorized N TEXT`, `stream SECONDS TEXT`
+    (partial output), `slow SECONDS TEXT` (asks, and is slow to change its status), `quiz N TEXT`
+    (asks N times), `direct TEXT` (asks, then replies without the task), `show TEXT` (asks with a
+    file).
 
-    A task that takes time is found at work by its first poll. Where more must happen before its
-    end, seconds would be a race: `task inf TEXT` goes on until `finish`.
+    The first poll of a timed task always sees it working. If more must happen before it finishes, a
+    duration would be a race: use `task inf TEXT`, which runs until `finish`.
     """
 
     sends: list[Submission] = field(default_factory=list)
@@ -132,18 +132,18 @@ class Agent:
     tries: dict[str, int] = field(default_factory=dict)
     card_answer: CardAnswer = field(default_factory=lambda: Card("agent", "1.0"))
     idempotent: bool = False
-    unsent: list[NeverLeft | AuthFailed] = field(default_factory=list)  # first of controls' calls
-    get_answers: list[GetAnswer] = field(default_factory=list)  # first, before the truth
+    unsent: list[NeverLeft | AuthFailed] = field(default_factory=list)  # next results for controls
+    get_answers: list[GetAnswer] = field(default_factory=list)  # returned before the real state
     _answering: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def finish(self, *, after_polls: int = 0) -> None:
-        """The tasks that are at work end, once that many polls more have found them so."""
+        """Finish the running tasks after `after_polls` more polls."""
         for task in self.tasks.values():
             task.takes_s, task.polls_left = 0, after_polls
 
     @contextlib.asynccontextmanager
     async def during_a_poll(self) -> AsyncIterator[None]:
-        """The next poll waits for its answer meanwhile, so its worker does nothing else."""
+        """Block the next poll inside this context, so that its worker does nothing else."""
         async with self._answering:
             before = self.gets
             await until_true(lambda: self.gets > before, PATIENCE_S, "a poll")
@@ -265,7 +265,7 @@ class Event:
 
 @dataclass
 class Rooms:
-    """Keeps what it is sent. `problems` are given first, one for each call of `send`."""
+    """Records sent events. Each call of `send` first consumes one of `problems`, if any."""
 
     events: list[Event] = field(default_factory=list)
     sends: int = 0
@@ -275,7 +275,7 @@ class Rooms:
     joined: set[tuple[str, str]] = field(default_factory=set)
     must_join: bool = False
     problems: list[PostAnswer] = field(default_factory=list)
-    faulty: set[str] = field(default_factory=set)  # ghosts at which a fault of the program shows
+    faulty: set[str] = field(default_factory=set)  # ghosts that trigger an internal error
     uploads: int = 0
     numbers: "itertools.count[int]" = field(default_factory=itertools.count)
     sent: dict[tuple[str, str], str] = field(default_factory=dict)  # by room and transaction id
@@ -325,7 +325,7 @@ class Rooms:
         return None
 
     def said(self, room_id: str | None = None) -> list[str]:
-        """What people see, in order: an edit in place of what it edits."""
+        """The visible messages in order, with edits applied."""
         shown: dict[str, str] = {}
         for event in self.events:
             if room_id in {None, event.room_id}:
@@ -334,7 +334,7 @@ class Rooms:
 
 
 class Contents:
-    """The plainest contents that tell what they are."""
+    """Minimal event contents that identify their kind."""
 
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
         parts = text.split("|")
@@ -386,14 +386,14 @@ class World:
     rooms: Rooms = field(default_factory=Rooms)
 
     async def serve(self, path: Path) -> asyncio.Server:
-        """Answers the calls of a bridge in another process."""
+        """Serve calls from a bridge in another process."""
         return await asyncio.start_unix_server(self._serve, str(path))
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             while True:
                 size = int.from_bytes(await reader.readexactly(4), "big")
-                side, method, args = pickle.loads(await reader.readexactly(size))  # noqa: S301  of our own process
+                side, method, args = pickle.loads(await reader.readexactly(size))  # noqa: S301  from our own process
                 answer = pickle.dumps(await getattr(getattr(self, side), method)(*args))
                 writer.write(len(answer).to_bytes(4, "big") + answer)
                 await writer.drain()
@@ -404,7 +404,7 @@ class World:
 
 
 class Remote:
-    """One side of the world, from another process: every method is a call of it."""
+    """A proxy that forwards method calls to the world's agent or rooms in another process."""
 
     def __init__(self, path: Path, side: str) -> None:
         self._path, self._side = path, side

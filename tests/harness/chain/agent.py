@@ -16,7 +16,7 @@ STARTS = "CHAIN_STARTS"
 
 
 def envelope(prompt: str) -> dict[str, str]:
-    """What it answers; it has worked meanwhile."""
+    """Execute the prompt and return the reply envelope."""
     word, _, rest = prompt.strip().partition(" ")
     argument, _, said = rest.partition(" ")
     match word:

@@ -20,7 +20,7 @@ CROSS: Final = "\N{CROSS MARK}"
 
 @dataclass(frozen=True)
 class Case:
-    """`answers`: how each event of the answer begins. `entries`: how many the agent gets."""
+    """`answers` has the prefix of each reply event. `entries` counts the agent's inbox entries."""
 
     says: str
     answers: tuple[str, ...]
@@ -29,16 +29,16 @@ class Case:
     entries: int = 1
 
     def answered(self, told: Sequence[Told]) -> bool:
-        """Whether the room has the agent's answer; else it has a notice, or nothing."""
+        """Whether the room has the agent's reply, rather than a notice or nothing."""
         return bool(self.answers and told) and told[0].text.startswith(self.answers[0])
 
     def parts(self, told: Sequence[Told]) -> int:
-        """Of how many events its end is, when it is all there."""
+        """The number of events in the complete reply or notice."""
         return len(self.answers) if self.answered(told) else 1
 
     @property
     def waits(self) -> bool:
-        """At the gate, which is opened when the room has a placeholder."""
+        """Whether the agent waits at the gate, which opens once the room has a placeholder."""
         return self.says.startswith("gate ")
 
 
@@ -51,7 +51,7 @@ CANCEL: Final = Case("gate {gate} never", (), cancels=True)
 
 @dataclass
 class Talk:
-    """A person who asks, looks, answers or cancels; `run` beside the test."""
+    """A simulated user who asks, reads, answers or cancels. `run` is a background task."""
 
     chain: ChainStack
     case: Case
@@ -75,7 +75,7 @@ class Talk:
                     await self._act(event)
 
     def events(self) -> list[Event]:
-        """What the agent said that belongs to this."""
+        """The agent's events in this conversation."""
         found = []
         for event in self.chain.person.timeline.get(self.chain.room_id, []):
             fresh = event["sender"] == ghost_of(AGENT) and event["type"] == "m.room.message"
@@ -96,12 +96,12 @@ class Talk:
             await person.say(room_id, self.case.reply, thread=root)
 
     def told(self) -> list[Told]:
-        """The ends that the room has of it: answers with their parts, or notices."""
+        """The conversation's final messages: reply parts or notices."""
         replies = [one for one in self.events() if label(one) != "thread"]
         return [one for one in told_in(replies, GHOSTS) if one.final]
 
     async def over(self) -> None:
-        """Waits until the room has an end, all of it."""
+        """Wait until the room has the complete reply or notice."""
 
         def whole() -> bool:
             told = self.told()
@@ -112,7 +112,7 @@ class Talk:
 
 @contextlib.asynccontextmanager
 async def beside(chain: ChainStack, case: Case) -> AsyncIterator[Talk]:
-    """The person asks, and goes on beside the test until this is left."""
+    """Send the case's message, and run the user in the background inside this context."""
     talk = Talk(chain, case)
     await talk.begin()
     person = asyncio.create_task(talk.run())

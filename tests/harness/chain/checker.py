@@ -29,9 +29,10 @@ WHOLE: Final = (
 
 @dataclass(frozen=True)
 class Stands:
-    """Where the trace says that the message is: behind which hop, and in which words.
+    """The position that the trace must report: the last hop, and the description of the gap.
 
-    `ends`: what follows needs nobody who is down, so the room gets its end first.
+    `ends` means that the remaining steps need no stopped service, so the room gets its result
+    first.
     """
 
     last: str
@@ -51,7 +52,7 @@ UNTOLD = Stands("answer", "the gateway has not applied the reply to its task")
 
 
 async def quiet(talk: Talk) -> None:
-    """Waits until nothing of the message is open anywhere."""
+    """Wait until no service has open work for the message."""
     chain = talk.chain
 
     async def rests() -> bool:
@@ -66,7 +67,7 @@ async def quiet(talk: Talk) -> None:
 
 
 async def judge(talk: Talk, began: int, ends: frozenset[str]) -> None:
-    """One visible end; at most one start of each turn; every ledger terminal. AssertionError."""
+    """Assert one final message, at most one start per turn, and terminal states in all ledgers."""
     told, case = talk.told(), talk.case
     assert ("answer" if case.answered(told) else "notice") in ends, told
     assert len(told) == case.parts(told), told
@@ -102,13 +103,13 @@ def turns_of(chain: ChainStack, task_id: str) -> list[tuple[Any, ...]]:
 
 
 def starts_of(chain: ChainStack, task_id: str) -> int:
-    """How many starts are committed."""
+    """Count the task's committed starts."""
     query = "SELECT coalesce(sum(starts), 0) FROM turns WHERE thread = ?"
     return int(chain.turns(query, task_id.encode())[0][0])
 
 
 async def tasks_rest(chain: ChainStack) -> None:
-    """Waits until the agent has done what the gateway has of it."""
+    """Wait until no gateway task is submitted or working."""
     open_ = "SELECT count(*) FROM tasks WHERE state IN ('submitted', 'working')"
     await wait.until_true(
         lambda: chain.tasks(open_)[0][0] == 0, PATIENCE_S, "the gateway's tasks to rest"
@@ -116,7 +117,7 @@ async def tasks_rest(chain: ChainStack) -> None:
 
 
 async def handed_on(talk: Talk) -> None:
-    """Waits until bridge and gateway have both recorded that they passed the message on."""
+    """Wait until the bridge and the gateway have both recorded forwarding the message."""
 
     async def recorded() -> bool:
         known = any(job["task_id"] for job in await talk.chain.jobs(talk.asked))
@@ -126,7 +127,7 @@ async def handed_on(talk: Talk) -> None:
 
 
 async def job_ends(talk: Talk) -> None:
-    """Waits until the bridge's ledger says so."""
+    """Wait until the job is in a terminal state in the bridge's ledger."""
 
     async def ended() -> bool:
         (job,) = await talk.chain.jobs(talk.asked)
@@ -138,7 +139,7 @@ async def job_ends(talk: Talk) -> None:
 async def judge_the_trace(
     talk: Talk, stands: Stands | None, told: dict[str, Any], began: int
 ) -> None:
-    """It says where the message is, by what is known, and claims nothing that is not so."""
+    """Check that the trace reports the message's known position and nothing false."""
     chain, said = talk.chain, " ".join([str(told["gap"]), *told["certain"]])
     (job,) = await chain.jobs(talk.asked)
     if stands is not None:
@@ -160,7 +161,7 @@ async def judge_the_trace(
 
 
 async def judge_the_whole(talk: Talk, kinds: tuple[str, ...]) -> dict[str, Any]:
-    """In the end the trace has every hop, and nothing is left to do."""
+    """Check that the final trace has every hop and suggests no further action."""
     whole = await talk.chain.trace(talk.asked)
     assert (whole["complete"], whole["gap"], whole["next"]) == (True, None, None), whole
     assert tuple(dict.fromkeys(hop["kind"] for hop in whole["hops"])) == kinds

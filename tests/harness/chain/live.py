@@ -18,12 +18,12 @@ from tests.harness.chain.stack import PATIENCE_S, ChainStack
 KINDS: Final = (
     "event", "transaction", "job", "message", "task", "entry", "turn", "wake", "answer", "reply",
 )  # fmt: skip
-LEASE_MS: Final = "3000"  # what a killed TAMQ had begun goes on after that
+LEASE_MS: Final = "3000"  # a killed TAMQ's deliveries resume after this time
 HELLO: Final = Case("hello", ("done",))
 
 
 class World:
-    """The chain, and a session that says nothing by itself."""
+    """The end-to-end stack with a session that replies only when the test tells it to."""
 
     def __init__(self, chain: ChainStack, live: Live) -> None:
         self.chain = chain
@@ -32,7 +32,7 @@ class World:
 
     @contextlib.asynccontextmanager
     async def talk(self) -> AsyncIterator[Talk]:
-        """Somebody asks, and it is over and forgotten by all when this is left."""
+        """Send a mention. On exit, wait until no service has open work for it."""
         self._known = {one["turn"] for one in self.live.shown}
         with self.chain.trial("an earlier message"):
             async with beside(self.chain, HELLO) as talk:
@@ -40,7 +40,7 @@ class World:
                 await quiet(talk)
 
     async def shown(self) -> str:
-        """The turn, when the session was shown it."""
+        """Wait until the session receives a new turn, and return its id."""
         known = self._known
 
         def fresh() -> str | None:
@@ -54,24 +54,24 @@ class World:
         return bool(await self.chain.jobs(talk.asked))
 
     async def answer(self, turn: str) -> None:
-        """As the session would: until it is told that its answer was taken."""
+        """Reply as the session would, and wait until the reply is accepted."""
         await self.chain.run("cowboy", "reply", turn, "done", "--wait", str(int(PATIENCE_S)))
 
     async def answers(self) -> None:
-        """What the session is shown next."""
+        """Reply to the next turn that the session receives."""
         await self.answer(await self.shown())
 
     async def registered(self) -> None:
-        """Waits until the session has told a new TAMQ that it is there."""
+        """Wait until the session has registered with the restarted TAMQ."""
         tamq, what = self.live.tamq, "the session to register"
         await asyncio.to_thread(wait.until, lambda: tamq.endpoints, PATIENCE_S, what)
 
     async def withdrawn(self) -> None:
-        """Waits until no session is shown anything any more."""
+        """Wait until all wakes are withdrawn."""
         await self.live.until_withdrawn(len(await self.live.receipts()))
 
     async def until(self, talk: Talk, gap: str) -> dict[str, Any]:
-        """The trace, when the gap is that one: what is on its way has come there."""
+        """Wait until the trace reports this gap, and return the trace."""
         last: dict[str, Any] = {}
 
         async def there() -> bool:
@@ -86,7 +86,7 @@ class World:
         return last
 
     async def trimmed(self, talk: Talk) -> dict[str, Any]:
-        """The trace, when nothing of it changes any more."""
+        """Wait until the entry is trimmed from the inbox, and return the final trace."""
         last: dict[str, Any] = {}
 
         async def gone() -> bool:
@@ -101,7 +101,7 @@ class World:
         await talk.over()
 
     def forget_tasks(self) -> None:
-        """The gateway's database loses all of them."""
+        """Delete all tasks from the gateway's database."""
         tables = ("late", "deliveries", "messages", "tasks")
         file = self.chain.front.folder / "gateway.db"
         with contextlib.closing(sqlite3.connect(file)) as conn:
@@ -110,14 +110,14 @@ class World:
             conn.commit()
 
     async def execute(self, statement: str, *values: object) -> None:
-        """In the bridge's ledger."""
+        """Execute a statement on the bridge's ledger."""
         async with connection(self.chain.ledger) as made:
             await made.execute(statement, *values)
 
 
 @contextlib.asynccontextmanager
 async def live_world(folder: Path) -> AsyncIterator[World]:
-    """Everything runs until this is left."""
+    """Run the whole stack with a live session inside this context."""
     with Live(folder) as live:
         live.tamq.environ["TAMQ_LEASE_MS"] = LEASE_MS
         await asyncio.to_thread(live.tamq.start)

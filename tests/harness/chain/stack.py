@@ -43,7 +43,7 @@ FORKED: Final = (
     *PRELOADED, "corral.bridge.main", "corral.bridge.service", "corral.gateway.main",
     "corral.gateway.daemon",
 )  # fmt: skip
-# Nothing is given up while a process is down, and what waits for it is quick to go on.
+# Keep retrying while a process is down, and resume quickly when it returns.
 SETTINGS: Final[Mapping[str, Any]] = {
     "attempts_max": 100,
     "retry_initial_s": 0.1,
@@ -57,10 +57,10 @@ QUICK: Final[Mapping[str, Any]] = {
 
 
 class ChainStack:
-    """Use it as an async context manager: everything runs, and `person` is in `room_id`.
+    """An async context manager that runs all services, with `person` joined to `room_id`.
 
-    `runner`: how the agent is run, in place of the one of the tests; `more`: where further services
-    are, for `corral trace`.
+    `runner` replaces the default test agent's runner settings. `more` holds the locations of
+    further services, for `corral trace`.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class ChainStack:
     def _orders(self, name: str) -> Path:
         return self.base / f"{name}.orders"
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ lifecycle
 
     async def __aenter__(self) -> Self:
         try:
@@ -182,7 +182,7 @@ class ChainStack:
 
     @contextlib.contextmanager
     def trial(self, name: str) -> Iterator[None]:
-        """A failed one leaves the stack as it was then, so the others fail at once."""
+        """Run a trial. A failure leaves the stack dirty, so later trials fail immediately."""
         assert not self.broken, f"{self.broken} failed before, and left something open"
         try:
             yield
@@ -193,8 +193,7 @@ class ChainStack:
     # ------------------------------------------------------------ kills
 
     async def arm(self, name: str, *arms: str) -> None:
-        """The process that runs gets points, as `POINT:N`; N counts from now. It is the last one
-        until `start`."""
+        """Arm the running process with `POINT:N`, counted from now. Only `start` restarts it."""
         self.supervisor(name).let_end(name)
         process = self.supervisor(name).services[name].process
         assert process is not None
@@ -205,22 +204,22 @@ class ChainStack:
         await wait.until_true(lambda: not orders.exists(), PATIENCE_S, f"{name} to be armed")
 
     async def kill(self, name: str) -> None:
-        """Now; it stays down until `start`."""
+        """Kill the process now. It stays down until `start`."""
         self.supervisor(name).let_end(name)
         self.supervisor(name).kill(name)
         await self.killed(name)
 
     async def stop(self, name: str) -> None:
-        """In good order; it stays down until `start`."""
+        """Stop the process gracefully. It stays down until `start`."""
         await self.supervisor(name).stop(name)
 
     async def killed(self, name: str) -> None:
-        """Waits until it has killed itself where it was armed."""
+        """Wait until the process kills itself at an armed point."""
         code = await self.supervisor(name).ended(name, PATIENCE_S)
         assert code == -signal.SIGKILL, f"{name} ended with {code}: {self.log_of(name)}"
 
     async def start(self, name: str, *arms: str) -> None:
-        """Again; perhaps armed from its beginning, and then it need not become ready."""
+        """Restart the process. If it is armed from the start, it need not become ready."""
         if not arms:
             await self.supervisor(name).start(name, timeout_s=PATIENCE_S)
             return
@@ -235,7 +234,7 @@ class ChainStack:
         starting.cancel()
 
     async def restart_bridge(self, **settings: object) -> None:
-        """With other settings, for this one life."""
+        """Restart the bridge with settings that apply to this start only."""
         file = self.bridge.config_file
         usual = file.read_text(encoding="utf-8")
         await self.kill(BRIDGE)
@@ -252,20 +251,20 @@ class ChainStack:
         return self.supervisor(name).log_file(name).read_text(errors="replace")[-2_000:]
 
     async def open_gate(self) -> None:
-        """Lets the agent go on that waits at the gate."""
+        """Release the agent that waits at the gate."""
 
         def opened() -> bool:
-            with contextlib.suppress(OSError):  # nobody waits there yet
+            with contextlib.suppress(OSError):  # the FIFO has no reader yet
                 os.close(os.open(self.gate, os.O_WRONLY | os.O_NONBLOCK))
                 return True
             return False
 
         await wait.until_true(opened, PATIENCE_S, "the agent to wait at the gate")
 
-    # ------------------------------------------------------------ questions
+    # ------------------------------------------------------------ queries
 
     async def run(self, program: str, *words: str, status: int = 0) -> Any:
-        """What a program of ours answers, as JSON."""
+        """Run a Corral command with `--json` and return its parsed output."""
         command = Path(self.environment["PATH"].split(os.pathsep)[0]) / program
         process = await asyncio.create_subprocess_exec(
             str(command), *words, "--json", env=self.environment,
@@ -282,12 +281,12 @@ class ChainStack:
         return found
 
     def starts(self) -> list[str]:
-        """The turns of which the agent was started, each time."""
+        """The turn id of each agent start."""
         return self.log.read_text().splitlines() if self.log.exists() else []
 
     @property
     def ledger(self) -> Target:
-        """The bridge's."""
+        """The bridge's ledger."""
         return Target(self.bridge.postgres.dsn("bridge"))
 
     async def jobs(self, event_id: str) -> list[Mapping[str, Any]]:
@@ -297,11 +296,11 @@ class ChainStack:
             return [dict(row) for row in await made.fetch(query, event_id)]
 
     def tasks(self, query: str, *values: object) -> list[tuple[Any, ...]]:
-        """From the gateway's tasks, which are only read."""
+        """Run a read-only query on the gateway's database."""
         return _read(self.front.folder / "gateway.db", query, values)
 
     def turns(self, query: str, *values: object) -> list[tuple[Any, ...]]:
-        """From cowboy's ledger, which is only read."""
+        """Run a read-only query on cowboy's ledger."""
         return _read(self.deployment.topology.ledger(AGENT), query, values)
 
 

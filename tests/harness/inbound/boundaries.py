@@ -17,14 +17,14 @@ from tests.harness.inbound.trial import Trial
 DAEMON, RUNNER = "daemon", "runner"
 SERVERS = (("redis", 3), ("valkey", 2), ("redis", 2), ("valkey", 3))
 
-# What has to have happened before a point can be passed at all: an earlier kill.
+# Earlier kills that make some crash points reachable.
 AFTER_READ = {DAEMON: "cowboy.read.done:2=self"}
 AFTER_GO = {RUNNER: "runner.go.written:2=self"}
 
 
 @dataclass(frozen=True)
 class Boundary:
-    """`nth` is the pass that kills; `first` arms the first start of a process, before that."""
+    """The `nth` pass kills. `first` arms an earlier kill in a process's first start."""
 
     name: str
     points: tuple[str, ...]
@@ -79,7 +79,7 @@ BOUNDARIES = (
     ),
 )
 
-# Those of a turn that a live session answers: tests/crash/test_live_session_kills.py.
+# The points of a live session's turn; see tests/crash/test_live_session_kills.py.
 LIVE_SESSION = (
     "runner.wake.sending",
     "runner.wake.sent",
@@ -88,7 +88,7 @@ LIVE_SESSION = (
     "runner.wake.withdrawn",
 )
 
-# Those of the ACP runner: tests/crash/test_acp_kills.py.
+# The points of the ACP runner; see tests/crash/test_acp_kills.py.
 ACP = (
     "runner.acp.session.created",
     "runner.acp.session.committed",
@@ -174,7 +174,7 @@ def workload(*, cancels: bool = False, work_s: float = 0.12, hangs: int = 0) -> 
 
 
 def _cancelled(first: int) -> Iterator[Planned]:
-    """Long turns in channels of their own, and for each a cancel entry that meets it running."""
+    """Long turns in their own channels, each with a cancel entry that arrives during its run."""
     for number, source in enumerate(("a2a", "chat")):
         key = first + 2 * number
         fields = _fields(source, key, "long")

@@ -37,7 +37,7 @@ IN_FLIGHT_SHARE_MIN = 0.5
 
 @dataclass
 class Total:
-    """What all seeds came to."""
+    """The combined results of all seeds."""
 
     points: dict[str, str]
     seeds: int = 0
@@ -100,7 +100,7 @@ def trials(options: argparse.Namespace, first: int, points: Sequence[str]) -> It
 
 
 class Progress:
-    """One line that is written over on a terminal; now and then a line elsewhere."""
+    """Prints progress: one updating line on a terminal, otherwise an occasional line."""
 
     def __init__(self, seeds: int, *, quiet: bool) -> None:
         self.seeds = seeds

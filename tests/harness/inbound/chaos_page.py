@@ -27,7 +27,7 @@ class Collected:
             self.shown = result
 
     def page(self, table: Sequence[tuple[str, str]], *, ok: bool, command: str) -> Page:
-        """`table`: the rows of all trials together."""
+        """Build the report. `table` has the summary rows for all trials."""
         drawn = (self.shown.drawn if self.shown else None) or Drawn()
         notes = [f"Drawn is {self.shown.trial.name}."] if self.shown else []
         return Page(

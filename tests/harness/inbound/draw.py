@@ -24,12 +24,12 @@ COUNT = (25, 40)
 FAULTS = (2, 5)
 PAUSE_S = (0.05, 0.5)
 STALL_S = (0.01, 0.15)
-HANG_SHARE = 0.1  # of the trials have a run that ends by its timeout
+HANG_SHARE = 0.1  # share of trials with a run that times out
 HANG_S = 4
-NTH_MAX = 8  # of a point that is passed often
+NTH_MAX = 8  # the latest pass to arm, for frequently passed points
 SELDOM = ("attach", "recover", "held", "interrupted", "cancel", "drain")
 
-# Limits small enough that a trial meets them, by source.
+# Per-source limits that are small enough for a trial to reach.
 VARIANTS: tuple[Mapping[str, Mapping[str, object]], ...] = (
     {},
     {"a2a": {"on_interrupt": "hold"}, "chat": {"on_interrupt": "hold"}},
@@ -50,7 +50,7 @@ def draw(
     protocol: int | None = None,
     servers: Sequence[str] = (),
 ) -> Trial:
-    """The trial of a seed. `server` and `protocol` fix what is otherwise drawn too."""
+    """Generate a seed's trial. `server` and `protocol` override the random choices."""
     rng = random.Random(f"inbound:{seed}")
     kinds = list(servers) or ["redis"]
     chosen_server = rng.choice(kinds)
@@ -86,7 +86,7 @@ def draw(
 
 
 def _fault(rng: random.Random) -> Fault:
-    # Later than the first sends, and into the tail in which the last turns end.
+    # After the first sends, and up to the time when the last turns finish.
     at_s = rng.uniform(0.15, DURATION_S + 0.3)
     processes = rng.choices(TARGETS, TARGET_WEIGHTS)[0]
     dice = rng.random()

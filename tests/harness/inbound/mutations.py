@@ -17,7 +17,7 @@ Patch = Callable[[], None]
 
 @dataclass(frozen=True)
 class Plant:
-    """`caught_by` are the rules of the model of which one must be broken."""
+    """A mutation. It must violate at least one of the checker's rules in `caught_by`."""
 
     doc: str
     patch: Patch
@@ -193,11 +193,11 @@ SOURCES = ("a2a", "chat", "echo")
 AFTER_READ = {"daemon": {0: ("cowboy.read.done:2=self",)}}
 AFTER_OUTBOX = {"daemon": {0: ("cowboy.outbox.added:2=self",)}}
 AFTER_RESULT = {"daemon": {0: ("cowboy.result.received:2=self",)}}
-# One run has come to its end, which nobody hears of; others are at work.
+# One run has finished without its result being reported, and others are still running.
 WHILE_RUNNING = {"runner": {0: ("runner.run.over:1=self",)}}
 NOTIFY = {name: {"on_interrupt": "notify"} for name in SOURCES}
 STARTED_AGAIN = frozenset({"started_again", "start_not_recorded"})
-# Bytes of a connection that the daemon lost arrive long after their turns are over.
+# Bytes from the daemon's lost connection arrive long after their turns have finished.
 STALE_BYTES = (Cutting(0.0, b"in_reply_to", Cut.HOLD),)
 
 PLANTS: Mapping[str, Plant] = {
@@ -289,7 +289,7 @@ PLANTS: Mapping[str, Plant] = {
         _trim_everything_taken,
         frozenset({"outcome_wrong"}),
         variant={name: {"channel_backlog_max": 1} for name in SOURCES},
-        work_s=0.6,  # entries wait for a place in their channel, read and not in the ledger
+        work_s=0.6,  # entries wait for room in their channel, read but not in the ledger
     ),
     "block-the-loop": Plant(
         "a file is read in the event loop",
@@ -302,14 +302,14 @@ PLANTS: Mapping[str, Plant] = {
 
 
 def plant(name: str) -> None:
-    """Patches the running program. LookupError for an unknown name, or when the target is gone."""
+    """Patch the running program. Raise LookupError for an unknown name or a missing target."""
     if name not in PLANTS:
         raise LookupError(f"no planted bug {name!r}; there are: {', '.join(sorted(PLANTS))}")
     PLANTS[name].patch()
 
 
 def trial_for(name: str) -> Trial:
-    """The trial that must catch a planted bug."""
+    """The trial that must detect a mutation."""
     planted = PLANTS[name]
     return Trial(
         name=f"plant-{name}",

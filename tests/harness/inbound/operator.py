@@ -16,7 +16,7 @@ WEIGHTS = (6, 3, 1)
 
 
 class Operator:
-    """Decides once about each notice of a hold. What was decided is noted before it is said."""
+    """Decides once for each `held` notice, and records the decision before sending it."""
 
     def __init__(self, deployment: Deployment, rng: random.Random) -> None:
         self.deployment = deployment
@@ -30,13 +30,13 @@ class Operator:
         self._stopped = True
 
     async def run(self) -> None:
-        """Looks now and then until stopped."""
+        """Poll until stopped."""
         while not self._stopped:
             await self.work()
             await wait.at(time.monotonic() + PACE_S)
 
     async def work(self) -> int:
-        """Decides about every notice that is new; how many there were."""
+        """Decide on every new notice, and return their number."""
         new = [
             seen
             for seen in list(self.deployment.board.seen.values())
@@ -58,7 +58,7 @@ class Operator:
         self.deployment.board.expect_again(seen)
 
         async def said() -> bool:
-            """Done, or too late: a notice is out a little before the ledger says `held`."""
+            """Whether it is done or too late. The notice can precede the ledger's `held` state."""
             with suppress(OSError, ValueError, TimeoutError, UnavailableError):
                 asked = {"turn_id": seen.turn_id}
                 if (await self.deployment.control({"op": decision, **asked}))["ok"]:

@@ -9,7 +9,7 @@ from tests.harness.inbound.trial import Result, Trial, run_blocking
 
 
 def default_jobs() -> int:
-    """One per core, but one in all in the quick suite, whose other stages use the other cores."""
+    """One job per core, but only one in the quick suite, whose other stages use the other cores."""
     return 1 if suites.current() == "quick" else suites.cores()
 
 
@@ -25,7 +25,7 @@ class Pool:
         return self._executor.submit(run_blocking, trial)
 
     def run(self, trials: Iterable[Trial]) -> Iterator[Result]:
-        """Results as they come; at most a few trials are queued ahead."""
+        """Yield results as they finish. Only a few trials are queued ahead."""
         pending: set[Future[Result]] = set()
         for trial in trials:
             pending.add(self.submit(trial))

@@ -45,7 +45,7 @@ QUICK: Mapping[str, object] = {
 
 @dataclass(frozen=True)
 class Cutting:
-    """From `at_s` on, the next bytes of the daemon for Redis that have `needle` in them are cut."""
+    """After `at_s`, cut the daemon's next write to Redis that contains `needle`."""
 
     at_s: float
     needle: bytes
@@ -57,9 +57,9 @@ class Cutting:
 
 @dataclass(frozen=True)
 class Trial:
-    """What is tried. `arms` are crash points by process and by number of its start (from 0).
+    """A trial's definition. `arms` holds crash points by process and start number (from 0).
 
-    `variant` gives each source, by its place, settings that replace those of the topology.
+    `variant` holds per-source settings that override the topology's.
     """
 
     name: str
@@ -70,23 +70,23 @@ class Trial:
     sources: tuple[str, ...] = ("a2a", "chat", "echo")
     mix: Mix | None = None
     planned: tuple[Planned, ...] = ()
-    before_start: int = 0  # how many of the first messages are sent while nothing runs
+    before_start: int = 0  # messages sent before the services start
     faults: tuple[Fault, ...] = ()
     cuts: tuple[Cutting, ...] = ()
     arms: Mapping[str, Mapping[int, tuple[str, ...]]] = field(default_factory=dict)
-    must_hit: bool = False  # the armed points must all have killed
+    must_hit: bool = False  # every armed point must fire
     plant: str | None = None
     blockbuster: bool = False
     rendered: Rendered | None = None
     quiet_timeout_s: float = QUIET_TIMEOUT_S
-    forked: bool = True  # services are forked from a zygote; else started from nothing
+    forked: bool = True  # fork services from a zygote instead of starting them cold
     keep_in: Path | None = None  # where a failed trial keeps its folder
-    drawn: bool = False  # the result says what a page shows of it
+    drawn: bool = False  # include the data for the HTML report in the result
 
 
 @dataclass(frozen=True)
 class Drawn:
-    """What a page shows of a trial."""
+    """A trial's data for the HTML report."""
 
     lanes: Sequence[Lane] = ()
     messages: Sequence[Message] = ()
@@ -95,8 +95,6 @@ class Drawn:
 
 @dataclass
 class Result:
-    """What came of a trial."""
-
     trial: Trial
     report: Report[Summary]
     passed: set[str]
@@ -161,7 +159,7 @@ class Run:
         return Planner(self.rng, self.trial.mix).plan()
 
     async def play(self) -> bool:
-        """The workload with its faults; whether everything came to rest afterwards."""
+        """Run the workload with its faults. Return whether the system became idle afterwards."""
         planned = self.plan()
         first = [replace(item, at_s=0.0) for item in planned[: self.trial.before_start]]
         later = planned[self.trial.before_start :]
@@ -187,7 +185,7 @@ class Run:
         return quiet
 
     async def disturb(self, planned: Sequence[Planned]) -> None:
-        """Sends while the faults happen, and waits for the armed points."""
+        """Send messages during the faults, and wait for the armed points to fire."""
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             group.create_task(send_all(self.deployment.sender, planned, start_s))
@@ -206,13 +204,13 @@ class Run:
 
     @staticmethod
     async def release(proxy: Proxy) -> None:
-        """Bytes of a connection that is long dead reach the server, if that is still the same."""
+        """Deliver a dead connection's held bytes, unless the server has restarted."""
         with suppress(OSError, TimeoutError):
             async with asyncio.timeout(RELEASE_TIMEOUT_S):
                 await proxy.release()
 
     async def settle(self) -> bool:
-        """Liveness: with no more faults everything comes to rest within a bound."""
+        """Check liveness: without further faults, the system becomes idle within a timeout."""
         resume_all(self.deployment.supervisor)
         quiet = await self.deployment.until_quiet(self.trial.quiet_timeout_s)
         while quiet and await self.operator.work():
@@ -230,7 +228,7 @@ class Run:
 
 
 async def run_trial(trial: Trial) -> Result:
-    """Plays a trial and judges it; a failed one keeps its folder under `keep_in`."""
+    """Run and check a trial. A failed one keeps its folder under `keep_in`."""
     began = time.monotonic()
     options = Options(
         server=trial.server,
@@ -282,7 +280,7 @@ async def run_trial(trial: Trial) -> Result:
 
 
 class TrialHungError(Exception):
-    """A trial did not end; the message says where each of its tasks was."""
+    """A trial hung. The message shows where each of its tasks was waiting."""
 
 
 async def _bounded(trial: Trial) -> Result:
@@ -299,7 +297,7 @@ async def _bounded(trial: Trial) -> Result:
 
 
 def run_blocking(trial: Trial) -> Result:
-    """`run_trial` for a worker process. Raises TrialHungError for one that does not end."""
+    """`run_trial` for a worker process. Raises TrialHungError if the trial hangs."""
     return asyncio.run(_bounded(trial))
 
 

@@ -54,9 +54,9 @@ def main(argv: Sequence[str]) -> int:
 
 
 def played(trials: Sequence[Trial], jobs: int) -> list[Result]:
-    """Their results. SIGTERM and Ctrl-C let the trials that run come to their end, and no others.
+    """Run the trials. On SIGTERM or Ctrl-C, running trials finish and no new ones start.
 
-    A trial that was cut off would leave its sessions behind.
+    An aborted trial would leave its sessions running.
     """
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     results: list[Result] = []

@@ -14,7 +14,7 @@ Shown = Mapping[str, list[int]]  # message id -> the numbers of the attempts, in
 
 
 def shown_in(files: Iterable[Path]) -> Shown:
-    """What the sessions wrote down."""
+    """Read the sessions' logs of received messages."""
     shown: dict[str, list[int]] = defaultdict(list)
     for file in files:
         for line in file.read_text().splitlines():
@@ -24,7 +24,7 @@ def shown_in(files: Iterable[Path]) -> Shown:
 
 
 def violations(database: Path, sent: Mapping[str, Mapping[str, Any]], shown: Shown) -> list[str]:
-    """Of a whole trial. `sent` has the first answer to each key."""
+    """Return a trial's violations. `sent` holds the first response for each key."""
     conn = sqlite3.connect(f"file:{database}?mode=ro", uri=True)
     conn.row_factory = sqlite3.Row
     try:
@@ -55,7 +55,7 @@ def violations(database: Path, sent: Mapping[str, Mapping[str, Any]], shown: Sho
 
 
 def of_message(row: Row, attempts: Sequence[Row], retried: int, shown: list[int]) -> list[str]:
-    """What is wrong with one message."""
+    """Return the violations for one message."""
     found = []
     state, most = State(row["state"]), row["max_attempts"]
     serials = [one["serial"] for one in attempts]
@@ -85,7 +85,7 @@ def of_message(row: Row, attempts: Sequence[Row], retried: int, shown: list[int]
 
 
 def counted(database: Path) -> tuple[int, int]:
-    """Messages and attempts."""
+    """Count the messages and the attempts."""
     conn = sqlite3.connect(f"file:{database}?mode=ro", uri=True)
     try:
         messages, attempts = (

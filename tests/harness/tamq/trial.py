@@ -34,7 +34,7 @@ from tests.harness.armed import read_hits
 from tests.harness.tamq.checker import counted, shown_in, violations
 
 QUIET_S: Final = 90.0
-DRAFT_SEEN: Final = 15  # in a row, before a person sees to it
+DRAFT_SEEN: Final = 15  # consecutive polls that see a draft before the user submits it
 QUICK: Final = {
     "TAMQ_RETRY_DELAYS_MS": "[100]",
     "TAMQ_ACK_DEADLINE_MS": "700",
@@ -48,17 +48,17 @@ PANES: Final[Mapping[str, tuple[str, int]]] = {
 }
 RUN: Final = "run"
 SESSIONS: Final = (*PANES, RUN)
-ACKS: Final = {"ack": 0.6, RUN: 0.1}  # how likely each look acknowledges what waits for it
+ACKS: Final = {"ack": 0.6, RUN: 0.1}  # chance per poll of acknowledging a waiting message
 JUMPS_MS: Final = (-86_400_000, -5_000, 5_000, 86_400_000)
-NEVER: Final = "99"  # the sessions confirm nothing themselves
+NEVER: Final = "99"  # the sessions never acknowledge by themselves
 
 
 @dataclass(frozen=True)
 class Trial:
-    """`arms` are crash points, one for each start in turn; `kills_s` are times of plain kills.
+    """`arms` holds one crash point per start, and `kills_s` the times of other kills.
 
-    `jumps`: when the service's wall clock jumps, by how many ms, and whether it is killed for it,
-    so that it begins again by another clock.
+    Each of `jumps` gives the time of a wall clock jump, its size in ms, and whether the service is
+    killed so that it restarts with the new clock.
     """
 
     name: str
@@ -97,7 +97,7 @@ class Result:
 
 
 def draw(seed: int, points: list[str]) -> Trial:
-    """A trial by chance: kills, perhaps at points, perhaps of sessions, too; jumps of the clock."""
+    """Generate a random trial: timed kills, crash points, session kills and clock jumps."""
     rng = random.Random(f"tamq:{seed}")
     kills = tuple(sorted(rng.uniform(0.8, 5.0) for _ in range(rng.randint(1, 3))))
     arms = tuple(f"{rng.choice(points)}:{rng.randint(1, 3)}" for _ in range(rng.randint(0, 3)))
@@ -117,7 +117,7 @@ class Run:
 
     trial: Trial
     folder: Path
-    sent: dict[str, dict[str, Any]] = field(default_factory=dict)  # the first answer by key
+    sent: dict[str, dict[str, Any]] = field(default_factory=dict)  # first response by key
     trouble: list[str] = field(default_factory=list)
     kills: int = 0
     quiet: threading.Event = field(default_factory=threading.Event)
@@ -147,12 +147,12 @@ class Run:
         return made
 
     def program(self, name: str) -> list[str]:
-        """What runs in a session: it writes down what it is shown."""
+        """The command for a session, which logs the messages that it receives."""
         code, log = str(Path(ack_session.__file__)), str(self.folder / f"{name}.shown")
         return [sys.executable, "-S", "-E", "-I", code, log, str(self.socket), NEVER]
 
     def _hosted(self) -> "subprocess.Popen[bytes]":
-        """`tamq run`, without a person: it registers itself, and again with every service."""
+        """Start `tamq run` without a user. It registers again after every service restart."""
         argv = [sys.executable, "-m", "corral.tamq.main", "run", "--repo", RUN]
         argv += ["--max-attempts", "9", "--", *self.program(RUN)]
         with (self.folder / "run.log").open("ab") as log:
@@ -172,7 +172,7 @@ class Run:
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 argv, env=self.environ, stdout=log, stderr=log, start_new_session=True
-            )  # what interrupts the harness is not for it
+            )  # the harness's interrupts must not reach it
 
     @property
     def environ(self) -> dict[str, str]:
@@ -187,7 +187,7 @@ class Run:
         }
 
     def jump(self, ms: int) -> None:
-        """Set the wall clock of the service, and of those to come, so far from the real one."""
+        """Set the wall clock's offset for the service, including its later starts."""
         with self.clock.open("r+b" if self.clock.exists() else "xb") as file:  # never truncated
             file.write(ms.to_bytes(8, "little", signed=True))
 
@@ -203,7 +203,7 @@ class Run:
                 self.jump(jump_ms)
 
     def supervise(self) -> None:
-        """Start it again whenever it is dead."""
+        """Restart the service whenever it dies."""
         while not self.quiet.wait(0.05):
             with self.lock:
                 if self.dead():
@@ -213,10 +213,10 @@ class Run:
                     self.kills += 1
                     self.start()
 
-    # ---- who uses it
+    # ---- the clients
 
     def ask(self, fields: dict[str, Any]) -> dict[str, Any] | None:
-        """The answer; None when there is none now. Refusals that cannot be right are trouble."""
+        """Return the response, or None on an error. Record unexpected errors in `trouble`."""
         try:
             return self.client.request(fields)
         except TamqError as error:
@@ -225,14 +225,14 @@ class Run:
             return None
 
     def reported(self, work: Callable[[], None]) -> None:
-        """A thread's work; what ends it is trouble, not silence."""
+        """Run a thread's work, and record any exception in `trouble`."""
         try:
             work()
         except Exception as error:
             self.trouble.append(f"{work.__name__} ended: {error!r}")
 
     def register(self) -> None:
-        """Attach each session until its endpoint is there; again when it is gone."""
+        """Attach each session that has no endpoint."""
         found = self.ask({"op": "endpoints"})
         if found is None:
             return
@@ -250,7 +250,7 @@ class Run:
                     })  # fmt: skip
 
     def finish_draft(self, endpoint: dict[str, Any]) -> None:
-        """What a kill left in a composer is a draft, for ever: a person presses Enter."""
+        """Press Enter as a user would: text that a kill left in a composer stays a draft."""
         name = endpoint["repos"][0]
         seen = self.drafts[name] + 1 if endpoint["ready"] == "draft" else 0
         self.drafts[name] = seen
@@ -259,7 +259,7 @@ class Run:
             self.tmux[list(PANES).index(name)].type("Enter")
 
     def send(self) -> None:
-        """Each message until it is answered, some a second time; then what is not over, again.
+        """Send each message until it gets a response, and some twice. Then resend unfinished ones.
 
         A message whose session is gone is bound to another only when its wake is repeated.
         """
@@ -267,7 +267,7 @@ class Run:
         todo = [*keys, *self.rng.sample(keys, len(keys) // 2)]
         began, last_kill_s = time.monotonic(), max(self.trial.kills_s, default=0.0)
         for place, key in enumerate(todo, 1):
-            # Spread until the last kill, so that on no machine all is over before it.
+            # Spread the sends up to the last kill, so that even a fast machine has work then.
             self.quiet.wait(max(0.0, began + last_kill_s * place / len(todo) - time.monotonic()))
             while not self.quiet.is_set() and not self.send_one(*key):
                 self.quiet.wait(0.05)
@@ -277,7 +277,7 @@ class Run:
                 self.send_one(one["target_repo"], one["idempotency_key"])
 
     def send_one(self, name: str, key: str) -> bool:
-        """Whether it was answered."""
+        """Send one message, and return whether it got a response."""
         answer = self.ask({
             "op": "send", "client_id": "harness", "idempotency_key": key,
             "sender_repo": "local", "target_repo": name, "body": f"body of {key}",
@@ -290,9 +290,9 @@ class Run:
         return True
 
     def receive(self) -> None:
-        """Acknowledge what waits for it in the session that listens, and retry one failure."""
+        """Acknowledge waiting messages for the sessions in `ACKS`, and retry one failure."""
         while not self.quiet.wait(0.1):
-            with suppress(subprocess.SubprocessError):  # tmux, on a machine that is too busy
+            with suppress(subprocess.SubprocessError):  # tmux on an overloaded machine
                 self.register()
             waiting = self.ask({"op": "history", "state": "awaiting_ack", "limit": 100})
             for one in [] if waiting is None else waiting["messages"]:
@@ -319,7 +319,7 @@ class Run:
         return all(one["terminal"] for one in found["messages"])
 
     def disturb(self) -> None:
-        """Faults at their instants; a session that is killed is replaced by another."""
+        """Inject the faults on schedule. A killed session is replaced."""
         began = time.monotonic()
         faults: list[tuple[float, Callable[[], None]]] = [
             (at, self.kill) for at in self.trial.kills_s
@@ -347,7 +347,7 @@ class Run:
 
 
 def address_of(tmux: Tmux) -> dict[str, object] | None:
-    """Of the program in the pane, as `tamq attach` finds it; None while it is not there."""
+    """The address of the pane's program as `tamq attach` finds it, or None if it is absent."""
     from corral.core.errors import CorralError
     from corral.tamq.terminal import address
     from corral.tamq.terminal.attach import discover
@@ -361,7 +361,7 @@ def address_of(tmux: Tmux) -> dict[str, object] | None:
 
 
 def run_trial(trial: Trial) -> Result:
-    """Play a trial and judge it."""
+    """Run and check a trial."""
     began = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="corral-tamq-") as name:
         run = Run(trial, Path(name))
