@@ -1,4 +1,4 @@
-"""Apply the lint rules to the whole repository. `test_planted.py` shows that each can fail."""
+"""Apply the lint rules to the repository. `test_rule_violations.py` shows that each can fail."""
 
 import importlib
 import pkgutil

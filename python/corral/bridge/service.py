@@ -378,7 +378,7 @@ class Bridge:
 
     def _told(self, active: bool) -> None:
         """Report readiness to systemd. A standby counts as started."""
-        status = "takes transactions" if active else "standby: another replica takes transactions"
+        status = "accepting transactions" if active else "standby: another replica is active"
         if self._directory is not None:
             self._directory.clear()  # a standby misses state events
         self.notifier.ready(status)

@@ -71,7 +71,7 @@ with subtest("everything comes up, on both"):
     for one in (rooms, agents):
         assert one.succeed("systemctl --failed --no-legend --plain") == ""
     assert "takes no transactions" in agents.get_unit_property("a2a-bridge", "StatusText")
-    rooms.wait_until_succeeds("systemctl status a2a-bridge | grep -q 'takes transactions'")
+    rooms.wait_until_succeeds("systemctl status a2a-bridge | grep -q 'accepting transactions'")
 
 with subtest("a mention here is answered by the agent there"):
     mention("first", more="")

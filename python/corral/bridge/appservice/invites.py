@@ -88,7 +88,7 @@ class Joining:
             try:
                 return await ask()
             except Exception as error:  # an error in one room must not stop the others
-                _log.error("fault", **logs.fault(error))
+                _log.error("internal error", **logs.fault(error))
                 return Unreachable("fault")
 
     async def _missed(self, ghost: str) -> None:

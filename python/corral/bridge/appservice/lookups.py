@@ -101,5 +101,5 @@ async def _in_time(request: Awaitable[T]) -> T | Unreachable:
     except TimeoutError:
         return Unreachable("timeout")
     except Exception as error:  # counts as a failed attempt, so that the retries end
-        _log.error("fault", **logs.fault(error))
+        _log.error("internal error", **logs.fault(error))
         return Unreachable("fault")

@@ -68,7 +68,7 @@ class RoomNotices:
             except LedgerError as error:
                 _log.debug("database unavailable; retrying", code=error.code)
             except Exception as error:
-                _log.error("fault", **logs.fault(error))
+                _log.error("internal error", **logs.fault(error))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(INTERVAL_S):
                     await self.wake.wait()

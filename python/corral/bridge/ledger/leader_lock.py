@@ -69,5 +69,5 @@ class Replica:
             self.active.clear()
         if active is not self._last:
             self._last = active
-            _log.info("takes transactions" if active else "another replica takes transactions")
+            _log.info("accepting transactions" if active else "another replica is active")
             self._told(active)

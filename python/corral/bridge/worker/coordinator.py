@@ -289,7 +289,7 @@ class Coordinator:
         try:
             answer = await self._say(row)
         except Exception as error:  # one failure must not block the remaining notices
-            _log.error("fault", job_id=job_id, **logs.fault(error))
+            _log.error("internal error", job_id=job_id, **logs.fault(error))
             answer, faulty = Unreachable("fault"), True
         self.pauses.heard(Pauses.MATRIX, answer)
         if isinstance(answer, AuthFailed):
@@ -345,5 +345,5 @@ class Coordinator:
             except LedgerError as error:
                 _log.debug("database unavailable; retrying", code=error.code)
             except Exception as error:
-                _log.error("fault", **logs.fault(error))
+                _log.error("internal error", **logs.fault(error))
             await asyncio.sleep(seconds)

@@ -28,7 +28,7 @@ async def run(machine: Machine) -> bool:
     except asyncio.CancelledError:
         raise
     except Exception as error:
-        _log.error("fault", job_id=job_id, **logs.fault(error))
+        _log.error("internal error", job_id=job_id, **logs.fault(error))
         await _after_fault(machine, type(error).__name__)
     return False
 

@@ -184,7 +184,7 @@ async def answered(
     except Undeliverable:
         raise
     except Exception as error:
-        _log.error("fault", job_id=machine.job.job_id, **logs.fault(error))
+        _log.error("internal error", job_id=machine.job.job_id, **logs.fault(error))
         return Unreachable(f"{FAULT}{type(error).__name__}")
 
 

@@ -54,7 +54,7 @@ class Subscription:
                     backoff = Backoff(*RECONNECT_S)
                 await asyncio.sleep(backoff.next_s())
         except Exception as error:
-            _log.error("fault", job_id=job.job_id, **logs.fault(error))
+            _log.error("internal error", job_id=job.job_id, **logs.fault(error))
 
     def _changed(self, stopped: bool) -> None:
         self._stops += stopped

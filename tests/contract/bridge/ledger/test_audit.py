@@ -176,7 +176,7 @@ async def test_nothing_that_was_said_is_in_logs_metrics_or_terminal_rows(
     assert left == []
     assert WORD not in json.dumps(found)
     assert WORD not in metrics.render()
-    assert "fault" in log.text()
+    assert "internal error" in log.text()
     assert WORD not in log.text()
 
 

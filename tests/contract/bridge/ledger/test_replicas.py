@@ -106,7 +106,7 @@ async def test_one_replica_takes_transactions_and_another_takes_over(
 ) -> None:
     with ExitStack() as stack:
         first = Process(stack, one_target, tmp_path, "a")
-        await first.hears("READY=1\nSTATUS=takes transactions")
+        await first.hears("READY=1\nSTATUS=accepting transactions")
         second = Process(stack, one_target, tmp_path, "b")
         # It has started: nobody ends it for being late.
         await second.hears("READY=1\nSTATUS=standby")
@@ -115,7 +115,7 @@ async def test_one_replica_takes_transactions_and_another_takes_over(
         assert await put(http, second, body()) == 503
         assert await put(http, first, body()) == 200
         first.kill()
-        await second.hears("STATUS=takes transactions")
+        await second.hears("STATUS=accepting transactions")
         assert await asked(http, second) == {"ready": True}
         assert await put(http, second, body()) == 200
         second.process.send_signal(signal.SIGTERM)
@@ -133,7 +133,7 @@ async def test_a_process_that_only_works_leaves_transactions_to_others(
         await works.hears("READY=1\nSTATUS=works, and takes no transactions")
         assert await put(http, works, body()) == 503
         takes = Process(stack, one_target, tmp_path, "b")
-        await takes.hears("READY=1\nSTATUS=takes transactions")
+        await takes.hears("READY=1\nSTATUS=accepting transactions")
         assert await put(http, takes, body()) == 200
         takes.kill()
 
@@ -142,8 +142,8 @@ async def test_a_process_that_only_works_leaves_transactions_to_others(
 
         await until_async(ready_for_nothing_else, PATIENCE_S, "that it only works")
         again = Process(stack, one_target, tmp_path, "c")
-        await again.hears("READY=1\nSTATUS=takes transactions")
-        assert not works.heard("STATUS=takes transactions")
+        await again.hears("READY=1\nSTATUS=accepting transactions")
+        assert not works.heard("STATUS=accepting transactions")
 
 
 async def test_whoever_stands_still_with_the_intakes_lock_is_cut_off(
