@@ -5,6 +5,7 @@
 
 import pytest
 
+from corral.bridge.crashpoints import CALLED
 from corral.bridge.domain import Reason
 from tests.crash.conftest import KEEP_IN
 from tests.harness.bridge.send_sides import ThroughGateway
@@ -32,11 +33,11 @@ def test_an_agent_of_the_sdk_never_starts_twice(to: str, seed: int) -> None:
 
 
 def test_what_is_sent_again_without_a_contract_is_caught() -> None:
-    result = run_trial(Trial("sdk", 7, sends=10, plant="send-again"))
+    result = run_trial(Trial("sdk", 7, sends=1, plant="send-again", only_at=CALLED))
     assert any("was begun 2 times" in one for one in result.violations), str(result)
 
 
 def test_an_end_that_is_left_uncertain_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ThroughGateway, "agent", {})
-    result = run_trial(Trial("gateway", 7, sends=10))
+    result = run_trial(Trial("gateway", 7, sends=1, only_at=CALLED))
     assert any("ended call_uncertain" in one for one in result.violations), str(result)

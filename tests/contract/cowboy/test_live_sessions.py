@@ -78,7 +78,7 @@ async def test_a_cancel_withdraws_the_wake_and_a_late_answer_is_refused(
         await live.until_withdrawn(1)
         late = await house.cowboy("reply", turn_of(entry), "here it is", "--json")
         assert (late.status, late.json()["error"]["code"]) == (64, "turn_not_waiting")
-        assert "is over (cancelled)" in late.json()["error"]["message"]
+        assert "has ended (cancelled)" in late.json()["error"]["message"]
         await house.until_quiet("a2a")
         assert len(await house.outbox("a2a")) == 1
 
@@ -174,7 +174,7 @@ async def test_the_wait_outlives_daemon_and_runner(live: Live, one_backend: Back
         found = await house.until_answered("a2a", [entry])
         assert only_answer(found, entry).content == b"at last"
         other = await house.cowboy("reply", turn_of(entry), "something else")
-        assert (other.status, "is over (completed)" in other.err) == (64, True)
+        assert (other.status, "has ended (completed)" in other.err) == (64, True)
         await live.until_withdrawn(1)
         assert len(live.shown) == 1
 
@@ -216,7 +216,7 @@ async def test_what_is_no_answer_is_refused_and_changes_nothing(
         entry = await woken(house, live, "well?")
         turn = turn_of(entry)
         for arguments, stdin, why in (
-            ((turn, "01234567890"), b"", "at most 10 are taken"),
+            ((turn, "01234567890"), b"", "the limit is 10"),
             ((turn, "--file", "-"), b"\xff", "UTF-8"),
             ((turn,), b"", "give the reply as TEXT"),
             ((turn, "--file", "/nowhere"), b"", "cannot be read"),

@@ -43,7 +43,8 @@ class Side(ABC):
 
     def noted(self) -> str:
         """The agent's own log of starts."""
-        return (self.folder / "begun").read_text()
+        log = self.folder / "begun"
+        return log.read_text() if log.exists() else ""
 
 
 class ThroughGateway(Side):

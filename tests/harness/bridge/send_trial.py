@@ -56,12 +56,16 @@ UNENDED: Final = "SELECT count(*) FROM bridge_delegations WHERE terminal_at IS N
 
 @dataclass(frozen=True)
 class Trial:
-    """`to` is one of `SIDES`, and `sends` is the number of sends to kill."""
+    """`to` is one of `SIDES`, and `sends` is the number of sends to kill.
+
+    With `only_at`, the agent is always up and every kill happens at that crash point.
+    """
 
     to: str
     seed: int
     sends: int = 40
     plant: str = ""
+    only_at: str = ""
 
 
 @dataclass
@@ -144,7 +148,7 @@ class Run:
                     if process.process is None or process.ended() is not None:
                         process.start(*self.arms(process))
                 await until_async(lambda: self.paced(rows), PATIENCE_S, "jobs to end")
-                if self.rng.random() > AWAY_SHARE:
+                if self.trial.only_at or self.rng.random() > AWAY_SHARE:
                     await until_true(self.ready, PATIENCE_S, "the agent to listen")
                 if not self.killed():
                     self.delivering.append(asyncio.ensure_future(self.mention(bridge)))
@@ -158,6 +162,8 @@ class Run:
             process.start()
 
     def arms(self, process: ArmedProcess) -> list[str]:
+        if self.trial.only_at in self.points[process]:
+            return [f"{self.trial.only_at}:1"]
         if not self.points[process] or self.rng.random() > ARMED_SHARE:
             return []
         return [f"{self.rng.choice(self.points[process])}:{self.rng.randint(1, NTH_MAX)}"]
@@ -190,6 +196,8 @@ class Run:
         """
         wanted, patience_s = self.rng.randint(1, OPEN_WANTED_MAX), self.rng.uniform(*KILL_AFTER_S)
         until = None
+        if self.trial.only_at:
+            await until_true(self.killed, PATIENCE_S, f"a kill at {self.trial.only_at}")
         while not self.killed():
             await at(time.monotonic() + LOOK_EVERY_S)
             if until is None and all(one.done() for one in self.delivering):

@@ -72,7 +72,7 @@ def _hint(name: str, error: BaseException) -> str:
     if name == "SQLITE_FULL":
         return "the disk is full: free space, work resumes automatically"
     if name.startswith("SQLITE_IOERR"):
-        return "the write failed: check free space, quotas and limits, then the kernel log"
+        return "the write failed: check for a full disk, a quota or a limit, then the kernel log"
     if name.startswith(("SQLITE_BUSY", "SQLITE_LOCKED")):
         return "another program holds the database: only one may write"
     if name.startswith(("SQLITE_CANTOPEN", "SQLITE_READONLY", "SQLITE_PERM", "SQLITE_AUTH")):

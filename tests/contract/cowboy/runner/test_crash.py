@@ -47,7 +47,7 @@ def times_run(world: World) -> int:
 
 BARRIER_SCRIPT = """
 import json, os, sys
-from corral.cowboy.runner import spawn
+from corral.cowboy.runner.supervision import spawn
 marker = sys.argv[1]
 children = [
     spawn.spawn(["/bin/sh", "-c", f"touch {marker}.{n}"], {b"PATH": b"/bin"}, None, 256)

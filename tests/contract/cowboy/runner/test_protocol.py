@@ -146,7 +146,7 @@ def test_a_connection_without_a_hello_does_not_fence(world: World) -> None:
 @pytest.mark.parametrize(
     ("hello", "reason"),
     [
-        (Hello(2, AGENT, LEDGER), "protocol 2 is not spoken, 1 is"),
+        (Hello(2, AGENT, LEDGER), "protocol 2 is not supported; use 1"),
         (Hello(1, "other", LEDGER), "this runner serves 'scout', not 'other'"),
     ],
 )

@@ -156,7 +156,7 @@ def test_a_kill_that_is_not_allowed_says_so(monkeypatch: pytest.MonkeyPatch) -> 
 
 ORPHAN_SCRIPT = """
 import os, sys
-from corral.cowboy.runner import processes
+from corral.cowboy.runner.supervision import processes
 processes.adopt_orphans()
 read, write = os.pipe()
 if os.fork() == 0:
