@@ -75,7 +75,7 @@ async def test_a_live_sessions_message_by_each_of_its_ids(live: Live, one_backen
             assert (whole["complete"], whole["starts"]) == (False, 1)
             assert "secret" not in json.dumps(whole)
         nobody = await traced(house, live, "m-2", 64)
-        assert "knows 'm-2'" in nobody["error"]["message"]
+        assert "has the id 'm-2'" in nobody["error"]["message"]
         await house.slay(DAEMON)
         lost = await traced(house, live, answer.outbox_id, 64)
         assert "cowboy scout: " in lost["error"]["hint"]  # it alone knows whose answer that is

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import re
 import shlex
 import subprocess
 import uuid
@@ -162,7 +163,9 @@ class TestEveryAgent:
         session.waits(ident, "working")
         session.lab.release("stream")
         session.delivered(ident)
-        session.until(lambda: "line 19" in session.tmux.run("capture-pane", "-pS-50"), "the rest")
+        # The answer's last line. A full-screen agent has no scrollback for the earlier ones.
+        last = re.compile(r"^\W*the end\W*$", re.MULTILINE)
+        session.until(lambda: last.search(session.tmux.run("capture-pane", "-pS-50")), "the rest")
 
     def test_the_agent_acknowledges_and_replies_through_mcp(self, session):
         ident = session.send('CALL{{ack {"message_id": "@MESSAGE"} }}')

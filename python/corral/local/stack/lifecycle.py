@@ -105,6 +105,8 @@ def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], 
 
     `see` names the log to read if a process does not start in time.
     """
+    # A shell script's background job inherits SIGINT as ignored.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with locked(directory):
             asyncio.run(_until_asked(work()))

@@ -52,9 +52,11 @@ def work(synapse_python: Path) -> Iterator[Path]:
     }
     out = folder / "out"
     with out.open("wb") as log:
+        in_background = ["sh", "-c", 'trap "" INT; exec "$@"', "sh"]  # as `corral up &` in a script
         up = subprocess.Popen(
-            command("up", "--bridge"), cwd=folder, env=environment, stdout=log, stderr=log
-        )
+            [*in_background, *command("up", "--bridge")],
+            cwd=folder, env=environment, stdout=log, stderr=log,
+        )  # fmt: skip
     try:
 
         def started() -> bool:

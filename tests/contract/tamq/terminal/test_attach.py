@@ -85,7 +85,7 @@ async def test_what_cannot_be_attached_says_why(start_tmux: StartTmux, tmp_path:
     tmux.run("set-option", "-g", "remain-on-exit", "on")
     tmux.type("C-d")
     soon(lambda: tmux.tell("#{pane_dead}") == "1", "the dead pane")
-    with pytest.raises(UnavailableError, match="nobody"):
+    with pytest.raises(UnavailableError, match="no live process"):
         await discover(tmux.socket, tmux.pane)
     assert pane_of({"TMUX": "/a,b/default,7,0", "TMUX_PANE": "%3"}) == ("/a,b/default", "%3")
     with pytest.raises(UsageError, match="not inside"):
