@@ -236,7 +236,7 @@ from tests.vm.scenario import prepared
 
 with prepared(sample_scenario(contained=sys.argv[1] == "contained"), 1) as run:
     machine = run.names()["machine"]
-    machine.succeed("systemd-run --unit=stray sleep 7654321")
+    machine.succeed("systemd-run --service-type=exec --unit=stray sleep 7654321")
     print("stray", machine._power.process.pid, flush=True)
     sys.stdin.read()
 """
