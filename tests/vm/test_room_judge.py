@@ -55,6 +55,12 @@ def test_a_run_that_is_right_has_no_violation() -> None:
     assert report == {**counts, "violations": [], "out_of_order": []}
 
 
+def test_a_room_may_have_one_welcome() -> None:
+    first, second = (event(one, GHOST, {"body": "Hi, I am Echo."}) for one in ("$v", "$w"))
+    assert violations([first, *EVENTS], CALLS) == []
+    assert violations([first, second, *EVENTS], CALLS) == ["$w answers nobody"]
+
+
 def test_a_placeholder_is_no_answer() -> None:
     events = [event for event in EVENTS if event["event_id"] != "$c"]
     assert unanswered(MENTIONS, {"!r": events}, GHOST) == ["said-1"]

@@ -13,6 +13,8 @@ from typing import Any
 from corral.local.checker.mentions import Told, told_in
 from corral.local.servers.matrix_client import replies_to
 
+WELCOME = "Hi, I am "
+
 Event = Mapping[str, Any]
 Rooms = Mapping[str, Sequence[Event]]
 
@@ -26,13 +28,16 @@ def replies(events: Sequence[Event], ghost: str) -> dict[str, list[Told]]:
 
 
 def strays(events: Iterable[Event], ghost: str) -> list[str]:
-    """What the ghost said to nobody: neither a reply nor an edit of one."""
+    """The ghost's messages that are not a reply, an edit of one, or its first welcome."""
 
     def is_stray(event: Event) -> bool:
         relation = event["content"].get("m.relates_to", {})
         return relation.get("rel_type") != "m.replace" and not replies_to(event)
 
-    return [one["event_id"] for one in events if one["sender"] == ghost and is_stray(one)]
+    found = [one for one in events if one["sender"] == ghost and is_stray(one)]
+    if found and found[0]["content"].get("body", "").startswith(WELCOME):
+        del found[0]
+    return [one["event_id"] for one in found]
 
 
 def unanswered(mentions: Iterable[Mapping[str, str]], rooms: Rooms, ghost: str) -> list[str]:

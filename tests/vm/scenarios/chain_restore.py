@@ -27,7 +27,7 @@ WORK_S = 5
 ENDED, BEGUN = 1, 2
 ASKED = 6
 # The run that is to be under way during the backup stands still, however slow the machine is.
-RUN = "-u scout -f 'agent.py$'"
+RUN = "-u scout -f 'scripted.py$'"
 HOLD = (
     f"until test $(grep -c '\"start\"' {EFFECTS}) = {BEGUN}; do sleep 0.1; done; pkill -STOP {RUN}"
 )
