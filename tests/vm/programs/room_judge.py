@@ -34,7 +34,8 @@ def strays(events: Iterable[Event], ghost: str) -> list[str]:
         relation = event["content"].get("m.relates_to", {})
         return relation.get("rel_type") != "m.replace" and not replies_to(event)
 
-    found = [one for one in events if one["sender"] == ghost and is_stray(one)]
+    messages = [one for one in events if one["type"] == "m.room.message"]  # not the ⏳ reaction
+    found = [one for one in messages if one["sender"] == ghost and is_stray(one)]
     if found and found[0]["content"].get("body", "").startswith(WELCOME):
         del found[0]
     return [one["event_id"] for one in found]
