@@ -89,6 +89,10 @@ class Continuation:
     text: str
     position: int
 
+    def to(self, ghost: str) -> Mention:
+        source = self.event_id, self.room_id, self.sender
+        return Mention(*source, ghost, self.text, self.position, thread_root=self.thread_root)
+
 
 @dataclass(frozen=True, slots=True)
 class Redaction:

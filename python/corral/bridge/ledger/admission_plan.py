@@ -78,13 +78,10 @@ class OpenJob:
         """Whether `root` is the job's thread root, its mention or an event posted for it."""
         return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
 
-    def addressed_by(self, event: Mention | Continuation) -> bool:
+    def addressed_by(self, event: Mention) -> bool:
         """Whether a message is in this job's thread, replies to it, or is in its direct chat."""
-        if (self.room_id, self.sender) != (event.room_id, event.sender):
-            return False
-        if isinstance(event, Continuation):
-            return self.answers_in(event.thread_root)
-        return event.ghost == self.ghost and (
+        asker = self.room_id, self.sender, self.ghost
+        return asker == (event.room_id, event.sender, event.ghost) and (
             event.direct
             or event.reply_to in self.ours
             or self.answers_in(event.thread_root)
@@ -276,7 +273,8 @@ class _Planner:
                 case Refusal():
                     self._mention(one.mention, Reason(one.reason))
                 case Continuation():
-                    self._plan.ignored += not self._answer(one)
+                    ghosts = dict.fromkeys(job.ghost for job in self._known.jobs)
+                    self._plan.ignored += not any(self._answer(one.to(key)) for key in ghosts)
                 case RoomNotice():
                     self._plan.notices.append(one)
                 case Cancel():
@@ -304,27 +302,24 @@ class _Planner:
         if mention.attachments or mention.context_key:
             self._plan.detailed.append(self._plan.jobs[-1])
 
-    def _answer(self, event: Mention | Continuation) -> bool:
+    def _answer(self, event: Mention) -> bool:
         """Plan the message as the answer to an open question, if it is one."""
         for job in self._known.jobs:
             if job.state is State.AWAITING_INPUT and job.addressed_by(event):
                 return self._answer_job(job, event)
         return False
 
-    def _answer_job(self, job: OpenJob, event: Mention | Continuation) -> bool:
-        kind, stale = ControlKind.CONTINUATION, False
-        if isinstance(event, Mention):
-            stale = job.asked_after(event)
-            if job.answered or (stale and job.input_generation == 1):
-                return False
+    def _answer_job(self, job: OpenJob, event: Mention) -> bool:
+        kind, stale = ControlKind.CONTINUATION, job.asked_after(event)
+        if job.answered or (stale and job.input_generation == 1):
+            return False
         if not control_fits(kind, job.controls, self._limits):
             return False
         # A late "yes" must not approve the next question: the worker refuses an old generation.
         control = _control(
             job.job_id, job.input_generation - stale, kind, event, storable(event.text)
         )
-        if isinstance(event, Mention):
-            control.attachments = pack_attachments(event.attachments)
+        control.attachments = pack_attachments(event.attachments)
         job.controls += 1
         job.answered |= not stale
         self._plan.controls.append(control)
@@ -371,7 +366,7 @@ def _control(
     job_id: str,
     input_generation: int,
     kind: ControlKind,
-    event: Mention | Continuation | Cancel,
+    event: Mention | Cancel,
     text: str,
 ) -> NewControl:
     control_id = ids.control(job_id, kind, event.event_id, 0)
