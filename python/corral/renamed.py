@@ -1,6 +1,7 @@
-"""Keep the import paths of release 0.1 working, with a DeprecationWarning.
+"""Keep released module paths and names working, with a DeprecationWarning.
 
-Names in the table are relative to `corral`. Nothing is imported until an old name is used.
+Modules that moved are listed here, and names that changed in `renamed.txt`. Both are relative to
+`corral`. Nothing is imported until an old name is used.
 """
 
 import importlib
@@ -10,9 +11,7 @@ from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
-# "old.module": "new.module" for a whole module. If the old name is a package today, that package
-# forwards its unknown attributes.
-# "module:name": "other.module:name" for one name that left a module. Both are current modules.
+# If the old module's name is a package today, that package forwards its unknown attributes.
 RENAMED = {
     "backup.appendonly": "backup.redis_aof",
     "backup.ledger": "backup.postgres",
@@ -127,7 +126,6 @@ RENAMED = {
     "local.a2a_tasks": "local.agents.a2a_tasks",
     "local.agent": "local.agents.scripted",
     "local.bridge_stack": "local.stack.bridge",
-    "local.bridge_up:DEFAULT_DIR": "local.stack.lifecycle:BRIDGE_DIR",
     "local.client": "local.servers.redis_client",
     "local.collect": "local.scenarios.collect",
     "local.deployment": "local.stack.cowboy",
@@ -160,11 +158,6 @@ RENAMED = {
     "local.synapse_module": "local.servers.synapse_module",
     "local.tether": "local.servers.tether",
     "local.topology": "local.stack.topology",
-    "local.up:DEFAULT_DIR": "local.stack.lifecycle:UP_DIR",
-    "local.up:LOOK_S": "local.stack.lifecycle:LOOK_S",
-    "local.up:OPERATOR": "local.stack.operator_env:OPERATOR",
-    "local.up:locked": "local.stack.lifecycle:locked",
-    "local.up:operator_variables": "local.stack.operator_env:operator_variables",
     "local.wait": "local.servers.wait",
     "local.wakes": "local.scenarios.wakes",
     "local.wakes_model": "local.checker.wakes",
@@ -203,7 +196,17 @@ RENAMED = {
     "tamq.transport": "tamq.daemon.server",
     "tamq.wire": "tamq.protocol.frames",
 }
-_LOST_NAMES = frozenset(old.partition(":")[0] for old in RENAMED if ":" in old)
+
+
+def _read_names() -> dict[str, dict[str, str]]:
+    names: dict[str, dict[str, str]] = {}
+    with open(f"{__file__.rpartition('.')[0]}.txt", encoding="ascii") as table:  # noqa: PTH123  pathlib is slow to import
+        for module, *pairs in (row.split() for row in table if row[0].isalpha()):
+            names.setdefault(module, {}).update(pair.split("=") for pair in pairs)
+    return names
+
+
+_NAMES = _read_names()
 
 
 def _warn(old: str, new: str, stacklevel: int) -> None:
@@ -211,30 +214,62 @@ def _warn(old: str, new: str, stacklevel: int) -> None:
     warnings.warn(message, DeprecationWarning, stacklevel=stacklevel + 1)
 
 
+def _locate(module: str, name: str) -> tuple[str, str]:
+    """Follow the table to a name's current module and spelling."""
+    while new := _NAMES.get(module, {}).get(name):
+        home, _, name = new.rpartition(":")
+        module = home or module
+    return module, name
+
+
 def _forward(module: ModuleType, name: str) -> object:
-    """Look up an attribute that `module` had in the release."""
-    here = module.__name__.removeprefix("corral.")
-    new = RENAMED.get(f"{here}:{name}")
+    """Look up an attribute that `module` had in a release."""
+    here = home = module.__name__.removeprefix("corral.")
     # `from package import submodule` asks for the attribute before it imports the submodule.
-    if not new and here in RENAMED and not PathFinder.find_spec(name, module.__path__):
-        new = f"{RENAMED[here]}:{name}"
-    if new and (name == "__all__" or not name.startswith("__")):
-        home, _, attribute = RENAMED.get(new, new).partition(":")
+    if here in RENAMED and not PathFinder.find_spec(name, module.__path__):
+        home = RENAMED[here]
+    if name == "__all__":  # for `from old import *`
         names = vars(importlib.import_module(f"corral.{home}"))
-        if name == "__all__":  # for `from old import *`
-            return names.get(name) or [each for each in names if not each.startswith("_")]
-        if attribute in names:
-            _warn(f"{here}:{name}", f"{home}:{attribute}", stacklevel=3)
-            return names[attribute]
+        public = names.get(name) or [each for each in names if not each.startswith("_")]
+        return [*public, *(old for old in _NAMES.get(home, ()) if "." not in old)]
+    home, current = _locate(home, name)
+    if (home, current) != (here, name) and not name.startswith("__"):
+        names = vars(importlib.import_module(f"corral.{home}"))
+        if current in names:
+            _warn(f"{here}:{name}", f"{home}:{current}", stacklevel=3)
+            return names[current]
     raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
 
+class _MemberAlias:
+    """The released name of a method or attribute."""
+
+    def __init__(self, owner: str, old: str, new: str) -> None:
+        self._paths = f"{owner}.{old}", f"{owner}.{new}"
+        self._new = new
+
+    def __get__(self, instance: object, owner: type) -> object:
+        _warn(*self._paths, stacklevel=2)
+        return getattr(owner if instance is None else instance, self._new)
+
+    def __set__(self, instance: object, value: object) -> None:
+        _warn(*self._paths, stacklevel=2)
+        setattr(instance, self._new, value)
+
+
 class _ForwardingLoader(SourceFileLoader):
-    """Load a current module and let it forward the names that it lost."""
+    """Load a current module and give it back the names that it lost."""
 
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         vars(module)["__getattr__"] = lambda name: _forward(module, name)
+        here = self.name.removeprefix("corral.")
+        for path, new in _NAMES.get(here, {}).items():
+            class_name, _, old = path.rpartition(".")
+            if class_name:
+                class_name = _locate(here, class_name)[1]
+                alias = _MemberAlias(f"{here}.{class_name}", old, new)
+                setattr(vars(module)[class_name], old, alias)
 
 
 class _AliasLoader(SourceFileLoader):
@@ -259,7 +294,7 @@ class Finder:
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         package, _, name = fullname.partition(".")
-        if package != "corral" or not (name in RENAMED or name in _LOST_NAMES):
+        if package != "corral" or not (name in RENAMED or name in _NAMES):
             return None
         spec = PathFinder.find_spec(fullname, path, target)
         if spec is None or spec.origin is None:

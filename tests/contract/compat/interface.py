@@ -1,6 +1,6 @@
 """List the public interface of the `corral` on the path: names, parameters, commands, settings.
 
-`released_interface.json` is this program's output for commit 49778de. It never changes.
+`interface-VERSION.json` is this program's output for that release. It never changes.
 """
 
 import ast

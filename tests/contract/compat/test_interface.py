@@ -1,4 +1,4 @@
-"""Programs written against the release keep working: imports, arguments, settings and flags."""
+"""Programs written against a release keep working: imports, arguments, settings and flags."""
 
 import functools
 import importlib
@@ -14,8 +14,10 @@ from corral.local import bridge_up, demo, up
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
 
-MODULES = json.loads(Path(__file__).with_name("released_interface.json").read_text())
-COMMANDS = MODULES.pop("commands")
+
+@pytest.fixture(params=["0.1", "0.2"])
+def released(request):
+    return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
 
 
 def accepts(now: list[str], then: list[str]) -> bool:
@@ -40,9 +42,10 @@ def test_a_breaking_signature_is_detected():
 
 
 @pytest.mark.filterwarnings("ignore:corral.* has moved:DeprecationWarning")
-def test_released_names_import_and_take_the_same_arguments():
+def test_released_names_import_and_take_the_same_arguments(released):
+    del released["commands"]
     broken = []
-    for path, names in MODULES.items():
+    for path, names in released.items():
         module = importlib.import_module(path)
         for name, then in names.items():
             try:
@@ -55,9 +58,9 @@ def test_released_names_import_and_take_the_same_arguments():
     assert not broken, "\n".join(broken)
 
 
-def test_released_commands_and_flags_are_accepted():
+def test_released_commands_and_flags_are_accepted(released):
     now = interface.commands()
-    for command, flags in COMMANDS.items():
+    for command, flags in released["commands"].items():
         assert set(flags) <= set(now[command]), command
     assert up.parse(["redis", "--dir=d", "--agent=smith", "--server=redis"]).agent == "smith"
     assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
