@@ -4,12 +4,13 @@ Modules that moved are listed here, and names that changed in `renamed.txt`. Bot
 `corral`. Nothing is imported until an old name is used.
 """
 
+import functools
 import importlib
 import sys
 import warnings
 from collections.abc import Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import CodeType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType
 
 # If the old module's name is a package today, that package forwards its unknown attributes.
 RENAMED = {
@@ -222,6 +223,28 @@ def _locate(module: str, name: str) -> tuple[str, str]:
     return module, name
 
 
+def _accept_old_keywords(module: str, target: object) -> object:
+    """Wrap a renamed function so that it also takes its parameters by their released names."""
+    if not isinstance(target, FunctionType | MethodType):
+        return target
+    import inspect
+
+    signature = inspect.signature(target)
+    rows = _NAMES.get(module, {}).items()
+    old_names = {new: old[1:] for old, new in rows if old[0] == "*" and new in signature.parameters}
+    new_names = {old: new for new, old in old_names.items()}
+
+    @functools.wraps(target)
+    def call(*args: object, **kwargs: object) -> object:
+        return target(*args, **{new_names.get(key, key): value for key, value in kwargs.items()})
+
+    released = [
+        p.replace(name=old_names.get(p.name, p.name)) for p in signature.parameters.values()
+    ]
+    vars(call)["__signature__"] = signature.replace(parameters=released)
+    return call if old_names else target
+
+
 def _forward(module: ModuleType, name: str) -> object:
     """Look up an attribute that `module` had in a release."""
     here = home = module.__name__.removeprefix("corral.")
@@ -231,26 +254,27 @@ def _forward(module: ModuleType, name: str) -> object:
     if name == "__all__":  # for `from old import *`
         names = vars(importlib.import_module(f"corral.{home}"))
         public = names.get(name) or [each for each in names if not each.startswith("_")]
-        return [*public, *(old for old in _NAMES.get(home, ()) if "." not in old)]
+        return [*public, *(old for old in _NAMES.get(home, ()) if old.isidentifier())]
     home, current = _locate(home, name)
     if (home, current) != (here, name) and not name.startswith("__"):
         names = vars(importlib.import_module(f"corral.{home}"))
         if current in names:
             _warn(f"{here}:{name}", f"{home}:{current}", stacklevel=3)
-            return names[current]
+            return _accept_old_keywords(home, names[current])
     raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
 
 
 class _MemberAlias:
     """The released name of a method or attribute."""
 
-    def __init__(self, owner: str, old: str, new: str) -> None:
-        self._paths = f"{owner}.{old}", f"{owner}.{new}"
-        self._new = new
+    def __init__(self, module: str, owner: str, old: str, new: str) -> None:
+        self._paths = f"{module}.{owner}.{old}", f"{module}.{owner}.{new}"
+        self._module, self._new = module, new
 
     def __get__(self, instance: object, owner: type) -> object:
         _warn(*self._paths, stacklevel=2)
-        return getattr(owner if instance is None else instance, self._new)
+        member = getattr(owner if instance is None else instance, self._new)
+        return _accept_old_keywords(self._module, member)
 
     def __set__(self, instance: object, value: object) -> None:
         _warn(*self._paths, stacklevel=2)
@@ -268,7 +292,7 @@ class _ForwardingLoader(SourceFileLoader):
             class_name, _, old = path.rpartition(".")
             if class_name:
                 class_name = _locate(here, class_name)[1]
-                alias = _MemberAlias(f"{here}.{class_name}", old, new)
+                alias = _MemberAlias(here, class_name, old, new)
                 setattr(vars(module)[class_name], old, alias)
 
 
