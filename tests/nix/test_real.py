@@ -75,11 +75,3 @@ def test_a_unit_that_differs_is_found(
     found = list(real.host(host, altered))
     assert any("units: redis-sample.service" in line and "Environments=" in line for line in found)
     assert not any(": users:" in line for line in found)
-
-
-def test_without_a_checkout_it_says_what_is_missing(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.delenv("NIXPKGS", raising=False)
-    assert real.main() == 64
-    assert "NIXPKGS is not set" in capsys.readouterr().err

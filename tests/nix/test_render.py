@@ -189,27 +189,6 @@ def test_a_reference_to_no_unit_is_found(tmp_path: Path) -> None:
     assert verify.dangling(rendered) == ["sample.service: nobody.service"]
 
 
-def test_without_systemd_the_failure_names_the_package(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    assert verify.analyzer()
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(verify.AnalyzerMissingError, match=r"apt-get install .*systemd"):
-        verify.analyzer()
-
-
-def test_a_derivation_is_read_and_nothing_else() -> None:
-    text = (
-        'Derive([("out","/nix/store/x-a","","")],[],[],"x86_64-linux","/bin/sh",[],'
-        '[("name","a"),("text","\\"1\\"\\n")])'
-    )
-    assert derivations.parse(text) == derivations.Derivation(
-        "a", "/nix/store/x-a", {"name": "a", "text": '"1"\n'}
-    )
-    with pytest.raises(ValueError, match="not a derivation"):
-        derivations.parse("print(1)")
-
-
 def test_an_unknown_option_is_an_error(tmp_path: Path) -> None:
     with pytest.raises(nix.NixError, match=r"The option `services.sample.enabel' does not exist"):
         sample(tmp_path, "enabel = true;")

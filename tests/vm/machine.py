@@ -5,14 +5,10 @@ Arguments whose position differs are keyword-only. Poll intervals differ too, so
 depend on them. All timeouts are in seconds.
 """
 
-import base64
-import io
-import re
 import select
 import shlex
 import shutil
 import subprocess
-import tarfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -28,9 +24,6 @@ from tests.vm.shell import MachineError, Shell
 BOOT_TIMEOUT_S = 300.0
 TIMEOUT_S = 900
 SHOWN_MAX_CHARS = 160
-LINE_CHARS = 60_000  # far below what a command holds
-COPIED = "/run/corral-vm-copied"
-GONE_STATES = ("failed", "inactive")
 
 Say = Callable[[str], None]
 
@@ -57,7 +50,6 @@ class Machine:
         folder.mkdir(parents=True)
         self._disk = folder / "disk.qcow2"
         self._serial = folder / "serial.log"
-        self._said_before = 0  # bytes on the console before the last start
         if frozen is not None:
             shutil.copyfile(frozen.serial, self._serial)  # what it said when it booted
         if hardware.accel is Accel.CONTAINER:
@@ -80,8 +72,6 @@ class Machine:
         self._stop_if_released()
         frozen, self._frozen = self._frozen, None
         memory = frozen.memory if frozen else None
-        if memory is None and self._serial.exists():
-            self._said_before = self._serial.stat().st_size
         if self._hardware.accel is Accel.CONTAINER:
             self._power = Container(self.name, self._hardware, self._folder)
         else:
@@ -201,12 +191,6 @@ class Machine:
         """Until it is active. MachineError at once when it failed, or when nothing starts it."""
         self._wait(lambda: self._is_active(unit), timeout, f"unit {unit}")
 
-    def start_job(self, jobname: str) -> tuple[int, str]:
-        return self.systemctl(f"start {jobname}")
-
-    def stop_job(self, jobname: str) -> tuple[int, str]:
-        return self.systemctl(f"stop {jobname}")
-
     def wait_for_file(self, filename: str, timeout: int = TIMEOUT_S) -> None:
         self.wait_until_succeeds(f"test -e {filename}", timeout)
 
@@ -214,48 +198,6 @@ class Machine:
         self, port: int, addr: str = "localhost", timeout: int = TIMEOUT_S
     ) -> None:
         self.wait_until_succeeds(f"nc -z {addr} {port}", timeout)
-
-    def wait_for_closed_port(
-        self, port: int, addr: str = "localhost", timeout: int = TIMEOUT_S
-    ) -> None:
-        self.wait_until_fails(f"nc -z {addr} {port}", timeout)
-
-    def wait_for_open_unix_socket(self, addr: str, *, timeout: int = TIMEOUT_S) -> None:
-        self.wait_until_succeeds(f"nc -z -U {addr}", timeout)
-
-    def wait_for_console_text(self, regex: str, timeout: int = TIMEOUT_S) -> None:
-        """Until the serial console has said it, since the machine was last started."""
-
-        def said() -> bool:
-            log = self._serial.read_bytes()[self._said_before :]
-            return bool(re.search(regex, log.decode("utf-8", "replace")))
-
-        self._wait(said, timeout, f"{regex} on the console")
-
-    def copy_from_host(self, source: str, target: str) -> None:
-        """Copies a file or folder into the machine, as lines of its shell: for what is small."""
-        packed = io.BytesIO()
-        with tarfile.open(fileobj=packed, mode="w:gz") as archive:
-            archive.add(source, arcname=Path(target).name, filter=_owned_by_root)
-        text = base64.b64encode(packed.getvalue()).decode()
-        self.succeed(f": >{COPIED}")
-        for at in range(0, len(text), LINE_CHARS):
-            self.succeed(f"printf %s {text[at : at + LINE_CHARS]} >>{COPIED}")
-        folder = shlex.quote(str(Path(target).parent))
-        self.succeed(f"mkdir -p {folder}; base64 -d {COPIED} | tar -C {folder} -xzmf -")
-
-    def copy_from_vm(self, source: str, target_dir: str = "") -> None:
-        """Copies a file or folder out of the machine, to a folder of this computer."""
-        parent, name = Path(source).parent, Path(source).name
-        pack = f"tar -C {shlex.quote(str(parent))} -czf - {shlex.quote(name)} | base64 -w 0"
-        packed = io.BytesIO(base64.b64decode(self.succeed(pack)))
-        folder = Path(target_dir or self._folder)
-        folder.mkdir(parents=True, exist_ok=True)
-        shutil.rmtree(folder / name, ignore_errors=True)
-        with tarfile.open(fileobj=packed, mode="r:gz") as archive:
-            # The oldest Python that is supported has no such filter (3.11.4 brought it).
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
-            archive.extractall(folder)  # noqa: S202 - of a machine of ours
 
     def hand_over(self) -> bool:
         """Gives a container's root shell to whoever is at this terminal, until they leave it."""
@@ -329,9 +271,3 @@ class Machine:
             if "No jobs" in jobs and self.get_unit_property(unit, "ActiveState") == state:
                 raise MachineError(f"unit {unit} is inactive, and no job is going to start it")
         return state == "active"
-
-
-def _owned_by_root(info: tarfile.TarInfo) -> tarfile.TarInfo:
-    info.uid = info.gid = 0
-    info.uname = info.gname = "root"
-    return info

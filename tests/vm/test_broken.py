@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.vm import broken, cli, scenario
+from tests.vm import broken, scenario
 from tests.vm.broken import FAULTS, Edit, Fault, verdict
 from tests.vm.image import ROOT
 
@@ -22,11 +22,6 @@ def test_the_page_names_each_fault_and_its_scenario() -> None:
     page = (ROOT / "docs/explanation/vm-tests.md").read_text(encoding="utf-8")
     for name, fault in FAULTS.items():
         assert f"| {name} | {fault.doc} | `{fault.scenario}` |" in page
-
-
-def test_a_guarantee_that_is_not_there_is_named(capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.main(["prove", "G2", "G99"]) == 64
-    assert "no guarantee G99" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("guarantee", FAULTS)

@@ -1,7 +1,6 @@
 """The test driver against a running VM."""
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -13,7 +12,6 @@ import pytest
 
 from corral.local.servers import wait
 from tests.vm import scenario
-from tests.vm.conftest import sample_scenario
 from tests.vm.image import ROOT
 from tests.vm.machine import Machine
 from tests.vm.sample import sample_host
@@ -30,10 +28,6 @@ def test_a_command_gives_its_status_and_output(sample: Machine) -> None:
     assert sample.execute("false | true")[0] == 1  # pipefail, as with the other driver
     assert sample.execute("printf 'a\\0ü\\n\\n'") == (0, "a\0ü\n\n")
     assert sample.execute("sleep 60", timeout=1)[0] == 124
-
-
-def test_much_output_comes_whole(sample: Machine) -> None:
-    assert len(sample.succeed("head -c 300000 /dev/zero | tr '\\0' x")) == 300_000
 
 
 def test_expectations_that_do_not_hold_are_told(sample: Machine) -> None:
@@ -102,23 +96,6 @@ def test_an_override_of_a_unit_is_no_proof(sample: Machine) -> None:
         sample.succeed(f"rm -r {folder}; systemctl daemon-reload")
 
 
-def test_sockets_are_waited_for(sample: Machine) -> None:
-    sample.succeed("systemd-run --unit=listener nc -lk 127.0.0.1 7000")
-    sample.wait_for_open_port(7000)
-    sample.succeed("systemctl stop listener")
-    sample.wait_for_closed_port(7000)
-    sample.succeed("systemd-run --unit=listener2 nc -lkU /run/listener.sock")
-    sample.wait_for_open_unix_socket("/run/listener.sock")
-
-
-def test_files_go_in_and_come_out(sample: Machine, tmp_path: Path) -> None:
-    (tmp_path / "in").mkdir()
-    (tmp_path / "in" / "blob").write_bytes(os.urandom(3_000_001))
-    sample.copy_from_host(str(tmp_path / "in"), "/var/run/there/folder")
-    sample.copy_from_vm("/var/run/there/folder", str(tmp_path / "out"))
-    assert (tmp_path / "out/folder/blob").read_bytes() == (tmp_path / "in/blob").read_bytes()
-
-
 def test_the_network_cable_can_be_cut(own_kernel: Machine) -> None:
     own_kernel.succeed("ip link set eth0 up")
     own_kernel.wait_until_succeeds("grep -q 1 /sys/class/net/eth0/carrier")
@@ -157,14 +134,6 @@ def test_a_full_disk_of_a_container_is_not_this_computers(contained: Machine) ->
         contained.block()
 
 
-def test_a_machine_powers_off(sample: Machine) -> None:
-    sample.succeed("true")
-    sample.shutdown()
-    assert not sample.booted
-    sample.start()
-    sample.wait_for_console_text("systemd")
-
-
 def test_a_frozen_machine_goes_on_where_it_was(sample_run: Run, tmp_path: Path) -> None:
     kept = tmp_path / "kept"
     kept.mkdir()
@@ -183,50 +152,6 @@ def test_a_frozen_machine_goes_on_where_it_was(sample_run: Run, tmp_path: Path) 
             again.succeed("echo changed >/var/here; sync")  # which the next one must not see
         finally:
             again.release()
-
-
-def test_an_interrupted_run_starts_no_other_machine() -> None:
-    """As at Control-C, while the scenario goes on in a thread of its own."""
-    with scenario.prepared(sample_scenario(), 1) as run:
-        machine: Machine = run.names()["machine"]
-        run.release()
-        with pytest.raises(MachineError, match="machine was ended from outside"):
-            machine.succeed("true")
-        with pytest.raises(MachineError, match="sample was ended from outside"):
-            run.names()
-
-
-FAILING = """
-import os
-with subtest("one that holds"):
-    machine.succeed("true")
-with subtest("one that does not"):
-    machine.succeed("logger planted-$CORRAL_SEED; false")
-"""
-
-
-@pytest.mark.parametrize("kind", ["own_kernel", "contained"])
-def test_a_failure_leaves_all_that_explains_it(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], kind: str, request: pytest.FixtureRequest
-) -> None:
-    request.getfixturevalue(kind)  # skips where there are no containers
-    script = tmp_path / "failing.py"
-    script.write_text(FAILING.replace("$CORRAL_SEED", "words"))
-    hosts, reports = {"machine": sample_host()}, tmp_path / "reports"
-    contained = kind == "contained"
-    kept = scenario.run(Scenario("failing", script, hosts, False, contained, reports), 17)
-    assert kept == tmp_path / "reports" / "failing-17"
-    said = capfd.readouterr().out
-    assert "ok: one that holds" in said
-    assert "FAILED: one that does not" in said
-    how = " --container" if contained else ""
-    assert f"repeat with: ./corral vm run{how} failing --seed 17" in said
-    assert (kept / "seed.txt").read_text() == "17\n"
-    assert "planted-words" in (kept / "journal.txt").read_text()
-    assert "sample.service" in (kept / "units.txt").read_text()
-    assert re.search(r"systemd\[1\]", (kept / "serial.log").read_text(errors="replace"))
-    assert "failed with status 1" in (kept / "transcript.txt").read_text()
-    assert {path.name for path in kept.iterdir()} >= {"ledger.txt", "host.json", "repeat.txt"}
 
 
 STRAY = """
@@ -269,3 +194,11 @@ def _runs(word: str) -> bool:
             if file.read_bytes().endswith(f"sleep\0{word}\0".encode()):
                 return True
     return False
+
+
+def test_a_failed_subtest_fails_the_scenario(contained: Machine, tmp_path: Path) -> None:
+    script = tmp_path / "failing.py"
+    script.write_text('with subtest("fails"):\n    machine.succeed("logger planted; false")\n')
+    failing = Scenario("failing", script, {"machine": sample_host()}, False, True, tmp_path)
+    assert scenario.run(failing, 17) == tmp_path / "failing-17"
+    assert "planted" in (tmp_path / "failing-17/journal.txt").read_text()

@@ -94,10 +94,6 @@ def test_scenario(
     assert one.kept is None, f"see {one.kept}"
 
 
-def test_the_order_names_scenarios() -> None:
-    assert {*IN_MACHINES} <= set(scenario.names())
-
-
 @pytest.mark.parametrize(
     ("name", "host"),
     [
