@@ -203,7 +203,7 @@ def _read_names() -> dict[str, dict[str, str]]:
     names: dict[str, dict[str, str]] = {}
     with open(f"{__file__.rpartition('.')[0]}.txt", encoding="ascii") as table:  # noqa: PTH123  pathlib is slow to import
         for module, *pairs in (row.split() for row in table if row[0].isalpha()):
-            names.setdefault(module, {}).update(pair.split("=") for pair in pairs)
+            names.setdefault(module, {}).update(pair.partition("=")[::2] for pair in pairs)
     return names
 
 
