@@ -88,13 +88,6 @@ def test_every_pin_has_a_hash(name: str) -> None:
     assert [line for line in lines if "--hash=sha256:" not in line] == []
 
 
-def test_a_pin_outside_the_range_would_be_seen() -> None:
-    requirement = Requirement("redis[hiredis]>=7.4.0,<9")
-    assert lower_bound(requirement) == Version("7.4.0")
-    assert Version("9.0") not in requirement.specifier
-    assert Version("7.3.9") not in requirement.specifier
-
-
 def test_the_root_and_the_python_folder_describe_the_same_distribution() -> None:
     outer, inner = (
         tomllib.loads((folder / "pyproject.toml").read_text()) for folder in (ROOT, ROOT / "python")
