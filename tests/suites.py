@@ -31,7 +31,6 @@ QUICK = (
 SLOW = (
     "unit/(bench|local)/",
     ".*::test_a_planted_",  # mutations
-    "unit/core/test_service_template.py",
     # Further kills at points that another quick test kills.
     "crash/test_tamq_kills.py::.*(into_a_pty|delivered_again|half_submitted|the_tmux_server)",
     r"crash/test_bridge_kills.py::.*\[continuation.answered-(slow|quiz)\]",

@@ -14,7 +14,7 @@ from tests.harness import alerts, promtool
 from tests.harness.alerts import ROOT, RUNBOOKS, run_promtool
 from tests.harness.dashboards import Dashboard
 from tests.unit.cowboy.cli import test_dashboard
-from tests.unit.cowboy.cli.reference import cowboy_words, known_commands
+from tests.unit.docs.reference import PROGRAMS, commands_in, leaves
 from tests.unit.gateway import test_rooms_dashboard
 
 DASHBOARDS = {"cowboy": test_dashboard.DASHBOARD, "rooms": test_rooms_dashboard.DASHBOARD}
@@ -152,11 +152,14 @@ def test_every_alert_has_its_page_and_every_page_is_listed() -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 def test_the_commands_of_a_page_exist(page: Path) -> None:
-    used = cowboy_words(page.read_text())
+    used = commands_in(page.read_text(), "cowboy")
     # Those of other programs: test_alerts_services.py.
     assert used or page.stem == "README" or page.stem.startswith(("bridge-", "gateway-"))
     for words in used:
-        assert any(words[: len(known)] == known for known in known_commands()), words
+        assert any(
+            words[: len(known)] == known
+            for known in [words for words, _ in leaves((), PROGRAMS["cowboy"])]
+        ), words
 
 
 def test_symptoms_have_pages() -> None:

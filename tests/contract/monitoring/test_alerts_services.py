@@ -13,7 +13,7 @@ from corral.core.metrics import Metrics
 from corral.gateway import metrics as figures
 from corral.gateway.main import cli as gateway_cli
 from tests.harness.alerts import ROOT, RUNBOOKS, Case, Rules, series
-from tests.unit.cowboy.cli.reference import commands_in, leaves
+from tests.unit.docs.reference import commands_in, leaves
 
 MONITORING = ROOT / "monitoring"
 WAL_LIMIT = 256 * 1024 * 1024

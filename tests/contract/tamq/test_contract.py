@@ -26,7 +26,7 @@ from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal.base import Readiness, Ready
 from tests.contract.tamq.kit import Process, Service, attach
 from tests.contract.tamq.terminal.panes import Tmux
-from tests.unit.cowboy.cli.reference import leaves
+from tests.unit.docs.reference import leaves
 
 WAKE = WakeRequest("lease-1", "trigger-1", "shop", "look at issue 7", sender_repo="local")
 SECRET = re.compile(r"token|bearer|passw|secret|credential", re.IGNORECASE)

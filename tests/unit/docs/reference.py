@@ -1,0 +1,296 @@
+"""The generated parts of docs/reference. `python -m tests.unit.docs.reference` writes them."""
+
+import importlib
+import inspect
+import json
+import pkgutil
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+import corral.core
+import corral.cowboy
+from corral.bridge.main import cli as bridge_cli
+from corral.bridge.settings import AgentSettings, BridgeSettings
+from corral.core.errors import CorralError
+from corral.cowboy.config import json_schema
+from corral.cowboy.daemon import metrics as gauges
+from corral.cowboy.main import cli as cowboy_cli
+from corral.cowboy.settings import CowboySettings
+from corral.tamq import domain
+from corral.tamq.daemon import server
+from corral.tamq.errors import CODES
+from corral.tamq.main import cli as tamq_cli
+from corral.tamq.protocol import frames, requests
+from corral.tamq.protocol.schema import schema_text
+from corral.tamq.settings import TamqSettings
+from corral.tamq.storage import endpoints
+
+PAGES = Path(__file__).parents[3] / "docs" / "reference"
+PROGRAMS = {"a2a-bridge": bridge_cli, "cowboy": cowboy_cli, "tamq": tamq_cli}
+PART = re.compile(
+    r"(<!-- generated ([a-z-]+) by: [^>]* -->\n).*?(<!-- end of the generated)", re.DOTALL
+)
+
+# For the bridge's settings that have no description of their own.
+DESCRIPTIONS = {
+    "appservice_id": "As in the registration.",
+    "listen_port": "Port to listen on.",
+    "control_capacity_per_job": "Questions, answers, cancellations, posts of one job.",
+    "max_task_progress_posts": "Progress messages per job.",
+    "claim_interval_s": "Fallback poll interval; a new job wakes the worker at once.",
+    "lease_s": "Lease on a job, renewed every third of this time.",
+    "retry_initial_s": "First backoff delay.",
+    "retry_max_s": "Longest backoff delay.",
+    "task_timeout_s": "Task timeout, paused while a question is open.",
+    "input_wait_timeout_s": "Time to answer an agent's question.",
+    "reconcile_timeout_s": "Time to find or resend a lost call.",
+    "shutdown_timeout_s": "Time for running jobs to finish at shutdown.",
+    "tombstone_retention_h": "Retention of delivered and denied jobs.",
+    "transaction_max_bytes": "Largest transaction from the homeserver.",
+    "sender_burst": "Requests that one user may send at once.",
+    "room_burst": "Requests that one room may send at once.",
+    "agents": "See below.",
+    "request_timeout_s": "HTTP timeout. Unset: the bridge's.",
+}
+
+
+def table(headings: list[str], rows: list[list[str]]) -> str:
+    lines = [headings, ["---"] * len(headings), *rows]
+    return "".join("| " + " | ".join(cells) + " |\n" for cells in lines)
+
+
+def render_commands(program):
+    return "\n".join(command_text(*leaf) for leaf in leaves((program,), PROGRAMS[program]))
+
+
+def leaves(
+    words: tuple[str, ...], command: click.Command
+) -> Iterator[tuple[tuple[str, ...], click.Command]]:
+    if isinstance(command, click.Group):
+        for name, inner in sorted(command.commands.items()):
+            yield from leaves((*words, name), inner)
+    else:
+        yield words, command
+
+
+def command_text(words: tuple[str, ...], command: click.Command) -> str:
+    name = " ".join(words)
+    arguments = [p for p in command.params if isinstance(p, click.Argument)]
+    options = [p for p in command.params if isinstance(p, click.Option)]
+    usage = " ".join([name, *(["[OPTIONS]"] if options else []), *map(_argument, arguments)])
+    text, _, example = inspect.cleandoc(command.help or "").partition("\b\n")
+    parts = [f"### `{name}`\n", f"```\n{usage}\n```\n", f"{text.strip()}\n"]
+    if options:
+        rows = [[f"`{_flags(o)}`", _default(o), o.help or ""] for o in options]
+        parts.append(table(["option", "default", "meaning"], rows))
+    if example:
+        parts.append(f"```\n{inspect.cleandoc(example.split(chr(10), 1)[1])}\n```\n")
+    return "\n".join(parts)
+
+
+def _argument(argument: click.Argument) -> str:
+    name = (argument.name or "").upper()
+    return name if argument.required else f"[{name}]"
+
+
+def _flags(option: click.Option) -> str:
+    shown = ", ".join(option.opts)
+    if option.is_flag:
+        return shown
+    if isinstance(option.type, click.Choice):
+        return f"{shown} " + "\\|".join(str(choice) for choice in option.type.choices)
+    if isinstance(option.type, click.IntRange):
+        return f"{shown} {option.type.min}..{option.type.max}"
+    return f"{shown} {(option.metavar or 'TEXT').replace('|', chr(92) + '|')}"
+
+
+def _default(option: click.Option) -> str:
+    if option.required:
+        return "required"
+    if isinstance(option.show_default, str):
+        return option.show_default
+    return "" if option.is_flag or not option.show_default else f"`{option.default}`"
+
+
+def commands_in(text, program):
+    """The words after `program` in a page's commands: in code, after a prompt or sudo."""
+    code = re.findall(r"^```\w*\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
+    code += re.findall(r"`([^`\n]+)`", text)
+    pattern = re.compile(rf"(?:\$ |sudo )*{program} ([a-z][a-z -]*)")
+    matches = [pattern.match(line.strip()) for part in code for line in part.splitlines()]
+    return [tuple(match[1].split()) for match in matches if match]
+
+
+def render_settings(model, prefix=None):
+    rows = []
+    for name, field in model.model_fields.items():
+        value = "" if field.default_factory or field.default is None else field.default
+        if isinstance(value, tuple | list):
+            value = json.dumps(value) if value else ""
+        default = "required" if field.is_required() else "" if value == "" else f"`{value}`"
+        key = f"{prefix}_{name.upper()}" if prefix else name
+        rows.append([f"`{key}`", default, field.description or DESCRIPTIONS[name]])
+    return table(["setting", "default", "meaning"], rows)
+
+
+def render_sources():
+    """One table for each object of the schema, so that a new runner cannot be left out."""
+    schema = json_schema()
+    definitions = schema["$defs"]
+    titles = {"AgentLimits": "`limits`", "SourceConfig": "Each of `sources`"}
+    parts = {"The file": schema} | {title: definitions[name] for name, title in titles.items()}
+    for name, part in definitions.items():
+        if name not in titles and "properties" in part:
+            kind = part["properties"].get("kind", {}).get("const")
+            parts[f'`runner` with `"kind": "{kind}"`' if kind else f"`{name}`"] = part
+    return "\n".join(
+        f"### {title}\n\n{table(['key', 'value', 'default', 'meaning'], _keys(part, definitions))}"
+        for title, part in parts.items()
+    )
+
+
+def _keys(part: dict[str, Any], definitions: dict[str, Any]) -> list[list[str]]:
+    required = set(part["required"]) if "required" in part else set()
+    rows = []
+    for key, value in part["properties"].items():
+        default = "required" if key in required else f"`{value.get('default', '{}')}`"
+        meaning = value.get("description", "Which kind of runner.")
+        rows.append([f"`{key}`", _value(value, definitions), default, meaning])
+    return rows
+
+
+def _value(value: dict[str, Any], definitions: dict[str, Any]) -> str:
+    if "$ref" in value:
+        value = definitions[value["$ref"].rsplit("/", 1)[1]]
+    if "enum" in value:
+        return " or ".join(f"`{choice}`" for choice in value["enum"])
+    if "const" in value:
+        return f"`{value['const']}`"
+    if "minimum" in value and "maximum" in value:
+        return f"{value['minimum']:,} to {value['maximum']:,}"
+    if value.get("type") == "array":
+        return f"list of {value.get('minItems', 0)} to {value['maxItems']} items"
+    if "oneOf" in value or value.get("type") == "object":
+        return "object"
+    return "`true` or `false`" if value.get("type") == "boolean" else "string"
+
+
+def render_cowboy_errors() -> str:
+    rows = []
+    for code, kind in sorted(error_classes().items()):
+        meaning = inspect.cleandoc(kind.__doc__ or "").split("\n\n", maxsplit=1)[0]
+        if kind is CorralError:
+            meaning = "An internal error."
+        rows.append([f"`{code}`", str(exit_code(kind)), " ".join(meaning.split())])
+    return table(["code", "exit status", "meaning"], rows)
+
+
+def exit_code(kind: type[CorralError]) -> int:
+    """What `cowboy` exits with: a fault without a code of its own is an internal one."""
+    return 70 if kind.code == CorralError.code else kind.exit_code
+
+
+def error_classes() -> dict[str, type[CorralError]]:
+    """The class of each code; where several share one, the class nearest to the base."""
+    for package in (corral.core, corral.cowboy):
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            importlib.import_module(module.name)
+    found: dict[str, type[CorralError]] = {}
+    level: list[type[CorralError]] = [CorralError]
+    while level:
+        for kind in sorted(level, key=lambda kind: kind.__qualname__):
+            if kind.__module__.startswith(("corral.core.", "corral.cowboy.")):
+                found.setdefault(kind.code, kind)
+        level = [inner for kind in level for inner in kind.__subclasses__()]
+    return found
+
+
+def render_cowboy_metrics() -> str:
+    rows = [
+        *([f"`cowboy_{n}`", "agent, source", doc] for n, doc in gauges.SOURCE.items()),
+        *([f"`cowboy_{n}`", "agent, source, state", doc] for n, doc in gauges.STATE.items()),
+        *([f"`cowboy_{n}`", "agent, source, kind", doc] for n, doc in gauges.KIND.items()),
+        *([f"`cowboy_{n}`", "agent", doc] for n, doc in gauges.AGENT.items()),
+    ]
+    kinds = [[f"`{kind}`", meaning] for kind, meaning in gauges.KINDS.items()]
+    states = ", ".join(f"`{state}`" for state in gauges.STATES)
+    return (
+        f"{table(['metric', 'labels', 'meaning'], rows)}\n`state` is one of {states}.\n\n"
+        f"{table(['kind', 'counts'], kinds)}"
+    )
+
+
+def render_tamq_limits() -> str:
+    rows = [
+        ("a line, its newline included", f"{frames.FRAME_MAX_BYTES:,} bytes"),
+        ("body", f"{frames.BODY_MAX_BYTES:,} bytes of UTF-8, at least one"),
+        ("metadata", f"{frames.METADATA_MAX_BYTES:,} bytes of compact JSON"),
+        (
+            "`client_id`, `idempotency_key`, `correlation_id`, `endpoint_id`, `profile`, `actor`",
+            f"{frames.ID_MAX_BYTES} bytes",
+        ),
+        ("names of repositories", f"{frames.REPO_MAX_BYTES} bytes"),
+        ("`provenance`", f"{requests.PROVENANCE_MAX_BYTES} bytes"),
+        ("`label`", f"{requests.LABEL_MAX_BYTES} bytes"),
+        ("`why`", f"{requests.WHY_MAX_BYTES} bytes"),
+        ("repositories of a session", str(requests.REPOS_MAX)),
+        ("`terminal`", f"{requests.TERMINAL_MAX_BYTES:,} bytes of compact JSON"),
+        ("a page", f"{requests.PAGE_MAX} messages, {requests.PAGE_DEFAULT} by default"),
+        ("live sessions", str(endpoints.ENDPOINTS_MAX)),
+        ("attempts", f"{domain.ATTEMPTS_MIN} to {domain.ATTEMPTS_MAX}"),
+        ("connections", f"{server.CONNECTIONS_MAX:,} (a setting)"),
+        ("read timeout", f"{server.READ_TIMEOUT_S:g} s (a setting)"),
+    ]
+    return table(["item", "limit"], [list(row) for row in rows])
+
+
+def render_tamq_states() -> str:
+    lines = (domain.__doc__ or "").splitlines()
+    return "\n".join(line for line in lines if line.startswith("|")) + "\n"
+
+
+def render_tamq_errors() -> str:
+    rows = [
+        [
+            f"`{code}`",
+            "yes" if kind.retryable else "no",
+            str(kind.exit_code),
+            " ".join(inspect.cleandoc(kind.__doc__ or "").split()),
+        ]
+        for code, kind in sorted(CODES.items())
+    ]
+    return table(["code", "retryable", "exit status", "meaning"], rows)
+
+
+PARTS = {
+    "bridge-agents": lambda: render_settings(AgentSettings),
+    "bridge-commands": lambda: render_commands("a2a-bridge"),
+    "bridge-settings": lambda: render_settings(BridgeSettings, "BRIDGE"),
+    "commands": lambda: render_commands("cowboy"),
+    "errors": render_cowboy_errors,
+    "metrics": render_cowboy_metrics,
+    "settings": lambda: render_settings(CowboySettings, "COWBOY"),
+    "sources": render_sources,
+    "tamq-commands": lambda: render_commands("tamq"),
+    "tamq-errors": render_tamq_errors,
+    "tamq-limits": render_tamq_limits,
+    "tamq-settings": lambda: render_settings(TamqSettings, "TAMQ"),
+    "tamq-states": render_tamq_states,
+}
+
+
+def render_pages():
+    """Return the right text of each file that has a generated part."""
+    pages = {PAGES / "tamq.schema.json": schema_text()}
+    for page in PAGES.glob("*.md"):
+        pages[page] = PART.sub(lambda m: f"{m[1]}\n{PARTS[m[2]]()}\n{m[3]}", page.read_text())
+    return pages
+
+
+if __name__ == "__main__":
+    for path, text in render_pages().items():
+        path.write_text(text)

@@ -1,0 +1,92 @@
+"""The reference pages match the code."""
+
+import re
+from pathlib import Path
+
+import corral.cowboy
+from corral.bridge import service
+from corral.bridge.appservice import server
+from corral.bridge.doctor import checks
+from corral.core.errors import CorralError
+from corral.cowboy.daemon import metrics
+from corral.cowboy.domain import State
+from corral.tamq.protocol.schema import ANSWERS, REQUESTS
+from tests.unit.docs import reference
+
+BRIDGE_PAGE = reference.PAGES / "bridge.md"
+
+
+def test_pages_are_up_to_date():
+    """To update them: `python -m tests.unit.docs.reference`."""
+    pages = reference.render_pages()
+    assert [page.name for page, text in pages.items() if page.read_text() != text] == []
+    parts = [match[2] for text in pages.values() for match in reference.PART.finditer(text)]
+    assert sorted(parts) == sorted(reference.PARTS)
+
+
+def test_every_command_has_an_example():
+    for program, cli in reference.PROGRAMS.items():
+        for words, command in reference.leaves((program,), cli):
+            assert f"  {' '.join(words)}" in command.help.partition("\b\n")[2], words
+
+
+def test_every_error_has_a_documented_exit_code_and_a_meaning() -> None:
+    for code, kind in reference.error_classes().items():
+        assert reference.exit_code(kind) in {1, 64, 69, 70, 74, 78}, code
+        assert kind.__doc__, code
+        assert code == code.lower().replace("-", "_")
+
+
+def test_errors_of_one_code_share_their_exit_code() -> None:
+    level: list[type[CorralError]] = [CorralError]
+    by_code = reference.error_classes()
+    while level:
+        for kind in level:
+            if kind.__module__.startswith(("corral.core.", "corral.cowboy.")):
+                assert kind.exit_code == by_code[kind.code].exit_code, kind
+        level = [inner for kind in level for inner in kind.__subclasses__()]
+
+
+def test_every_count_has_its_meaning() -> None:
+    """The kinds that the code counts are those of the reference."""
+    package = Path(corral.cowboy.__path__[0])
+    calls = r"\.(?:count|note)\(\s*\"(\w+)\""
+    used = {kind for file in package.rglob("*.py") for kind in re.findall(calls, file.read_text())}
+    assert used <= set(metrics.KINDS)
+    assert set(metrics.KINDS) - used == {State.DONE, State.DEAD, State.CANCELLED}
+
+
+def test_every_operation_is_documented_and_has_both_schemas() -> None:
+    page = (reference.PAGES / "tamq-protocol.md").read_text()
+    assert set(REQUESTS) == set(ANSWERS)
+    for op in REQUESTS:
+        assert f"| `{op}` |" in page
+
+
+def test_every_exit_status_of_an_error_is_documented() -> None:
+    from corral.tamq.errors import CODES
+
+    page = (reference.PAGES / "tamq-cli.md").read_text()
+    for kind in CODES.values():
+        assert f"\n| {kind.exit_code} |" in page
+
+
+def test_every_fault_that_doctor_finds_is_documented() -> None:
+    source = Path(checks.__file__).read_text()
+    codes = set(re.findall(r'(?:fault|warning)\(\s*"[a-z]+", "([a-z_]+)"', source))
+    codes |= {code for code, _, _ in checks._PINGS.values()}
+    codes |= {f"ghost_{code}" for code in checks._ROOMS} | {"database_unreachable", "schema_wrong"}
+    assert len(codes) > 15
+    page = BRIDGE_PAGE.read_text()
+    assert [code for code in sorted(codes) if f"`{code}`" not in page] == []
+
+
+def test_every_reason_of_readiness_and_every_answer_is_documented() -> None:
+    page = BRIDGE_PAGE.read_text()
+    ready = Path(service.__file__).read_text().partition("async def ready")[2]
+    reasons = set(re.findall(r'return "([a-z_]+)"', ready)) | {"probe_timeout"}
+    answers = set(re.findall(r'"(M_[A-Z_]+)"', Path(server.__file__).read_text())) | {
+        server.CONFLICT
+    }
+    assert len(reasons) >= 5
+    assert [name for name in sorted(reasons | answers) if f"`{name}`" not in page] == []
