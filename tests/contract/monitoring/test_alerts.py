@@ -156,10 +156,7 @@ def test_the_commands_of_a_page_exist(page: Path) -> None:
     # Those of other programs: test_alerts_services.py.
     assert used or page.stem == "README" or page.stem.startswith(("bridge-", "gateway-"))
     for words in used:
-        assert any(
-            words[: len(known)] == known
-            for known in [words for words, _ in leaves((), PROGRAMS["cowboy"])]
-        ), words
+        assert any(words[: len(name)] == name for name, _ in leaves((), PROGRAMS["cowboy"])), words
 
 
 def test_symptoms_have_pages() -> None:
