@@ -20,7 +20,7 @@ from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.ports import Agents
 from corral.bridge.worker.context import AgentPolicy, Policy
-from corral.bridge.worker.coordinator import Coordinator, Sides
+from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.core import logs
 from tests.harness import armed
 from tests.harness.bridge.mutations import PLANTS
@@ -61,7 +61,7 @@ async def run(config: dict[str, Any]) -> None:
         coordinator = Coordinator(
             connections,
             lambda heard: Session(target, heard),
-            Sides(agents_of(config), Remote(world, "rooms"), Contents()),
+            Clients(agents_of(config), Remote(world, "rooms"), Contents()),
             policy,
             concurrency=config.get("concurrency", 8),
             claim_interval_s=0.2,

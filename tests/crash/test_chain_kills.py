@@ -88,7 +88,7 @@ KILLS = (
     Kill(bridge.CLAIMED, QUEUED),
     Kill(bridge.PREPARED, Stands("message", "its outcome is unknown")),
     Kill(bridge.CALLED, TAKEN),
-    Kill(bridge.NEVER_LEFT, Stands("message", NOT_RUN), down=GATEWAY),
+    Kill(bridge.NOT_SENT, Stands("message", NOT_RUN), down=GATEWAY),
     Kill(bridge.TASK, TAKEN),
     Kill(bridge.POLLED, TAKEN),
     Kill(bridge.RESULT, DECIDED),

@@ -43,9 +43,9 @@ POLL_SHARE: Final = 0.1  # of the time since the agent accepted the task
 POLL_MAX_S: Final = 15.0
 POLL_JITTER: Final = 0.1  # shortens a delay by up to this fraction
 # How long after its mention a job waits for an agent that rejects our credentials.
-REFUSED_BUDGET_S: Final = 3600.0
+AUTH_BUDGET_S: Final = 3600.0
 # Time limit for a room that refuses events while others work. Homeserver outages do not count.
-PROJECTION_BUDGET_S: Final = 24 * 3600.0
+DELIVERY_BUDGET_S: Final = 24 * 3600.0
 SEARCH_AFTER_S: Final = 12 * 3600.0  # past this age, search the room before resending an event
 LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
@@ -162,7 +162,7 @@ class Reason(StrEnum):
 
 
 # The terminal state that each reason leads to.
-ENDS: Final[Mapping[Reason, State]] = {
+TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = {
     Reason.ANSWERED: State.DELIVERED,
     Reason.TASK_FAILED: State.DELIVERED,
     Reason.TASK_REJECTED: State.DENIED,
@@ -236,17 +236,17 @@ def control_fits(kind: ControlKind, existing: int, limits: Limits) -> bool:
     return existing + reserve < limits.control_capacity_per_job
 
 
-def may(state: State, target: State) -> bool:
+def can_transition(state: State, target: State) -> bool:
     return target in TRANSITIONS[state]
 
 
-def poll_pause_s(elapsed_s: float, rng: random.Random) -> float:
+def poll_delay_s(elapsed_s: float, rng: random.Random) -> float:
     """The delay before the next `GetTask`, `elapsed_s` after the agent accepted the task."""
     pause_s = min(max(POLL_FIRST_S, elapsed_s * POLL_SHARE), POLL_MAX_S)
     return pause_s * (1 - POLL_JITTER * rng.random())
 
 
-def retry_pause_s(failures: int, initial_s: float, max_s: float, rng: random.Random) -> float:
+def retry_delay_s(failures: int, initial_s: float, max_s: float, rng: random.Random) -> float:
     """The capped exponential backoff after `failures` consecutive failures (from 1)."""
     doubled = initial_s * 2.0 ** min(failures - 1, 62)
     return min(doubled, max_s) * (1 - POLL_JITTER * rng.random())

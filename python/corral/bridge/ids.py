@@ -27,7 +27,7 @@ def job(event_id: str, ghost: str) -> str:
 
 
 @functools.lru_cache(maxsize=1_024)  # a transaction needs each mention's key three times
-def seen(event_id: str, ghost: str) -> bytes:
+def mention_key(event_id: str, ghost: str) -> bytes:
     """The deduplication key of a mention, kept permanently (32 bytes)."""
     return digest("corral.bridge.seen/1", event_id, ghost)
 

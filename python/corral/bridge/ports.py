@@ -77,7 +77,7 @@ class Submission:
 
 
 @dataclass(frozen=True, slots=True)
-class NeverLeft:
+class NotSent:
     """Not sent, or rejected for lack of capacity (`full`). Safe to retry with the same id."""
 
     code: str
@@ -85,7 +85,7 @@ class NeverLeft:
 
 
 @dataclass(frozen=True, slots=True)
-class MayHaveLeft:
+class PossiblySent:
     """Possibly sent. Retried only if the agent is idempotent."""
 
     code: str
@@ -160,10 +160,10 @@ class Unsupported:
     """The agent does not support the operation. A2A 0.3 cannot list tasks."""
 
 
-SendAnswer = Task | Reply | NeverLeft | MayHaveLeft | Refused | AuthFailed
-GetAnswer = Task | TaskGone | Unreachable | AuthFailed
-CancelAnswer = Canceled | NotCancelable | TaskGone | NeverLeft | MayHaveLeft | AuthFailed
-FindAnswer = Task | NotFound | Unsupported | Unreachable | AuthFailed
+SendResult = Task | Reply | NotSent | PossiblySent | Refused | AuthFailed
+GetResult = Task | TaskGone | Unreachable | AuthFailed
+CancelResult = Canceled | NotCancelable | TaskGone | NotSent | PossiblySent | AuthFailed
+FindResult = Task | NotFound | Unsupported | Unreachable | AuthFailed
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,24 +177,24 @@ class Card:
     streams: bool = field(default=False, compare=False)  # `Subscriptions.watch` can be used
 
 
-CardAnswer = Card | Unreachable | AuthFailed | Refused
+CardResult = Card | Unreachable | AuthFailed | Refused
 
 
 class Agents(Protocol):
     """The A2A client. `agent` is an agent's key in the settings."""
 
-    async def card(self, agent: str) -> CardAnswer:
+    async def card(self, agent: str) -> CardResult:
         """Return the agent's card, cached while fresh. `Refused` means that it is unusable."""
 
-    async def send(self, submission: Submission) -> SendAnswer:
+    async def send(self, submission: Submission) -> SendResult:
         """Call `SendMessage` without retries, requesting an immediate response."""
 
-    async def get(self, agent: str, task_id: str) -> GetAnswer: ...
+    async def get(self, agent: str, task_id: str) -> GetResult: ...
 
-    async def cancel(self, agent: str, task_id: str) -> CancelAnswer:
+    async def cancel(self, agent: str, task_id: str) -> CancelResult:
         """Call `CancelTask` without retries."""
 
-    async def find(self, agent: str, context_id: str, message_id: str) -> FindAnswer:
+    async def find(self, agent: str, context_id: str, message_id: str) -> FindResult:
         """Search the context's tasks for the one that our message created."""
 
 
@@ -264,11 +264,11 @@ class Found:
 
 
 Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed
-PostAnswer = Sent | Problem
-JoinAnswer = Joined | Problem
-FindEventAnswer = Found | Problem
-PinsAnswer = Pins | Problem
-UploadAnswer = Uploaded | Problem
+PostResult = Sent | Problem
+JoinResult = Joined | Problem
+FindEventResult = Found | Problem
+PinsResult = Pins | Problem
+UploadResult = Uploaded | Problem
 
 Content = Mapping[str, Any]
 
@@ -278,19 +278,19 @@ class Rooms(Protocol):
 
     async def send(
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
-    ) -> PostAnswer:
+    ) -> PostResult:
         """Send without retries. A ghost's repeated `txn_id` creates no second event."""
 
-    async def join(self, ghost: str, room_id: str) -> JoinAnswer: ...
+    async def join(self, ghost: str, room_id: str) -> JoinResult: ...
 
-    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventAnswer:
+    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventResult:
         """Search the room's recent events for ours with `our_id` in its content."""
 
-    async def pins(self, ghost: str, room_id: str) -> PinsAnswer: ...
+    async def pins(self, ghost: str, room_id: str) -> PinsResult: ...
 
-    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostAnswer: ...
+    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostResult: ...
 
-    async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadAnswer: ...
+    async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadResult: ...
 
     async def power_level(self, room_id: str, user: str) -> int | None:
         """Return the user's power level, or None if it is unknown."""

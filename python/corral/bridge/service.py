@@ -32,7 +32,7 @@ from corral.bridge.ledger.database import (
     migrate,
 )
 from corral.bridge.ledger.leader_lock import Replica
-from corral.bridge.ledger.metrics import Counts
+from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.matrix.activity import Activity
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
@@ -40,10 +40,10 @@ from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
-from corral.bridge.ports import Forbidden, JoinAnswer, Joined
+from corral.bridge.ports import Forbidden, Joined, JoinResult
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.worker.context import AgentPolicy, Homeserver, Policy
-from corral.bridge.worker.coordinator import Coordinator, Sides
+from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import CorralError, UnavailableError
@@ -144,7 +144,7 @@ def _powerful(
 
 async def _accept_invitation(
     rooms: MatrixRooms, directory: RoomDirectory, intake: server.Intake, ghost: str, room_id: str
-) -> JoinAnswer:
+) -> JoinResult:
     """Join, then admit the messages written since the invitation: no transaction has them."""
     joined = await rooms.accept(ghost, room_id)
     if isinstance(joined, Joined):
@@ -164,7 +164,7 @@ class Bridge:
         self.notifier = notifier or Notifier.from_environment()
         self.target = Target(settings.database.get_secret_value(), settings.database_pooled)
         self.metrics = Metrics("bridge")
-        self.counts = Counts(self.metrics)
+        self.counts = JobMetrics(self.metrics)
         self.replica = Replica(self.target, self._told)
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
@@ -202,7 +202,7 @@ class Bridge:
             settings.limits,
             epochs=settings.txn_conflict == "epoch",
             by_power=settings.cancel_power_level is not None,
-            denied=self.counts.denied,
+            denied=self.counts.count_denial,
         )
         agents = HttpAgents(agent_targets(settings))
         size = min(POOL_MAX, settings.concurrency + POOL_SPARE)
@@ -220,7 +220,7 @@ class Bridge:
                 self._coordinator = Coordinator(
                     ledger,
                     lambda heard: Session(self.target, heard),
-                    Sides(agents, rooms, RoomContents(), homeserver),
+                    Clients(agents, rooms, RoomContents(), homeserver),
                     job_policy(settings),
                     concurrency=settings.concurrency,
                     claim_interval_s=settings.claim_interval_s,

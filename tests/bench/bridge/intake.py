@@ -129,7 +129,7 @@ def rows_of(made: Sequence[dict[str, Any]]) -> list[tuple[Any, ...]]:
         job = ids.job(one.event_id, one.ghost)
         found.append((
             job, one.event_id, one.room_id, one.ghost, one.sender, None, None, one.text,
-            ids.message(job), None, ids.seen(one.event_id, one.ghost),
+            ids.message(job), None, ids.mention_key(one.event_id, one.ghost),
         ))  # fmt: skip
     return found
 

@@ -12,8 +12,8 @@ from corral.bridge.a2a.card_checks import examine
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import (
     Card,
-    MayHaveLeft,
     NotCancelable,
+    PossiblySent,
     Refused,
     Submission,
     Task,
@@ -139,7 +139,7 @@ async def test_bridge_repeats_a_lost_message(tmp_path: Path) -> None:
             assert card.idempotent_for_s == 30 * 86_400
             for fault in (Fault.DROP_ANSWER, Fault.CUT_ANSWER):
                 front.arm(b"SendMessage", fault, after_bytes=40)
-                assert isinstance(await agents.send(ours), MayHaveLeft)
+                assert isinstance(await agents.send(ours), PossiblySent)
             answer = await agents.send(ours)
             assert isinstance(answer, Task)
             await until_async(lambda: completed(agents, answer.view.task_id), 60, "the answer")

@@ -181,7 +181,7 @@ def test_the_gateways_rules_use_metrics_that_exist() -> None:
 
 def bridge_metrics() -> Metrics:
     metrics = Metrics("bridge")
-    counts.Counts(metrics)
+    counts.JobMetrics(metrics)
     server.Counts(metrics)
     encryption.Counts(metrics)
     return metrics

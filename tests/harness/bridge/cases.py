@@ -88,7 +88,7 @@ KILLS: Final = (
     Kill(crashpoints.CLAIMED, REPLY),
     Kill(crashpoints.PREPARED, REPLY, (UNCERTAIN,)),
     Kill(crashpoints.CALLED, TASK, (UNCERTAIN,)),
-    Kill(crashpoints.NEVER_LEFT, DOWN),
+    Kill(crashpoints.NOT_SENT, DOWN),
     Kill(crashpoints.TASK, TASK),
     Kill(crashpoints.POLLED, TASK, nth=2),
     Kill(crashpoints.RESULT, TASK),
@@ -178,12 +178,12 @@ def problems(
         left = [name for name in ("prompt", "result", "artifacts") if row[name] is not None]
         found += [f"{row['event_id']}: {name} is left in the ledger" for name in left]
     found += [
-        f"control {one['kind']} is {one['state']}, payload {one['payload']!r}"
-        for one in controls
-        if one["state"] not in CONTROL_TERMINAL or one["payload"] is not None
+        f"control {control['kind']} is {control['state']}, payload {control['payload']!r}"
+        for control in controls
+        if control["state"] not in CONTROL_TERMINAL or control["payload"] is not None
     ]
     for what, calls in (("left", world.agent.sends), ("executed", world.agent.begun)):
-        often = Counter(one.message_id for one in calls)
+        often = Counter(call.message_id for call in calls)
         found += [f"{ident[:8]} {what} {n} times" for ident, n in often.items() if n > 1]
     if (most := Counter(world.agent.cancels).most_common(1)) and most[0][1] > 1:
         found.append(f"cancelled {most[0][1]} times")
@@ -194,11 +194,11 @@ def problems(
     if said != wanted:
         found.append(f"the room has {said}, not {wanted}")
     for kind in ("QUESTION", "PROGRESS"):
-        posted = sum(one.text.startswith(kind) for one in world.rooms.events)
-        planned = sum(one["kind"] == kind.lower() for one in controls)
+        posted = sum(event.text.startswith(kind) for event in world.rooms.events)
+        planned = sum(control["kind"] == kind.lower() for control in controls)
         if posted > planned:
             found.append(f"{posted} events for {planned} controls: {kind}")
-    txns = [(one.room_id, one.txn_id) for one in world.rooms.events]
+    txns = [(event.room_id, event.txn_id) for event in world.rooms.events]
     if len(txns) != len(set(txns)):
         found.append("a transaction id made two events")
     if world.rooms.pinned.get(ROOM):

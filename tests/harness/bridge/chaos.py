@@ -117,23 +117,23 @@ class Total:
 
     @property
     def failed(self) -> list[int]:
-        return [one.trial.seed for one in self.results if not one.ok]
+        return [result.trial.seed for result in self.results if not result.ok]
 
     @property
     def killed_at(self) -> Counter[str]:
-        return sum((one.killed_at for one in self.results), Counter())
+        return sum((result.killed_at for result in self.results), Counter())
 
     @property
     def ends(self) -> Counter[str]:
-        return sum((one.ends for one in self.results), Counter())
+        return sum((result.ends for result in self.results), Counter())
 
     @property
     def kills(self) -> int:
-        return sum(one.kills for one in self.results)
+        return sum(result.kills for result in self.results)
 
     @property
     def in_flight_share(self) -> float:
-        hit = sum(one.kills_in_flight for one in self.results)
+        hit = sum(result.kills_in_flight for result in self.results)
         return hit / self.kills if self.kills else 0.0
 
     @property
@@ -151,7 +151,7 @@ class Total:
         )
 
     def as_dict(self) -> dict[str, object]:
-        passed = set().union(*(one.passed for one in self.results))
+        passed = set().union(*(result.passed for result in self.results))
         return {
             "ok": self.ok,
             "seeds": len(self.results),
@@ -160,7 +160,7 @@ class Total:
             "ends": dict(self.ends.most_common()),
             "kills": self.kills,
             "kills_in_flight_share": round(self.in_flight_share, 3),
-            "faults": dict(sum((one.faults for one in self.results), Counter())),
+            "faults": dict(sum((result.faults for result in self.results), Counter())),
             "crash_points": {
                 "registered": len(self.points),
                 "killed_at": dict(sorted(self.killed_at.items())),

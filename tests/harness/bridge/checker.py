@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from corral.bridge.domain import CONTROL_TERMINAL, ENDS, Reason, State
+from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL_STATE_OF, Reason, State
 from corral.bridge.incoming import Mention
 from corral.bridge.ports import TaskState
 from tests.harness.bridge.cases import BESIDE
@@ -61,7 +61,7 @@ def violations(
     """Return all violations. `cancelled` holds the events that a user tried to cancel."""
     rows = [row for row in rows if row["reason"] != UNDELIVERED]
     found = _answers(world, rows, controls)
-    by_event = {one.event_id: one for one in mentions}
+    by_event = {mention.event_id: mention for mention in mentions}
     if sorted(row["event_id"] for row in rows) != sorted(by_event):
         found.append("jobs and mentions differ")
     for row in rows:
@@ -70,9 +70,9 @@ def violations(
         if row["event_id"] in cancelled:
             found += _cancel(row, text, world, controls)
     found += [
-        f"control {one['kind']} is {one['state']}, payload {one['payload']!r}"
-        for one in controls
-        if one["state"] not in CONTROL_TERMINAL or one["payload"] is not None
+        f"control {control['kind']} is {control['state']}, payload {control['payload']!r}"
+        for control in controls
+        if control["state"] not in CONTROL_TERMINAL or control["payload"] is not None
     ]
     return found + _agent(world, rows) + _rooms(world, rows, controls, by_event)
 
@@ -84,13 +84,13 @@ def _answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list
     events = world.rooms.events
     notices = Counter(e.content["reply_to"] for e in events if e.text.endswith(UNDELIVERED))
     begun = {one.message_id for one in world.agent.begun}
-    answers = [one for one in controls if one["kind"] == "continuation"]
-    for one in answers:
-        outcomes = notices[one["source_event"]] + (one["message_id"] in begun)
-        if outcomes > 1 or (not outcomes and one["state"] != "ambiguous"):
-            found.append(f"answer {one['source_event']} has {outcomes} outcomes")
+    answers = [control for control in controls if control["kind"] == "continuation"]
+    for answer in answers:
+        outcomes = notices[answer["source_event"]] + (answer["message_id"] in begun)
+        if outcomes > 1 or (not outcomes and answer["state"] != "ambiguous"):
+            found.append(f"answer {answer['source_event']} has {outcomes} outcomes")
     posted = Counter(e.content["reply_to"] for e in events if e.text.startswith("QUESTION "))
-    unknown = Counter(one["job_id"] for one in answers if one["state"] == "ambiguous")
+    unknown = Counter(answer["job_id"] for answer in answers if answer["state"] == "ambiguous")
     by_message = {row["a2a_message_id"]: row for row in rows}
     for task in world.agent.tasks.values():
         if (row := by_message.get(task.submission.message_id)) is None:
@@ -110,7 +110,7 @@ def _row(row: Any, text: str, *, canceled: bool) -> list[str]:
     found = []
     if reason not in fine | AT_ANY_TIME:
         found.append(f"{name} ({text}) ended {reason.value}")
-    if State(row["state"]) is not ENDS[reason]:
+    if State(row["state"]) is not TERMINAL_STATE_OF[reason]:
         found.append(f"{name} is {row['state']} for {reason.value}")
     if any(row[column] is not None for column in ("prompt", "result", "artifacts")):
         found.append(f"{name}: content is left")
@@ -131,8 +131,9 @@ def _cancel(row, text, world, controls):
     if reason is Reason.CANCELED and states:
         return [f"{name} was started, though the room was told that it was not"]
     interrupted = any(
-        (one["kind"], one["state"]) == ("cancel", "ambiguous") and one["job_id"] == row["job_id"]
-        for one in controls
+        (control["kind"], control["state"]) == ("cancel", "ambiguous")
+        and control["job_id"] == row["job_id"]
+        for control in controls
     )
     lost = text.startswith("quiz") and reason is Reason.ANSWERED and not interrupted
     return [f"{name}: its cancellation was lost"] if lost else []
@@ -142,7 +143,7 @@ def _agent(world: World, rows: Sequence[Any]) -> list[str]:
     """No message was sent or executed twice, and each room's mentions ran in order."""
     found = []
     for what, calls in (("left", world.agent.sends), ("begun", world.agent.begun)):
-        often = Counter(one.message_id for one in calls)
+        often = Counter(call.message_id for call in calls)
         found += [f"{ident[:8]} {what} {n} times" for ident, n in often.items() if n > 1]
     often = Counter(world.agent.cancels)
     found += [f"{task} was cancelled {n} times" for task, n in often.items() if n > 1]
@@ -184,7 +185,7 @@ def _rooms(
                 )
     for kind in ("QUESTION", "PROGRESS"):
         posted = sum(event.text.startswith(kind) for event in events)
-        planned = sum(one["kind"] == kind.lower() for one in controls)
+        planned = sum(control["kind"] == kind.lower() for control in controls)
         if posted > planned:
             found.append(f"{posted} events for {planned} controls: {kind}")
     found += [f"{room} has a pin still" for room, pins in world.rooms.pinned.items() if pins]

@@ -12,9 +12,11 @@ def _send_again() -> None:
 
     async def eager(machine: Any, code: str) -> None:
         del code
-        await submit._settle(machine, await machine.agents.send(submit._submission(machine)))
+        await submit._record_response(
+            machine, await machine.agents.send(submit._submission(machine))
+        )
 
-    submit._uncertain = eager
+    submit._recover_call = eager
 
 
 def _new_transaction_ids() -> None:
@@ -27,19 +29,19 @@ def _new_transaction_ids() -> None:
 def _new_control_ids() -> None:
     """Generate a question's id when it is sent instead of when it is planned."""
     from corral.bridge.worker import controls
-    from corral.bridge.worker.send_event import post
+    from corral.bridge.worker.send_event import post_message
 
     async def fresh(machine: Any, _txn: str, content: Any, **more: Any) -> str:
-        return await post(machine, new_uuid(), content, **more)
+        return await post_message(machine, new_uuid(), content, **more)
 
     controls.send_event.post = fresh  # type: ignore[attr-defined]
 
 
 def _call_before_commit() -> None:
     """Record the attempt only after the agent has responded."""
-    from corral.bridge.ledger.jobs import Held
+    from corral.bridge.ledger.jobs import LeasedJob
 
-    change, late = Held.change, {}
+    change, late = LeasedJob.change, {}
 
     async def lazy(self: Any, name: str, *args: Any) -> Any:
         if name == "prepare" and self.job.job_id not in late:
@@ -49,7 +51,7 @@ def _call_before_commit() -> None:
             await change(self, "prepare", *late[self.job.job_id])
         return await change(self, name, *args)
 
-    Held.change = lazy  # type: ignore[method-assign]
+    LeasedJob.change = lazy  # type: ignore[method-assign]
 
 
 PLANTS: Mapping[str, Callable[[], None]] = {

@@ -170,7 +170,7 @@ class Run:
 
     def killed(self) -> bool:
         """Whether a process has already killed itself."""
-        return any(one.ended() is not None for one in self.points)
+        return any(point.ended() is not None for point in self.points)
 
     def ready(self) -> bool:
         return accepts(self.side.place) or self.killed()
@@ -204,15 +204,15 @@ class Run:
                 until = time.monotonic() + patience_s
             if len(await rows.fetch(OPEN)) >= wanted or (until and time.monotonic() >= until):
                 break
-        victims = [one for one in self.points if one.ended() is not None]
+        victims = [point for point in self.points if point.ended() is not None]
         victims = victims or [self.rng.choice(list(self.points))]
         if self.rng.random() < BOTH_SHARE:
             victims = list(self.points)
-        for one in victims:
-            one.kill()
-            self.result.kills[one.name] += 1
-            if one.ended() != -signal.SIGKILL:
-                self.result.violations.append(f"{one.name} ended with status {one.ended()}")
+        for victim in victims:
+            victim.kill()
+            self.result.kills[victim.name] += 1
+            if victim.ended() != -signal.SIGKILL:
+                self.result.violations.append(f"{victim.name} ended with status {victim.ended()}")
         self.result.killed |= {row["event_id"] for row in await rows.fetch(OPEN)}
 
     # ---- the checks
@@ -229,9 +229,11 @@ class Run:
             found.append("jobs and mentions differ")
         found += [f"{one} was begun, and nobody asked" for one in result.begun if one not in seen]
         events = self.world.rooms.events
-        shown = {str(one.content.get("edits", one.event_id)): one.text for one in events}
+        shown = {str(event.content.get("edits", event.event_id)): event.text for event in events}
         said: dict[str, str] = {
-            str(one.content["reply_to"]): shown[one.event_id] for one in events if told_once(one)
+            str(event.content["reply_to"]): shown[event.event_id]
+            for event in events
+            if told_once(event)
         }
         for row in rows:
             name = row["event_id"]

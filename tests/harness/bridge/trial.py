@@ -161,7 +161,9 @@ class Run:
                 self.mentions, frozenset(self.cancelled), self.world, rows, controls
             )
         except* CorralError as errors:
-            self.result.violations += [f"did not come to rest: {one}" for one in errors.exceptions]
+            self.result.violations += [
+                f"did not come to rest: {exception}" for exception in errors.exceptions
+            ]
             await self.note_rows()
         finally:
             for worker in self.workers:

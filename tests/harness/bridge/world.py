@@ -19,29 +19,29 @@ from typing import Any
 from corral.bridge.ports import (
     Artifact,
     AuthFailed,
-    CancelAnswer,
     Canceled,
+    CancelResult,
     Card,
-    CardAnswer,
+    CardResult,
     Content,
-    FindAnswer,
-    FindEventAnswer,
+    FindEventResult,
+    FindResult,
     Forbidden,
     Found,
-    GetAnswer,
-    JoinAnswer,
+    GetResult,
     Joined,
-    MayHaveLeft,
-    NeverLeft,
+    JoinResult,
     NotCancelable,
     NotFound,
+    NotSent,
     Pins,
-    PinsAnswer,
+    PinsResult,
     Place,
-    PostAnswer,
+    PossiblySent,
+    PostResult,
     Refused,
     Reply,
-    SendAnswer,
+    SendResult,
     Sent,
     Submission,
     Task,
@@ -49,8 +49,8 @@ from corral.bridge.ports import (
     TaskState,
     TaskView,
     Unreachable,
-    UploadAnswer,
     Uploaded,
+    UploadResult,
 )
 from corral.local.servers.wait import until_true
 from tests.harness.armed_process import PATIENCE_S
@@ -130,10 +130,10 @@ class Agent:
     cancels: list[str] = field(default_factory=list)
     tasks: dict[str, OneTask] = field(default_factory=dict)
     tries: dict[str, int] = field(default_factory=dict)
-    card_answer: CardAnswer = field(default_factory=lambda: Card("agent", "1.0"))
+    card_answer: CardResult = field(default_factory=lambda: Card("agent", "1.0"))
     idempotent: bool = False
-    unsent: list[NeverLeft | AuthFailed] = field(default_factory=list)  # next results for controls
-    get_answers: list[GetAnswer] = field(default_factory=list)  # returned before the real state
+    unsent: list[NotSent | AuthFailed] = field(default_factory=list)  # next results for controls
+    get_answers: list[GetResult] = field(default_factory=list)  # returned before the real state
     _answering: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def finish(self, *, after_polls: int = 0) -> None:
@@ -149,10 +149,10 @@ class Agent:
             await until_true(lambda: self.gets > before, PATIENCE_S, "a poll")
             yield
 
-    async def card(self, agent: str) -> CardAnswer:
+    async def card(self, agent: str) -> CardResult:
         return self.card_answer
 
-    async def send(self, submission: Submission) -> SendAnswer:
+    async def send(self, submission: Submission) -> SendResult:
         if submission.task_id is not None and self.unsent:
             return self.unsent.pop(0)
         if submission.task_id is not None:
@@ -162,7 +162,7 @@ class Agent:
         if word in {"down", "unauthorized"}:
             count, _, rest = rest.partition(" ")
             if tries <= int(count):
-                return NeverLeft("refused") if word == "down" else AuthFailed("http_401")
+                return NotSent("refused") if word == "down" else AuthFailed("http_401")
             word, rest = "reply", rest or "up"
         self.sends.append(submission)
         if word == "refuse":
@@ -173,7 +173,7 @@ class Agent:
         self.begun.append(submission)
         return self._begin(submission, word, rest)
 
-    def _begin(self, submission: Submission, word: str, rest: str) -> SendAnswer:
+    def _begin(self, submission: Submission, word: str, rest: str) -> SendResult:
         context_id = submission.context_id or f"context-{len(self.begun)}"
         if word == "reply":
             return Reply(rest, context_id)
@@ -207,10 +207,10 @@ class Agent:
                     "auth": TaskState.AUTH_REQUIRED,
                 }[word]
             case "lost":
-                return MayHaveLeft("connection_lost")
+                return PossiblySent("connection_lost")
         return Task(task.view())
 
-    def _continue(self, submission: Submission) -> SendAnswer:
+    def _continue(self, submission: Submission) -> SendResult:
         self.sends.append(submission)
         task = self.tasks.get(submission.task_id or "")
         if task is None or task.state is not TaskState.INPUT_REQUIRED:
@@ -223,7 +223,7 @@ class Agent:
             task.state = TaskState.WORKING
         return Reply(task.text, task.context_id) if task.direct else Task(task.view())
 
-    async def get(self, agent: str, task_id: str) -> GetAnswer:
+    async def get(self, agent: str, task_id: str) -> GetResult:
         self.gets += 1
         async with self._answering:
             if self.get_answers:
@@ -231,7 +231,7 @@ class Agent:
             task = self.tasks.get(task_id)
             return TaskGone() if task is None else Task(task.polled())
 
-    async def cancel(self, agent: str, task_id: str) -> CancelAnswer:
+    async def cancel(self, agent: str, task_id: str) -> CancelResult:
         if self.unsent:
             return self.unsent.pop(0)
         self.cancels.append(task_id)
@@ -243,10 +243,10 @@ class Agent:
         task.state = TaskState.CANCELED
         return Canceled(task.view())
 
-    async def find(self, agent: str, context_id: str, message_id: str) -> FindAnswer:
-        for one in self.tasks.values():
-            if (one.context_id, one.submission.message_id) == (context_id, message_id):
-                return Task(one.view())
+    async def find(self, agent: str, context_id: str, message_id: str) -> FindResult:
+        for task in self.tasks.values():
+            if (task.context_id, task.submission.message_id) == (context_id, message_id):
+                return Task(task.view())
         return NotFound()
 
 
@@ -274,7 +274,7 @@ class Rooms:
     pins_forbidden: bool = False
     joined: set[tuple[str, str]] = field(default_factory=set)
     must_join: bool = False
-    problems: list[PostAnswer] = field(default_factory=list)
+    problems: list[PostResult] = field(default_factory=list)
     faulty: set[str] = field(default_factory=set)  # ghosts that trigger an internal error
     uploads: int = 0
     numbers: "itertools.count[int]" = field(default_factory=itertools.count)
@@ -282,7 +282,7 @@ class Rooms:
 
     async def send(
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
-    ) -> PostAnswer:
+    ) -> PostResult:
         self.sends += 1
         if ghost in self.faulty:
             raise KeyError(ghost)
@@ -297,27 +297,27 @@ class Rooms:
         self.sent[room_id, txn_id] = made.event_id
         return Sent(made.event_id)
 
-    async def join(self, ghost: str, room_id: str) -> JoinAnswer:
+    async def join(self, ghost: str, room_id: str) -> JoinResult:
         self.joined.add((ghost, room_id))
         return Joined()
 
-    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventAnswer:
+    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventResult:
         for event in self.events:
             if event.content["our_id"] == our_id:
                 return Found(event.event_id)
         return Found(None)
 
-    async def pins(self, ghost: str, room_id: str) -> PinsAnswer:
+    async def pins(self, ghost: str, room_id: str) -> PinsResult:
         return Pins(self.pinned.get(room_id, ()))
 
-    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostAnswer:
+    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostResult:
         if self.pins_forbidden:
             return Forbidden("m_forbidden")
         self.pin_writes += 1
         self.pinned[room_id] = tuple(event_ids)
         return Sent(f"$pin{next(self.numbers)}")
 
-    async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadAnswer:
+    async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadResult:
         self.uploads += 1
         return Uploaded(f"mxc://example.org/{self.uploads}")
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from corral.bridge.domain import ENDS, Reason
+from corral.bridge.domain import TERMINAL_STATE_OF, Reason
 from corral.bridge.ports import Submission, TaskState
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness.bridge import chaos
@@ -21,7 +21,8 @@ TEXTS = ("reply zero", "task 0 one", "ask two", "fail")
 def row(number: int, reason: Reason) -> dict[str, Any]:
     return {
         "event_id": f"$m{number}", "room_id": "!room", "seq": number + 1, "reason": reason.value,
-        "state": ENDS[reason].value, "a2a_message_id": f"message-{number}", "prompt": None,
+        "state": TERMINAL_STATE_OF[reason].value, "a2a_message_id": f"message-{number}",
+        "prompt": None,
         "result": None, "artifacts": None, "job_id": number, "primary_event_id": f"$ours{number}",
     }  # fmt: skip
 

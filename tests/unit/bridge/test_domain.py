@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from corral.bridge import domain, ids
 from corral.bridge.domain import (
     CONTROL_TRANSITIONS,
-    ENDS,
     TERMINAL,
+    TERMINAL_STATE_OF,
     TRANSITIONS,
     ControlKind,
     ControlState,
@@ -55,8 +55,8 @@ def test_every_end_but_the_denial_at_admission_goes_through_reply_pending() -> N
 
 
 def test_every_reason_has_a_terminal_end() -> None:
-    assert set(ENDS) == set(Reason)
-    assert set(ENDS.values()) == TERMINAL
+    assert set(TERMINAL_STATE_OF) == set(Reason)
+    assert set(TERMINAL_STATE_OF.values()) == TERMINAL
 
 
 @pytest.mark.parametrize(("rooms", "total", "expected"), [
@@ -91,14 +91,14 @@ def test_one_slot_is_kept_for_unpin() -> None:
 def test_polls_come_from_50_ms_on_and_at_most_every_15_s(
     elapsed_s: float, rng: random.Random
 ) -> None:
-    pause_s = domain.poll_pause_s(elapsed_s, rng)
+    pause_s = domain.poll_delay_s(elapsed_s, rng)
     assert 0.9 * domain.POLL_FIRST_S <= pause_s <= domain.POLL_MAX_S
     assert pause_s <= max(domain.POLL_FIRST_S, elapsed_s * domain.POLL_SHARE)
 
 
 @given(st.integers(1, 5000), st.randoms(use_true_random=False))
 def test_retry_pauses_are_capped(failures: int, rng: random.Random) -> None:
-    assert 0.9 <= domain.retry_pause_s(failures, 1.0, 30.0, rng) <= 30.0
+    assert 0.9 <= domain.retry_delay_s(failures, 1.0, 30.0, rng) <= 30.0
 
 
 def test_retry_pauses_double() -> None:
@@ -106,7 +106,7 @@ def test_retry_pauses_double() -> None:
         def random(self) -> float:
             return 0.0
 
-    pauses = [domain.retry_pause_s(count, 1.0, 30.0, Never()) for count in range(1, 8)]
+    pauses = [domain.retry_delay_s(count, 1.0, 30.0, Never()) for count in range(1, 8)]
     assert pauses == [1, 2, 4, 8, 16, 30, 30]
 
 

@@ -27,7 +27,7 @@ def of_bridge() -> dict[str, tuple[str, ...]]:
 
             patched.setattr(Metrics, kind, noted)
         metrics = Metrics("bridge")
-        counts.Counts(metrics)
+        counts.JobMetrics(metrics)
         server.Counts(metrics)
     return found
 

@@ -18,19 +18,19 @@ from corral.bridge.a2a.responses import BadAnswerError
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import (
     AuthFailed,
-    CancelAnswer,
     Canceled,
+    CancelResult,
     Card,
-    CardAnswer,
-    FindAnswer,
-    GetAnswer,
-    MayHaveLeft,
-    NeverLeft,
+    CardResult,
+    FindResult,
+    GetResult,
     NotCancelable,
     NotFound,
+    NotSent,
+    PossiblySent,
     Refused,
     Reply,
-    SendAnswer,
+    SendResult,
     Submission,
     Task,
     TaskGone,
@@ -56,7 +56,7 @@ class HttpAgents:
     async def close(self) -> None:
         await self._caller.close()
 
-    async def card(self, agent: str) -> CardAnswer:
+    async def card(self, agent: str) -> CardResult:
         """Return the agent's card, cached for a few minutes.
 
         `idempotent_for_s` is set only if the operator also enabled `idempotent` for this agent.
@@ -83,7 +83,7 @@ class HttpAgents:
                 return Refused(found.code)
         return Unreachable(found.code)
 
-    async def send(self, submission: Submission) -> SendAnswer:
+    async def send(self, submission: Submission) -> SendResult:
         """Send one message, without retries."""
 
         def request(endpoint: Endpoint) -> Request:
@@ -110,7 +110,7 @@ class HttpAgents:
             return Refused(answer.code)
         return _uncertain(answer)
 
-    async def get(self, agent: str, task_id: str) -> GetAnswer:
+    async def get(self, agent: str, task_id: str) -> GetResult:
         """Fetch the task. Its history is requested only if the reply may be there."""
         answer = await self._get(agent, task_id, history=0)
         if isinstance(answer, Task) and responses.may_stream_text(answer.view):
@@ -132,7 +132,7 @@ class HttpAgents:
         """Implements `corral.bridge.ports.Subscriptions`."""
         await self._caller.subscribe(agent, task_id, lambda event: changed(responses.stops(event)))
 
-    async def _get(self, agent: str, task_id: str, *, history: int) -> GetAnswer:
+    async def _get(self, agent: str, task_id: str, *, history: int) -> GetResult:
         answer = await self._caller.call(
             agent,
             lambda endpoint: requests.get(endpoint.version, task_id, history=history),
@@ -143,7 +143,7 @@ class HttpAgents:
             return answer
         return TaskGone(answer.code) if answer.kind is Kind.GONE else _unanswered(answer)
 
-    async def cancel(self, agent: str, task_id: str) -> CancelAnswer:
+    async def cancel(self, agent: str, task_id: str) -> CancelResult:
         """Request cancellation once. The returned task may be in any state."""
         answer = await self._caller.call(
             agent,
@@ -160,7 +160,7 @@ class HttpAgents:
                 return TaskGone(answer.code)
         return _uncertain(answer)
 
-    async def find(self, agent: str, context_id: str, message_id: str) -> FindAnswer:
+    async def find(self, agent: str, context_id: str, message_id: str) -> FindResult:
         """Search the context's tasks for the message, reading at most `LIST_PAGES_MAX` pages."""
         endpoint = await self._caller.endpoint(agent)
         if isinstance(endpoint, Endpoint) and endpoint.version is not Version.V1_0:
@@ -201,14 +201,14 @@ def _of_task(view: TaskView, task_id: str) -> TaskView:
     return view
 
 
-def _uncertain(fault: Fault) -> NeverLeft | MayHaveLeft | AuthFailed:
+def _uncertain(fault: Fault) -> NotSent | PossiblySent | AuthFailed:
     """Classify the failure of a call that has side effects."""
     match fault.kind:
         case Kind.NEVER_LEFT:
-            return NeverLeft(fault.code, full=fault.code == FULL_CODE)
+            return NotSent(fault.code, full=fault.code == FULL_CODE)
         case Kind.AUTH:
             return AuthFailed(fault.code)
-    return MayHaveLeft(fault.code)
+    return PossiblySent(fault.code)
 
 
 def _unanswered(fault: Fault) -> Unreachable | AuthFailed:

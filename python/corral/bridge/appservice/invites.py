@@ -12,8 +12,8 @@ from corral.bridge.limits import Policy
 from corral.bridge.ports import (
     AuthFailed,
     Forbidden,
-    JoinAnswer,
     Joined,
+    JoinResult,
     Limited,
     Problem,
     TooLarge,
@@ -35,7 +35,7 @@ AnswerT = TypeVar("AnswerT")
 class Host(Protocol):
     """The homeserver calls that `Joining` needs."""
 
-    async def join(self, ghost: str, room_id: str) -> JoinAnswer: ...
+    async def join(self, ghost: str, room_id: str) -> JoinResult: ...
 
     async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | Problem: ...
 
@@ -52,7 +52,7 @@ class Joining:
         policy: Policy,
         ghosts: Mapping[str, str],
         *,
-        accept: Callable[[str, str], Awaitable[JoinAnswer]] | None = None,
+        accept: Callable[[str, str], Awaitable[JoinResult]] | None = None,
         decline: Callable[[str, str, str], Awaitable[Problem | None]] | None = None,
     ) -> None:
         self._accept = accept or host.join

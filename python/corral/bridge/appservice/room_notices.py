@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import PROJECTION_BUDGET_S, SEARCH_AFTER_S
+from corral.bridge.domain import DELIVERY_BUDGET_S, SEARCH_AFTER_S
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.conversations import SQL
@@ -89,7 +89,7 @@ class RoomNotices:
         result = await self._perform(row)
         if (
             isinstance(result, Limited | Unreachable | AuthFailed)
-            and row["age_s"] < PROJECTION_BUDGET_S
+            and row["age_s"] < DELIVERY_BUDGET_S
         ):
             asked_s = result.retry_after_ms / 1000 if isinstance(result, Limited) else 0.0
             self._retry_at_s[notice_id] = time.monotonic() + max(RETRY_S, asked_s)

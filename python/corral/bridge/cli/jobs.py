@@ -43,7 +43,7 @@ def _change(work: Callable[[Any, str], Awaitable[T]]) -> T:
     from corral.core import logs
 
     logs.configure("bridge", system_log="a2a-bridge")
-    return with_ledger(lambda ledger: work(ledger, admin.whoami()))
+    return with_ledger(lambda ledger: work(ledger, admin.operator_name()))
 
 
 @click.group()
@@ -71,7 +71,7 @@ def list_jobs(output: Output, states: tuple[str, ...], limit: int) -> None:
     """
     from corral.bridge.ledger import admin
 
-    rows = with_ledger(lambda ledger: admin.listed(ledger, list(states) or None, limit))
+    rows = with_ledger(lambda ledger: admin.list_jobs(ledger, list(states) or None, limit))
     lines = [
         " ".join(str(row[name] or "-") for name in SHORT) + f" {row['age_s']:.0f} s" for row in rows
     ]
@@ -114,7 +114,7 @@ def explain(output: Output, any_id: str) -> None:
     from corral.bridge.ledger import admin
 
     row = _found(any_id)
-    lines = admin.explained(row)
+    lines = admin.explain_job(row)
     output.show({"job_id": row["job_id"], "state": row["state"], "lines": lines}, "\n".join(lines))
 
 
@@ -124,7 +124,7 @@ def _found(any_id: str) -> dict[str, Any]:
 
     async def look(ledger: Any) -> dict[str, Any]:
         try:
-            return await admin.shown(ledger, await admin.find(ledger, any_id))
+            return await admin.read_job(ledger, await admin.find_job(ledger, any_id))
         except NoSuchJobError as error:
             raise await explain_event(ledger, any_id) or error from None
 

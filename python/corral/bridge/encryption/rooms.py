@@ -13,12 +13,12 @@ from corral.bridge.encryption.service import Encryption, Ghost
 from corral.bridge.matrix.client import MatrixRooms, Options
 from corral.bridge.ports import (
     Content,
-    JoinAnswer,
-    PostAnswer,
+    JoinResult,
+    PostResult,
     Problem,
     Unreachable,
-    UploadAnswer,
     Uploaded,
+    UploadResult,
 )
 from corral.core.errors import CorralError
 
@@ -35,13 +35,13 @@ class EncryptingRooms(MatrixRooms):
 
     async def send(
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
-    ) -> PostAnswer:
+    ) -> PostResult:
         """A retry is encrypted afresh. The transaction id still makes it one event."""
         return await self._send(ghost, room_id, txn_id, event_type, content, None)
 
     async def send_moved(
         self, ghost: str, room_id: str, txn_id: str, content: Content, asked: tuple[str, str]
-    ) -> PostAnswer:
+    ) -> PostResult:
         """The asker gets the key too: they may enter the new room only after the reply."""
         return await self._send(ghost, room_id, txn_id, "m.room.message", content, asked)
 
@@ -53,7 +53,7 @@ class EncryptingRooms(MatrixRooms):
         event_type: str,
         content: Content,
         asked: tuple[str, str] | None,
-    ) -> PostAnswer:
+    ) -> PostResult:
         async def encrypt(keys: Ghost) -> tuple[str, Content]:
             if not await keys.rooms.is_encrypted(room_id):
                 return event_type, content
@@ -67,7 +67,7 @@ class EncryptingRooms(MatrixRooms):
 
     async def upload(
         self, ghost: str, data: bytes, media_type: str, name: str, room_id: str | None = None
-    ) -> UploadAnswer:
+    ) -> UploadResult:
         encrypted = room_id is not None and await self._encrypts_files(ghost, room_id)
         if not isinstance(encrypted, bool):
             return encrypted
@@ -88,7 +88,7 @@ class EncryptingRooms(MatrixRooms):
         tombstone = await self.state(ghost, room_id, "m.room.tombstone")
         return bool(tombstone) if isinstance(tombstone, dict) else tombstone
 
-    async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinAnswer:
+    async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinResult:
         """Join only once the device is published, so that clients encrypt for it."""
         ready = await self._with_keys(ghost, lambda keys: keys.olm.ready())
         return ready if isinstance(ready, Problem) else await super().accept(ghost, room_id, via)

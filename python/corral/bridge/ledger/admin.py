@@ -21,30 +21,30 @@ NAME_MAX_CHARS: Final = 64
 Row = dict[str, Any]
 
 
-async def listed(ledger: Ledger, states: list[str] | None, most: int) -> list[Row]:
+async def list_jobs(ledger: Ledger, states: list[str] | None, most: int) -> list[Row]:
     """List jobs, newest first. By default: open, ambiguous and dead ones."""
-    return [_plain(row) for row in await ledger.fetch(SQL["list"], states, most)]
+    return [_to_json(row) for row in await ledger.fetch(SQL["list"], states, most)]
 
 
-async def find(ledger: Ledger, any_id: str) -> str:
+async def find_job(ledger: Ledger, any_id: str) -> str:
     """Find a job by its own id or that of an event, message, task, control or transaction.
 
     Raises `NoSuchJobError` if none matches, and `JobStateError` if several do.
     """
-    found = [row["job_id"] for row in await ledger.fetch(SQL["find"], any_id)]
-    if not found:
+    job_ids = [row["job_id"] for row in await ledger.fetch(SQL["find"], any_id)]
+    if not job_ids:
         raise NoSuchJobError(
             f"no job has the id {any_id}",
             hint="a2a-bridge jobs list shows the open ones; delivered jobs expire",
         )
-    if len(found) > 1:
+    if len(job_ids) > 1:
         raise JobStateError(
-            f"{len(found)} jobs belong to {any_id}", hint=f"choose one: {', '.join(found)}"
+            f"{len(job_ids)} jobs belong to {any_id}", hint=f"choose one: {', '.join(job_ids)}"
         )
-    return str(found[0])
+    return str(job_ids[0])
 
 
-async def shown(ledger: Ledger, job_id: str) -> Row:
+async def read_job(ledger: Ledger, job_id: str) -> Row:
     """Return a job and its `controls`, without content. Raises `NoSuchJobError`.
 
     `worker_seen` is whether the lease holder has a database session, or None behind a transaction
@@ -53,9 +53,9 @@ async def shown(ledger: Ledger, job_id: str) -> Row:
     row = await ledger.fetchrow(SQL["show"], job_id)
     if row is None:
         raise NoSuchJobError(f"there is no job {job_id}", ids={"job_id": job_id})
-    controls = [_plain(one) for one in await ledger.fetch(SQL["controls"], job_id)]
+    controls = [_to_json(one) for one in await ledger.fetch(SQL["controls"], job_id)]
     seen = None if ledger.pooled else await _has_session(ledger, row["lease_owner"])
-    return {**_plain(row), "worker_seen": seen, "controls": controls}
+    return {**_to_json(row), "worker_seen": seen, "controls": controls}
 
 
 async def _has_session(ledger: Ledger, worker: str | None) -> bool:
@@ -63,7 +63,7 @@ async def _has_session(ledger: Ledger, worker: str | None) -> bool:
     return any(one["alive"] and one["worker_id"] == worker for one in workers)
 
 
-def whoami() -> str:
+def operator_name() -> str:
     """The operator's account name, from before `sudo`."""
     try:
         name = os.environ.get("SUDO_USER") or pwd.getpwuid(os.getuid()).pw_name
@@ -76,22 +76,24 @@ async def resolve(ledger: Ledger, job_id: str, note: str, *, by: str = OPERATOR)
     """Close an ambiguous or dead job with the operator's note. Nothing is sent."""
     state = await ledger.fetchval(SQL["resolve"], job_id, note[:NOTE_MAX_CHARS], by)
     if state is None:
-        row = await shown(ledger, job_id)
+        row = await read_job(ledger, job_id)
         state = "resolved" if row["resolved_at"] else row["state"]
         raise JobStateError(
             f"job {job_id} is {state}: only ambiguous or dead jobs can be resolved",
             hint=f"see a2a-bridge jobs explain {job_id}",
             ids={"job_id": job_id},
         )
-    audit.operated("resolved", job_id, by, before=state, after="resolved")
+    audit.log_operator_action("resolved", job_id, by, before=state, after="resolved")
 
 
 async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
     """Cancel a job. Return `ended` if it was queued, or `asked` if a worker must do it."""
     if await ledger.fetch(INTAKE["cancel_queued"], [job_id], [by]):
-        audit.operated("canceled", job_id, by, before=State.PENDING, after=State.REPLY_PENDING)
+        audit.log_operator_action(
+            "canceled", job_id, by, before=State.PENDING, after=State.REPLY_PENDING
+        )
         return "ended"
-    row = await shown(ledger, job_id)
+    row = await read_job(ledger, job_id)
     if State(row["state"]) in TERMINAL | {State.REPLY_PENDING}:
         raise JobStateError(
             f"job {job_id} is {row['state']}: there is nothing to cancel", ids={"job_id": job_id}
@@ -101,24 +103,24 @@ async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
     mark = ids.fingerprint(kind, OPERATOR, OPERATOR, generation, "")
     columns = (control_id, job_id, kind.value, OPERATOR, by, generation, mark, None, None)
     await ledger.fetchrow(INTAKE["control"], *([column] for column in columns))
-    audit.operated("canceled", job_id, by, before=row["state"], after="cancel asked")
+    audit.log_operator_action("canceled", job_id, by, before=row["state"], after="cancel asked")
     return "asked"
 
 
-def explained(row: Row) -> list[str]:
+def explain_job(row: Row) -> list[str]:
     """Describe a job's state and the next step, one sentence per line."""
     lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
     if row["waits_for"]:
         lines.append(f"It waits for the older job {row['waits_for']} of its room.")
-    lines += _of_call(row)
+    lines += _describe_call(row)
     if row["terminal_at"] is None:
-        lines += _of_work(row)
+        lines += _describe_open_job(row)
     else:
-        lines += _of_end(row)
+        lines += _describe_ended_job(row)
     return lines
 
 
-def _of_call(row: Row) -> list[str]:
+def _describe_call(row: Row) -> list[str]:
     if row["attempts"] == 0:
         return ["The agent was not called."]
     if row["attempts"] == row["never_left"]:
@@ -136,10 +138,10 @@ def _of_call(row: Row) -> list[str]:
     return ["The agent responded to the call."]
 
 
-def _of_work(row: Row) -> list[str]:
+def _describe_open_job(row: Row) -> list[str]:
     lines = []
     if row["lease_owner"]:
-        lines.append(f"Worker {row['lease_owner']} {_of_lease(row)}.")
+        lines.append(f"Worker {row['lease_owner']} {_describe_lease(row)}.")
     elif row["due_in_s"] > 0:
         lines.append(f"It is due again in {row['due_in_s']:.0f} s.")
     else:
@@ -151,7 +153,7 @@ def _of_work(row: Row) -> list[str]:
     return lines
 
 
-def _of_lease(row: Row) -> str:
+def _describe_lease(row: Row) -> str:
     if not row["lease_valid"]:
         return "had it; its lease has expired"
     if row["worker_seen"] is None:
@@ -161,7 +163,7 @@ def _of_lease(row: Row) -> str:
     return "is processing it"
 
 
-def _of_end(row: Row) -> list[str]:
+def _describe_ended_job(row: Row) -> list[str]:
     lines = [f"It ended {row['terminal_at']}: {row['reason']}."]
     if row["error_code"]:
         lines.append(f"Cause: {row['error_code']}.")
@@ -182,7 +184,7 @@ def _of_end(row: Row) -> list[str]:
     return lines
 
 
-def _plain(row: Any) -> Row:
+def _to_json(row: Any) -> Row:
     """Convert a row to JSON values."""
     return {
         key: value.isoformat() if hasattr(value, "isoformat") else value

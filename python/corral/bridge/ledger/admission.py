@@ -112,7 +112,7 @@ class LedgerAdmission:
         return connection
 
     async def _fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
-        marks = [ids.seen(one.event_id, one.ghost) for one in mentions]
+        marks = [ids.mention_key(one.event_id, one.ghost) for one in mentions]
         connection = await self._connected()
         row = await connection.fetchrow(SQL["seen"], marks, [one.event_id for one in mentions])
         seen, processed = set(row["seen"] or ()), set(row["processed"] or ())
@@ -161,11 +161,11 @@ class LedgerAdmission:
         seen = admission_plan.compare(incoming, known)
         if isinstance(seen, Replay):
             if since := admission_plan.redacted_since(incoming, known):
-                audit.redacted(await self._write_redactions(connection, since))
+                audit.log_redactions(await self._write_redactions(connection, since))
             return seen
         if isinstance(seen, Conflict) and not self._epochs:
             await self._write_conflict(connection, incoming, "reject")
-            audit.conflict(incoming.txn_id, "reject")
+            audit.log_conflict(incoming.txn_id, "reject")
             return seen
         epoch = 0 if known.epoch is None else known.epoch + 1
         plan = admission_plan.plan(incoming, known, self._limits, by_power=self._by_power)
@@ -268,9 +268,9 @@ class LedgerAdmission:
 
 def _tell(txn_id: str, plan: Plan, epoch: int, redacted: list[str]) -> None:
     if epoch:
-        audit.conflict(txn_id, "epoch")
-    audit.decided(txn_id, plan)
-    audit.redacted(redacted)
+        audit.log_conflict(txn_id, "epoch")
+    audit.log_admission(txn_id, plan)
+    audit.log_redactions(redacted)
 
 
 async def drain(admission: LedgerAdmission) -> None:

@@ -178,7 +178,7 @@ class Plan:
                 one.mention.sender, one.mention.thread_root, one.mention.traceparent,
                 storable(one.mention.prompt), ids.message(one.job_id),
                 None if one.reason is None else one.reason.value,
-                ids.seen(one.mention.event_id, one.mention.ghost),
+                ids.mention_key(one.mention.event_id, one.mention.ghost),
             )
             for one in self.jobs
         ]  # fmt: skip
@@ -214,7 +214,7 @@ def question(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str]
         }
     return (
         incoming.txn_id,
-        [ids.seen(one.event_id, one.ghost) for one in mentions],
+        [ids.mention_key(one.event_id, one.ghost) for one in mentions],
         [one.event_id for one in mentions],
         list(rooms),
         refers,
@@ -286,7 +286,7 @@ class _Planner:
         return self._plan
 
     def _mention(self, mention: Mention, refused: Reason | None) -> None:
-        mark = ids.seen(mention.event_id, mention.ghost)
+        mark = ids.mention_key(mention.event_id, mention.ghost)
         if mark in self._taken or mention.event_id in self._known.processed:
             self._plan.ignored += 1
             return
@@ -323,7 +323,7 @@ class _Planner:
         job.controls += 1
         job.answered |= not stale
         self._plan.controls.append(control)
-        self._plan.answered.append(ids.seen(event.event_id, job.ghost))
+        self._plan.answered.append(ids.mention_key(event.event_id, job.ghost))
         return True
 
     def _cancel(self, cancel: Cancel) -> None:

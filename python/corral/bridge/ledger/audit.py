@@ -13,7 +13,7 @@ from corral.core import logs
 _log = logs.get("bridge.audit")
 
 
-def decided(txn_id: str, plan: Plan) -> None:
+def log_admission(txn_id: str, plan: Plan) -> None:
     """Log a transaction's outcome."""
     admitted, denied = [], []
     for job in plan.jobs:
@@ -29,7 +29,7 @@ def decided(txn_id: str, plan: Plan) -> None:
     logs.info_each(_log, "admitted", admitted)
     logs.info_each(_log, "denied", denied)
     for control in plan.canceled:
-        canceled(control.job_id, control.sender, control.source_event)
+        log_cancellation(control.job_id, control.sender, control.source_event)
     for control in plan.controls:
         _log.info(
             "control admitted", what=control.kind.value, control_id=control.control_id,
@@ -37,16 +37,16 @@ def decided(txn_id: str, plan: Plan) -> None:
         )  # fmt: skip
 
 
-def canceled(job_id: str, by: str, event_id: str = "") -> None:
+def log_cancellation(job_id: str, by: str, event_id: str = "") -> None:
     _log.info("canceled", job_id=job_id, by=by, event_id=event_id)
 
 
-def redacted(job_ids: Iterable[str]) -> None:
+def log_redactions(job_ids: Iterable[str]) -> None:
     for job_id in job_ids:
         _log.info("redacted", job_id=job_id)
 
 
-def operated(what: str, job_id: str, by: str, *, before: str, after: str) -> None:
+def log_operator_action(what: str, job_id: str, by: str, *, before: str, after: str) -> None:
     """Record an operator's action on a job. `by` is the name they gave, and `uid` the process's.
 
     Their note stays in the ledger, because it may quote content.
@@ -56,11 +56,11 @@ def operated(what: str, job_id: str, by: str, *, before: str, after: str) -> Non
     )
 
 
-def conflict(txn_id: str, answer: str) -> None:
+def log_conflict(txn_id: str, answer: str) -> None:
     _log.warning("transaction conflict", txn_id=txn_id, answer=answer)
 
 
-def called(job: Job, what: str, message_id: str) -> None:
+def log_call(job: Job, what: str, message_id: str) -> None:
     """Log the start of a call to the agent: a message, an answer or a cancellation."""
     _log.info(
         "agent called", what=what, job_id=job.job_id, agent=job.ghost, message_id=message_id,
@@ -68,11 +68,11 @@ def called(job: Job, what: str, message_id: str) -> None:
     )  # fmt: skip
 
 
-def posted(job_id: str, room_id: str, event_id: str, txn_id: str) -> None:
+def log_event(job_id: str, room_id: str, event_id: str, txn_id: str) -> None:
     _log.info("posted", job_id=job_id, room_id=room_id, event_id=event_id, our_id=txn_id)
 
 
-def ended(job: Job) -> None:
+def log_job_end(job: Job) -> None:
     _log.info(
         "job ended", job_id=job.job_id, state=job.state.value, reason=job.reason,
         event_id=job.event_id, message_id=job.message_id, task_id=job.task_id,

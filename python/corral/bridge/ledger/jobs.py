@@ -178,7 +178,7 @@ class Clocks:
     since_reply_s: float | None
 
 
-class Held:
+class LeasedJob:
     """A job under our lease. All changes go through `change`."""
 
     def __init__(
@@ -205,7 +205,7 @@ class Held:
         """Whether a write is in progress."""
         return not self._written.is_set()
 
-    async def between_changes(self) -> None:
+    async def wait_for_write(self) -> None:
         """Wait until no write is in progress."""
         while self.writing:
             await self._written.wait()
@@ -299,17 +299,17 @@ class Held:
         """Release the lease. The job is due after `pause_s`, or at once if a control arrived."""
         await self.change("release", timedelta(seconds=pause_s), self._first_due)
 
-    async def controls(self) -> list[Control]:
+    async def read_controls(self) -> list[Control]:
         ask = self._rows.fetch
         rows = await self._patiently(lambda: ask(SQL["controls"], self.job.job_id))
         return [Control.of(row) for row in rows]
 
-    async def clocks(self) -> Clocks:
+    async def read_clocks(self) -> Clocks:
         ask = self._rows.fetchrow
         row = await self._patiently(lambda: ask(SQL["clocks"], self.job.job_id))
         return Clocks(**dict(row))
 
-    async def conversation(self) -> str | None:
+    async def read_context_id(self) -> str | None:
         """The context id of this room's conversation with the agent."""
         found: str | None = await self._rows.fetchval(SQL["conversation"], self.job.job_id)
         return found

@@ -17,7 +17,7 @@ from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/work.sql")
 PROBE: Final = load_sql("corral.bridge", "sql/health.sql")["probe"]
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 
 _log = logs.get("bridge.replica")
 
@@ -28,7 +28,7 @@ class Replica:
     def __init__(self, target: Target, told: Callable[[bool], None] = lambda _: None) -> None:
         self.active = asyncio.Event()
         self._target = target
-        self._told = told
+        self._on_change = told
         self._last: bool | None = None
 
     async def run(self) -> None:
@@ -36,33 +36,33 @@ class Replica:
         try:
             while True:
                 try:
-                    async with connection(self._target) as made:
-                        await self._hold(made)
+                    async with connection(self._target) as session:
+                        await self._hold_lock(session)
                 except LedgerError as error:
                     _log.debug("database unavailable; retrying", code=error.code)
                 self.active.clear()  # the current leader is unknown
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
         finally:
             self.active.clear()
 
-    async def _hold(self, made: Any) -> None:
-        made.add_termination_listener(lambda _: self.active.clear())
+    async def _hold_lock(self, session: Any) -> None:
+        session.add_termination_listener(lambda _: self.active.clear())
         idle = f"{database.IDLE_IN_TRANSACTION_S}s"
         while True:
             with faults_named():
                 if self.active.is_set():
-                    await made.fetchval(PROBE)
+                    await session.fetchval(PROBE)
                 else:
-                    await made.execute(SQL["begin"])
-                    await made.fetchval(SQL["idle"], idle)
-                    if await made.fetchval(SQL["hold_intake"]):
-                        self._is(active=True)
+                    await session.execute(SQL["begin"])
+                    await session.fetchval(SQL["idle"], idle)
+                    if await session.fetchval(SQL["hold_intake"]):
+                        self._set_role(active=True)
                     else:
-                        await made.execute(SQL["rollback"])
-                        self._is(active=False)
-            await asyncio.sleep(LOOK_S)
+                        await session.execute(SQL["rollback"])
+                        self._set_role(active=False)
+            await asyncio.sleep(POLL_S)
 
-    def _is(self, *, active: bool) -> None:
+    def _set_role(self, *, active: bool) -> None:
         if active:
             self.active.set()
         else:
@@ -70,4 +70,4 @@ class Replica:
         if active is not self._last:
             self._last = active
             _log.info("accepting transactions" if active else "another replica is active")
-            self._told(active)
+            self._on_change(active)

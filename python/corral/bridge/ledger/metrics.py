@@ -13,7 +13,7 @@ UNRESOLVED: Final = (State.AMBIGUOUS, State.DEAD)
 FULL: Final = (Reason.ROOM_QUEUE_FULL, Reason.GLOBAL_QUEUE_FULL)
 
 
-class Counts:
+class JobMetrics:
     """The ledger's `bridge_…` metrics."""
 
     def __init__(self, metrics: Metrics) -> None:
@@ -40,24 +40,24 @@ class Counts:
         for reason in FULL:  # export zeros, or Prometheus would miss the first increase
             self._denied.labels(reason.value)
 
-    def changed(self, before: State, job: Job) -> None:
+    def count_transition(self, before: State, job: Job) -> None:
         if job.state is not before:
             self._transitions.labels(job.state.value).inc()
         if job.terminal and job.reason is not None:
             self._ended.labels(job.state.value, job.reason.value).inc()
 
-    def recovered(self) -> None:
+    def count_recovery(self) -> None:
         self._recoveries.inc()
 
-    def denied(self, reason: Reason) -> None:
+    def count_denial(self, reason: Reason) -> None:
         if reason in FULL:
             self._denied.labels(reason.value).inc()
 
     async def refresh(self, ledger: Ledger) -> None:
         """Update the gauges. Only open and unresolved jobs are counted, which keeps it cheap."""
-        found = {row["state"]: row for row in await ledger.fetch(SQL["gauges"])}
+        by_state = {row["state"]: row for row in await ledger.fetch(SQL["gauges"])}
         for state in OPEN:
-            row = found.get(state.value)
+            row = by_state.get(state.value)
             self._open.labels(state.value).set(row["jobs"] if row else 0)
             self._oldest.labels(state.value).set(row["oldest_s"] if row else 0)
         rows = {row["state"]: row["jobs"] for row in await ledger.fetch(SQL["unresolved"])}

@@ -39,7 +39,7 @@ class Process:
     start_ticks: int
 
     @classmethod
-    def this(cls) -> Self:
+    def current(cls) -> Self:
         pid = os.getpid()
         return cls(
             boot_id=procfs.boot_id(),
@@ -48,7 +48,7 @@ class Process:
             start_ticks=_start_ticks(pid) or 0,
         )
 
-    def gone(self) -> bool:
+    def has_exited(self) -> bool:
         """Whether the process ran in this PID namespace and has exited."""
         if (self.boot_id, self.pid_namespace) != (procfs.boot_id(), _namespace()):
             return False
@@ -75,7 +75,7 @@ class Session:
         self.worker_id = new_uuid()
         self.alive = asyncio.Event()
         self._target = target
-        self._heard = heard
+        self._on_work = heard
         self._lock_id: int | None = None
         self._connection: asyncpg.Connection[asyncpg.Record] | None = None
 
@@ -91,25 +91,25 @@ class Session:
         try:
             while True:
                 with contextlib.suppress(LedgerError):
-                    await self._hold()
+                    await self._register()
                     backoff.reset()
-                    await self._live()
+                    await self._monitor()
                 if self.alive.is_set():
                     _log.warning("session lost", worker_id=self.worker_id)
                 self.alive.clear()
-                await self._drop()
+                await self._disconnect()
                 await asyncio.sleep(backoff.next_s())
         finally:
             self.alive.clear()
-            await self._drop()
+            await self._disconnect()
 
-    async def _hold(self) -> None:
-        made = self._connection = await connect(self._target)
-        process = await asyncio.to_thread(Process.this)
+    async def _register(self) -> None:
+        connection = self._connection = await connect(self._target)
+        process = await asyncio.to_thread(Process.current)
         with faults_named():
             # Both become visible together: a worker without a lock counts as dead.
-            async with made.transaction():
-                self._lock_id = await made.fetchval(
+            async with connection.transaction():
+                self._lock_id = await connection.fetchval(
                     SQL["register"],
                     self.worker_id,
                     process.boot_id,
@@ -118,13 +118,13 @@ class Session:
                     process.start_ticks,
                 )
                 # The server may not have noticed yet that our previous session is dead.
-                if not await made.fetchval(SQL["hold"], self._lock_id):
+                if not await connection.fetchval(SQL["hold"], self._lock_id):
                     raise LedgerError("the session's lock is still held")
-            await made.add_listener(CHANNEL, self._notified)
+            await connection.add_listener(CHANNEL, self._on_notification)
         self.alive.set()
-        self._heard("")
+        self._on_work("")
 
-    async def _live(self) -> None:
+    async def _monitor(self) -> None:
         lost = asyncio.Event()
         connection = self._connection
         if connection is None:
@@ -139,21 +139,23 @@ class Session:
                 if not await connection.fetchval(SQL["lives"], self.worker_id, self._lock_id):
                     raise LedgerError("the database session was lost")
 
-    def _notified(self, _connection: Any, _pid: int, _channel: str, payload: object) -> None:
-        self._heard(str(payload))
+    def _on_notification(self, _connection: Any, _pid: int, _channel: str, payload: object) -> None:
+        self._on_work(str(payload))
 
-    async def _drop(self) -> None:
-        made, self._connection = self._connection, None
-        if made is not None:
-            await close(made)
+    async def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            await close(connection)
 
 
-def dead_workers(rows: list[Mapping[str, Any]]) -> tuple[list[str], list[str]]:
+def find_dead_workers(rows: list[Mapping[str, Any]]) -> tuple[list[str], list[str]]:
     """Find the workers whose session ended, and those among them whose process is gone."""
     ended = [row for row in rows if not row["alive"]]
     gone = [
         row
         for row in ended
-        if Process(row["boot_id"], row["pid_namespace"], row["pid"], row["start_ticks"]).gone()
+        if Process(
+            row["boot_id"], row["pid_namespace"], row["pid"], row["start_ticks"]
+        ).has_exited()
     ]
     return [row["worker_id"] for row in ended], [row["worker_id"] for row in gone]

@@ -37,21 +37,21 @@ from corral.bridge.matrix.messages import OUR_ID
 from corral.bridge.ports import (
     AuthFailed,
     Content,
-    FindEventAnswer,
+    FindEventResult,
     Forbidden,
     Found,
-    JoinAnswer,
     Joined,
+    JoinResult,
     Limited,
     Pins,
-    PinsAnswer,
-    PostAnswer,
+    PinsResult,
+    PostResult,
     Problem,
     Sent,
     TooLarge,
     Unreachable,
-    UploadAnswer,
     Uploaded,
+    UploadResult,
 )
 from corral.core import logs
 
@@ -132,7 +132,7 @@ class MatrixRooms:
 
     async def send(
         self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
-    ) -> PostAnswer:
+    ) -> PostResult:
         """Send an event. `txn_id` also goes into the content, where `find` can see it later."""
         kind = EventType.find(event_type, EventType.Class.MESSAGE)
         marked: Any = {**content, OUR_ID: txn_id}
@@ -152,11 +152,11 @@ class MatrixRooms:
 
     async def send_moved(
         self, ghost: str, room_id: str, txn_id: str, content: Content, asked: tuple[str, str]
-    ) -> PostAnswer:
+    ) -> PostResult:
         """Send a reply after a room upgrade. `asked`: the old room, and who asked there."""
         return await self.send(ghost, room_id, txn_id, "m.room.message", content)
 
-    async def redact(self, ghost: str, room_id: str, txn_id: str, event_id: str) -> PostAnswer:
+    async def redact(self, ghost: str, room_id: str, txn_id: str, event_id: str) -> PostResult:
         async def request(client: ClientAPI) -> Sent:
             path = Path.v3.rooms[room_id].redact[event_id][txn_id]
             return Sent(
@@ -165,7 +165,7 @@ class MatrixRooms:
 
         return await self._call(ghost, request)
 
-    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostAnswer:
+    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostResult:
         content = RoomPinnedEventsStateEventContent(pinned=[EventID(one) for one in event_ids])
 
         async def request(client: ClientAPI) -> Sent:
@@ -189,7 +189,7 @@ class MatrixRooms:
 
     async def upload(
         self, ghost: str, data: bytes, media_type: str, name: str, room_id: str | None = None
-    ) -> UploadAnswer:
+    ) -> UploadResult:
         """Upload a file. `room_id` lets a subclass encrypt it for that room."""
 
         async def request(client: ClientAPI) -> Uploaded:
@@ -206,13 +206,13 @@ class MatrixRooms:
 
     # ------------------------------------------------------------ membership
 
-    async def join(self, ghost: str, room_id: str) -> JoinAnswer:
+    async def join(self, ghost: str, room_id: str) -> JoinResult:
         """Join a room in order to send to it, if `join_on_demand` allows that."""
         if not self.options.join_on_demand:
             return Forbidden("not_a_member")
         return await self.accept(ghost, room_id)
 
-    async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinAnswer:
+    async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinResult:
         """Join a room, unless the ghost was removed from it and not invited again."""
         if problem := await self.prepare(ghost):
             return problem
@@ -268,7 +268,7 @@ class MatrixRooms:
         found = await self._get(ghost, Path.v3.rooms[room_id].state[kind][key])
         return {} if found in (Forbidden("m_not_found"), Forbidden("m_unrecognized")) else found
 
-    async def pins(self, ghost: str, room_id: str) -> PinsAnswer:
+    async def pins(self, ghost: str, room_id: str) -> PinsResult:
         found = await self.state(ghost, room_id, "m.room.pinned_events")
         if not isinstance(found, dict):
             return found
@@ -317,7 +317,7 @@ class MatrixRooms:
             return page
         return sync.since_invitation(_chunk(page)[::-1], room_id, self.user_id(ghost))
 
-    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventAnswer:
+    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventResult:
         if problem := await self.prepare(ghost):
             return problem
         sender = self.user_id(ghost)

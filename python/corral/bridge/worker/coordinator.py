@@ -13,14 +13,14 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints, ids
-from corral.bridge.domain import LIMITED_MAX_S, PROJECTION_BUDGET_S, State, error_code
+from corral.bridge.domain import DELIVERY_BUDGET_S, LIMITED_MAX_S, State, error_code
 from corral.bridge.errors import LedgerError
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
-from corral.bridge.ledger.jobs import Held, Job
-from corral.bridge.ledger.metrics import Counts
-from corral.bridge.ledger.worker_lock import SQL, Session, dead_workers
+from corral.bridge.ledger.jobs import Job, LeasedJob
+from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import (
     Agents,
@@ -29,41 +29,41 @@ from corral.bridge.ports import (
     Forbidden,
     Joined,
     Place,
-    PostAnswer,
+    PostResult,
     Rooms,
     Sent,
     TooLarge,
     Unreachable,
 )
 from corral.bridge.worker import dispatch
-from corral.bridge.worker.context import Homeserver, Machine, Pauses, Policy
+from corral.bridge.worker.context import AuthBackoff, Homeserver, JobRun, Policy
 from corral.bridge.worker.send_event import MESSAGE
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 
-FORGET_EVERY_S: Final = 600.0
-COUNT_EVERY_S: Final = 5.0
-FORGET_BATCH: Final = 1_000
+PURGE_EVERY_S: Final = 600.0
+METRICS_EVERY_S: Final = 5.0
+PURGE_BATCH: Final = 1_000
 CLOCK_SLACK: Final = timedelta(seconds=1)
 CANCEL_GRACE_S: Final = 5.0  # time for a cancelled job to roll back
 NOTICE_BATCH: Final = 16
 # How long a write is retried in a database outage. Fencing makes it safe after the lease expires.
-WRITE_PATIENCE_S: Final = 3_600.0
+WRITE_TIMEOUT_S: Final = 3_600.0
 
 _log = logs.get("bridge.coordinator")
 
 
 @dataclass(slots=True)
-class Running:
+class RunningJob:
     """A running job. `expires` is when its lease ends, on the event loop's clock."""
 
-    held: Held
+    held: LeasedJob
     task: asyncio.Task[bool]
     expires: float
 
 
 @dataclass(frozen=True, slots=True)
-class Sides:
+class Clients:
     """The clients that a job needs besides the ledger."""
 
     agents: Agents
@@ -79,29 +79,29 @@ class Coordinator:
         self,
         ledger: Ledger,
         session_of: Callable[[Callable[[str], None]], Session],
-        sides: Sides,
+        sides: Clients,
         policy: Policy,
         *,
         concurrency: int = 16,
         claim_interval_s: float = 1.0,
         retention_h: float = 24.0,
         rng: random.Random | None = None,
-        counts: Counts | None = None,
+        counts: JobMetrics | None = None,
     ) -> None:
-        self.pauses = Pauses()
-        self.session = session_of(self._heard)
+        self.pauses = AuthBackoff()
+        self.session = session_of(self._on_work)
         self._ledger = ledger
         self._counts = counts
-        self._sides = sides
+        self._clients = sides
         self._policy = policy
         self._concurrency = concurrency
         self._interval_s = claim_interval_s
         self._retention = timedelta(hours=retention_h)
         self._rng = rng or random.Random()
-        self._running: dict[str, Running] = {}
+        self._running: dict[str, RunningJob] = {}
         self._woken = asyncio.Event()
         self._draining = False
-        self._unsure = False  # we may hold leases on jobs that we are not running
+        self._may_hold_stray_leases = False  # we may hold leases on jobs that we are not running
 
     @property
     def running(self) -> int:
@@ -111,46 +111,46 @@ class Coordinator:
         """Run until cancelled. Call `drain` first for a graceful shutdown."""
         async with asyncio.TaskGroup() as group:
             group.create_task(self.session.run())
-            group.create_task(self._claims())
-            group.create_task(self._leases())
-            group.create_task(self._every(self._interval_s, self._take_over))
-            group.create_task(self._every(self._interval_s, self._look_at_clock))
-            group.create_task(self._every(self._interval_s, self._notices))
-            group.create_task(self._every(FORGET_EVERY_S, self._forget))
-            group.create_task(self._every(COUNT_EVERY_S, self._count))
+            group.create_task(self._claim_loop())
+            group.create_task(self._lease_loop())
+            group.create_task(self._repeat_every(self._interval_s, self._take_over_dead_workers))
+            group.create_task(self._repeat_every(self._interval_s, self._correct_clock_jump))
+            group.create_task(self._repeat_every(self._interval_s, self._post_denial_notices))
+            group.create_task(self._repeat_every(PURGE_EVERY_S, self._purge_expired))
+            group.create_task(self._repeat_every(METRICS_EVERY_S, self._refresh_metrics))
 
     async def drain(self, timeout_s: float) -> None:
         """Stop claiming, wait for running jobs, and release those without a call in flight."""
         self._draining = True
-        tasks = {one.task for one in self._running.values()}
+        tasks = {running.task for running in self._running.values()}
         if tasks:
             await asyncio.wait(tasks, timeout=timeout_s)
-        await asyncio.gather(*map(self._give_back, list(self._running.values())))
+        await asyncio.gather(*map(self._stop_and_release, list(self._running.values())))
 
-    async def _give_back(self, one: Running) -> None:
+    async def _stop_and_release(self, running: RunningJob) -> None:
         """Stop a job between two writes, so that its state is known."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CANCEL_GRACE_S):
-                await one.held.between_changes()
-        if one.task.done():
+                await running.held.wait_for_write()
+        if running.task.done():
             return
-        quiet = not one.held.job.call_open and not one.held.writing
-        one.task.cancel()
-        await asyncio.wait({one.task}, timeout=CANCEL_GRACE_S)
-        if quiet and one.task.done():
+        quiet = not running.held.job.call_open and not running.held.writing
+        running.task.cancel()
+        await asyncio.wait({running.task}, timeout=CANCEL_GRACE_S)
+        if quiet and running.task.done():
             with contextlib.suppress(Exception):
-                await one.held.release(0.0)
+                await running.held.release(0.0)
 
     # ---- claims
 
-    def _heard(self, job_id: str) -> None:
+    def _on_work(self, job_id: str) -> None:
         found = self._running.get(job_id)
         if found is not None:
             found.held.wake.set()
-        elif len(self._running) < self._concurrency:  # otherwise `_done` wakes the claims
+        elif len(self._running) < self._concurrency:  # otherwise `_on_job_done` wakes the claims
             self._woken.set()
 
-    async def _claims(self) -> None:
+    async def _claim_loop(self) -> None:
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_s):
@@ -161,21 +161,21 @@ class Coordinator:
             if self._draining or not self.session.may_claim:
                 continue
             try:
-                await self._claim()
+                await self._claim_jobs()
             except LedgerError as error:
-                self._unsure = True
+                self._may_hold_stray_leases = True
                 _log.warning("cannot claim jobs: database unavailable", code=error.code)
 
-    async def _claim(self) -> None:
-        paused = self.pauses.paused()
+    async def _claim_jobs(self) -> None:
+        paused = self.pauses.paused_peers()
         room = self._concurrency - len(self._running)
-        if room <= 0 or Pauses.MATRIX in paused:
+        if room <= 0 or AuthBackoff.MATRIX in paused:
             return
         lease = timedelta(seconds=self._policy.lease_s)
         expires = asyncio.get_running_loop().time() + self._policy.lease_s
         async with self._ledger.connection() as connection:
             await connection.execute(SQL["begin_claim"])
-            if self._unsure:
+            if self._may_hold_stray_leases:
                 mine = (self.session.worker_id, list(self._running))
                 await connection.execute(SQL["disown"], *mine)
             rows = await connection.fetch(
@@ -183,70 +183,76 @@ class Coordinator:
                 paused, list(self._running),
             )  # fmt: skip
             await connection.execute(SQL["commit"])
-        self._unsure = False
+        self._may_hold_stray_leases = False
         if rows:
             crashpoint(crashpoints.CLAIMED)
         for row in rows:
             if self._counts is not None and row["recovered"]:
-                self._counts.recovered()
-        for row in sorted(rows, key=lambda one: int(one["seq"])):
-            self._start(row, expires)
+                self._counts.count_recovery()
+        for row in sorted(rows, key=lambda running: int(running["seq"])):
+            self._start_job(row, expires)
 
-    def _start(self, row: Any, expires: float) -> None:
-        held = Held(
+    def _start_job(self, row: Any, expires: float) -> None:
+        held = LeasedJob(
             self._ledger,
             self.session.worker_id,
             row,
-            WRITE_PATIENCE_S,
-            self._changed,
+            WRITE_TIMEOUT_S,
+            self._count_transition,
         )
-        sides = self._sides
-        machine = Machine(
+        sides = self._clients
+        machine = JobRun(
             held, sides.agents, sides.rooms, sides.contents, self._policy, self.pauses, self._rng
         )
         machine.homeserver = sides.homeserver
-        task = asyncio.get_running_loop().create_task(dispatch.run(machine), name=held.job.job_id)
-        self._running[held.job.job_id] = Running(held, task, expires)
-        task.add_done_callback(lambda _: self._done(held.job.job_id))
+        task = asyncio.get_running_loop().create_task(
+            dispatch.run_job(machine), name=held.job.job_id
+        )
+        self._running[held.job.job_id] = RunningJob(held, task, expires)
+        task.add_done_callback(lambda _: self._on_job_done(held.job.job_id))
 
-    def _done(self, job_id: str) -> None:
+    def _on_job_done(self, job_id: str) -> None:
         done = self._running.pop(job_id, None)
         # An interrupted job may still be leased to us. The next claim expires that lease.
         if done is None or done.task.cancelled() or done.task.result():
-            self._unsure = True
+            self._may_hold_stray_leases = True
         self._woken.set()
 
     # ---- leases
 
-    async def _leases(self) -> None:
+    async def _lease_loop(self) -> None:
         """Renew leases after a third of their duration, and cancel jobs whose lease expired."""
         loop, third = asyncio.get_running_loop(), self._policy.lease_s / 3
         while True:
             await asyncio.sleep(min(third, 1.0))
-            due = [one for one in self._running.values() if one.expires - loop.time() < 2 * third]
+            due = [
+                running
+                for running in self._running.values()
+                if running.expires - loop.time() < 2 * third
+            ]
             if due:
                 try:
-                    await self._renew(due)
+                    await self._renew_leases(due)
                 except LedgerError as error:
                     _log.warning("cannot renew leases: database unavailable", code=error.code)
-            for one in list(self._running.values()):
+            for running in list(self._running.values()):
                 # A job that is waiting for the database keeps running: its writes are fenced.
-                if one.expires <= loop.time() and not one.held.busy:
-                    one.task.cancel()
+                if running.expires <= loop.time() and not running.held.busy:
+                    running.task.cancel()
 
-    async def _renew(self, due: list[Running]) -> None:
+    async def _renew_leases(self, due: list[RunningJob]) -> None:
         lease_s = self._policy.lease_s
         expires = asyncio.get_running_loop().time() + lease_s
-        names = [one.held.job.job_id for one in due]
+        names = [running.held.job.job_id for running in due]
         rows = await self._ledger.fetch(
             SQL["renew"], self.session.worker_id, timedelta(seconds=lease_s), names
         )
         kept = {row["job_id"] for row in rows}
-        for one in due:
-            if one.held.job.job_id in kept:
-                one.expires = expires
+        for running in due:
+            if running.held.job.job_id in kept:
+                running.expires = expires
 
-    async def _take_over(self) -> None:
+    async def _take_over_dead_workers(self) -> None:
         """Expire dead workers' leases where that is safe, and terminate stalled connections."""
         if not self.session.alive.is_set():
             return
@@ -255,7 +261,7 @@ class Coordinator:
             return
         if await self._ledger.fetch(SQL["cut_off"], timedelta(seconds=IDLE_IN_TRANSACTION_S)):
             _log.warning("terminated a stalled database connection")
-        ended, gone = await asyncio.to_thread(dead_workers, rows)
+        ended, gone = await asyncio.to_thread(find_dead_workers, rows)
         if not ended:
             return
         taken = await self._ledger.fetch(SQL["take_over"], ended, gone)
@@ -264,7 +270,7 @@ class Coordinator:
             _log.info("job taken over", jobs=len(taken), workers=len(ended))
             self._woken.set()
 
-    async def _look_at_clock(self) -> None:
+    async def _correct_clock_jump(self) -> None:
         """Correct due times and leases after the database's clock has gone back."""
         longest_s = (self._policy.retry_max_s, LIMITED_MAX_S, self._policy.lease_s)
         longest = (timedelta(seconds=seconds) + CLOCK_SLACK for seconds in longest_s)
@@ -275,69 +281,69 @@ class Coordinator:
 
     # ---- denial notices and retention
 
-    async def _notices(self) -> None:
-        if self._draining or Pauses.MATRIX in self.pauses.paused():
+    async def _post_denial_notices(self) -> None:
+        if self._draining or AuthBackoff.MATRIX in self.pauses.paused_peers():
             return
         pause = timedelta(seconds=self._policy.retry_max_s)
         rows = await self._ledger.fetch(SQL["notices"], pause, NOTICE_BATCH)
         for row in rows:
-            await self._notice(row)
+            await self._post_denial_notice(row)
 
-    async def _notice(self, row: Any) -> None:
+    async def _post_denial_notice(self, row: Any) -> None:
         """Post a denial notice. It is retried when due again, under the same transaction id."""
-        job_id, late, faulty = row["job_id"], row["age_s"] > PROJECTION_BUDGET_S, False
+        job_id, late, faulty = row["job_id"], row["age_s"] > DELIVERY_BUDGET_S, False
         try:
-            answer = await self._say(row)
+            response = await self._send_denial_notice(row)
         except Exception as error:  # one failure must not block the remaining notices
             _log.error("internal error", job_id=job_id, **logs.fault(error))
-            answer, faulty = Unreachable("fault"), True
-        self.pauses.heard(Pauses.MATRIX, answer)
-        if isinstance(answer, AuthFailed):
-            self.pauses.pause(Pauses.MATRIX, self._policy.retry_max_s)
-        if isinstance(answer, Sent):
+            response, faulty = Unreachable("fault"), True
+        self.pauses.record_response(AuthBackoff.MATRIX, response)
+        if isinstance(response, AuthFailed):
+            self.pauses.pause(AuthBackoff.MATRIX, self._policy.retry_max_s)
+        if isinstance(response, Sent):
             crashpoint(crashpoints.NOTICE_SENT)
-            await self._ledger.execute(SQL["notice_sent"], job_id, answer.event_id, None)
+            await self._ledger.execute(SQL["notice_sent"], job_id, response.event_id, None)
             txn_id = ids.matrix_txn(Stage.NOTICE, 0, job_id, row["ghost"])
-            audit.posted(job_id, row["room_id"], answer.event_id, txn_id)
-        elif isinstance(answer, Forbidden | TooLarge):
-            code = error_code(answer.code)
+            audit.log_event(job_id, row["room_id"], response.event_id, txn_id)
+        elif isinstance(response, Forbidden | TooLarge):
+            code = error_code(response.code)
             await self._ledger.execute(SQL["notice_sent"], job_id, None, code)
-        elif late and (faulty or self.pauses.serves(Pauses.MATRIX)):
+        elif late and (faulty or self.pauses.is_available(AuthBackoff.MATRIX)):
             await self._ledger.execute(SQL["notice_sent"], job_id, None, "budget")
 
-    async def _say(self, row: Any) -> PostAnswer:
+    async def _send_denial_notice(self, row: Any) -> PostResult:
         ghost, room_id = row["ghost"], row["room_id"]
         txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
         where = Place(room_id, row["event_id"], row["thread_root"])
-        content = self._sides.contents.notice(where, row["notice_pending"], our_id=txn_id)
-        rooms, homeserver = self._sides.rooms, self._sides.homeserver
-        answer = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
-        if isinstance(answer, Forbidden) and homeserver is not None:
+        content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
+        rooms, homeserver = self._clients.rooms, self._clients.homeserver
+        response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
+        if isinstance(response, Forbidden) and homeserver is not None:
             room = await homeserver.directory.get(room_id)
             if not isinstance(room, Room):
                 return room
             if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
                 return await rooms.send(room.ghosts[0], room_id, txn_id, MESSAGE, content)
-        if isinstance(answer, Forbidden) and isinstance(await rooms.join(ghost, room_id), Joined):
-            answer = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
-        return answer
+        if isinstance(response, Forbidden) and isinstance(await rooms.join(ghost, room_id), Joined):
+            response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
+        return response
 
-    async def _forget(self) -> None:
+    async def _purge_expired(self) -> None:
         for name in ("forget_jobs", "forget_transactions"):
-            gone = FORGET_BATCH
-            while gone == FORGET_BATCH:
-                gone = len(await self._ledger.fetch(SQL[name], self._retention, FORGET_BATCH))
+            gone = PURGE_BATCH
+            while gone == PURGE_BATCH:
+                gone = len(await self._ledger.fetch(SQL[name], self._retention, PURGE_BATCH))
         await self._ledger.execute(SQL["forget_markers"])
 
-    def _changed(self, before: State, job: Job) -> None:
+    def _count_transition(self, before: State, job: Job) -> None:
         if self._counts is not None:
-            self._counts.changed(before, job)
+            self._counts.count_transition(before, job)
 
-    async def _count(self) -> None:
+    async def _refresh_metrics(self) -> None:
         if self._counts is not None:
             await self._counts.refresh(self._ledger)
 
-    async def _every(self, seconds: float, act: Callable[[], Any]) -> None:
+    async def _repeat_every(self, seconds: float, act: Callable[[], Any]) -> None:
         """Run `act` periodically, whatever it raises."""
         while True:
             try:

@@ -3,21 +3,21 @@
 import asyncio
 
 from corral.bridge import domain
-from corral.bridge.domain import ENDS, Reason, State
+from corral.bridge.domain import TERMINAL_STATE_OF, Reason, State
 from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.ledger import audit
 from corral.bridge.worker import poll, reply, submit
-from corral.bridge.worker.context import Machine, Released
+from corral.bridge.worker.context import JobRun, Released
 from corral.core import logs
 
 _log = logs.get("bridge.worker")
 
 
-async def run(machine: Machine) -> bool:
+async def run_job(run: JobRun) -> bool:
     """Run the job. Return True if a database error left its lease with this worker."""
-    job_id = machine.job.job_id
+    job_id = run.job.job_id
     try:
-        await _steps(machine)
+        await _run_until_terminal(run)
     except Released:
         return False
     except LeaseLostError:
@@ -29,47 +29,47 @@ async def run(machine: Machine) -> bool:
         raise
     except Exception as error:
         _log.error("internal error", job_id=job_id, **logs.fault(error))
-        await _after_fault(machine, type(error).__name__)
+        await _handle_internal_error(run, type(error).__name__)
     return False
 
 
-async def _steps(machine: Machine) -> None:
-    while not machine.job.terminal:
-        match machine.job.state:
+async def _run_until_terminal(run: JobRun) -> None:
+    while not run.job.terminal:
+        match run.job.state:
             case State.PENDING | State.A2A_PREPARED | State.AWAITING_TASK:
-                await _work(machine)
+                await _submit_and_poll(run)
             case State.AWAITING_INPUT:
-                await poll.for_input(machine)
+                await poll.wait_for_input(run)
             case _:
-                await reply.project(machine)
-    audit.ended(machine.job)
+                await reply.deliver_result(run)
+    audit.log_job_end(run.job)
 
 
-async def _work(machine: Machine) -> None:
-    with machine.typing():
-        if machine.job.state is not State.AWAITING_TASK:
-            await submit.step(machine)
-        machine.files = ()  # sent: a long task need not hold them in memory
-        if machine.job.state is State.AWAITING_TASK:
-            await poll.poll(machine)
+async def _submit_and_poll(run: JobRun) -> None:
+    with run.show_typing():
+        if run.job.state is not State.AWAITING_TASK:
+            await submit.submit_job(run)
+        run.files = ()  # sent: a long task need not hold them in memory
+        if run.job.state is State.AWAITING_TASK:
+            await poll.poll_task(run)
 
 
-async def _after_fault(machine: Machine, kind: str) -> None:
+async def _handle_internal_error(run: JobRun, kind: str) -> None:
     """Retry after an internal error, then end the job as dead so that its room can go on."""
-    job = machine.job
+    job = run.job
     try:
-        if job.faults + 1 < machine.policy.attempts_max:
-            await machine.again(kind, fault=True)
+        if job.faults + 1 < run.policy.attempts_max:
+            await run.retry_later(kind, fault=True)
         reason = Reason.RETRIES_EXHAUSTED
         if job.state is not State.REPLY_PENDING:
-            await machine.end(reason, code=kind)
+            await run.commit_result(reason, code=kind)
         elif job.reason is not reason:
             # Post at least a notice, with a separate retry budget.
             code = domain.error_code(kind)
-            await machine.held.change("replaced", ENDS[reason].value, reason.value, code)
+            await run.held.change("replaced", TERMINAL_STATE_OF[reason].value, reason.value, code)
         else:
-            await machine.held.change("finish")
+            await run.held.change("finish")
             return
-        await machine.held.release(0.0)
+        await run.held.release(0.0)
     except (Released, LeaseLostError, LedgerError):
         return

@@ -15,7 +15,7 @@ from corral.bridge.ids import Stage
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.ports import TaskView
 from corral.bridge.worker import controls, send_event
-from corral.bridge.worker.context import Machine
+from corral.bridge.worker.context import JobRun
 from corral.core.crashpoints import crashpoint
 
 PARTIAL_KEY: Final = "corral.partial"  # marks an edit that is not the final reply
@@ -27,7 +27,7 @@ FAILURE_BACKOFF_S: Final = 30.0
 class Progress:
     """The progress that one lease of a job has shown."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: JobRun) -> None:
         self._machine = machine
         self._statuses: set[str] = set()
         self._shown = ""
@@ -41,24 +41,26 @@ class Progress:
         status, posts_max = view.text.strip(), machine.policy.limits.progress_posts_max
         if status and status not in self._statuses and len(self._statuses) < posts_max:
             self._statuses.add(status)
-            await controls.progress(machine, view.text)
+            await controls.post_progress(machine, view.text)
         # Once the thread's posts are used up, the latest status goes into the placeholder.
         activity = status if posts_max and status not in self._statuses else ""
         pieces = (one[:PARTIAL_MAX_CHARS].rstrip() for one in (content.output(view), activity))
-        await self._edit("\n\n".join(filter(None, pieces)), age_s)
+        await self._edit_placeholder("\n\n".join(filter(None, pieces)), age_s)
 
-    async def _edit(self, text: str, age_s: float) -> None:
+    async def _edit_placeholder(self, text: str, age_s: float) -> None:
         """Put `text` into the placeholder, if it has changed and the rate limit allows."""
         machine, now = self._machine, asyncio.get_running_loop().time()
         interval_s, primary = machine.policy.partial_output_interval_s, machine.job.primary_event_id
         if not interval_s or primary is None or text in {"", self._shown} or now < self._next_edit:
             return
         unconfirmed = machine.job.partial_txn_id
-        txn_id = unconfirmed or send_event.our_id(machine, Stage.PARTIAL, machine.job.generation)
+        txn_id = unconfirmed or send_event.event_txn_id(
+            machine, Stage.PARTIAL, machine.job.generation
+        )
         more = "\n…" if text.endswith(("```", "~~~")) else " …"
         await machine.held.change("partial_edit", txn_id)
         try:
-            await _post(machine, txn_id, text + more, give_back=False)
+            await _post_partial_edit(machine, txn_id, text + more, required=False)
         except send_event.Undeliverable:
             self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
             return
@@ -68,16 +70,16 @@ class Progress:
         self._next_edit = now + max(interval_s, age_s * INTERVAL_SHARE)
 
 
-async def confirm_last_edit(machine: Machine) -> None:
+async def confirm_partial_edit(run: JobRun) -> None:
     """Use up an unconfirmed edit's transaction id, so that a delayed request adds no event."""
-    txn_id = machine.job.partial_txn_id
+    txn_id = run.job.partial_txn_id
     if txn_id is not None:
         with contextlib.suppress(send_event.Undeliverable):
-            await _post(machine, txn_id, PLACEHOLDER, give_back=True)
-        await machine.held.change("partial_edit", None)
+            await _post_partial_edit(run, txn_id, PLACEHOLDER, required=True)
+        await run.held.change("partial_edit", None)
 
 
-async def _post(machine: Machine, txn_id: str, text: str, *, give_back: bool) -> None:
-    where, primary = send_event.place(machine), machine.job.primary_event_id or ""
+async def _post_partial_edit(machine: JobRun, txn_id: str, text: str, *, required: bool) -> None:
+    where, primary = send_event.reply_place(machine), machine.job.primary_event_id or ""
     edit = machine.contents.edit(where, primary, text, failed=False, our_id=txn_id)[0]
-    await send_event.post(machine, txn_id, {**edit, PARTIAL_KEY: True}, give_back=give_back)
+    await send_event.post_message(machine, txn_id, {**edit, PARTIAL_KEY: True}, required=required)

@@ -23,18 +23,18 @@ class Verdict(Enum):
     DOUBTFUL = auto()  # ask again if the status persists
 
 
-def compare(job: Job, controls: Sequence[Control], view: TaskView) -> Verdict:
+def compare_status(job: Job, controls: Sequence[Control], view: TaskView) -> Verdict:
     """Compare the task's status with the job's latest question."""
     if job.resumed_generation == job.input_generation:
         return Verdict.NEW
-    current = [one for one in controls if one.input_generation == job.input_generation]
+    current = [control for control in controls if control.input_generation == job.input_generation]
     same_text = _was_posted(content.question(view), current)
     if not same_text and content.status_text(view):
         return Verdict.NEW
     if job.state is State.AWAITING_INPUT:
         return Verdict.UNCHANGED
     answers = {one.state for one in current if one.kind is ControlKind.CONTINUATION}
-    if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other(job, view):
+    if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other_status(job, view):
         return Verdict.NEW
     same_time = view.status_time == (job.question_time or "")
     if job.question_time and content.output(view) and not (same_text or same_time):
@@ -46,14 +46,15 @@ def compare(job: Job, controls: Sequence[Control], view: TaskView) -> Verdict:
 
 def _was_posted(text: str, controls: Sequence[Control]) -> bool:
     return any(
-        one.fingerprint == ids.fingerprint(one.kind, "", "", one.input_generation, text + note)
-        for one in controls
-        if one.kind is ControlKind.QUESTION
+        control.fingerprint
+        == ids.fingerprint(control.kind, "", "", control.input_generation, text + note)
+        for control in controls
+        if control.kind is ControlKind.QUESTION
         for note in ("", STILL_WAITING)
     )
 
 
-def _is_other(job: Job, view: TaskView) -> bool:
+def _is_other_status(job: Job, view: TaskView) -> bool:
     if job.question_id:
         return view.status_id not in {"", job.question_id}
     return bool(job.question_time) and view.status_time not in {"", job.question_time}

@@ -27,7 +27,7 @@ from corral.bridge.ports import (
     Unreachable,
     Uploaded,
 )
-from corral.bridge.worker.context import IN_PROCESS_PAUSE_MAX_S, Homeserver, Machine, Pauses
+from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, Homeserver, JobRun
 from corral.bridge.worker.preflight import FRESH_JOB_S
 from corral.core import logs
 
@@ -56,32 +56,32 @@ class _Target(NamedTuple):
     content: Content
 
 
-def place(machine: Machine) -> Place:
-    job = machine.job
+def reply_place(run: JobRun) -> Place:
+    job = run.job
     return Place(job.room_id, job.event_id, job.thread_root)
 
 
-def our_id(machine: Machine, stage: Stage, slot: int = 0) -> str:
-    job = machine.job
+def event_txn_id(run: JobRun, stage: Stage, slot: int = 0) -> str:
+    job = run.job
     return ids.matrix_txn(stage, slot, job.job_id, job.ghost)
 
 
-async def post(machine: Machine, txn_id: str, content: Content, *, give_back: bool = True) -> str:
+async def post_message(run: JobRun, txn_id: str, content: Content, *, required: bool = True) -> str:
     """Send a message and return its event id. Raises `Undeliverable` if it can never be sent.
 
-    A temporary failure releases the job (`Released`), or is `Undeliverable` without `give_back`.
+    A temporary failure releases the job (`Released`), or is `Undeliverable` without `required`.
     """
-    job, homeserver = machine.job, machine.homeserver
-    age_s = (await machine.held.clocks()).since_created_s
+    job, homeserver = run.job, run.homeserver
+    age_s = (await run.held.read_clocks()).since_created_s
 
     async def send() -> Sent | Problem:
         target: _Target | Problem = _Target(job.ghost, job.room_id, content)
         if homeserver is not None:
-            target = await _locate(machine, homeserver, content, age_s, optional=not give_back)
+            target = await _locate_target(run, homeserver, content, age_s, optional=not required)
         if not isinstance(target, _Target):
             return target
         if age_s >= domain.SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
-            found = await machine.rooms.find(target.ghost, target.room_id, txn_id)
+            found = await run.rooms.find(target.ghost, target.room_id, txn_id)
             if not isinstance(found, Found):
                 return found
             if found.event_id is not None:
@@ -90,26 +90,24 @@ async def post(machine: Machine, txn_id: str, content: Content, *, give_back: bo
             return await homeserver.client.send_moved(
                 target.ghost, target.room_id, txn_id, target.content, (job.room_id, job.sender)
             )
-        return await machine.rooms.send(
-            target.ghost, target.room_id, txn_id, MESSAGE, target.content
-        )
+        return await run.rooms.send(target.ghost, target.room_id, txn_id, MESSAGE, target.content)
 
     try:
-        sent = await insist(machine, send, give_back=give_back)
+        sent = await retry_request(run, send, required=required)
     except Undeliverable as error:
-        if homeserver is None or error.reason is not Reason.ROOM_REFUSED or not give_back:
+        if homeserver is None or error.reason is not Reason.ROOM_REFUSED or not required:
             raise
         homeserver.directory.invalidate(job.room_id)  # it may have been upgraded a moment ago
-        sent = await insist(machine, send)
-    audit.posted(job.job_id, job.room_id, sent.event_id, txn_id)
+        sent = await retry_request(run, send)
+    audit.log_event(job.job_id, job.room_id, sent.event_id, txn_id)
     return sent.event_id
 
 
-async def _locate(
-    machine: Machine, homeserver: Homeserver, content: Content, age_s: float, *, optional: bool
+async def _locate_target(
+    run: JobRun, homeserver: Homeserver, content: Content, age_s: float, *, optional: bool
 ) -> _Target | Problem:
     """Find the room that has replaced the job's room, if any, and a ghost that can speak there."""
-    job, directory = machine.job, homeserver.directory
+    job, directory = run.job, homeserver.directory
     max_age_s = MAX_AGE_S if homeserver.follows_rooms() else 0.0
     room_id, room = job.room_id, await directory.get(job.room_id, max_age_s)
     for _ in range(UPGRADES_MAX):
@@ -145,104 +143,102 @@ async def _locate(
     return _Target(ghost, room_id, content)
 
 
-async def insist(
-    machine: Machine, ask: Callable[[], Awaitable[T | Problem]], *, give_back: bool = True
+async def retry_request(
+    run: JobRun, request: Callable[[], Awaitable[T | Problem]], *, required: bool = True
 ) -> T:
     """Repeat a request until it succeeds: obey rate limits, and release the job in an outage."""
     joined = False
     while True:
-        answer = await answered(machine, ask)
-        machine.pauses.heard(Pauses.MATRIX, answer)
-        if not give_back and isinstance(answer, Limited | Unreachable | AuthFailed):
-            if isinstance(answer, AuthFailed):
-                machine.pauses.pause(Pauses.MATRIX, machine.policy.retry_max_s)
-            raise Undeliverable(Reason.REPLY_UNDELIVERABLE, getattr(answer, "code", "limited"))
-        match answer:
+        response = await request_once(run, request)
+        run.pauses.record_response(AuthBackoff.MATRIX, response)
+        if not required and isinstance(response, Limited | Unreachable | AuthFailed):
+            if isinstance(response, AuthFailed):
+                run.pauses.pause(AuthBackoff.MATRIX, run.policy.retry_max_s)
+            raise Undeliverable(Reason.REPLY_UNDELIVERABLE, getattr(response, "code", "limited"))
+        match response:
             case Limited():
-                await _limited(machine, answer)
+                await _wait_for_rate_limit(run, response)
             case Forbidden():
                 if joined:
-                    raise Undeliverable(Reason.ROOM_REFUSED, answer.code)
+                    raise Undeliverable(Reason.ROOM_REFUSED, response.code)
                 joined = True
-                await _join(machine, answer)
+                await _join_room(run, response)
             case TooLarge():
-                raise Undeliverable(Reason.REPLY_UNDELIVERABLE, answer.code)
+                raise Undeliverable(Reason.REPLY_UNDELIVERABLE, response.code)
             case Unreachable():
-                await _away(machine, answer.code)
+                await _wait_for_homeserver(run, response.code)
             case AuthFailed():
-                await machine.refused_us(Pauses.MATRIX, answer.code)
+                await run.back_off_from(AuthBackoff.MATRIX, response.code)
             case _:
-                return answer
+                return response
 
 
-async def answered(
-    machine: Machine, ask: Callable[[], Awaitable[T | Problem]]
+async def request_once(
+    run: JobRun, request: Callable[[], Awaitable[T | Problem]]
 ) -> T | Problem | Unreachable:
     """Treat an internal error during a request like an unavailable homeserver."""
     try:
-        return await ask()
+        return await request()
     except Undeliverable:
         raise
     except Exception as error:
-        _log.error("internal error", job_id=machine.job.job_id, **logs.fault(error))
+        _log.error("internal error", job_id=run.job.job_id, **logs.fault(error))
         return Unreachable(f"{FAULT}{type(error).__name__}")
 
 
-async def _away(machine: Machine, code: str) -> None:
+async def _wait_for_homeserver(run: JobRun, code: str) -> None:
     """Wait out an outage. Give up only on an event that fails for a day while others succeed."""
-    clocks = await machine.held.clocks()
+    clocks = await run.held.read_clocks()
     waited_s = clocks.since_reply_s or (clocks.since_task_s if code == ROOM_UPGRADED else None)
-    late = (waited_s or 0.0) > domain.PROJECTION_BUDGET_S
+    late = (waited_s or 0.0) > domain.DELIVERY_BUDGET_S
     alone = late and (
-        code.startswith((FAULT, ROOM_UPGRADED)) or machine.pauses.serves(Pauses.MATRIX)
+        code.startswith((FAULT, ROOM_UPGRADED)) or run.pauses.is_available(AuthBackoff.MATRIX)
     )
-    if alone and machine.job.faults + 1 >= machine.policy.attempts_max:
+    if alone and run.job.faults + 1 >= run.policy.attempts_max:
         raise Undeliverable(Reason.REPLY_UNDELIVERABLE, code)
-    await machine.again(code, fault=alone)
+    await run.retry_later(code, fault=alone)
 
 
-async def _limited(machine: Machine, answer: Limited) -> None:
-    pause_s = min(answer.retry_after_ms / 1000, domain.LIMITED_MAX_S)
-    if pause_s > IN_PROCESS_PAUSE_MAX_S:
-        await machine.put_off(timedelta(seconds=pause_s), "rate_limited")
+async def _wait_for_rate_limit(run: JobRun, response: Limited) -> None:
+    pause_s = min(response.retry_after_ms / 1000, domain.LIMITED_MAX_S)
+    if pause_s > IN_PROCESS_DELAY_MAX_S:
+        await run.postpone(timedelta(seconds=pause_s), "rate_limited")
     await asyncio.sleep(pause_s)  # a new control must not shorten the homeserver's delay
 
 
-async def _join(machine: Machine, refused: Forbidden) -> None:
-    job = machine.job
-    answer = await answered(machine, lambda: machine.rooms.join(job.ghost, job.room_id))
-    machine.pauses.heard(Pauses.MATRIX, answer)
-    match answer:
+async def _join_room(run: JobRun, refused: Forbidden) -> None:
+    job = run.job
+    response = await request_once(run, lambda: run.rooms.join(job.ghost, job.room_id))
+    run.pauses.record_response(AuthBackoff.MATRIX, response)
+    match response:
         case Joined():
             return
         case Limited():
-            await _limited(machine, answer)
+            await _wait_for_rate_limit(run, response)
         case Unreachable():
-            await _away(machine, answer.code)
+            await _wait_for_homeserver(run, response.code)
         case AuthFailed():
-            await machine.refused_us(Pauses.MATRIX, answer.code)
+            await run.back_off_from(AuthBackoff.MATRIX, response.code)
         case _:
             raise Undeliverable(Reason.ROOM_REFUSED, refused.code)
 
 
-async def artifact_content(
-    machine: Machine, where: Place, artifact: Artifact, txn_id: str
-) -> Content:
+async def prepare_artifact(run: JobRun, where: Place, artifact: Artifact, txn_id: str) -> Content:
     """Upload a file if needed, and return its event's content. A retry may upload it again."""
-    job, data = machine.job, artifact.data
-    if data is None and artifact.text is not None and not machine.contents.fits(artifact):
+    job, data = run.job, artifact.data
+    if data is None and artifact.text is not None and not run.contents.fits(artifact):
         data = artifact.text.encode("utf-8", "replace")
     if data is None:
-        return machine.contents.artifact(where, artifact, None, our_id=txn_id)
+        return run.contents.artifact(where, artifact, None, our_id=txn_id)
 
     async def upload() -> Uploaded | Problem:
         file = job.ghost, data, artifact.media_type, artifact.name
-        if machine.homeserver is None:
-            return await machine.rooms.upload(*file)
-        return await machine.homeserver.client.upload(*file, job.room_id)
+        if run.homeserver is None:
+            return await run.rooms.upload(*file)
+        return await run.homeserver.client.upload(*file, job.room_id)
 
-    uploaded = await insist(machine, upload)
-    content = machine.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
+    uploaded = await retry_request(run, upload)
+    content = run.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
     if uploaded.file is None:
         return content
     return {key: value for key, value in content.items() if key != "url"} | {"file": uploaded.file}

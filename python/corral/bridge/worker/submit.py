@@ -15,11 +15,11 @@ from corral.bridge.ledger.jobs import Change
 from corral.bridge.ports import (
     AuthFailed,
     Card,
-    MayHaveLeft,
-    NeverLeft,
+    NotSent,
+    PossiblySent,
     Refused,
     Reply,
-    SendAnswer,
+    SendResult,
     Submission,
     Task,
     TaskState,
@@ -28,137 +28,140 @@ from corral.bridge.ports import (
     Unsupported,
 )
 from corral.bridge.worker import preflight
-from corral.bridge.worker.context import Machine, Released, pack
+from corral.bridge.worker.context import JobRun, Released, pack_artifacts
 from corral.core.crashpoints import crashpoint
 
-GIVE_UP_WAIT_S: Final = 5.0  # timeout of a best-effort cancellation
+CANCEL_TIMEOUT_S: Final = 5.0  # timeout of a best-effort cancellation
 DECLINED: Final = "The agent declined this request."
 _CONTEXT_REFUSALS: Final = frozenset(
     {INVALID_PARAMS_CODE, "a2a_rpc_invalid_request", "a2a_rpc_unsupported_operation"}
 )
 
 
-async def step(machine: Machine) -> None:
+async def submit_job(run: JobRun) -> None:
     """Handle `pending` and `a2a_prepared`: send the message, or recover an open call."""
-    if machine.job.call_open:
-        await _uncertain(machine, "recovered")
+    if run.job.call_open:
+        await _recover_call(run, "recovered")
     else:
-        await _attempt(machine)
+        await _attempt_call(run)
 
 
-async def _attempt(machine: Machine) -> None:
-    job, policy = machine.job, machine.agent_policy
+async def _attempt_call(run: JobRun) -> None:
+    job, policy = run.job, run.agent_policy
     if policy is None:
-        await machine.end(Reason.AGENT_UNKNOWN)
+        await run.commit_result(Reason.AGENT_UNKNOWN)
         return
-    if job.failures >= machine.policy.attempts_max:
-        await machine.end(Reason.AGENT_UNREACHABLE)
+    if job.failures >= run.policy.attempts_max:
+        await run.commit_result(Reason.AGENT_UNREACHABLE)
         return
-    for control in await machine.held.controls():
+    for control in await run.held.read_controls():
         if control.kind is ControlKind.CANCEL and control.state is ControlState.PENDING:
-            await machine.end(Reason.CANCELED)
+            await run.commit_result(Reason.CANCELED)
             return
-    clocks = await machine.held.clocks()
+    clocks = await run.held.read_clocks()
     if clocks.task_s is not None and clocks.task_s <= 0:
-        await machine.end(Reason.AGENT_UNREACHABLE, code="deadline")
+        await run.commit_result(Reason.AGENT_UNREACHABLE, code="deadline")
         return
-    if refusal := await preflight.refusal(machine, clocks.since_created_s):
-        await machine.end(refusal)
+    if refusal := await preflight.check_job(run, clocks.since_created_s):
+        await run.commit_result(refusal)
         return
-    card = await _check_card(machine, clocks.since_created_s)
+    card = await _fetch_card(run, clocks.since_created_s)
     if card is None:
         return
-    known = await machine.held.conversation()
+    known = await run.held.read_context_id()
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
     context_id = job.context_id or known or proposed
-    await machine.held.change("prepare", timedelta(seconds=policy.task_timeout_s), context_id)
+    await run.held.change("prepare", timedelta(seconds=policy.task_timeout_s), context_id)
     crashpoint(crashpoints.PREPARED)
-    answer = await _send(machine)
-    if isinstance(answer, Refused) and answer.code in _CONTEXT_REFUSALS and proposed and not known:
-        await machine.held.change("context_refused")
-        answer = await _send(machine)
+    response = await _send_message(run)
+    if (
+        isinstance(response, Refused)
+        and response.code in _CONTEXT_REFUSALS
+        and proposed
+        and not known
+    ):
+        await run.held.change("context_refused")
+        response = await _send_message(run)
     crashpoint(crashpoints.CALLED)
-    await _settle(machine, answer)
+    await _record_response(run, response)
 
 
-async def _check_card(machine: Machine, waited_s: float) -> Card | None:
+async def _fetch_card(run: JobRun, waited_s: float) -> Card | None:
     """Return the agent's card. Without a usable one, the job is released or ended."""
-    ghost = machine.job.ghost
-    answer = await machine.agents.card(ghost)
-    match answer:
+    ghost = run.job.ghost
+    response = await run.agents.card(ghost)
+    match response:
         case Card():
-            return answer
+            return response
         case Unreachable():
-            await machine.again(answer.code)
-        case AuthFailed() if waited_s > domain.REFUSED_BUDGET_S:
-            machine.pauses.pause(ghost, machine.policy.retry_max_s)
-            await machine.end(Reason.AGENT_UNREACHABLE, code=answer.code)
+            await run.retry_later(response.code)
+        case AuthFailed() if waited_s > domain.AUTH_BUDGET_S:
+            run.pauses.pause(ghost, run.policy.retry_max_s)
+            await run.commit_result(Reason.AGENT_UNREACHABLE, code=response.code)
         case AuthFailed():
-            await machine.refused_us(ghost, answer.code)
+            await run.back_off_from(ghost, response.code)
         case Refused():
-            await machine.end(Reason.AGENT_REFUSED, code=answer.code)
+            await run.commit_result(Reason.AGENT_REFUSED, code=response.code)
     return None
 
 
-async def _send(machine: Machine) -> SendAnswer:
-    audit.called(machine.job, "message", machine.job.message_id)
-    return await machine.agents.send(_submission(machine))
+async def _send_message(run: JobRun) -> SendResult:
+    audit.log_call(run.job, "message", run.job.message_id)
+    return await run.agents.send(_submission(run))
 
 
-def _submission(machine: Machine) -> Submission:
-    return machine.submission(machine.job.message_id, machine.job.prompt, None)
+def _submission(run: JobRun) -> Submission:
+    return run.build_submission(run.job.message_id, run.job.prompt, None)
 
 
-async def _settle(machine: Machine, answer: SendAnswer) -> None:
-    job = machine.job
-    machine.pauses.heard(job.ghost, answer)
-    match answer:
+async def _record_response(run: JobRun, response: SendResult) -> None:
+    job = run.job
+    run.pauses.record_response(job.ghost, response)
+    match response:
         case Task():
-            await took(machine, answer.view)
+            await record_task(run, response.view)
         case Reply():
-            await machine.replied(answer)
+            await run.commit_reply(response)
         case Refused():
-            await machine.end(Reason.AGENT_REFUSED, code=answer.code)
-        case NeverLeft(full=True):  # retry until the task's deadline, without using attempts
-            await _never_left(
-                machine, timedelta(seconds=machine.policy.retry_max_s), 0, answer.code
-            )
-        case NeverLeft():
-            await _never_left(machine, machine.retry_pause(), 1, answer.code)
+            await run.commit_result(Reason.AGENT_REFUSED, code=response.code)
+        case NotSent(full=True):  # retry until the task's deadline, without using attempts
+            await _release_unsent(run, timedelta(seconds=run.policy.retry_max_s), 0, response.code)
+        case NotSent():
+            await _release_unsent(run, run.retry_delay(), 1, response.code)
         case AuthFailed():
-            pause_s = machine.policy.retry_max_s
-            machine.pauses.pause(job.ghost, pause_s)
-            await _never_left(machine, timedelta(seconds=pause_s), 0, answer.code)
-        case MayHaveLeft():
-            await _uncertain(machine, answer.code)
+            pause_s = run.policy.retry_max_s
+            run.pauses.pause(job.ghost, pause_s)
+            await _release_unsent(run, timedelta(seconds=pause_s), 0, response.code)
+        case PossiblySent():
+            await _recover_call(run, response.code)
 
 
-async def _never_left(machine: Machine, pause: timedelta, spent: int, code: str) -> None:
-    await machine.held.change("never_left", pause, spent, domain.error_code(code))
-    crashpoint(crashpoints.NEVER_LEFT)
+async def _release_unsent(run: JobRun, pause: timedelta, spent: int, code: str) -> None:
+    await run.held.change("never_left", pause, spent, domain.error_code(code))
+    crashpoint(crashpoints.NOT_SENT)
     raise Released
 
 
-async def took(machine: Machine, view: TaskView) -> None:
+async def record_task(run: JobRun, view: TaskView) -> None:
     """Commit the new task's question or result, or else its id for polling."""
     if view.state is TaskState.INPUT_REQUIRED and not responses.needs_history(view):
-        await ask(machine, view)
+        await commit_question(run, view)
     elif is_result(view):
-        await over(machine, view)
+        await finish_if_done(run, view)
     else:
-        await machine.held.change("task_known", view.task_id, view.context_id or None)
+        await run.held.change("task_known", view.task_id, view.context_id or None)
         crashpoint(crashpoints.TASK)
 
 
 def is_result(view: TaskView) -> bool:
     """Whether a `SendMessage` response is final. If it is empty, `GetTask` may have the reply."""
     empty = view.state is TaskState.COMPLETED and not view.text.strip() and not view.artifacts
-    return view.state in ENDED and not empty
+    return view.state in END_REASONS and not empty
 
 
-async def give_up(
-    machine: Machine,
+async def abandon_task(
+    run: JobRun,
     reason: Reason,
     *,
     code: str | None = None,
@@ -166,42 +169,42 @@ async def give_up(
     task_id: str | None = None,
 ) -> None:
     """End a job whose task is still open, then try once to cancel the task."""
-    open_task = task_id or machine.job.task_id
-    await machine.end(reason, code=code, context_id=context_id, task_id=task_id)
+    open_task = task_id or run.job.task_id
+    await run.commit_result(reason, code=code, context_id=context_id, task_id=task_id)
     if open_task is not None:
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(GIVE_UP_WAIT_S):
-                await machine.agents.cancel(machine.job.ghost, open_task)
+            async with asyncio.timeout(CANCEL_TIMEOUT_S):
+                await run.agents.cancel(run.job.ghost, open_task)
 
 
-async def ask(machine: Machine, view: TaskView, note: str = "") -> None:
+async def commit_question(run: JobRun, view: TaskView, note: str = "") -> None:
     """Commit the task's question, with `note` appended, and wait for input."""
-    controls = await machine.held.controls()
+    controls = await run.held.read_controls()
     # The answer needs a slot too.
-    if not domain.control_fits(ControlKind.QUESTION, len(controls) + 1, machine.policy.limits):
-        await give_up(
-            machine,
+    if not domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits):
+        await abandon_task(
+            run,
             Reason.CONTROLS_EXHAUSTED,
             context_id=view.context_id or None,
             task_id=view.task_id,
         )
         return
-    context_id = view.context_id or machine.job.context_id
-    timeout = timedelta(seconds=machine.policy.input_wait_timeout_s)
+    context_id = view.context_id or run.job.context_id
+    timeout = timedelta(seconds=run.policy.input_wait_timeout_s)
     files = content.question_files(view)
-    await machine.held.commit(
+    await run.held.commit(
         (
             "resumed",
             view.status_id or None,
             view.status_time or None,
-            pack(files) if files else None,
+            pack_artifacts(files) if files else None,
         ),
         ("ask", view.task_id, context_id, content.question(view) + note, timeout),
     )
     crashpoint(crashpoints.ASKED)
 
 
-ENDED = {
+END_REASONS = {
     TaskState.COMPLETED: Reason.ANSWERED,
     TaskState.FAILED: Reason.TASK_FAILED,
     TaskState.CANCELED: Reason.TASK_CANCELED,
@@ -210,16 +213,16 @@ ENDED = {
 }
 
 
-async def over(machine: Machine, view: TaskView, together: Sequence[Change] = ()) -> bool:
+async def finish_if_done(run: JobRun, view: TaskView, together: Sequence[Change] = ()) -> bool:
     """Commit the result if the task has ended, and return whether it has."""
-    reason = ENDED.get(view.state)
+    reason = END_REASONS.get(view.state)
     if reason is None:
         return False
     shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
     text, files = content.compose(view.text, view.artifacts) if shown else ("", ())
     if text and reason is Reason.TASK_REJECTED:
         text = f"{DECLINED}\n\n{text}"
-    await machine.end(
+    await run.commit_result(
         reason,
         text=text,
         artifacts=files,
@@ -230,59 +233,61 @@ async def over(machine: Machine, view: TaskView, together: Sequence[Change] = ()
     return True
 
 
-async def _uncertain(machine: Machine, code: str) -> None:
+async def _recover_call(run: JobRun, code: str) -> None:
     """Recover a possibly sent message, or report that the outcome is unknown."""
-    policy = machine.agent_policy
-    if policy is not None and policy.idempotent and await _repeat(machine):
+    policy = run.agent_policy
+    if policy is not None and policy.idempotent and await _resend_message(run):
         return
-    if policy is not None and policy.reconcile and await _reconcile(machine):
+    if policy is not None and policy.reconcile and await _find_task(run):
         return
     reason = Reason.RESULT_TOO_LARGE if code == TOO_LARGE_CODE else Reason.CALL_UNCERTAIN
-    await machine.end(reason, code=code)
+    await run.commit_result(reason, code=code)
 
 
-async def _repeat(machine: Machine) -> bool:
+async def _resend_message(run: JobRun) -> bool:
     """Resend to an idempotent agent, waiting out an outage. Return whether that settled it."""
-    if not machine.files and await preflight.load_files(machine, machine.job.attachments):
+    if not run.files and await preflight.load_attachments(run, run.job.attachments):
         return False
     loop, pause_s = asyncio.get_running_loop(), domain.POLL_FIRST_S
-    until = loop.time() + machine.policy.reconcile_timeout_s
+    until = loop.time() + run.policy.reconcile_timeout_s
     while loop.time() < until:
-        card = await machine.agents.card(machine.job.ghost)
-        if isinstance(card, Refused) or (isinstance(card, Card) and not await _kept(machine, card)):
+        card = await run.agents.card(run.job.ghost)
+        if isinstance(card, Refused) or (
+            isinstance(card, Card) and not await _is_within_retention(run, card)
+        ):
             return False
         if isinstance(card, Card):
-            answer = await _send(machine)
-            if isinstance(answer, Refused):  # the first attempt may still have started a task
+            response = await _send_message(run)
+            if isinstance(response, Refused):  # the first attempt may still have started a task
                 return False
-            if answer == MayHaveLeft(TOO_LARGE_CODE):
-                await machine.end(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
+            if response == PossiblySent(TOO_LARGE_CODE):
+                await run.commit_result(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
                 return True
-            if not isinstance(answer, NeverLeft | MayHaveLeft | AuthFailed):
-                await _settle(machine, answer)
+            if not isinstance(response, NotSent | PossiblySent | AuthFailed):
+                await _record_response(run, response)
                 return True
         await asyncio.sleep(pause_s)
-        pause_s = min(pause_s * 2, machine.policy.retry_max_s)
+        pause_s = min(pause_s * 2, run.policy.retry_max_s)
     return False
 
 
-async def _kept(machine: Machine, card: Card) -> bool:
+async def _is_within_retention(run: JobRun, card: Card) -> bool:
     """Whether the message id is within the agent's declared retention."""
-    since_s = (await machine.held.clocks()).since_prepared_s or 0.0
+    since_s = (await run.held.read_clocks()).since_prepared_s or 0.0
     return card.idempotent_for_s is not None and since_s < card.idempotent_for_s
 
 
-async def _reconcile(machine: Machine) -> bool:
+async def _find_task(run: JobRun) -> bool:
     """Search the agent's tasks for our message. Not finding it proves nothing."""
-    job, loop, pause_s = machine.job, asyncio.get_running_loop(), domain.POLL_FIRST_S
-    until = loop.time() + machine.policy.reconcile_timeout_s
+    job, loop, pause_s = run.job, asyncio.get_running_loop(), domain.POLL_FIRST_S
+    until = loop.time() + run.policy.reconcile_timeout_s
     while loop.time() < until:
-        answer = await machine.agents.find(job.ghost, job.context_id or "", job.message_id)
-        if isinstance(answer, Task):
-            await took(machine, answer.view)
+        response = await run.agents.find(job.ghost, job.context_id or "", job.message_id)
+        if isinstance(response, Task):
+            await record_task(run, response.view)
             return True
-        if isinstance(answer, Unsupported | AuthFailed):
+        if isinstance(response, Unsupported | AuthFailed):
             return False
         await asyncio.sleep(pause_s)
-        pause_s = min(pause_s * 2, machine.policy.retry_max_s)
+        pause_s = min(pause_s * 2, run.policy.retry_max_s)
     return False

@@ -5,7 +5,7 @@ import math
 from typing import Final, cast
 
 from corral.bridge.ports import Card, Subscriptions
-from corral.bridge.worker.context import Machine
+from corral.bridge.worker.context import JobRun
 from corral.core import logs
 from corral.core.backoff import Backoff
 
@@ -19,7 +19,7 @@ _log = logs.get("bridge.worker")
 class Subscription:
     """Subscribes on `start`, if the agent's card offers streaming, and reconnects until `close`."""
 
-    def __init__(self, machine: Machine) -> None:
+    def __init__(self, machine: JobRun) -> None:
         self._machine = machine
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
@@ -35,37 +35,39 @@ class Subscription:
 
     def start(self) -> None:
         if self._task is None:
-            self._task = self._loop.create_task(self._run())
+            self._task = self._loop.create_task(self._subscribe_loop())
 
     def close(self) -> None:
         for pending in (self._task, self._timer):
             if pending is not None:
                 pending.cancel()
 
-    async def _run(self) -> None:
+    async def _subscribe_loop(self) -> None:
         agents, job, backoff = self._machine.agents, self._machine.job, Backoff(*RECONNECT_S)
         try:
             while isinstance(card := await agents.card(job.ghost), Card) and card.streams:
                 began = self._loop.time()
-                await cast(Subscriptions, agents).watch(job.ghost, job.task_id or "", self._changed)
+                await cast(Subscriptions, agents).watch(
+                    job.ghost, job.task_id or "", self._on_event
+                )
                 self.connected, self._stops = False, 0
-                self._wake()  # a task that has already ended refuses the subscription
+                self._wake_worker()  # a task that has already ended refuses the subscription
                 if self._loop.time() - began > RECONNECT_S[1]:
                     backoff = Backoff(*RECONNECT_S)
                 await asyncio.sleep(backoff.next_s())
         except Exception as error:
             _log.error("internal error", job_id=job.job_id, **logs.fault(error))
 
-    def _changed(self, stopped: bool) -> None:
+    def _on_event(self, stopped: bool) -> None:
         self._stops += stopped
         if stopped and self._stops <= STOPS_MAX:
             self._stopped_at = self._loop.time()
-            self._wake()
+            self._wake_worker()
         elif self._timer is None or self._timer.when() <= self._loop.time():
-            self._timer = self._loop.call_later(PROGRESS_POLL_S, self._wake)
+            self._timer = self._loop.call_later(PROGRESS_POLL_S, self._wake_worker)
         self.connected = True
 
-    def _wake(self) -> None:
+    def _wake_worker(self) -> None:
         # Cutting a backoff short would spend the failure budget early.
         if not self._machine.job.poll_failures:
             self._machine.held.wake.set()

@@ -10,7 +10,7 @@ import pytest
 
 from corral.bridge.a2a.target import Address
 from corral.bridge.a2a.transport import Answer, Limits, NoAnswer, Transport
-from corral.bridge.ports import MayHaveLeft, NeverLeft, Refused, Task, Unreachable
+from corral.bridge.ports import NotSent, PossiblySent, Refused, Task, Unreachable
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.a2a.kit import AGENT, WAIT_S, agents, submission
 from tests.harness.a2a.peers import Peer
@@ -26,7 +26,7 @@ HASTY = Limits(connect_s=0.2, total_s=60, answer_max_bytes=1 << 20)
 
 async def test_nobody_listens(tmp_path: Path) -> None:
     async with agents(f"unix:{tmp_path / 'none'}:/") as found:
-        assert await found.send(submission("echo")) == NeverLeft("a2a_connect")
+        assert await found.send(submission("echo")) == NotSent("a2a_connect")
 
 
 async def test_nobody_listens_any_more(peer: Peer, tmp_path: Path) -> None:
@@ -35,8 +35,8 @@ async def test_nobody_listens_any_more(peer: Peer, tmp_path: Path) -> None:
     async with agents(f"unix:{place}:/") as found:
         async with FaultProxy(Place(path=peer.place), Place(path=place)):
             assert isinstance(await found.send(submission("echo")), Task)
-        assert await found.send(submission("echo")) == NeverLeft("a2a_connect")
-        assert await found.cancel(AGENT, "t") == NeverLeft("a2a_connect")
+        assert await found.send(submission("echo")) == NotSent("a2a_connect")
+        assert await found.cancel(AGENT, "t") == NotSent("a2a_connect")
         assert isinstance(await found.get(AGENT, "t"), Unreachable)
 
 
@@ -110,7 +110,7 @@ async def test_cut_within_the_request(proxy: Proxied, peer: Peer, after_bytes: i
     async with agents(url) as found:
         await found.card(AGENT)
         rule = front.arm(b"SendMessage", Fault.CUT_REQUEST, after_bytes=after_bytes, times=9)
-        assert await found.send(ours) == MayHaveLeft("a2a_disconnected")
+        assert await found.send(ours) == PossiblySent("a2a_disconnected")
     assert rule.hits == 1
     assert peer.starts(ours.message_id) == 0
 
@@ -123,7 +123,7 @@ async def test_cut_within_the_answer(proxy: Proxied, peer: Peer, after_bytes: in
         await found.card(AGENT)
         front.arm(ours.message_id.encode(), Fault.CUT_ANSWER, after_bytes=after_bytes, times=9)
         answer = await found.send(ours)
-    assert isinstance(answer, MayHaveLeft)
+    assert isinstance(answer, PossiblySent)
     assert peer.starts(ours.message_id) == 1
 
 
@@ -133,7 +133,7 @@ async def test_answer_is_dropped(proxy: Proxied, peer: Peer) -> None:
     async with agents(url) as found:
         await found.card(AGENT)
         rule = front.arm(ours.message_id.encode(), Fault.DROP_ANSWER, times=9)
-        assert await found.send(ours) == MayHaveLeft("a2a_disconnected")
+        assert await found.send(ours) == PossiblySent("a2a_disconnected")
         # What was lost can be asked for, and is there once.
         answer = await found.find(AGENT, ours.context_id or "", ours.message_id)
     assert isinstance(answer, Task)
@@ -144,7 +144,7 @@ async def test_answer_is_dropped(proxy: Proxied, peer: Peer) -> None:
 async def test_answer_comes_too_late(peer: Peer) -> None:
     ours = submission("hang")
     async with agents(peer.url, request_timeout_s=5.0) as found:
-        assert await found.send(ours) == MayHaveLeft("a2a_timeout")
+        assert await found.send(ours) == PossiblySent("a2a_timeout")
     assert peer.starts(ours.message_id) == 1
 
 
@@ -155,7 +155,7 @@ async def test_cancel_has_the_same_evidence(proxy: Proxied, peer: Peer) -> None:
         assert isinstance(answer, Task)
         task_id = answer.view.task_id
         front.arm(b"CancelTask", Fault.DROP_ANSWER, times=9)
-        assert await found.cancel(AGENT, task_id) == MayHaveLeft("a2a_disconnected")
+        assert await found.cancel(AGENT, task_id) == PossiblySent("a2a_disconnected")
     canceled = [one for one in peer.effects if one["did"] == "canceled"]
     assert [one["task_id"] for one in canceled].count(task_id) == 1
 
@@ -195,7 +195,7 @@ async def test_definite_status_is_a_refusal(peer: Peer, status: int) -> None:
 async def test_other_status_is_ambiguous_and_sent_once(peer: Peer, status: int) -> None:
     ours = submission(f"http {status}")
     async with agents(peer.url) as found:
-        assert await found.send(ours) == MayHaveLeft(f"a2a_http_{status}")
+        assert await found.send(ours) == PossiblySent(f"a2a_http_{status}")
     asked = [one for one in peer.effects if one.get("message_id") == ours.message_id]
     assert len(asked) == 1
 
@@ -209,4 +209,4 @@ async def test_definite_code_is_a_refusal(peer: Peer, code: int) -> None:
 @pytest.mark.parametrize("code", [-32603, -32006, -32000, -32001, -32002, 1])
 async def test_other_code_is_ambiguous(peer: Peer, code: int) -> None:
     async with agents(peer.url) as found:
-        assert isinstance(await found.send(submission(f"refuse {code}")), MayHaveLeft)
+        assert isinstance(await found.send(submission(f"refuse {code}")), PossiblySent)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.bridge.ports import MayHaveLeft, Refused, Reply, Task, TaskGone, TaskState, Unreachable
+from corral.bridge.ports import PossiblySent, Refused, Reply, Task, TaskGone, TaskState, Unreachable
 from corral.local.agents.a2a_script import GARBAGE
 from tests.contract.bridge.a2a.kit import AGENT, agents, begun, rested, submission, view
 from tests.harness.a2a.peers import Peer
@@ -23,7 +23,7 @@ EXPECTED = {
 async def test_nonsense_is_ambiguous(peer: Peer, kind: str, version: str) -> None:
     ours = submission(f"garbage {kind}")
     async with agents(peer.url, answer_max_bytes=1 << 20, version=version) as found:
-        assert await found.send(ours) == MayHaveLeft(EXPECTED[kind])
+        assert await found.send(ours) == PossiblySent(EXPECTED[kind])
     assert peer.starts(ours.message_id) == 1
 
 

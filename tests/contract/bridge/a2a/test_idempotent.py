@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from corral.bridge.a2a.card import IDEMPOTENT_URI
-from corral.bridge.ports import Card, MayHaveLeft
+from corral.bridge.ports import Card, PossiblySent
 from tests.contract.bridge.a2a.kit import AGENT, agents, submission, view
 from tests.harness.a2a.peers import Peer, scripted_agent
 from tests.harness.fault_proxy import Fault, FaultProxy, Place
@@ -42,7 +42,7 @@ async def test_message_whose_answer_was_lost_has_the_task_that_it_had(
     ours = submission("after 60 x")
     async with agents(url, idempotent=True, version=version) as found:
         lost = proxy.arm(ours.message_id.encode(), Fault.DROP_ANSWER)
-        assert isinstance(await found.send(ours), MayHaveLeft)
+        assert isinstance(await found.send(ours), PossiblySent)
         first = view(await found.send(ours))
         assert view(await found.send(ours)).task_id == first.task_id
     assert lost.hits == 1

@@ -8,9 +8,9 @@ from corral.bridge.a2a.requests import Version
 from corral.bridge.ports import (
     Canceled,
     Card,
-    MayHaveLeft,
     NotCancelable,
     NotFound,
+    PossiblySent,
     Refused,
     Reply,
     TaskGone,
@@ -126,7 +126,7 @@ async def test_exception_in_the_agent_is_no_success(setup: Setup) -> None:
     peer, version = setup
     async with agents(peer.url, version=version) as found:
         answer = await found.send(submission("crash"))
-        if isinstance(answer, MayHaveLeft):
+        if isinstance(answer, PossiblySent):
             return
         card = await found.card(AGENT)
         if isinstance(card, Card) and card.lists_tasks:

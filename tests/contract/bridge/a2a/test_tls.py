@@ -82,8 +82,8 @@ async def asked(url: str, trusted: Path | None) -> str:
     ("host", "trusted", "answer"),
     [
         ("127.0.0.1", True, "Task("),
-        ("127.0.0.1", False, "NeverLeft(code='a2a_tls'"),
-        ("127.0.0.2", True, "NeverLeft(code='a2a_tls'"),
+        ("127.0.0.1", False, "NotSent(code='a2a_tls'"),
+        ("127.0.0.2", True, "NotSent(code='a2a_tls'"),
     ],
     ids=["trusted", "unknown issuer", "another name"],
 )

@@ -12,7 +12,7 @@ from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.worker.context import AgentPolicy, Policy
-from corral.bridge.worker.coordinator import Coordinator, Sides
+from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.kit import incoming
 from tests.harness.bridge.world import Contents, World
@@ -48,7 +48,7 @@ class Bridge:
         self.coordinator = Coordinator(
             self.pool,
             lambda heard: Session(target, heard),
-            Sides(self.world.agent, self.world.rooms, Contents()),
+            Clients(self.world.agent, self.world.rooms, Contents()),
             self.policy,
             concurrency=concurrency,
             claim_interval_s=0.2,

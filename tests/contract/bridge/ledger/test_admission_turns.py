@@ -77,7 +77,9 @@ async def test_whoever_is_always_outrun_says_so_and_writes_nothing(
 
 async def another_admits(sql: Any, event_id: str) -> None:
     await sql.execute("UPDATE bridge_intake SET admissions = admissions + 1")
-    await sql.execute("INSERT INTO bridge_seen VALUES ($1)", ids.seen(event_id, mention("a").ghost))
+    await sql.execute(
+        "INSERT INTO bridge_seen VALUES ($1)", ids.mention_key(event_id, mention("a").ghost)
+    )
 
 
 async def test_remembered_counts_never_overfill_a_room_or_deny_a_free_one(admission, target, sql):

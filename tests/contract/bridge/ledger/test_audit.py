@@ -15,8 +15,8 @@ from corral.bridge.errors import JobStateError
 from corral.bridge.incoming import Cancel, Continuation, Redaction, Refusal
 from corral.bridge.ledger import admin
 from corral.bridge.ledger.database import Ledger, Target
-from corral.bridge.ledger.metrics import Counts
-from corral.bridge.ports import AuthFailed, NeverLeft, TooLarge, Unreachable
+from corral.bridge.ledger.metrics import JobMetrics
+from corral.bridge.ports import AuthFailed, NotSent, TooLarge, Unreachable
 from corral.core import logs
 from corral.core.metrics import Metrics
 from corral.local.servers.wait import until_true
@@ -110,7 +110,7 @@ async def test_what_an_operator_does_has_a_record(one_target: Target, log: Log) 
         await bridge.receive(mention("b", text="task 600 x"), mention("c", text="reply never"))
         await bridge.reaches("awaiting_task")
         await bridge.reaches("ambiguous")
-        jobs = [await admin.find(bridge.pool, name) for name in ("$a", "$b", "$c")]
+        jobs = [await admin.find_job(bridge.pool, name) for name in ("$a", "$b", "$c")]
         await admin.resolve(bridge.pool, jobs[0], f"note {WORD}", by="operator:ann")
         with pytest.raises(JobStateError):
             await admin.resolve(bridge.pool, jobs[0], "again", by="operator:ann")
@@ -143,7 +143,7 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     await until_true(lambda: not rooms.problems, PATIENCE_S, "no trouble left for the question")
     await bridge.receive(mention("q", text=f"ask {WORD}", room="!q"))
     root = await root_of_the_question(bridge)
-    bridge.world.agent.unsent = [NeverLeft("refused")]
+    bridge.world.agent.unsent = [NotSent("refused")]
     await bridge.receive(Continuation("$yes", "!q", ALICE, root, WORD, 0))
     await bridge.receive(mention("c", text=f"task 600 {WORD}", room="!c"))
     await bridge.reaches("awaiting_task")
@@ -163,7 +163,7 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_nothing_that_was_said_is_in_logs_metrics_or_terminal_rows(
     one_target: Target, log: Log, metrics: Metrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    counts = Counts(metrics)
+    counts = JobMetrics(metrics)
     async with Bridge(one_target, placeholder_after_s=0.1) as bridge:
         bridge.coordinator._counts = counts
         await everything(bridge, monkeypatch)
@@ -171,7 +171,7 @@ async def test_nothing_that_was_said_is_in_logs_metrics_or_terminal_rows(
         assert len(said) >= 4  # the word did go through all of it
         await counts.refresh(bridge.pool)
         await a_row_that_the_database_refuses(bridge)
-        found = [await admin.shown(bridge.pool, row["job_id"]) for row in await bridge.rows()]
+        found = [await admin.read_job(bridge.pool, row["job_id"]) for row in await bridge.rows()]
         left = await rows_with(bridge.pool, WORD)
     assert left == []
     assert WORD not in json.dumps(found)
@@ -189,7 +189,7 @@ async def a_row_that_the_database_refuses(bridge: Bridge) -> None:
     async def round_() -> None:
         await write()
 
-    rounds = asyncio.ensure_future(bridge.coordinator._every(3600, round_))
+    rounds = asyncio.ensure_future(bridge.coordinator._repeat_every(3600, round_))
     loose = asyncio.ensure_future(write())
     await asyncio.wait({loose})
     asyncio.get_running_loop().call_exception_handler(

@@ -8,7 +8,7 @@ import pytest
 from corral.bridge.incoming import Continuation
 from corral.bridge.ports import (
     Artifact,
-    MayHaveLeft,
+    PossiblySent,
     Refused,
     Task,
     TaskState,
@@ -69,7 +69,7 @@ async def test_an_unchanged_status_is_no_new_question(bridge, times_out):
     await bridge.receive(mention("a", text="slow inf color"))
     await asked(bridge)
     if times_out:
-        next_send(agent, MayHaveLeft("a2a_timeout"), arrives=True)
+        next_send(agent, PossiblySent("a2a_timeout"), arrives=True)
     await answer(bridge)
     await polled(bridge, 5)
     agent.tasks["task-1"].lag_s = 0
@@ -82,7 +82,7 @@ async def test_a_question_is_repeated_if_the_answer_seems_lost(one_target):
     async with Bridge(one_target, reconcile_timeout_s=0.1) as bridge:
         await bridge.receive(mention("a", text="ask color"))
         await asked(bridge)
-        next_send(bridge.world.agent, MayHaveLeft("a2a_timeout"), arrives=False)
+        next_send(bridge.world.agent, PossiblySent("a2a_timeout"), arrives=False)
         await answer(bridge)
         await answer(bridge, "red", question=2)
         assert await bridge.quiet() == [ANSWERED]

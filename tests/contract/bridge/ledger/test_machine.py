@@ -11,9 +11,9 @@ from corral.bridge.ports import (
     AuthFailed,
     Card,
     Forbidden,
-    GetAnswer,
+    GetResult,
     Limited,
-    NeverLeft,
+    NotSent,
     Task,
     TaskGone,
     TaskState,
@@ -21,7 +21,7 @@ from corral.bridge.ports import (
     TooLarge,
     Unreachable,
 )
-from corral.bridge.worker.context import AgentPolicy, Pauses
+from corral.bridge.worker.context import AgentPolicy, AuthBackoff
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
@@ -150,14 +150,14 @@ async def test_readiness_comes_back_with_any_answer_that_is_no_refusal_of_us(
 async def test_a_refusal_of_us_is_forgotten_when_nobody_asks_any_more(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    pauses = Pauses()
+    pauses = AuthBackoff()
     pauses.pause("scout", -1.0)
     assert pauses.failing == ["scout"]  # the next try may be refused, too
-    monkeypatch.setattr("corral.bridge.worker.context.REFUSAL_FORGOTTEN_S", 0.5)
+    monkeypatch.setattr("corral.bridge.worker.context.AUTH_FAILURE_TTL_S", 0.5)
     assert pauses.failing == []
 
 
-UNSENT: list[NeverLeft | AuthFailed] = [NeverLeft("refused")] * 7 + [AuthFailed("http_401")] * 2
+UNSENT: list[NotSent | AuthFailed] = [NotSent("refused")] * 7 + [AuthFailed("http_401")] * 2
 
 
 async def test_an_answer_that_never_left_is_sent_when_the_agent_is_back(bridge: Bridge) -> None:
@@ -189,7 +189,7 @@ async def test_a_control_that_never_leaves_ends_with_the_time_of_its_job(
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text=f"{word} x"))
         await bridge.reaches("awaiting_input" if word == "ask" else "awaiting_task")
-        bridge.world.agent.unsent = [NeverLeft("refused")] * 10_000
+        bridge.world.agent.unsent = [NotSent("refused")] * 10_000
         await bridge.receive(Cancel("$x", ROOM, ALICE, "$a", 0))
         await until_true(lambda: len(bridge.world.agent.unsent) < 9_999, PATIENCE_S, "two tries")
         clock = "input_deadline_at" if word == "ask" else "deadline_at"
@@ -245,9 +245,9 @@ async def test_a_cancel_that_comes_while_the_agent_is_asked_waits_for_no_pause(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     agent, real = bridge.world.agent, bridge.world.agent.get
-    monkeypatch.setattr("corral.bridge.domain.poll_pause_s", lambda *_: 3_600.0)
+    monkeypatch.setattr("corral.bridge.domain.poll_delay_s", lambda *_: 3_600.0)
 
-    async def get(name: str, task_id: str) -> GetAnswer:
+    async def get(name: str, task_id: str) -> GetResult:
         if not agent.gets:
             await bridge.receive(Cancel("$x", ROOM, ALICE, "$a", 0))
             [running] = bridge.coordinator._running.values()

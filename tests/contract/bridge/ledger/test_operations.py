@@ -13,7 +13,7 @@ import pytest
 from corral.bridge.errors import JobStateError, NoSuchJobError
 from corral.bridge.ledger import admin
 from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
-from corral.bridge.ledger.metrics import Counts
+from corral.bridge.ledger.metrics import JobMetrics
 from corral.core.metrics import Metrics
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import ROOM, mention
@@ -25,21 +25,21 @@ async def test_an_uncertain_job_is_listed_explained_and_resolved(one_target: Tar
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text=f"lost {SECRET}"))
         await bridge.quiet()
-        [row] = await admin.listed(bridge.pool, None, 10)
+        [row] = await admin.list_jobs(bridge.pool, None, 10)
         job_id = row["job_id"]
         message_id = bridge.world.agent.sends[0].message_id
         for any_id in (job_id, "$a", message_id, bridge.world.rooms.events[0].event_id):
-            assert await admin.find(bridge.pool, any_id) == job_id
-        shown = await admin.shown(bridge.pool, job_id)
-        assert await admin.find(bridge.pool, shown["txn_id"]) == job_id
-        text = "\n".join(admin.explained(shown))
+            assert await admin.find_job(bridge.pool, any_id) == job_id
+        shown = await admin.read_job(bridge.pool, job_id)
+        assert await admin.find_job(bridge.pool, shown["txn_id"]) == job_id
+        text = "\n".join(admin.explain_job(shown))
         assert message_id in text
         assert "will not be sent again" in text
         assert SECRET not in json.dumps(shown)
         await admin.resolve(bridge.pool, job_id, "the agent has no such message", by="operator:ann")
-        assert await admin.listed(bridge.pool, None, 10) == []
+        assert await admin.list_jobs(bridge.pool, None, 10) == []
         assert "by operator:ann: the agent has no such message" in "\n".join(
-            admin.explained(await admin.shown(bridge.pool, job_id))
+            admin.explain_job(await admin.read_job(bridge.pool, job_id))
         )
         with pytest.raises(JobStateError, match="resolved"):
             await admin.resolve(bridge.pool, job_id, "again")
@@ -50,23 +50,23 @@ async def test_only_uncertain_and_dead_jobs_are_resolved(one_target: Target) -> 
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="reply x"))
         await bridge.quiet()
-        job_id = await admin.find(bridge.pool, "$a")
+        job_id = await admin.find_job(bridge.pool, "$a")
         with pytest.raises(JobStateError, match="delivered"):
             await admin.resolve(bridge.pool, job_id, "x")
         with pytest.raises(JobStateError, match="nothing to cancel"):
             await admin.cancel(bridge.pool, job_id)
         with pytest.raises(NoSuchJobError):
-            await admin.find(bridge.pool, "$nothing")
+            await admin.find_job(bridge.pool, "$nothing")
 
 
 async def test_a_transaction_of_several_jobs_names_them(one_target: Target) -> None:
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="reply x"), mention("b", text="reply y"))
         await bridge.quiet(2)
-        jobs = [await admin.find(bridge.pool, event) for event in ("$a", "$b")]
-        shown = await admin.shown(bridge.pool, jobs[0])
+        jobs = [await admin.find_job(bridge.pool, event) for event in ("$a", "$b")]
+        shown = await admin.read_job(bridge.pool, jobs[0])
         with pytest.raises(JobStateError, match="2 jobs belong to") as refused:
-            await admin.find(bridge.pool, shown["txn_id"])
+            await admin.find_job(bridge.pool, shown["txn_id"])
         assert all(job in refused.value.hint for job in jobs)
 
 
@@ -74,31 +74,31 @@ async def test_a_worker_that_is_gone_is_not_said_to_work(one_target: Target) -> 
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="task 600 x"))
         await bridge.reaches("awaiting_task")
-        job_id = await admin.find(bridge.pool, "$a")
-        shown = await admin.shown(bridge.pool, job_id)
-        assert f"{shown['lease_owner']} is processing it." in "\n".join(admin.explained(shown))
+        job_id = await admin.find_job(bridge.pool, "$a")
+        shown = await admin.read_job(bridge.pool, job_id)
+        assert f"{shown['lease_owner']} is processing it." in "\n".join(admin.explain_job(shown))
         gone = {**shown, "worker_seen": False}
-        assert "is dead or disconnected" in "\n".join(admin.explained(gone))
+        assert "is dead or disconnected" in "\n".join(admin.explain_job(gone))
         await bridge.pool.execute(
             "UPDATE bridge_workers SET lock_id = DEFAULT WHERE worker_id = $1",
             shown["lease_owner"],
         )
-        assert not (await admin.shown(bridge.pool, job_id))["worker_seen"]
+        assert not (await admin.read_job(bridge.pool, job_id))["worker_seen"]
 
 
 async def test_the_operator_cancels_queued_and_running_jobs(one_target: Target) -> None:
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="task 600 x"), mention("b", text="reply never"))
         await bridge.reaches("awaiting_task")
-        queued = await admin.find(bridge.pool, "$b")
-        text = "\n".join(admin.explained(await admin.shown(bridge.pool, queued)))
+        queued = await admin.find_job(bridge.pool, "$b")
+        text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
         assert "waits for the older job" in text
         assert await admin.cancel(bridge.pool, queued, by="operator:ann") == "ended"
-        assert await admin.cancel(bridge.pool, await admin.find(bridge.pool, "$a")) == "asked"
+        assert await admin.cancel(bridge.pool, await admin.find_job(bridge.pool, "$a")) == "asked"
         assert await bridge.quiet(2) == [("denied", "task_canceled"), ("denied", "canceled")]
         assert bridge.world.rooms.said(ROOM) == ["NOTICE task_canceled", "NOTICE canceled"]
         assert len(bridge.world.agent.begun) == 1
-        text = "\n".join(admin.explained(await admin.shown(bridge.pool, queued)))
+        text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
         assert "canceled by operator:ann" in text
 
 
@@ -110,7 +110,7 @@ def metrics() -> Metrics:
 async def test_metrics_tell_states_and_ages_without_rooms_or_users(
     one_target: Target, metrics: Metrics
 ) -> None:
-    counts = Counts(metrics)
+    counts = JobMetrics(metrics)
     async with Ledger(one_target, 1) as ledger, Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="lost x"), mention("b", text="task 600 x"))
         await bridge.reaches("awaiting_task")
@@ -154,13 +154,13 @@ async def test_a_command_that_changes_a_job_tells_who_did_it(
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text=f"lost {SECRET}"))
         await bridge.quiet()
-        job_id = await admin.find(bridge.pool, "$a")
+        job_id = await admin.find_job(bridge.pool, "$a")
         words = ("resolve", job_id, "--note", f"it said {SECRET}", "--json")
         done = await asyncio.to_thread(run, one_target, tmp_path, *words)
     assert (done.returncode, json.loads(done.stdout)["ok"]) == (0, True)
     told = json.loads(done.stderr)
     assert (told["logger"], told["event"]) == ("bridge.audit", "operator resolved")
-    assert (told["job_id"], told["by"]) == (job_id, admin.whoami())
+    assert (told["job_id"], told["by"]) == (job_id, admin.operator_name())
     assert (told["before"], told["after"]) == ("ambiguous", "resolved")
     assert SECRET not in done.stderr
 
@@ -182,7 +182,7 @@ async def test_of_a_ledger_that_is_too_new_nothing_is_said_or_changed(
 
 def test_every_end_is_explained() -> None:
     """Each state and each reason has lines; none of them fails on a missing field."""
-    from corral.bridge.domain import ENDS, Reason
+    from corral.bridge.domain import TERMINAL_STATE_OF, Reason
 
     row: dict[str, Any] = dict.fromkeys(
         ["waits_for", "task_id", "lease_owner", "error_code", "edit_event_id", "primary_event_id",
@@ -195,5 +195,7 @@ def test_every_end_is_explained() -> None:
         "terminal_at": "then",
     }  # fmt: skip
     for reason in Reason:
-        found = admin.explained({**row, "state": ENDS[reason].value, "reason": reason.value})
+        found = admin.explain_job(
+            {**row, "state": TERMINAL_STATE_OF[reason].value, "reason": reason.value}
+        )
         assert any(reason.value in line for line in found)

@@ -10,7 +10,7 @@ import pytest
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Refusal
 from corral.bridge.ledger.database import Target, connection
-from corral.bridge.ports import PostAnswer, SendAnswer, Submission, TooLarge, Unreachable
+from corral.bridge.ports import PostResult, SendResult, Submission, TooLarge, Unreachable
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import mention
@@ -18,7 +18,7 @@ from tests.harness.bridge.world import Contents
 
 LATE = "UPDATE bridge_delegations SET reply_pending_at = reply_pending_at - interval '3 days'"
 EARLY = "UPDATE bridge_delegations SET created_at = created_at - interval '3 days'"
-AWAY: list[PostAnswer] = [Unreachable("no_answer")]
+AWAY: list[PostResult] = [Unreachable("no_answer")]
 
 
 @pytest.fixture
@@ -95,7 +95,7 @@ async def test_an_answer_outlives_an_outage_of_the_database_that_is_longer_than_
     async with Bridge(one_target, lease_s=1.0) as bridge, connection(one_target) as made:
         agent, real = bridge.world.agent, bridge.world.agent.send
 
-        async def send(submission: Submission) -> SendAnswer:
+        async def send(submission: Submission) -> SendResult:
             answer = await real(submission)
             away.set()
             return answer
@@ -162,10 +162,10 @@ async def test_a_question_of_which_nobody_knows_is_looked_for_when_ids_are_forgo
     """The room had it, the answer was lost, and half a day later the homeserver knows no id."""
     rooms = bridge.world.rooms
     real: Callable[..., Any] = rooms.send
-    lost: list[PostAnswer] = []
+    lost: list[PostResult] = []
 
-    async def send(*args: Any) -> PostAnswer:
-        answer: PostAnswer = await real(*args)
+    async def send(*args: Any) -> PostResult:
+        answer: PostResult = await real(*args)
         if rooms.events[-1].text.startswith("QUESTION") and not lost:
             lost.append(answer)
             rooms.events[:] = [replace(one, txn_id="forgotten") for one in rooms.events]
@@ -190,10 +190,10 @@ async def test_what_one_room_alone_does_not_take_for_a_day_is_given_up(
     rooms = bridge.world.rooms
     real: Callable[..., Any] = rooms.send
 
-    async def send(ghost: str, room_id: str, *more: Any) -> PostAnswer:
+    async def send(ghost: str, room_id: str, *more: Any) -> PostResult:
         if room_id == "!broken":
             return Unreachable("m_unknown")
-        answer: PostAnswer = await real(ghost, room_id, *more)
+        answer: PostResult = await real(ghost, room_id, *more)
         return answer
 
     monkeypatch.setattr(rooms, "send", send)

@@ -101,6 +101,6 @@ async def test_behind_a_pooler_nobody_is_said_to_have_ended(
         await bridge.receive(mention("a", text="task 600 x"))
         await bridge.reaches("awaiting_task")
         async with Ledger(target, 1) as asked:
-            shown = await admin.shown(asked, await admin.find(asked, "$a"))
+            shown = await admin.read_job(asked, await admin.find_job(asked, "$a"))
         assert (shown["lease_valid"], shown["worker_seen"]) == (True, None)
-        assert "behind a pooler" in "\n".join(admin.explained(shown))
+        assert "behind a pooler" in "\n".join(admin.explain_job(shown))

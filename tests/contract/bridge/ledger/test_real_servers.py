@@ -60,7 +60,7 @@ async def test_files_reach_the_agent(peer):
 
 
 async def test_the_stream_wakes_a_worker_that_would_poll_in_an_hour(one_target, peer, monkeypatch):
-    monkeypatch.setattr("corral.bridge.domain.poll_pause_s", lambda *_: 3_600.0)
+    monkeypatch.setattr("corral.bridge.domain.poll_delay_s", lambda *_: 3_600.0)
     async with bridged(one_target, peer.url, subscribe=True) as bridge:
         await bridge.receive(mention("a", text="chunks The capital is Paris."))
         assert await bridge.quiet() == [ANSWERED]

@@ -152,7 +152,7 @@ async def test_whoever_stands_still_with_the_intakes_lock_is_cut_off(
     """As a process that is stopped: it holds its connection, and says nothing."""
     # Far apart, so that a busy machine does not take one for the other.
     monkeypatch.setattr(database, "IDLE_IN_TRANSACTION_S", 4)
-    monkeypatch.setattr(leader_lock, "LOOK_S", 0.05)
+    monkeypatch.setattr(leader_lock, "POLL_S", 0.05)
     still = await connect(one_target)
     await still.execute(WORK["begin"])
     assert await still.fetchval(WORK["hold_intake"])

@@ -187,7 +187,7 @@ class Machines(RuleBasedStateMachine):
             self.apply(job, name, args)
             row = rows[0]
             assert (row["state"], row["generation"]) == (job.state.value, job.generation)
-            assert job.state is before or domain.may(before, job.state)
+            assert job.state is before or domain.can_transition(before, job.state)
 
     def control(self, job: Model, state: ControlState) -> str:
         for control_id, found in job.controls.items():

@@ -10,7 +10,7 @@ import pytest
 from corral.bridge.a2a import target as a2a
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ledger.database import Target
-from corral.bridge.ports import Card, CardAnswer, Refused, SendAnswer, Submission, Unreachable
+from corral.bridge.ports import Card, CardResult, Refused, SendResult, Submission, Unreachable
 from corral.bridge.worker.context import AgentPolicy
 from corral.gateway.domain import Limits, Send, State
 from corral.gateway.store import Caller
@@ -197,7 +197,7 @@ async def test_task_that_the_bridge_gives_up_makes_room_at_the_gateway(
 class Refusing(Agent):
     """Does it and loses the answer; whatever comes again is refused."""
 
-    async def send(self, submission: Submission) -> SendAnswer:
+    async def send(self, submission: Submission) -> SendResult:
         first = await super().send(submission)
         return first if len(self.sends) == 1 else Refused("a2a_http_404")
 
@@ -212,16 +212,16 @@ async def test_refusal_of_a_repetition_proves_nothing_about_the_first(one_target
 class Away(Agent):
     """Does it, loses the answer and goes away; its card is there again after a while."""
 
-    back: CardAnswer
+    back: CardResult
 
-    async def send(self, submission: Submission) -> SendAnswer:
+    async def send(self, submission: Submission) -> SendResult:
         first = not self.sends
         answer = await super().send(submission)
         if first:
             self.back, self.card_answer = self.card_answer, Unreachable("refused")
         return answer
 
-    async def card(self, agent: str) -> CardAnswer:
+    async def card(self, agent: str) -> CardResult:
         answer = await super().card(agent)
         if isinstance(answer, Unreachable):
             self.card_answer = self.back

@@ -12,9 +12,9 @@ import pytest
 from corral.bridge.errors import LeaseLostError
 from corral.bridge.ledger.admission import SQL as ADMISSION
 from corral.bridge.ledger.database import Ledger, Target, connection
-from corral.bridge.ledger.jobs import Held
+from corral.bridge.ledger.jobs import LeasedJob
 from corral.bridge.ledger.worker_lock import SQL as WORK
-from corral.bridge.ledger.worker_lock import Process, dead_workers
+from corral.bridge.ledger.worker_lock import Process, find_dead_workers
 from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, mention
@@ -88,7 +88,7 @@ async def test_an_open_call_of_another_host_waits_for_its_lease(one_target: Targ
         await bridge.stop()
         await prepared(one_target, bridge)
         rows = await ledger.fetch(WORK["workers"], "me")
-        ended, gone = await asyncio.to_thread(dead_workers, rows)
+        ended, gone = await asyncio.to_thread(find_dead_workers, rows)
         assert ended == ["gone"]
         assert gone == []  # nobody here can know
         assert await ledger.fetch(WORK["take_over"], ended, gone) == []
@@ -100,12 +100,12 @@ async def test_an_open_call_of_another_host_waits_for_its_lease(one_target: Targ
 
 
 def test_a_process_is_recognised_by_its_start_and_host() -> None:
-    here = Process.this()
-    assert not here.gone()
+    here = Process.current()
+    assert not here.has_exited()
     later = Process(here.boot_id, here.pid_namespace, here.pid, here.start_ticks + 1)
-    assert later.gone()
-    assert not Process("another boot", here.pid_namespace, here.pid, 0).gone()
-    assert not Process(here.boot_id, "pid:[1]", here.pid, 0).gone()
+    assert later.has_exited()
+    assert not Process("another boot", here.pid_namespace, here.pid, 0).has_exited()
+    assert not Process(here.boot_id, "pid:[1]", here.pid, 0).has_exited()
 
 
 async def test_a_lost_lease_changes_nothing(target: Target) -> None:
@@ -115,7 +115,7 @@ async def test_a_lost_lease_changes_nothing(target: Target) -> None:
         lease = timedelta(seconds=0)
         claim: tuple[Any, ...] = (lease, 8, 8, [], [])
         [row] = await ledger.fetch(WORK["claim"], "one", *claim)
-        held = Held(ledger, "one", row, 5.0)
+        held = LeasedJob(ledger, "one", row, 5.0)
         [_] = await ledger.fetch(WORK["claim"], "two", *claim)
         with pytest.raises(LeaseLostError):
             await held.change("prepare", timedelta(seconds=60), "context")
@@ -136,7 +136,7 @@ async def test_a_control_that_comes_while_its_job_ends_ends_with_it(target: Targ
         await bridge.stop()
         await bridge.receive(mention("a", text="reply x"))
         [row] = await ledger.fetch(WORK["claim"], "one", timedelta(seconds=60), 8, 8, [], [])
-        held = Held(ledger, "one", row, 5.0)
+        held = LeasedJob(ledger, "one", row, 5.0)
         await held.change("result", "delivered", "answered", "x", None, None, None, None)
         columns: list[Any] = [
             ["c"], [held.job.job_id], ["continuation"], ["$yes"], [ALICE], [0], [bytes(32)],
@@ -257,7 +257,7 @@ async def take(ledger: Ledger, made: Any, lock: int) -> None:
 async def settled(bridge: Bridge) -> None:
     """The claim loop went around several times."""
     claims = 0
-    inner: Callable[[], Awaitable[None]] = bridge.coordinator._take_over
+    inner: Callable[[], Awaitable[None]] = bridge.coordinator._take_over_dead_workers
 
     async def counted() -> None:
         nonlocal claims

@@ -8,7 +8,7 @@ import pytest
 from corral.bridge.appservice.events import Invite
 from corral.bridge.appservice.invites import AT_ONCE, Joining
 from corral.bridge.limits import AllowList, Policy, Rate
-from corral.bridge.ports import AuthFailed, Forbidden, JoinAnswer, Joined, Limited, Unreachable
+from corral.bridge.ports import AuthFailed, Forbidden, Joined, JoinResult, Limited, Unreachable
 from corral.local.servers import wait
 
 FREE = Rate(0, 1)
@@ -20,7 +20,7 @@ class Host:
 
     def __init__(self) -> None:
         self.missed: list[Sequence[tuple[str, str]] | Unreachable] = []
-        self.answers: list[JoinAnswer] = []
+        self.answers: list[JoinResult] = []
         self.joined: list[tuple[str, str]] = []
         self.asked = 0
         self.slow: set[str] = set()  # rooms that never answer
@@ -28,7 +28,7 @@ class Host:
         self.at_once = self.most_at_once = 0
         self.all_at_once = asyncio.Event()
 
-    async def join(self, ghost: str, room_id: str) -> JoinAnswer:
+    async def join(self, ghost: str, room_id: str) -> JoinResult:
         self.asked += 1
         self.at_once += 1
         self.most_at_once = max(self.most_at_once, self.at_once)

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from corral.bridge.domain import ENDS, Reason
+from corral.bridge.domain import TERMINAL_STATE_OF, Reason
 from corral.bridge.matrix.messages import (
     NOTICES,
     OUR_ID,
@@ -164,4 +164,4 @@ def test_a_picture_is_shown_as_one() -> None:
 def test_the_page_of_notices_is_complete() -> None:
     page = (Path(__file__).parents[4] / "docs/reference/bridge-notices.md").read_text()
     for reason, text in NOTICES.items():
-        assert f"| `{reason.value}` | {text} | {ENDS[reason].value} |" in page
+        assert f"| `{reason.value}` | {text} | {TERMINAL_STATE_OF[reason].value} |" in page
