@@ -11,7 +11,6 @@ import asyncio
 import json
 import random
 import shutil
-import signal
 import sys
 import time
 from collections.abc import Sequence
@@ -39,6 +38,7 @@ from corral.local.servers import synapse, wait
 from corral.local.servers.postgres import choose_postgres
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
+from corral.local.stack.lifecycle import cancel_on_sigterm
 from corral.local.stack.plan import Mix, Planned, Planner
 from corral.local.stack.workload import send_all
 
@@ -221,7 +221,7 @@ async def demo(settings: Settings) -> tuple[Reports, Path | None]:
         ) as progress:
             progress.enter(f"{deployment.server_kind} with the generated ACL file")
             found = await _run(settings, deployment, wakes, mentions, progress)
-        reports = _judged(settings, found, supervisors)
+        reports = _check_evidence(settings, found, supervisors)
         if reports.ok:
             return reports, None
         notes = [settings.command, "", *(str(violation) for violation in reports.violations)]
@@ -270,7 +270,7 @@ async def _run(
     return Found(evidence, woken, asked)
 
 
-def _judged(settings: Settings, found: Found, supervisors: Sequence[Supervisor]) -> Reports:
+def _check_evidence(settings: Settings, found: Found, supervisors: Sequence[Supervisor]) -> Reports:
     inbound, wakes = reconcile(found.inbound), judge(found.wakes)
     mentions = None if found.mentions is None else mentions_model.judge(found.mentions)
     table = [*rows(inbound.summary), *wakes.summary.rows()]
@@ -351,14 +351,6 @@ def parse(argv: Sequence[str]) -> Settings:
     )  # fmt: skip
 
 
-async def _interruptible(settings: Settings) -> tuple[Reports, Path | None]:
-    """Run the demo. SIGTERM stops all its processes, like Ctrl-C."""
-    task = asyncio.current_task()
-    if task is not None:
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    return await demo(settings)
-
-
 def main(argv: Sequence[str]) -> int:
     try:
         settings = parse(argv)
@@ -370,7 +362,7 @@ def main(argv: Sequence[str]) -> int:
             synapse.find_python()
             choose_postgres()
         print(f"seed {settings.seed}", file=sys.stderr, flush=True)
-        reports, folder = asyncio.run(_interruptible(settings))
+        reports, folder = asyncio.run(cancel_on_sigterm(demo(settings)))
         if settings.report is not None:
             html_data.write(reports.page, settings.report)
     except CorralError as error:

@@ -69,7 +69,7 @@ async def up(settings: Settings) -> None:
         if rest:
             await deployment.start(*rest)
         announce(settings.directory, settings.agent)
-        _say_how(settings, deployment, environment)
+        _print_usage(settings, deployment, environment)
         readers = [deployment.reader(source, on_seen=show) for source in deployment.sources]
         try:
             await asyncio.gather(
@@ -83,7 +83,7 @@ async def up(settings: Settings) -> None:
             await deployment.stop()
 
 
-def _say_how(settings: Settings, deployment: Deployment, environment: Path) -> None:
+def _print_usage(settings: Settings, deployment: Deployment, environment: Path) -> None:
     agent, sources = settings.agent, " ".join(deployment.sources)
     quick = "echo" if "echo" in deployment.sources else next(iter(deployment.sources))
     print(

@@ -135,20 +135,20 @@ def _no_recovery() -> None:
     async def trusting(records: Any, groups: Any) -> None:
         del records, groups
 
-    recovery._until_gone = trusting
+    recovery._kill_until_gone = trusting
 
 
 def _forget_early() -> None:
     from corral.cowboy.runner.active_runs import RunBook
 
-    tell_result = RunBook._tell_result
+    send_result = RunBook._send_result
 
     def careless(self: Any, turn: str, entry: Any) -> None:
-        tell_result(self, turn, entry)
-        if turn in self._entries and entry.over:
+        send_result(self, turn, entry)
+        if turn in self._entries and entry.finished:
             self._drop(turn, entry)
 
-    RunBook._tell_result = careless  # type: ignore[method-assign]
+    RunBook._send_result = careless  # type: ignore[method-assign]
 
 
 def _go_before_start_is_committed() -> None:

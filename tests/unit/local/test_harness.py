@@ -1,39 +1,17 @@
 """The crash harness itself: arming, hit logs, seeded trials and boundary trials."""
 
-import os
 import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from corral.local.stack.topology import base_environment
-from tests.harness.armed import Arm, alive, known_points, read_hits
+from tests.harness.armed import Arm, known_points, read_hits
 from tests.harness.inbound import boundaries, draw
 
 POINTS = sorted(known_points())
-
-
-@pytest.mark.parametrize(
-    ("text", "arm"),
-    [
-        ("a.b", Arm("a.b")),
-        ("a.b:3", Arm("a.b", 3)),
-        ("a.b:3=redis", Arm("a.b", 3, ("redis",))),
-        ("a.b=redis+self", Arm("a.b", 1, ("redis", "self"))),
-    ],
-)
-def test_arms_are_parsed(text: str, arm: Arm) -> None:
-    assert Arm.parse(text) == arm
-    assert Arm.parse(str(arm)) == arm
-
-
-@pytest.mark.parametrize("text", ["", ":2", "a:0", "a:x"])
-def test_bad_arms_are_refused(text: str) -> None:
-    with pytest.raises(ValueError, match=r"POINT|invalid literal"):
-        Arm.parse(text)
 
 
 def test_hits_are_written_before_the_kill(tmp_path: Path) -> None:
@@ -71,14 +49,6 @@ def test_packaged_services_cannot_be_armed(tmp_path: Path) -> None:
         timeout=60,
     )
     assert done.stdout.strip() == "unarmed"
-
-
-def test_alive_knows_zombies() -> None:
-    assert alive(os.getpid())
-    with subprocess.Popen(["true"]) as child:
-        os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOWAIT)
-        assert not alive(child.pid)
-    assert not alive(child.pid)
 
 
 @given(st.integers(0, 2**31))

@@ -57,17 +57,17 @@ class _Entry:
     since_s: float
 
     @property
-    def over(self) -> bool:
+    def finished(self) -> bool:
         return self.run.phase is RunPhase.FINISHED
 
     @property
-    def told(self) -> RunResult | None:
+    def result(self) -> RunResult | None:
         """The result to report. A run ended by the runner's shutdown has none."""
         return None if self.run.stopped else self.run.result
 
     @property
     def state(self) -> RunPhase:
-        if not self.over or self.told is not None:
+        if not self.finished or self.result is not None:
             return self.run.phase
         went = self.record.phase is RecordPhase.WENT
         return RunPhase.UNKNOWN if went else RunPhase.NEVER_WENT
@@ -97,18 +97,20 @@ class RunBook:
 
     @property
     def unfinished(self) -> int:
-        return sum(not entry.over for entry in self._entries.values())
+        return sum(not entry.finished for entry in self._entries.values())
 
     @property
     def held(self) -> int:
         """Results that wait for the daemon's ``forget``."""
-        return sum(entry.told is not None for entry in self._entries.values())
+        return sum(entry.result is not None for entry in self._entries.values())
 
     @property
     def leaders(self) -> frozenset[int]:
         """Pids that only their own run may reap."""
         return (
-            frozenset(entry.run.identity.pid for entry in self._entries.values() if not entry.over)
+            frozenset(
+                entry.run.identity.pid for entry in self._entries.values() if not entry.finished
+            )
             | self._starter.warm_leaders
         )
 
@@ -120,7 +122,7 @@ class RunBook:
                 self._go(turn, attempt)
             case Query(turns):
                 for turn, attempt in turns:
-                    self._tell_state(turn, attempt)
+                    self._send_state(turn, attempt)
             case Kill(turn, attempt, reason):
                 self._kill(turn, attempt, reason)
             case Forget(turn, attempt):
@@ -130,7 +132,7 @@ class RunBook:
         """Ignore further prepares and kill all runs. Their outcomes stay unknown."""
         self._stopping = True
         for entry in list(self._entries.values()):
-            if not entry.over:
+            if not entry.finished:
                 entry.run.end(Cause.STOP, "the runner stopped")
 
     def _find(self, turn: str, attempt: int) -> _Entry | None:
@@ -158,8 +160,8 @@ class RunBook:
     def _start(self, request: PrepareRequest) -> _Entry:
         turn, attempt = request.turn, request.attempt
         former = self._entries.get(turn)
-        self._admit(attempt, former)
-        started: Started = self._starter.start(request, lambda: self._over(turn), self._send)
+        self._check_admission(attempt, former)
+        started: Started = self._starter.start(request, lambda: self._on_finished(turn), self._send)
         if former is not None:
             self._drop(turn, former)
         self._never_went.pop(turn, None)
@@ -167,8 +169,8 @@ class RunBook:
         self._entries[turn] = entry
         return entry
 
-    def _admit(self, attempt: int, former: _Entry | None) -> None:
-        if former is not None and not former.over:
+    def _check_admission(self, attempt: int, former: _Entry | None) -> None:
+        if former is not None and not former.finished:
             raise RefusedError("other_attempt_not_over")
         if former is not None and former.attempt > attempt:
             raise RefusedError("later_attempt_known")
@@ -185,13 +187,13 @@ class RunBook:
     def _go(self, turn: str, attempt: int) -> None:
         entry = self._find(turn, attempt)
         if entry is None:
-            self._tell_state(turn, attempt)
-        elif entry.over:
-            self._tell_result(turn, entry)
+            self._send_state(turn, attempt)
+        elif entry.finished:
+            self._send_result(turn, entry)
         elif entry.run.phase is RunPhase.PREPARED and not entry.run.ending:
-            self._let_go(entry)
+            self._release_barrier(entry)
 
-    def _let_go(self, entry: _Entry) -> None:
+    def _release_barrier(self, entry: _Entry) -> None:
         went = entry.record.at(RecordPhase.WENT)
         try:
             self._store.save(went)
@@ -205,20 +207,20 @@ class RunBook:
 
     def _kill(self, turn: str, attempt: int, reason: str) -> None:
         self._starter.withdraw_question(turn)
-        entry = self._find(turn, attempt) or self._awake(turn, attempt)
+        entry = self._find(turn, attempt) or self._adopt_wake(turn, attempt)
         if entry is None:
-            self._tell_state(turn, attempt)
-        elif entry.over:
-            self._tell_result(turn, entry)
+            self._send_state(turn, attempt)
+        elif entry.finished:
+            self._send_result(turn, entry)
         else:
             entry.run.end(Cause.KILL, reason)
 
-    def _awake(self, turn: str, attempt: int) -> _Entry | None:
+    def _adopt_wake(self, turn: str, attempt: int) -> _Entry | None:
         """Create a run only to withdraw a wake that a dead runner may have sent."""
         if turn in self._entries:
             return None
         try:
-            started = self._starter.awake(turn, attempt, lambda: self._over(turn))
+            started = self._starter.awake(turn, attempt, lambda: self._on_finished(turn))
         except OSError as error:
             _log.warning("wake_not_withdrawn", turn_id=turn, why=f"system: {error.strerror}")
             return None
@@ -235,7 +237,7 @@ class RunBook:
         if entry is None:
             if self._never_went.get(turn) == attempt:
                 del self._never_went[turn]
-        elif entry.over:
+        elif entry.finished:
             self._drop(turn, entry)
             crashpoint(FORGET_DONE)
         else:
@@ -246,10 +248,10 @@ class RunBook:
         self._store.remove(entry.record)
         self._on_change()
 
-    def _over(self, turn: str) -> None:
+    def _on_finished(self, turn: str) -> None:
         entry = self._entries[turn]
         self._on_change()
-        result = entry.told
+        result = entry.result
         if result is None:
             return
         _log.info(
@@ -265,21 +267,21 @@ class RunBook:
             seconds=round(mono_s() - entry.since_s, 3),
         )
         crashpoint(RESULT_HELD)
-        self._tell_result(turn, entry)
+        self._send_result(turn, entry)
 
-    def _tell_result(self, turn: str, entry: _Entry) -> None:
-        result = entry.told
+    def _send_result(self, turn: str, entry: _Entry) -> None:
+        result = entry.result
         if result is None:
             self._send(RunState(turn, entry.attempt, entry.state, None))
         else:
             self._send(Finished(turn, entry.attempt, result))
             crashpoint(RESULT_SENT)
 
-    def _tell_state(self, turn: str, attempt: int) -> None:
+    def _send_state(self, turn: str, attempt: int) -> None:
         entry = self._find(turn, attempt)
         if entry is not None:
-            self._send(RunState(turn, attempt, entry.state, entry.told))
-            if entry.told is not None:
+            self._send(RunState(turn, attempt, entry.state, entry.result))
+            if entry.result is not None:
                 crashpoint(RESULT_SENT)
         elif self._never_went.get(turn) == attempt:
             self._send(RunState(turn, attempt, RunPhase.NEVER_WENT, None))

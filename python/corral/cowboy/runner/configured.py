@@ -14,10 +14,10 @@ def plans(sources: SourcesFile, inherited: Mapping[str, str] | None = None) -> d
     Raises `ConfigError` naming the key.
     """
     given = inherited or {}
-    return {name: _plan(name, source, given) for name, source in sources.sources.items()}
+    return {name: _build_plan(name, source, given) for name, source in sources.sources.items()}
 
 
-def _plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -> Plan:
+def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -> Plan:
     runner = source.runner
     if runner.reply_max_bytes > REPLY_MAX_BYTES_LIMIT:
         raise ConfigError(

@@ -1,7 +1,6 @@
 """Encode and parse frames: one JSON object per line, with a size limit. No I/O."""
 
 import base64
-import binascii
 import json
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
@@ -70,7 +69,7 @@ class Fields:
     def octets(self, key: str) -> bytes:
         try:
             return base64.b64decode(self.text(key), validate=True)
-        except (binascii.Error, ValueError) as error:
+        except ValueError as error:
             raise FrameError(f"{key}: expected base64") from error
 
     def octets_or_none(self, key: str) -> bytes | None:

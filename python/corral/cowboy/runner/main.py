@@ -82,7 +82,7 @@ class _Runner:
 
     async def serve(self) -> int:
         loop = asyncio.get_running_loop()
-        loop.set_exception_handler(self._fail)
+        loop.set_exception_handler(self._on_error)
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._stop.set)
         boot = processes.boot_id()
@@ -92,17 +92,17 @@ class _Runner:
         starter = Starter(
             options.agent, options.plans, self._store, boot, cgroup_root, options.channels
         )
-        server = self._server(boot)
-        book = RunBook(starter, self._store, never_went, server.send, self._changed.set)
-        loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, book)
+        server = self._create_server(boot)
+        runs = RunBook(starter, self._store, never_went, server.send, self._changed.set)
+        loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
         gc.freeze()  # so that a forked child copies fewer pages
-        await server.start(book.handle)
+        await server.start(runs.handle)
         self._notifier.ready(f"serves {self._options.agent}")
         _log.info("runner_ready", agent=self._options.agent, runner=server.welcome.runner)
-        self._watchdog(loop)
+        self._ping_watchdog(loop)
         await self._stop.wait()
         if not self._failed:
-            await self._end(book, server)
+            await self._shut_down(runs, server)
             await starter.close()
         return EXIT_INTERNAL if self._failed else EXIT_OK
 
@@ -114,7 +114,7 @@ class _Runner:
         _log.info("runs_contained", by="group" if root is None else "cgroup", why=why)
         return root
 
-    def _server(self, boot: str) -> RunnerServer:
+    def _create_server(self, boot: str) -> RunnerServer:
         served, mode = access(self._options.daemon_uid, os.getuid())
         listener, _ = sockets.listen(self._options.socket, "runtime_dir", mode=mode)
         return RunnerServer(
@@ -125,25 +125,25 @@ class _Runner:
             self._changed.set,
         )
 
-    async def _end(self, book: RunBook, server: RunnerServer) -> None:
+    async def _shut_down(self, runs: RunBook, server: RunnerServer) -> None:
         self._notifier.stopping()
-        _log.info("runner_stopping", runs=book.unfinished, results_held=book.held)
+        _log.info("runner_stopping", runs=runs.unfinished, results_held=runs.held)
         server.refuse_more()
-        book.stop()
-        await self._until(lambda: book.unfinished == 0)
+        runs.stop()
+        await self._wait_until(lambda: runs.unfinished == 0)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(STOP_LINGER_S):
-                await self._until(lambda: book.held == 0 or not server.connected)
+                await self._wait_until(lambda: runs.held == 0 or not server.connected)
         server.close()
         with contextlib.suppress(FileNotFoundError):
             self._options.socket.unlink()
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
         while not (condition() or self._failed):
             self._changed.clear()
             await self._changed.wait()
 
-    def _fail(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
+    def _on_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
         """Exit at once on an unexpected error.
 
         The next runner verifies that all runs have exited.
@@ -158,25 +158,25 @@ class _Runner:
         self._stop.set()
         self._changed.set()
 
-    def _reap_soon(self, book: RunBook) -> None:
+    def _reap_soon(self, runs: RunBook) -> None:
         if not self._reaping:
             self._reaping = True
-            asyncio.get_running_loop().call_later(REAP_PAUSE_S, self._reap, book)
+            asyncio.get_running_loop().call_later(REAP_PAUSE_S, self._reap, runs)
 
-    def _reap(self, book: RunBook) -> None:
+    def _reap(self, runs: RunBook) -> None:
         """Reap adopted orphans. A run reaps its own leader after verifying its exit."""
         self._reaping = False
-        leaders = book.leaders
+        leaders = runs.leaders
         for pid in processes.children():
             if pid not in leaders:
                 with contextlib.suppress(ChildProcessError):
                     os.waitpid(pid, os.WNOHANG)
 
-    def _watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _ping_watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
         interval_s = self._notifier.watchdog_interval_s
         if interval_s is not None:
             self._notifier.watchdog()
-            loop.call_later(interval_s, self._watchdog, loop)
+            loop.call_later(interval_s, self._ping_watchdog, loop)
 
 
 def access(daemon_uid: int | None, own_uid: int) -> tuple[frozenset[int], int]:

@@ -41,8 +41,13 @@ class End:
     went: bool = True
 
 
-class _NotAReplyError(ValueError):
+class _NotAReplyError(Exception):
     pass
+
+
+def notice(outcome: RunOutcome, detail: str = "", *, went: bool = True) -> RunResult:
+    """Return a result without a reply. The daemon words it as a notice to the sender."""
+    return RunResult(outcome, b"", detail, went)
 
 
 def classify(rules: OutputRules, end: End, output: bytes) -> RunResult:
@@ -52,20 +57,20 @@ def classify(rules: OutputRules, end: End, output: bytes) -> RunResult:
     """
     if not end.went:
         why = end.note or end.start_error or "exited before the start signal"
-        return _without_reply(RunOutcome.KILLED, why, end)
+        return notice(RunOutcome.KILLED, why, went=False)
     if end.start_error is not None:
-        return _without_reply(RunOutcome.START_FAILED, end.start_error, end)
+        return notice(RunOutcome.START_FAILED, end.start_error)
     if end.signal == SIGKILL and end.cause in {Cause.KILL, Cause.STOP}:
-        return _without_reply(RunOutcome.KILLED, end.note, end)
+        return notice(RunOutcome.KILLED, end.note)
     if end.signal == SIGKILL and end.cause is Cause.TIMEOUT:
-        return _without_reply(RunOutcome.TIMEOUT, end.note, end)
+        return notice(RunOutcome.TIMEOUT, end.note)
     if len(output) > rules.read_max_bytes:
-        return _too_large(rules, end)
+        return reply_too_large(rules)
     if end.signal is not None:
-        return _without_reply(RunOutcome.EXIT_NONZERO, f"signal {end.signal}", end)
+        return notice(RunOutcome.EXIT_NONZERO, f"signal {end.signal}")
     if end.exit_status != 0:
-        return _without_reply(RunOutcome.EXIT_NONZERO, f"exit status {end.exit_status}", end)
-    return _reply(rules, end, output)
+        return notice(RunOutcome.EXIT_NONZERO, f"exit status {end.exit_status}")
+    return _parse_reply(rules, output)
 
 
 def with_attachments(
@@ -82,9 +87,13 @@ def with_attachments(
     return replace(result, attachments=field)
 
 
+def reply_too_large(rules: OutputRules) -> RunResult:
+    return notice(RunOutcome.REPLY_TOO_LARGE, f"more than {rules.reply_max_bytes} bytes")
+
+
 def attachments_too_large(rules: OutputRules) -> RunResult:
     limit = f"{attachments.COUNT_MAX} items or {rules.attachments_max_bytes} bytes"
-    return _without_reply(RunOutcome.REPLY_TOO_LARGE, f"attachments of more than {limit}", End())
+    return notice(RunOutcome.REPLY_TOO_LARGE, f"attachments of more than {limit}")
 
 
 def diagnosed(
@@ -100,27 +109,27 @@ def diagnosed(
     return replace(result, stderr_tail=stderr[-TAIL_MAX_BYTES:])
 
 
-def _reply(rules: OutputRules, end: End, output: bytes) -> RunResult:
+def _parse_reply(rules: OutputRules, output: bytes) -> RunResult:
     try:
-        outcome, text, attached = _envelope(output) if rules.envelope else _plain(output)
+        outcome, text, attached = (
+            _parse_envelope(output) if rules.envelope else _parse_plain(output)
+        )
     except (_NotAReplyError, AttachmentError) as error:
-        return _without_reply(RunOutcome.OUTPUT_INVALID, str(error), end)
+        return notice(RunOutcome.OUTPUT_INVALID, str(error))
     if len(text) > rules.reply_max_bytes:
-        return _too_large(rules, end)
-    return with_attachments(rules, RunResult(outcome, text, "", end.went), attached)
+        return reply_too_large(rules)
+    return with_attachments(rules, RunResult(outcome, text, "", went=True), attached)
 
 
-def _plain(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
-    _decoded(output)
+def _parse_plain(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
+    _decode_utf8(output)
     return RunOutcome.COMPLETED, output, []
 
 
-def _envelope(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
+def _parse_envelope(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
     try:
-        value = json.loads(_decoded(output), object_pairs_hook=_once_each)
+        value = json.loads(_decode_utf8(output), object_pairs_hook=_reject_repeated_keys)
     except (ValueError, RecursionError) as error:
-        if isinstance(error, _NotAReplyError):
-            raise
         raise _NotAReplyError("not JSON") from error
     if not isinstance(value, dict) or value.keys() - {"attachments"} != {"state", "text"}:
         raise _NotAReplyError("expected an object with the keys state and text")
@@ -136,24 +145,15 @@ def _envelope(output: bytes) -> tuple[RunOutcome, bytes, list[Attachment]]:
         raise _NotAReplyError("text: has a lone surrogate") from error
 
 
-def _once_each(pairs: list[tuple[str, object]]) -> dict[str, object]:
+def _reject_repeated_keys(pairs: list[tuple[str, object]]) -> dict[str, object]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
         raise _NotAReplyError("a key is repeated")
     return fields
 
 
-def _decoded(output: bytes) -> str:
+def _decode_utf8(output: bytes) -> str:
     try:
         return output.decode("utf-8")
     except UnicodeDecodeError as error:
         raise _NotAReplyError("not UTF-8") from error
-
-
-def _too_large(rules: OutputRules, end: End) -> RunResult:
-    detail = f"more than {rules.reply_max_bytes} bytes"
-    return _without_reply(RunOutcome.REPLY_TOO_LARGE, detail, end)
-
-
-def _without_reply(outcome: RunOutcome, detail: str, end: End) -> RunResult:
-    return RunResult(outcome, b"", detail, end.went)

@@ -87,7 +87,7 @@ Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan
 
 def session_uuid(session: str) -> str:
     """Derive a dashed version-4 UUID from a session id, for programs that accept nothing else."""
-    derived = digest("cowboy/session-uuid/1", _encoded("CORRAL_SESSION_ID", session))
+    derived = digest("cowboy/session-uuid/1", _encode_text("CORRAL_SESSION_ID", session))
     return str(uuid.UUID(bytes=derived[:16], version=4))
 
 
@@ -97,12 +97,12 @@ def run_environment(
     """Return an exec run's environment, except for its directories. Raises `MetadataError`."""
     of_turn = {
         b"CORRAL_TURN_ID": request.turn.encode(),
-        b"CORRAL_ENTRY_ID": _encoded("CORRAL_ENTRY_ID", request.entry),
+        b"CORRAL_ENTRY_ID": _encode_text("CORRAL_ENTRY_ID", request.entry),
         b"CORRAL_SENDER": request.sender,
         b"CORRAL_RESUMED": b"1" if request.resumed else b"0",
         b"TRACEPARENT": request.traceparent,
     }
-    return agent_environment(plan, agent, request, token) | _checked(of_turn)
+    return agent_environment(plan, agent, request, token) | _check_variables(of_turn)
 
 
 def agent_environment(
@@ -114,14 +114,14 @@ def agent_environment(
         b"CORRAL_AGENT": agent.encode(),
         b"CORRAL_SOURCE": request.source.encode(),
         b"CORRAL_CHANNEL": request.channel,
-        b"CORRAL_SESSION_ID": _encoded("CORRAL_SESSION_ID", request.session),
+        b"CORRAL_SESSION_ID": _encode_text("CORRAL_SESSION_ID", request.session),
         b"CORRAL_SESSION_UUID": session_uuid(request.session).encode(),
         TOKEN_VARIABLE: token.encode(),
     }
-    return _checked({**DEFAULT_ENVIRONMENT, **configured, **own})
+    return _check_variables({**DEFAULT_ENVIRONMENT, **configured, **own})
 
 
-def _checked(variables: Mapping[bytes, bytes | None]) -> dict[bytes, bytes]:
+def _check_variables(variables: Mapping[bytes, bytes | None]) -> dict[bytes, bytes]:
     environment = {key: value for key, value in variables.items() if value is not None}
     for key, value in environment.items():
         if b"\0" in value:
@@ -129,7 +129,7 @@ def _checked(variables: Mapping[bytes, bytes | None]) -> dict[bytes, bytes]:
     return environment
 
 
-def _encoded(name: str, value: str) -> bytes:
+def _encode_text(name: str, value: str) -> bytes:
     try:
         return value.encode()
     except UnicodeEncodeError as error:

@@ -234,8 +234,7 @@ Event = RunnerEvent | Welcome | Rejected
 
 def encode_request(request: Request) -> bytes:
     """One frame, newline included. Raises `FrameError` when it exceeds ``FRAME_MAX_BYTES``."""
-    fields = {"op": _OPS[type(request)], **_request_fields(request)}
-    return frames.dump(fields, FRAME_MAX_BYTES)
+    return frames.dump({"op": _OPS[type(request)], **_encode_fields(request)}, FRAME_MAX_BYTES)
 
 
 def decode_request(line: bytes) -> Request:
@@ -245,22 +244,21 @@ def decode_request(line: bytes) -> Request:
         case "hello":
             return Hello(frame.number("protocol"), frame.text("agent"), frame.text("ledger"))
         case "prepare":
-            return _prepare_from(frame)
+            return _decode_prepare(frame)
         case "go":
-            return Go(*_run(frame))
+            return Go(*_decode_run(frame))
         case "query":
-            return Query(_runs(frame))
+            return Query(_decode_runs(frame))
         case "kill":
-            return Kill(*_run(frame), frame.text("reason"))
+            return Kill(*_decode_run(frame), frame.text("reason"))
         case "forget":
-            return Forget(*_run(frame))
+            return Forget(*_decode_run(frame))
     raise frames.FrameError("op: not an operation of this protocol")
 
 
 def encode_event(event: Event) -> bytes:
     """One frame, newline included. Raises `FrameError` when it exceeds ``FRAME_MAX_BYTES``."""
-    fields = {"ev": _EVENTS[type(event)], **_event_fields(event)}
-    return frames.dump(fields, FRAME_MAX_BYTES)
+    return frames.dump({"ev": _EVENTS[type(event)], **_encode_fields(event)}, FRAME_MAX_BYTES)
 
 
 def decode_event(line: bytes) -> Event:
@@ -274,15 +272,15 @@ def decode_event(line: bytes) -> Event:
         case "prepared":
             run = frame.inner("run")
             identity = RunIdentity(run.number("pid"), run.number("start_ticks"), run.text("group"))
-            return Prepared(*_run(frame), identity)
+            return Prepared(*_decode_run(frame), identity)
         case "refused":
-            return Refused(*_run(frame), frame.text("reason"))
+            return Refused(*_decode_run(frame), frame.text("reason"))
         case "state":
-            return _state_from(frame)
+            return _decode_state(frame)
         case "finished":
-            return Finished(*_run(frame), _result_from(frame.inner("result")))
+            return Finished(*_decode_run(frame), _decode_result(frame.inner("result")))
         case "progress":
-            return Progress(*_run(frame), frame.octets("text"), frame.octets("activity"))
+            return Progress(*_decode_run(frame), frame.octets("text"), frame.octets("activity"))
     raise frames.FrameError("ev: not an event of this protocol")
 
 
@@ -303,66 +301,27 @@ _EVENTS: Mapping[type[Event], str] = {
     Finished: "finished",
     Progress: "progress",
 }
+_OMITTED_IF_EMPTY = frozenset(
+    {"attachments", "approval", "expires_at_ms", "stdout_tail", "stderr_tail", "result"}
+)
 
 
-def _request_fields(request: Request) -> dict[str, object]:
-    match request:
-        case Hello(protocol, agent, ledger):
-            return {"protocol": protocol, "agent": agent, "ledger": ledger}
-        case PrepareRequest():
-            return _prepare_fields(request)
-        case Query(turns):
-            return {"turns": turns}
-        case Kill(turn, attempt, reason):
-            return {"turn": turn, "attempt": attempt, "reason": reason}
-        case Go(turn, attempt) | Forget(turn, attempt):
-            return {"turn": turn, "attempt": attempt}
+def _encode_fields(message: Request | Event | RunIdentity | RunResult) -> dict[str, object]:
+    fields: dict[str, object] = {}
+    for name in message.__match_args__:
+        value = getattr(message, name)
+        if not value and name in _OMITTED_IF_EMPTY:
+            continue
+        if isinstance(value, bytes):
+            value = frames.base64_text(value)
+        elif isinstance(value, (RunIdentity, RunResult)):
+            value = _encode_fields(value)
+        fields[name] = value
+    return fields
 
 
-def _event_fields(event: Event) -> dict[str, object]:
-    match event:
-        case Welcome(protocol, runner, boot):
-            return {"protocol": protocol, "runner": runner, "boot": boot}
-        case Rejected(reason):
-            return {"reason": reason}
-        case Prepared(turn, attempt, run):
-            identity = {"pid": run.pid, "start_ticks": run.start_ticks, "group": run.group}
-            return {"turn": turn, "attempt": attempt, "run": identity}
-        case Refused(turn, attempt, reason):
-            return {"turn": turn, "attempt": attempt, "reason": reason}
-        case RunState(turn, attempt, state, result):
-            held = {} if result is None else {"result": _result_fields(result)}
-            return {"turn": turn, "attempt": attempt, "state": state.value, **held}
-        case Finished(turn, attempt, result):
-            return {"turn": turn, "attempt": attempt, "result": _result_fields(result)}
-        case Progress(turn, attempt, text, activity):
-            report = {"text": frames.base64_text(text), "activity": frames.base64_text(activity)}
-            return {"turn": turn, "attempt": attempt, **report}
-
-
-def _unless_empty(**values: bytes | None) -> dict[str, object]:
-    return {key: frames.base64_text(value) for key, value in values.items() if value}
-
-
-def _prepare_fields(request: PrepareRequest) -> dict[str, object]:
-    return {
-        "turn": request.turn,
-        "attempt": request.attempt,
-        "source": request.source,
-        "prompt": frames.base64_text(request.prompt),
-        "entry": request.entry,
-        "sender": frames.base64_text(request.sender),
-        "channel": frames.base64_text(request.channel),
-        "session": request.session,
-        "resumed": request.resumed,
-        "traceparent": frames.base64_text(request.traceparent),
-        "waited_ms": request.waited_ms,
-        **_unless_empty(attachments=request.attachments, approval=request.approval),
-    }
-
-
-def _prepare_from(frame: Fields) -> PrepareRequest:
-    turn, attempt = _run(frame)
+def _decode_prepare(frame: Fields) -> PrepareRequest:
+    turn, attempt = _decode_run(frame)
     return PrepareRequest(
         turn=turn,
         attempt=attempt,
@@ -380,55 +339,40 @@ def _prepare_from(frame: Fields) -> PrepareRequest:
     )
 
 
-def _result_fields(result: RunResult) -> dict[str, object]:
-    question = {"approval": result.approval, "expires_at_ms": result.expires_at_ms}
-    return {
-        "outcome": result.outcome,
-        "reply": frames.base64_text(result.reply),
-        "detail": result.detail,
-        "went": result.went,
-        **(question if result.approval else {}),
-        **_unless_empty(
-            attachments=result.attachments,
-            stdout_tail=result.stdout_tail,
-            stderr_tail=result.stderr_tail,
-        ),
-    }
-
-
-def _result_from(frame: Fields) -> RunResult:
+def _decode_result(frame: Fields) -> RunResult:
     outcome = frame.member("outcome", RunOutcome)
-    asks = frame.raw("approval") is not None
     return RunResult(
         outcome,
         frame.octets("reply"),
         frame.text("detail"),
         frame.flag("went"),
         attachments=frame.octets_or_none("attachments") or b"",
-        approval=frame.text("approval") if asks else "",
-        expires_at_ms=frame.number("expires_at_ms") if asks else 0,
+        approval=frame.text("approval") if frame.raw("approval") is not None else "",
+        expires_at_ms=frame.number("expires_at_ms")
+        if frame.raw("expires_at_ms") is not None
+        else 0,
         stdout_tail=frame.octets_or_none("stdout_tail") or b"",
         stderr_tail=frame.octets_or_none("stderr_tail") or b"",
     )
 
 
-def _state_from(frame: Fields) -> RunState:
+def _decode_state(frame: Fields) -> RunState:
     state = frame.member("state", RunPhase)
     finished = state is RunPhase.FINISHED
-    result = _result_from(frame.inner("result")) if finished else None
-    return RunState(*_run(frame), state, result)
+    result = _decode_result(frame.inner("result")) if finished else None
+    return RunState(*_decode_run(frame), state, result)
 
 
-def _runs(frame: Fields) -> tuple[tuple[str, int], ...]:
+def _decode_runs(frame: Fields) -> tuple[tuple[str, int], ...]:
     pairs = frame.pairs("turns", QUERY_MAX_TURNS)
-    return tuple(_checked_run(turn, attempt) for turn, attempt in pairs)
+    return tuple(_check_run(turn, attempt) for turn, attempt in pairs)
 
 
-def _run(frame: Fields) -> tuple[str, int]:
-    return _checked_run(frame.raw("turn"), frame.raw("attempt"))
+def _decode_run(frame: Fields) -> tuple[str, int]:
+    return _check_run(frame.raw("turn"), frame.raw("attempt"))
 
 
-def _checked_run(turn: object, attempt: object) -> tuple[str, int]:
+def _check_run(turn: object, attempt: object) -> tuple[str, int]:
     if not isinstance(turn, str) or len(turn) > TURN_MAX_CHARS or not _TURN.match(turn):
         raise frames.FrameError(
             f"turn: expected at most {TURN_MAX_CHARS} letters, digits and '.', '_', '-'"

@@ -10,6 +10,7 @@ from pathlib import PurePath
 
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.attachments import AttachmentError
+from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.directories import OutputTooLargeError, TurnFiles
 from corral.cowboy.runner.outcome import (
     TAIL_MAX_BYTES,
@@ -18,6 +19,7 @@ from corral.cowboy.runner.outcome import (
     attachments_too_large,
     classify,
     diagnosed,
+    notice,
     with_attachments,
 )
 from corral.cowboy.runner.plan import EchoPlan, ExecPlan
@@ -38,7 +40,7 @@ RUN_OVER = register("runner.run.over", "a run is proven gone, its result is not 
 READ_BYTES = 64 * 1024
 
 
-class ExecRun:
+class ExecRun(BaseRun):
     """Runs a program. ``on_over`` is called once, after it and all its descendants have exited."""
 
     def __init__(
@@ -51,36 +53,25 @@ class ExecRun:
         files: TurnFiles | None = None,
         exceeded: Callable[[], str | None] = lambda: None,
     ) -> None:
+        super().__init__(on_over)
         self.identity = RunIdentity(child.pid, child.start_ticks, containment.group)
-        self.phase = RunPhase.PREPARED
-        self.result: RunResult | None = None
-        self.stderr_bytes = 0
         self._plan = plan
         self._prompt = memoryview(prompt)
         self._child = child
         self._containment = containment
-        self._on_over = on_over
         self._files = files
         self._exceeded = exceeded
         self._output = bytearray()
         self._stderr_tail = b""
-        self._cause: Cause | None = None
-        self._note = ""
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._settling: asyncio.Task[None] | None = None
-        self._loop.add_reader(child.pidfd, self._leader_ended)
+        self._collecting: asyncio.Task[None] | None = None
+        self._loop.add_reader(child.pidfd, self._on_leader_exit)
 
     @property
     def ending(self) -> bool:
         """Whether the leader has exited or was killed. Its descendants may still be alive."""
-        return self._cause is not None or self._settling is not None
-
-    @property
-    def stopped(self) -> bool:
-        """Whether the runner's shutdown ended the run, leaving its outcome unknown."""
-        own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
-        return self._cause is Cause.STOP and not own_end
+        return self._cause is not None or self._collecting is not None
 
     def go(self) -> None:
         """Release the start barrier, once. Does nothing if the leader was killed while waiting."""
@@ -91,9 +82,9 @@ class ExecRun:
         finally:
             self._child.close("barrier")
         self.phase = RunPhase.RUNNING
-        self._timer = self._loop.call_later(self._plan.turn_timeout_s, self._timed_out)
+        self._timer = self._loop.call_later(self._plan.turn_timeout_s, self._on_timeout)
         self._loop.add_reader(self._child.stdout, self._read_output)
-        self._loop.add_reader(self._child.stderr, self._drain_errors)
+        self._loop.add_reader(self._child.stderr, self._read_stderr)
         self._feed_prompt()
 
     def end(self, cause: Cause, note: str) -> None:
@@ -103,7 +94,7 @@ class ExecRun:
             self._note = note
             self._containment.kill()
 
-    def _timed_out(self) -> None:
+    def _on_timeout(self) -> None:
         self.end(Cause.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
 
     def _feed_prompt(self) -> None:
@@ -115,7 +106,7 @@ class ExecRun:
             return
         except BrokenPipeError:
             pass  # the program need not read its prompt
-        self._close("stdin")
+        self._close_pipe("stdin")
 
     def _read_output(self) -> None:
         wanted = self._plan.output.read_max_bytes + 1 - len(self._output)
@@ -125,12 +116,12 @@ class ExecRun:
             return
         self._output += data
         if not data:
-            self._close("stdout")
+            self._close_pipe("stdout")
         elif len(data) == wanted:
-            self._close("stdout")
+            self._close_pipe("stdout")
             self.end(Cause.TOO_LARGE, "")
 
-    def _drain_errors(self) -> None:
+    def _read_stderr(self) -> None:
         try:
             data = os.read(self._child.stderr, READ_BYTES)
         except BlockingIOError:
@@ -138,21 +129,21 @@ class ExecRun:
         self.stderr_bytes += len(data)
         self._stderr_tail = (self._stderr_tail + data)[-TAIL_MAX_BYTES:]
         if not data:
-            self._close("stderr")
+            self._close_pipe("stderr")
 
-    def _leader_ended(self) -> None:
+    def _on_leader_exit(self) -> None:
         self._loop.remove_reader(self._child.pidfd)
         if self._timer is not None:
             self._timer.cancel()
         self._containment.kill()
-        self._take_buffered_output()
+        self._read_buffered_output()
         if self._child.stderr >= 0:
-            self._drain_errors()
+            self._read_stderr()
         for name in ("stdin", "stdout", "stderr", "barrier"):
-            self._close(name)
-        self._settling = watched(self._loop.create_task(self._settle()))
+            self._close_pipe(name)
+        self._collecting = watched(self._loop.create_task(self._collect_result()))
 
-    def _take_buffered_output(self) -> None:
+    def _read_buffered_output(self) -> None:
         """Read only the buffered output: other processes may still hold the pipe's write end."""
         if self._child.stdout < 0 or self.phase is RunPhase.PREPARED:
             return
@@ -161,7 +152,7 @@ class ExecRun:
         if buffered[0]:
             self._output += os.read(self._child.stdout, buffered[0])
 
-    async def _settle(self) -> None:
+    async def _collect_result(self) -> None:
         await self._containment.prove_gone()
         crashpoint(RUN_OVER)
         self._containment.release()
@@ -180,10 +171,8 @@ class ExecRun:
         )
         output = bytes(self._output)
         result = self._collect_files(classify(self._plan.output, end, output))
-        self.result = diagnosed(result, output, self._stderr_tail, self._exceeded)
         self._output.clear()
-        self.phase = RunPhase.FINISHED
-        self._on_over()
+        self._finish(diagnosed(result, output, self._stderr_tail, self._exceeded))
 
     def _collect_files(self, result: RunResult) -> RunResult:
         """Attach the files that the run returned, and remove its directories."""
@@ -197,11 +186,11 @@ class ExecRun:
         except OutputTooLargeError:
             return attachments_too_large(rules)
         except AttachmentError as error:
-            return RunResult(RunOutcome.OUTPUT_INVALID, b"", str(error), result.went)
+            return notice(RunOutcome.OUTPUT_INVALID, str(error))
         finally:
             self._files.remove()
 
-    def _close(self, name: str) -> None:
+    def _close_pipe(self, name: str) -> None:
         fd: int = getattr(self._child, name)
         if fd >= 0:
             self._loop.remove_reader(fd)
@@ -209,28 +198,17 @@ class ExecRun:
             self._child.close(name)
 
 
-class EchoRun:
+class EchoRun(BaseRun):
     """Replies with its prompt. It has no process, so it cannot be killed halfway."""
 
     def __init__(self, plan: EchoPlan, prompt: bytes, on_over: Callable[[], None]) -> None:
-        self.identity = RunIdentity(0, 0, "none")
-        self.phase = RunPhase.PREPARED
-        self.result: RunResult | None = None
-        self.stderr_bytes = 0
-        self.stopped = False
-        self.ending = False
+        super().__init__(on_over)
         self._plan = plan
         self._prompt = prompt
-        self._on_over = on_over
 
     def go(self) -> None:
-        self._finish(End(exit_status=0))
+        self._finish(classify(self._plan.output, End(exit_status=0), self._prompt))
 
     def end(self, cause: Cause, note: str) -> None:
-        self.stopped = cause is Cause.STOP
-        self._finish(End(cause=cause, note=note, went=False))
-
-    def _finish(self, end: End) -> None:
-        self.result = classify(self._plan.output, end, self._prompt)
-        self.phase = RunPhase.FINISHED
-        self._on_over()
+        self._cause = cause
+        self._finish(classify(self._plan.output, End(cause=cause, note=note, went=False), b""))

@@ -129,7 +129,7 @@ class _Connection(asyncio.Protocol):
             for line in self._frames.feed(data):
                 if not self._open:  # fenced, or rejected
                     return
-                self._received(protocol.decode_request(line))
+                self._dispatch(protocol.decode_request(line))
         except FrameError as error:
             if self._open:
                 _log.error("frame_invalid", error=str(error))
@@ -152,16 +152,16 @@ class _Connection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _received(self, request: protocol.Request) -> None:
+    def _dispatch(self, request: protocol.Request) -> None:
         match request:
             case Hello(version, agent, ledger):
-                self._hello(version, agent, ledger)
+                self._check_hello(version, agent, ledger)
             case _ if self._greeted and self._server.handle is not None:
                 self._server.handle(request)
             case _:
                 raise FrameError("op: a connection begins with a hello")
 
-    def _hello(self, version: int, agent: str, ledger: str) -> None:
+    def _check_hello(self, version: int, agent: str, ledger: str) -> None:
         if version != protocol.PROTOCOL_VERSION:
             self._reject(f"protocol {version} is not supported; use {protocol.PROTOCOL_VERSION}")
         elif agent != self._server.agent:

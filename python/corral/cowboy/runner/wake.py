@@ -13,6 +13,7 @@ TAMQ, which prevents further delivery.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -20,15 +21,10 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint, register
-from corral.cowboy.runner.outcome import Cause
+from corral.cowboy.runner.base_run import BaseRun
+from corral.cowboy.runner.outcome import Cause, notice
 from corral.cowboy.runner.plan import TamqPlan
-from corral.cowboy.runner.protocol import (
-    PrepareRequest,
-    RunIdentity,
-    RunOutcome,
-    RunPhase,
-    RunResult,
-)
+from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunPhase, RunResult
 from corral.cowboy.runner.tamq_client import AskError, ask, is_live
 from corral.cowboy.runner.tasks import watched
 
@@ -44,7 +40,7 @@ RETRY_INITIAL_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
 
 # Transient refusals, in addition to those that TAMQ marks as retryable.
-_PASSING: Final = frozenset({"ambiguous_endpoint", "idempotency_conflict"})
+_TRANSIENT: Final = frozenset({"ambiguous_endpoint", "idempotency_conflict"})
 _SHOWN: Final = frozenset({"awaiting_ack", "injected", "acknowledged"})
 # Reasons for a failed attempt that certainly wrote nothing. Otherwise the outcome is unknown.
 _NOT_WRITTEN: Final = frozenset({"line_too_long"})
@@ -52,128 +48,108 @@ _NOT_WRITTEN: Final = frozenset({"line_too_long"})
 _log = logs.get("cowboy.runner")
 
 
-class TamqRun:
-    """One wake. ``on_over`` is called once, when it is over."""
+class TamqRun(BaseRun):
+    """One wake. After a shutdown, the next runner resends it."""
 
     def __init__(
         self, plan: TamqPlan, request: PrepareRequest, on_over: Callable[[], None]
     ) -> None:
-        self.identity = RunIdentity(0, 0, "none")
-        self.phase = RunPhase.PREPARED
-        self.result: RunResult | None = None
-        self.stderr_bytes = 0
+        super().__init__(on_over)
         self._plan = plan
         self._request = request
-        self._on_over = on_over
         self._deadline_s = mono_s() + plan.turn_timeout_s - request.waited_ms / 1000
-        self._cause: Cause | None = None
-        self._note = ""
-        self._told = asyncio.Event()
-        self._over = False
+        self._end_requested = asyncio.Event()
+        self._withdrawing = False
         self._message: str | None = None  # TAMQ's message id
-        self._doubtful = request.waited_ms > 0  # a wake may exist whose response was lost
+        self._possibly_sent = request.waited_ms > 0  # a wake may exist whose response was lost
         self._missed = 0  # consecutive polls that did not find the session
-        self._life: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | None = None
         self._retry = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
 
     @property
     def ending(self) -> bool:
-        return self._cause is not None or self._over
-
-    @property
-    def stopped(self) -> bool:
-        """Whether the runner's shutdown ended the run. The next runner resends the wake."""
-        own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
-        return self._cause is Cause.STOP and not own_end
+        return self._cause is not None or self._withdrawing
 
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
-        self._life = watched(asyncio.get_running_loop().create_task(self._live()))
+        self._task = watched(asyncio.get_running_loop().create_task(self._run()))
 
     def end(self, cause: Cause, note: str) -> None:
         """End the run, unless it is already ending."""
         if self.ending:
             return
         self._cause, self._note = cause, note
-        self._told.set()
-        if self._life is None:  # never started
-            self._finish(RunResult(RunOutcome.KILLED, b"", note, went=False))
+        self._end_requested.set()
+        if self._task is None:  # never started
+            self._finish(notice(RunOutcome.KILLED, note, went=False))
 
-    async def _live(self) -> None:
-        result = await self._until_over()
-        self._over = True
+    async def _run(self) -> None:
+        result = await self._wait_for_result()
+        self._withdrawing = True
         if result is not None:
             unshown = await self._withdraw()
             crashpoint(WAKE_WITHDRAWN)
             if unshown and result.outcome == RunOutcome.TIMEOUT:
                 detail = f"{result.detail}; no session was shown it"
-                result = _without_reply(RunOutcome.TIMEOUT, detail)
+                result = notice(RunOutcome.TIMEOUT, detail)
         self._finish(result)
 
-    def _finish(self, result: RunResult | None) -> None:
-        self.result = result
-        self.phase = RunPhase.FINISHED
-        self._on_over()
-
-    async def _until_over(self) -> RunResult | None:
+    async def _wait_for_result(self) -> RunResult | None:
         """Return the result, or None on shutdown, which leaves the wake to the next runner."""
         while True:
             if self._cause is Cause.STOP:
                 return None
             if self._cause is not None:
-                return _without_reply(RunOutcome.KILLED, self._note)
+                return notice(RunOutcome.KILLED, self._note)
             if mono_s() >= self._deadline_s:
                 after = f"after {self._plan.turn_timeout_s:g} s"
-                return _without_reply(RunOutcome.TIMEOUT, after)
-            result, pause_s = await self._step()
+                return notice(RunOutcome.TIMEOUT, after)
+            result, delay_s = await self._send_or_poll()
             if result is not None:
                 return result
-            await self._pause(pause_s)
+            await self._sleep(delay_s)
 
-    async def _step(self) -> tuple[RunResult | None, float]:
+    async def _send_or_poll(self) -> tuple[RunResult | None, float]:
         """Send or poll the wake. Returns the result, if any, and the delay until the next step."""
         try:
             if self._message is None:
                 await self._send()
                 result = None
             else:
-                result = await self._look(self._message)
+                result = await self._poll(self._message)
         except AskError as error:
-            return self._refused(error), self._retry.next_s()
+            return self._classify_refusal(error), self._retry.next_s()
         self._retry.reset()
         return result, LOOK_AGAIN_S if self._missed else self._plan.watch_s
 
-    async def _pause(self, pause_s: float) -> None:
+    async def _sleep(self, delay_s: float) -> None:
         left_s = max(self._deadline_s - mono_s(), 0.0)
-        try:
-            async with asyncio.timeout(min(pause_s, left_s)):
-                await self._told.wait()
-        except TimeoutError:
-            pass
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._end_requested.wait(), min(delay_s, left_s))
 
     # ------------------------------------------------------------ TAMQ
 
     async def _send(self) -> None:
         """Send the wake idempotently. TAMQ rebinds it if its session ended without seeing it."""
         crashpoint(WAKE_SENDING)
-        answer = await ask(self._plan.socket, wake_of(self._plan, self._request))
+        response = await ask(self._plan.socket, wake_of(self._plan, self._request))
         crashpoint(WAKE_SENT)
-        self._message = str(answer["message_id"])
+        self._message = str(response["message_id"])
         _log.info(
             "wake_sent",
             turn_id=self._request.turn,
             attempt=self._request.attempt,
             message_id=self._message,
-            deduplicated=answer.get("deduplicated"),
+            deduplicated=response.get("deduplicated"),
         )
 
-    async def _look(self, message: str) -> RunResult | None:
+    async def _poll(self, message: str) -> RunResult | None:
         """Poll the wake. Returns a result once no session can reply."""
         receipt = await ask(self._plan.socket, {"op": "message", "message_id": message})
         if not perhaps_shown(receipt):
             if receipt["state"] == "failed":
                 why = f"tamq gave up: {receipt.get('last_failure_reason')}"
-                return _without_reply(RunOutcome.START_FAILED, why)
+                return notice(RunOutcome.START_FAILED, why)
             if receipt.get("waiting_reason") == "endpoint_gone":
                 await self._send()
             return None
@@ -181,42 +157,44 @@ class TamqRun:
         self._missed = 0 if live else self._missed + 1
         if self._missed < 2:
             return None
-        return _without_reply(RunOutcome.SESSION_ENDED, "the session ended")
+        return notice(RunOutcome.SESSION_ENDED, "the session ended")
 
-    def _refused(self, error: AskError) -> RunResult | None:
+    def _classify_refusal(self, error: AskError) -> RunResult | None:
         """Return a result only if the wake certainly was not and will not be admitted."""
         # A conflict means that a wake with this key exists, with an earlier version of the text.
-        self._doubtful = self._doubtful or error.doubtful or error.code == "idempotency_conflict"
-        if error.retryable or error.code in _PASSING or self._message or self._doubtful:
+        self._possibly_sent = (
+            self._possibly_sent or error.doubtful or error.code == "idempotency_conflict"
+        )
+        if error.retryable or error.code in _TRANSIENT or self._message or self._possibly_sent:
             _log.info("wake_waits", turn_id=self._request.turn, why=error.code)
             return None
-        return _without_reply(RunOutcome.START_FAILED, f"tamq refused: {error.code}")
+        return notice(RunOutcome.START_FAILED, f"tamq refused: {error.code}")
 
     async def _withdraw(self) -> bool:
         """Withdraw the wake, retrying briefly. True if it was certainly never shown."""
         until_s = mono_s() + WITHDRAW_MAX_S
-        pauses = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
-        while self._message is not None or self._doubtful:
+        backoff = Backoff(RETRY_INITIAL_S, RETRY_MAX_S)
+        while self._message is not None or self._possibly_sent:
             try:
                 return await self._acknowledge()
             except AskError as error:
                 if not error.retryable or mono_s() >= until_s:
                     _log.warning("wake_not_withdrawn", turn_id=self._request.turn, why=error.code)
                     return False
-            await asyncio.sleep(pauses.next_s())
+            await asyncio.sleep(backoff.next_s())
         return True
 
     async def _acknowledge(self) -> bool:
-        message = self._message or await self._found()
+        message = self._message or await self._find_message_id()
         if message is None:
             return False  # a send without a response may still take effect
         receipt = await ask(self._plan.socket, {"op": "ack", "message_id": message})
         return receipt["state_before"] == "pending" and not receipt["attempts_total"]
 
-    async def _found(self) -> str | None:
+    async def _find_message_id(self) -> str | None:
         """Return the message id of this attempt's wake, if TAMQ has one."""
-        asked = {"op": "history", "client_id": CLIENT_ID, "correlation_id": self._request.turn}
-        page = await ask(self._plan.socket, {**asked, "limit": 100})
+        query = {"op": "history", "client_id": CLIENT_ID, "correlation_id": self._request.turn}
+        page = await ask(self._plan.socket, {**query, "limit": 100})
         key = key_of(self._request)
         found = (one["message_id"] for one in page["messages"] if one["idempotency_key"] == key)
         return next(found, None)
@@ -246,15 +224,15 @@ def wake_of(plan: TamqPlan, request: PrepareRequest) -> dict[str, object]:
         "sender_repo": "local",
         "target_repo": plan.repo,
         "metadata": {"turn_id": request.turn, "attempt": request.attempt},
-        "body": _body(request),
+        "body": _format_body(request),
     }
 
 
-def _body(request: PrepareRequest) -> str:
+def _format_body(request: PrepareRequest) -> str:
     parts = [f"Turn {request.turn}"]
     for name, value in (("from", request.sender), ("in", request.channel)):
         if value:
-            parts.append(f"{name} {_line(value)}")
+            parts.append(f"{name} {_format_field(value)}")
     lines = [", ".join(parts) + ".", f"Answer with: cowboy reply {request.turn} --file FILE"]
     if request.resumed:
         lines.append("An earlier session was interrupted on this turn: it may be partly done.")
@@ -262,11 +240,7 @@ def _body(request: PrepareRequest) -> str:
     return "\n".join([*lines, "", content])
 
 
-def _line(value: bytes) -> str:
+def _format_field(value: bytes) -> str:
     """Format a field as one printable line, truncated to its limit."""
     text = "".join(one if one.isprintable() else " " for one in value.decode(errors="replace"))
     return text.encode()[:SHOWN_MAX_BYTES].decode(errors="ignore")
-
-
-def _without_reply(outcome: RunOutcome, detail: str) -> RunResult:
-    return RunResult(outcome, b"", detail, went=True)

@@ -53,7 +53,7 @@ class Work:
         return f"task-{self.number}"
 
     def view(self) -> dict[str, Any]:
-        said, artifacts = self._now()
+        said, artifacts = self._advance()
         status: dict[str, Any] = {"state": self.state}
         if said:
             parts = [{"text": said}]
@@ -62,7 +62,7 @@ class Work:
         shown = {"id": self.task_id, "contextId": self.context_id, "status": status}
         return shown | ({"artifacts": artifacts} if artifacts else {})
 
-    def _now(self) -> tuple[str, list[dict[str, Any]]]:
+    def _advance(self) -> tuple[str, list[dict[str, Any]]]:
         gone_s = time.monotonic() - self.began_s
         if self.state == "TASK_STATE_WORKING" and gone_s >= self.takes_s:
             self.state = "TASK_STATE_COMPLETED"
@@ -116,7 +116,7 @@ class EchoAgent:
         message = params["message"]
         text = " ".join(part["text"] for part in message["parts"] if "text" in part)
         if "taskId" in message:
-            return {"task": self._told(self._task(message["taskId"]), text).view()}
+            return {"task": self._apply_answer(self._task(message["taskId"]), text).view()}
         if self._log is not None:
             with self._log.open("a", encoding="utf-8") as log:
                 log.write(f"{message['messageId']}\n")
@@ -139,7 +139,7 @@ class EchoAgent:
         return {"task": work.view()}
 
     @staticmethod
-    def _told(work: Work, text: str) -> Work:
+    def _apply_answer(work: Work, text: str) -> Work:
         if work.state != "TASK_STATE_INPUT_REQUIRED":
             raise RefusedError(-32004, "the task is not waiting for input")
         work.state, work.text = "TASK_STATE_COMPLETED", f"You said: {text}"

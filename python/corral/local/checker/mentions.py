@@ -176,7 +176,7 @@ def judge(evidence: MentionEvidence) -> Report[MentionSummary]:
 COUNTED: Final = ("mention_lost", "mention_told_twice", "mention_started_twice", "mention_order")
 
 
-def _trouble(case: Case) -> Iterator[Violation]:
+def _check_harness(case: Case) -> Iterator[Violation]:
     for trouble in case.evidence.trouble:
         yield Violation("trouble", (), trouble)
     unsent = case.evidence.planned - len(case.evidence.asked)
@@ -186,20 +186,20 @@ def _trouble(case: Case) -> Iterator[Violation]:
         yield Violation("mention_job", (), f"{count} jobs ended as {state}")
 
 
-def _lost(case: Case) -> Iterator[Violation]:
+def _check_none_lost(case: Case) -> Iterator[Violation]:
     for asked in case.evidence.asked:
         if not case.ended(asked):
             yield Violation("mention_lost", (asked.event_id,), "no reply")
 
 
-def _doubled(case: Case) -> Iterator[Violation]:
+def _check_one_reply(case: Case) -> Iterator[Violation]:
     for asked in case.evidence.asked:
         told = len(case.told[asked.event_id])
         if told > 1:
             yield Violation("mention_told_twice", (asked.event_id,), f"{told} replies")
 
 
-def _wrong(case: Case) -> Iterator[Violation]:
+def _check_reply_matches(case: Case) -> Iterator[Violation]:
     for asked in case.evidence.asked:
         answer = case.answer(asked)
         if answer is not None and answer[0] != sha(asked.text.encode())[:DIGEST_CHARS]:
@@ -210,7 +210,7 @@ def _wrong(case: Case) -> Iterator[Violation]:
             yield Violation("mention_mixed_up", (asked.event_id,), "another agent replied")
 
 
-def _started_twice(case: Case) -> Iterator[Violation]:
+def _check_one_start(case: Case) -> Iterator[Violation]:
     turns: dict[str, list[TurnRow]] = defaultdict(list)
     for row in case.evidence.turns:
         if row.kind == "message" and row.message_id is not None:
@@ -227,7 +227,7 @@ def _is_live(row: TurnRow) -> bool:
     return row.turn_id.startswith(f"{LIVE}.")
 
 
-def _turns_end(case: Case) -> Iterator[Violation]:
+def _check_turns_terminal(case: Case) -> Iterator[Violation]:
     for row in case.evidence.turns:
         if row.state not in TERMINAL:
             yield Violation("mention_turn", (row.turn_id,), f"is still {row.state}")
@@ -235,7 +235,7 @@ def _turns_end(case: Case) -> Iterator[Violation]:
             yield Violation("mention_turn", (row.turn_id,), f"{row.state}, content still there")
 
 
-def _order(case: Case) -> Iterator[Violation]:
+def _check_order(case: Case) -> Iterator[Violation]:
     """Within a room, each agent starts its turns in the order of the mentions."""
     rooms: dict[tuple[str, str], list[tuple[Asked, float]]] = defaultdict(list)
     for asked in sorted(case.evidence.asked, key=lambda one: one.place):
@@ -249,29 +249,29 @@ def _order(case: Case) -> Iterator[Violation]:
                 yield Violation("mention_order", (asked.event_id,), "started before an earlier one")
 
 
-def _strangers(case: Case) -> Iterator[Violation]:
+def _check_no_unrequested_reply(case: Case) -> Iterator[Violation]:
     known = {asked.event_id for asked in case.evidence.asked}
     for reply_to in case.told:
         if reply_to not in known:
             yield Violation("mention_stranger", (reply_to,), "a reply without a request")
 
 
-def _it_shows_what_it_is_for(case: Case) -> Iterator[Violation]:
+def _check_coverage(case: Case) -> Iterator[Violation]:
     live = [asked for asked in case.evidence.asked if asked.agent == LIVE]
     if live and not any(map(case.answer, live)):
         yield Violation("mention_not_shown", (), "the live session sent no reply")
 
 
 RULES: Final = (
-    _trouble,
-    _lost,
-    _doubled,
-    _wrong,
-    _started_twice,
-    _turns_end,
-    _order,
-    _strangers,
-    _it_shows_what_it_is_for,
+    _check_harness,
+    _check_none_lost,
+    _check_one_reply,
+    _check_reply_matches,
+    _check_one_start,
+    _check_turns_terminal,
+    _check_order,
+    _check_no_unrequested_reply,
+    _check_coverage,
 )
 
 
@@ -284,11 +284,11 @@ def told_in(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> l
     return [
         told
         for agent, ghost in ghosts.items()
-        for told in _told_by(agent, [one for one in kind if one["sender"] == ghost])
+        for told in _replies_of(agent, [one for one in kind if one["sender"] == ghost])
     ]
 
 
-def _told_by(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Told]:
+def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Told]:
     edits: dict[str, Mapping[str, Any]] = {}
     for event in ours:
         relation = event["content"].get("m.relates_to", {})

@@ -133,7 +133,7 @@ class Case:
             group.sends.append(sent)
             owner[sent.source, sent.entry_id] = group
         for row in self.evidence.rows:
-            known = owner.get((row.source, row.entry_id)) or self._lost_one(row, groups)
+            known = owner.get((row.source, row.entry_id)) or self._find_retried_send(row, groups)
             if known is None:
                 self.strangers.append(row)
             else:
@@ -141,7 +141,7 @@ class Case:
         return list(groups.values())
 
     @staticmethod
-    def _lost_one(row: TurnRow, groups: dict[tuple[str, str, str], Group]) -> Group | None:
+    def _find_retried_send(row: TurnRow, groups: dict[tuple[str, str, str], Group]) -> Group | None:
         """Find the message of a row that came from a send whose response was lost."""
         for (source, name, _), group in groups.items():
             ours = (source, name) == (row.source, row.message_id)
@@ -200,8 +200,8 @@ def one_fate(case: Case) -> Iterator[Violation]:
             fine = fine or bool(group.rows and "duplicate" in notes)
             fine = fine or bool(notes & REMOVED and "/".join(at) in case.evidence.removed)
             if not fine:
-                heard = ", ".join(sorted(notes)) or "nothing"
-                message = f"no turn, and the ledger recorded {heard} for it"
+                recorded = ", ".join(sorted(notes)) or "nothing"
+                message = f"no turn, and the ledger recorded {recorded} for it"
                 yield Violation("lost", ("/".join(at),), message)
     for row in case.strangers:
         yield Violation("invented_turn", (row.turn_id,), "its entry has no sender")
@@ -269,17 +269,17 @@ def right_answer(case: Case) -> Iterator[Violation]:
     """The outcome is possible for this message, and the reply is the expected one."""
     for group in case.groups:
         for row in group.rows:
-            allowed = _allowed(case, group, row)
+            allowed = _allowed_outcomes(case, group, row)
             if row.state in TERMINAL and row.outcome not in allowed:
                 message = f"{row.outcome}, expected {' or '.join(sorted(allowed))}"
                 yield Violation("outcome_wrong", (row.turn_id,), message)
             for entry in case.finals(row.turn_id):
                 if entry.outcome == "completed" and not _is_answer(case, group, row, entry):
                     yield Violation("answer_wrong", (row.turn_id, entry.outbox_id), entry.content)
-    yield from _cancels(case)
+    yield from _check_cancels(case)
 
 
-def _allowed(case: Case, group: Group, row: TurnRow) -> set[str]:
+def _allowed_outcomes(case: Case, group: Group, row: TurnRow) -> set[str]:
     policy = case.policy(row.source)
     fixed = {
         "empty": {"empty"},
@@ -309,7 +309,7 @@ def _is_answer(case: Case, group: Group, row: TurnRow, entry: Seen) -> bool:
     return entry.content == f"answer {group.first.content[:32]} {row.turn_id}"
 
 
-def _cancels(case: Case) -> Iterator[Violation]:
+def _check_cancels(case: Case) -> Iterator[Violation]:
     """An applied cancel has a cancelled target, and a known target is never reported unknown."""
     for row in case.evidence.rows:
         group = case.group_of.get(row.turn_id)

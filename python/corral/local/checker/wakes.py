@@ -86,7 +86,7 @@ class WakeSummary:
 def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
     """Check a run against every rule, and check that it exercised its scenario."""
     violations = [violation for rule in RULES for violation in rule(evidence)]
-    seen = _shown(evidence)
+    seen = _shown_by_message(evidence)
     summary = WakeSummary(
         sent=len(evidence.wakes),
         acknowledged=sum(one.state == ACKNOWLEDGED for one in evidence.receipts),
@@ -101,7 +101,7 @@ def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
     return Report(violations, summary)
 
 
-def _shown(evidence: WakeEvidence) -> dict[str, list[Shown]]:
+def _shown_by_message(evidence: WakeEvidence) -> dict[str, list[Shown]]:
     found: dict[str, list[Shown]] = defaultdict(list)
     for one in sorted(evidence.shown, key=lambda shown: shown.at_ms):
         found[one.message_id].append(one)
@@ -112,16 +112,16 @@ def _killed_between(evidence: WakeEvidence) -> int:
     """Count the messages that were shown both before and after a kill of TAMQ."""
     return sum(
         any(shown[0].at_ms < at_ms < shown[-1].at_ms for at_ms in evidence.kills_ms)
-        for shown in _shown(evidence).values()
+        for shown in _shown_by_message(evidence).values()
     )
 
 
-def _nothing_is_lost(evidence: WakeEvidence) -> Iterator[Violation]:
+def _check_none_lost(evidence: WakeEvidence) -> Iterator[Violation]:
     if len(evidence.wakes) < evidence.planned:
         text = f"{evidence.planned - len(evidence.wakes)} wakes got no response"
         yield Violation("wake_unanswered", (), text)
     receipts = {one.message_id: one for one in evidence.receipts}
-    seen = _shown(evidence)
+    seen = _shown_by_message(evidence)
     for wake in evidence.wakes:
         ids = (wake.key, wake.message_ids[0])
         receipt = receipts.get(wake.message_ids[0])
@@ -133,7 +133,7 @@ def _nothing_is_lost(evidence: WakeEvidence) -> Iterator[Violation]:
             yield Violation("wake_lost", ids, "was accepted, but shown to no session")
 
 
-def _a_key_is_one_message(evidence: WakeEvidence) -> Iterator[Violation]:
+def _check_one_message_per_key(evidence: WakeEvidence) -> Iterator[Violation]:
     for wake in evidence.wakes:
         if len(set(wake.message_ids)) > 1:
             yield Violation("wake_key", (wake.key,), f"has {len(set(wake.message_ids))} messages")
@@ -142,8 +142,8 @@ def _a_key_is_one_message(evidence: WakeEvidence) -> Iterator[Violation]:
         yield Violation("wake_key", (key,), "has more than one row")
 
 
-def _attempts_are_counted_and_bounded(evidence: WakeEvidence) -> Iterator[Violation]:
-    seen = _shown(evidence)
+def _check_attempts(evidence: WakeEvidence) -> Iterator[Violation]:
+    seen = _shown_by_message(evidence)
     for one in evidence.receipts:
         ids = (one.key, one.message_id)
         if one.attempt_count > one.attempts_max:
@@ -155,7 +155,7 @@ def _attempts_are_counted_and_bounded(evidence: WakeEvidence) -> Iterator[Violat
             yield Violation("wake_attempts", ids, f"attempts {numbers} were shown")
 
 
-def _sessions_see_what_was_sent(evidence: WakeEvidence) -> Iterator[Violation]:
+def _check_bodies(evidence: WakeEvidence) -> Iterator[Violation]:
     sent = {ident: wake for wake in evidence.wakes for ident in wake.message_ids}
     for one in evidence.shown:
         wake = sent.get(one.message_id)
@@ -163,13 +163,13 @@ def _sessions_see_what_was_sent(evidence: WakeEvidence) -> Iterator[Violation]:
             yield Violation("wake_invented", (one.message_id,), f"{one.repo} saw {one.body!r}")
 
 
-def _sessions_outlive_tamq(evidence: WakeEvidence) -> Iterator[Violation]:
+def _check_sessions_alive(evidence: WakeEvidence) -> Iterator[Violation]:
     for repo, alive in evidence.sessions.items():
         if not alive:
             yield Violation("session_ended", (repo,), "did not outlive TAMQ")
 
 
-def _it_shows_what_it_is_for(evidence: WakeEvidence) -> Iterator[Violation]:
+def _check_coverage(evidence: WakeEvidence) -> Iterator[Violation]:
     for text in evidence.trouble:
         yield Violation("wake_trouble", (), text)
     if not evidence.kills_ms or not _killed_between(evidence):
@@ -177,10 +177,10 @@ def _it_shows_what_it_is_for(evidence: WakeEvidence) -> Iterator[Violation]:
 
 
 RULES = (
-    _nothing_is_lost,
-    _a_key_is_one_message,
-    _attempts_are_counted_and_bounded,
-    _sessions_see_what_was_sent,
-    _sessions_outlive_tamq,
-    _it_shows_what_it_is_for,
+    _check_none_lost,
+    _check_one_message_per_key,
+    _check_attempts,
+    _check_bodies,
+    _check_sessions_alive,
+    _check_coverage,
 )

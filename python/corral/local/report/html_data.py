@@ -84,12 +84,12 @@ def hops(evidence: Evidence) -> list[Hop]:
         starts = [one.at_ms for one in ran[seen.turn_id] if one.ev == "start"]
         ends = [one.at_ms for one in ran[seen.turn_id] if one.ev == "end"]
         if len(starts) == len(ends) == 1:
-            for name, ms in _legs(sent, starts[0], ends[0], seen):
+            for name, ms in _hop_times(sent, starts[0], ends[0], seen):
                 took[name].append(ms)
     return [Hop(name, times) for name, times in took.items()]
 
 
-def _legs(sent: Sent, start_ms: float, end_ms: float, seen: Seen) -> list[tuple[str, float]]:
+def _hop_times(sent: Sent, start_ms: float, end_ms: float, seen: Seen) -> list[tuple[str, float]]:
     entered_ms = float(sent.entry_id.partition("-")[0])
     return [
         ("inbox to agent start", max(0.0, start_ms - entered_ms)),

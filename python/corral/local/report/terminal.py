@@ -6,7 +6,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from types import TracebackType
 from typing import Self, TextIO
 
 from rich.console import Console, Group
@@ -54,7 +53,7 @@ class Progress:
     phase: str = "starting"
     more: list[Callable[[], str]] = field(default_factory=list)  # counts of other parts of the run
     began: float = field(default_factory=time.monotonic)
-    _told: list[int] = field(default_factory=list)
+    _printed: list[int] = field(default_factory=list)
     _shown_at: float = 0.0
     _live: Live | None = None
 
@@ -62,44 +61,39 @@ class Progress:
         if not self.quiet and wants_live(sys.stderr):
             console = Console(file=sys.stderr)
             self._live = Live(
-                self._picture(),
+                self._render(),
                 console=console,
                 refresh_per_second=REFRESH_PER_S,
                 transient=True,
-                get_renderable=self._picture,
+                get_renderable=self._render,
             )
             self._live.start()
         return self
 
-    def __exit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._live is not None:
             self._live.stop()
 
     def enter(self, phase: str) -> None:
         """Announce the next phase of the run."""
         self.phase = phase
-        self._say(phase)
+        self._print(phase)
 
     def look(self) -> None:
         """In plain output, print new events and, periodically, the counts."""
         if self.quiet or self._live is not None:
             return
-        self._told += [0] * (len(self.supervisors) - len(self._told))
+        self._printed += [0] * (len(self.supervisors) - len(self._printed))
         for number, supervisor in enumerate(self.supervisors):
-            for event in supervisor.timeline[self._told[number] :]:
+            for event in supervisor.timeline[self._printed[number] :]:
                 if worth_telling(event):
-                    self._say(describe(event))
-            self._told[number] = len(supervisor.timeline)
+                    self._print(describe(event))
+            self._printed[number] = len(supervisor.timeline)
         if time.monotonic() - self._shown_at > PLAIN_INTERVAL_S:
             self._shown_at = time.monotonic()
-            self._say(self._counts())
+            self._print(self._counts())
 
-    def _say(self, line: str) -> None:
+    def _print(self, line: str) -> None:
         if not self.quiet and self._live is None:
             took_s = time.monotonic() - self.began
             print(f"{took_s:5.1f} s  {line}", file=sys.stderr, flush=True)
@@ -111,7 +105,7 @@ class Progress:
         )
         return "; ".join([*(more() for more in self.more), counts])
 
-    def _picture(self) -> Group:
+    def _render(self) -> Group:
         took_s = time.monotonic() - self.began
         lines = [Text(f"{took_s:5.1f} s  {self.phase}", style="bold"), Text(self._counts())]
         states = Text()

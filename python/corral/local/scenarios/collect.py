@@ -11,7 +11,7 @@ import redis
 
 from corral.local.checker.evidence import Evidence, Happening, Leftovers, text
 from corral.local.checker.ledger import copy_ledger, read_effects, read_ledger
-from corral.local.servers.supervisor import Event
+from corral.local.servers.redis_client import decode_map
 from corral.local.stack.cowboy import Deployment
 
 EVIDENCE_FILE = "evidence.json"
@@ -30,7 +30,7 @@ async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
         for source in deployment.sources:
             state = await deployment.state_of(source)
             pending[source], undelivered[source], markers[source] = state
-        acl_log = [_denial(entry) for entry in await deployment.ask("ACL", "LOG")]
+        acl_log = [_describe_denial(entry) for entry in await deployment.ask("ACL", "LOG")]
     except (redis.RedisError, OSError) as error:
         trouble.append(f"the server does not respond: {error}")
     copy = await asyncio.to_thread(
@@ -43,7 +43,10 @@ async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
     evidence.sent = list(deployment.board.sent)
     evidence.seen = list(deployment.board.seen.values())
     evidence.effects = await asyncio.to_thread(read_effects, deployment.effects_file)
-    evidence.happenings = [_happening(event) for event in deployment.supervisor.timeline]
+    evidence.happenings = [
+        Happening(e.at_ms, e.process, e.what, e.cause, e.code, e.in_flight, e.lethal)
+        for e in deployment.supervisor.timeline
+    ]
     evidence.leftovers = Leftovers(
         pending=pending,
         undelivered=undelivered,
@@ -58,27 +61,10 @@ async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
     return evidence
 
 
-def _happening(event: Event) -> Happening:
-    return Happening(
-        at_ms=event.at_ms,
-        process=event.process,
-        what=event.what,
-        cause=event.cause,
-        code=event.code,
-        in_flight=event.in_flight,
-        lethal=event.lethal,
-    )
-
-
-def _denial(entry: Any) -> str:
+def _describe_denial(entry: Any) -> str:
     """One entry of `ACL LOG`: who was denied what."""
-    facts = entry if isinstance(entry, dict) else dict(zip(entry[::2], entry[1::2], strict=True))
-    plain = {_plain(key): _plain(value) for key, value in facts.items()}
-    return f"{plain.get('username')}: {plain.get('reason')} {plain.get('object')}"
-
-
-def _plain(value: Any) -> str:
-    return (text(value) or "") if isinstance(value, bytes) else str(value)
+    facts = {k: text(v) if isinstance(v, bytes) else v for k, v in decode_map(entry).items()}
+    return f"{facts.get('username')}: {facts.get('reason')} {facts.get('object')}"
 
 
 def keep(deployment: Deployment, evidence: Evidence, folder: Path, notes: Iterable[str]) -> Path:

@@ -1,7 +1,6 @@
 """Inject external faults: SIGKILL, a temporary SIGSTOP, and the kill of a hung process."""
 
 import time
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Literal
 
@@ -33,9 +32,10 @@ async def inflict(supervisor: Supervisor, fault: Fault, start_s: float) -> None:
     """Wait until the fault is due, then inject it."""
     await wait.at(start_s + fault.at_s)
     if fault.what == "kill":
-        _each(supervisor.kill, fault.processes)
+        for name in fault.processes:
+            supervisor.kill(name)
         return
-    stopped = _each(supervisor.pause, fault.processes)
+    stopped = [name for name in fault.processes if supervisor.pause(name)]
     await wait.at(time.monotonic() + fault.for_s)
     for name in stopped:
         if not supervisor.services[name].paused:
@@ -44,10 +44,6 @@ async def inflict(supervisor: Supervisor, fault: Fault, start_s: float) -> None:
             supervisor.kill(name, "stalled")
         else:
             supervisor.resume(name)
-
-
-def _each(act: Callable[[str], bool], names: Iterable[str]) -> list[str]:
-    return [name for name in names if act(name)]
 
 
 def resume_all(supervisor: Supervisor) -> None:

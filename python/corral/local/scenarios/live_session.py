@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self
 
 import redis
@@ -92,12 +91,7 @@ class Pilot:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         """Wait for the session's program, which gets SIGHUP when `tamq run` stops."""
         marker = f"{JOURNAL}={self.journal}"
         await wait.until_true(lambda: not left_behind(marker), END_S, "the session to exit")

@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self
 
 from corral.bridge.domain import State
@@ -134,22 +133,17 @@ class Mentions:
                 self._people.append(await self._closing.enter_async_context(person))
                 await person.publish_keys()
             await self.stack.start(BRIDGE)
-            self._rooms = await asyncio.gather(*map(self._room, range(ROOMS)))
+            self._rooms = await asyncio.gather(*map(self._create_room, range(ROOMS)))
         except BaseException:
             await self._closing.aclose()
             raise
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._closing.aclose()
         shutil.rmtree(self.base, ignore_errors=True)
 
-    async def _room(self, number: int) -> str:
+    async def _create_room(self, number: int) -> str:
         owner = self._people[number % len(PEOPLE)]
         others = [one for one in self._people if one is not owner]
         ghosts = [GHOSTS[agent] for agent in AGENTS if agent != LIVE or number < LIVE_ROOMS]
@@ -170,29 +164,31 @@ class Mentions:
         """Send mentions and kill services, then wait for every reply or a timeout."""
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
-            looking = group.create_task(self._look())
-            work = [group.create_task(self._ask(one, start_s)) for one in self.planned]
+            watching = group.create_task(self._watch_rooms())
+            work = [group.create_task(self._send_mention(one, start_s)) for one in self.planned]
             work += [group.create_task(self._kill(start_s + at_s, n)) for at_s, n in self.kills]
             try:
                 await asyncio.wait(work)
                 await wait.until_true(
-                    self._all_over, QUIET_S, "every mention to get a reply or notice"
+                    self._all_ended, QUIET_S, "every mention to get a reply or notice"
                 )
             except wait.WaitTimeoutError as error:
                 self.trouble.append(str(error))
             finally:
-                looking.cancel()
+                watching.cancel()
 
-    async def _ask(self, planned: Planned, start_s: float) -> None:
+    async def _send_mention(self, planned: Planned, start_s: float) -> None:
         """Send a mention, retrying under one transaction id as any client does."""
         await wait.at(start_s + planned.at_s)
         person, room_id = self._people[planned.person], self._rooms[planned.room]
         mention, txn = [ghost_of(planned.agent)], f"mention-{planned.key}"
 
-        async def said() -> str | None:
+        async def try_send() -> str | None:
             return await unless_down(person.say(room_id, planned.text, mention=mention, txn=txn))
 
-        event_id = await wait.until_async(said, QUIET_S, f"the mention {planned.key} to be sent")
+        event_id = await wait.until_async(
+            try_send, QUIET_S, f"the mention {planned.key} to be sent"
+        )
         if event_id is not None:
             who = (planned.agent, person.localpart)
             asked = Asked(planned.key, *who, room_id, planned.text, event_id, 0, 0)
@@ -201,15 +197,15 @@ class Mentions:
     async def _kill(self, at_s: float, name: str) -> None:
         await wait.at(at_s)
 
-        async def killed() -> bool:
+        async def try_kill() -> bool:
             await self.supervisor.ready(name, QUIET_S)  # so that each kill hits a ready process
             if name == PILOT_SESSION and not self.pilot.at_work():
                 return False
             return self.supervisor.kill(name)  # another kill may have come first
 
-        await wait.until_async(killed, QUIET_S, f"{name} to be killed")
+        await wait.until_async(try_kill, QUIET_S, f"{name} to be killed")
 
-    async def _look(self) -> None:
+    async def _watch_rooms(self) -> None:
         """Record the agents' events, as seen by a person who is in every room."""
         person = self._people[0]
         seen = 0
@@ -222,7 +218,7 @@ class Mentions:
             else:
                 await wait.at(time.monotonic() + LOOK_S)
 
-    def _all_over(self) -> bool:
+    def _all_ended(self) -> bool:
         return all(asked.event_id in self.ended for asked in self.asked.values())
 
     def _in_flight(self) -> int:
@@ -250,7 +246,7 @@ class Mentions:
             evidence.told += told_in(events, GHOSTS)
         for asked in self.asked.values():
             evidence.asked.append(replace(asked, at_ms=times.get(asked.event_id, 0)))
-        add_jobs(evidence, await self._jobs())
+        add_jobs(evidence, await self._list_jobs())
         happened = [one for one in self.supervisor.timeline if one.lethal]
         evidence.kills = dict(Counter(one.process for one in happened))
         missing = Counter(name for _, name in self.kills) - Counter(evidence.kills)
@@ -260,7 +256,7 @@ class Mentions:
         evidence.session_ends_ms = [one.at_ms for one in sessions]
         return evidence
 
-    async def _jobs(self) -> list[dict[str, Any]]:
+    async def _list_jobs(self) -> list[dict[str, Any]]:
         """List the bridge's jobs, newest first."""
         states = [word for state in State for word in ("--state", state.value)]
         process = await asyncio.create_subprocess_exec(

@@ -18,7 +18,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self
 
 from corral.core.errors import UnavailableError
@@ -107,22 +106,16 @@ class Wakes:
         self._sessions: dict[str, Mapping[str, Any]] = {}
 
     def _add_services(self) -> None:
-        silent = ["-f", os.devnull]
-        commands = {
-            TAMQ: _tamq("serve"),
-            TMUX: ["tmux", "-D", "-u", "-S", str(self.tmux_socket), *silent],
-            RUN: _tamq("run", "--repo", PTY, "--max-attempts", "9", "--", *self._session(PTY)),
-        }
-        for name, argv in commands.items():
+        tmux = ["tmux", "-D", "-u", "-S", str(self.tmux_socket), "-f", os.devnull]
+        run = _tamq("run", "--repo", PTY, "--max-attempts", "9", "--", *self._session_command(PTY))
+        for service in (
+            Service(TAMQ, lambda _: _tamq("serve"), self.environment, self.folder, self._responds),
+            Service(TMUX, lambda _: tmux, self.environment, self.folder),
+            Service(RUN, lambda _: run, self.environment, self.folder),
+        ):
+            self.supervisor.add(service)
 
-            def line(start: int, argv: Sequence[str] = argv) -> Sequence[str]:
-                del start
-                return argv
-
-            self.supervisor.add(Service(name, line, self.environment, self.folder))
-        self.supervisor.services[TAMQ].ready = self._answers
-
-    def _session(self, repo: str) -> list[str]:
+    def _session_command(self, repo: str) -> list[str]:
         code = str(Path(__file__).parents[1] / "agents" / "ack_session.py")
         log = str(self.folder / "seen" / repo)
         confirm_from = str(CONFIRM_FROM[repo])
@@ -133,29 +126,24 @@ class Wakes:
     async def __aenter__(self) -> Self:
         try:
             await self.supervisor.start(TAMQ, TMUX, RUN, timeout_s=START_S)
-            await wait.until_async(self._made_pane, START_S, "a pane of tmux")
+            await wait.until_async(self._create_pane, START_S, "a pane of tmux")
             where = ("--pane", self._pane, "--tmux-socket", str(self.tmux_socket))
-            await self._told(_tamq("attach", "--repo", PANE, "--max-attempts", "9", *where))
+            await self._run_command(_tamq("attach", "--repo", PANE, "--max-attempts", "9", *where))
             await wait.until_async(self._both_live, START_S, "both sessions to be registered")
         except BaseException:
             await self.supervisor.abandon()
             raise
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         """Stop tmux and `tamq run`, and wait for the sessions' programs to exit on SIGHUP."""
         await self.supervisor.abandon()
         pids = [one["terminal"]["process"]["pid"] for one in self._sessions.values()]
         await wait.until_true(lambda: not any(map(_exists, pids)), START_S, "the sessions to exit")
 
-    async def _made_pane(self) -> bool:
+    async def _create_pane(self) -> bool:
         size = ("-x", "200", "-y", "50")
-        command = f"exec {shlex.join(self._session(PANE))}"
+        command = f"exec {shlex.join(self._session_command(PANE))}"
         with suppress(UnavailableError):
             self._pane = await self._tmux(
                 "new-session", "-d", "-P", "-F", "#{pane_id}", *size, command
@@ -163,24 +151,26 @@ class Wakes:
         return bool(self._pane)
 
     async def _both_live(self) -> bool:
-        live = await self._live()
+        live = await self._endpoints_by_repo()
         if set(live) == {PANE, PTY}:
             self._sessions = live
         return bool(self._sessions)
 
-    async def _live(self) -> dict[str, Mapping[str, Any]]:
-        answer = await self._ask({"op": "endpoints"})
+    async def _endpoints_by_repo(self) -> dict[str, Mapping[str, Any]]:
+        answer = await self._request({"op": "endpoints"})
         return {one["repos"][0]: one for one in answer["endpoints"]}
 
-    async def _answers(self) -> bool:
+    async def _responds(self) -> bool:
         with suppress(TamqError):
             return bool(await self.client.request({"op": "ping"}))
         return False
 
     async def _tmux(self, *arguments: str) -> str:
-        return await self._told(["tmux", "-N", "-u", "-S", str(self.tmux_socket), *arguments])
+        return await self._run_command(
+            ["tmux", "-N", "-u", "-S", str(self.tmux_socket), *arguments]
+        )
 
-    async def _told(self, argv: Sequence[str]) -> str:
+    async def _run_command(self, argv: Sequence[str]) -> str:
         """Return a command's output. Raises UnavailableError with its error output if it fails."""
         process = await asyncio.create_subprocess_exec(
             *argv, env=self.environment, cwd=self.folder, stdin=asyncio.subprocess.DEVNULL,
@@ -192,20 +182,20 @@ class Wakes:
             raise UnavailableError(f"{Path(argv[0]).name} failed: {said}")
         return output.decode().strip()
 
-    async def _ask(self, fields: Mapping[str, object]) -> dict[str, Any]:
+    async def _request(self, fields: Mapping[str, object]) -> dict[str, Any]:
         """Send a request, retrying until TAMQ responds: it may have been killed."""
-        answers: list[dict[str, Any]] = []
+        responses: list[dict[str, Any]] = []
 
-        async def answered() -> bool:
+        async def try_send() -> bool:
             try:
-                answers.append(await self.client.request(fields))
+                responses.append(await self.client.request(fields))
             except TamqError as error:
                 if not error.retryable:
                     raise
-            return bool(answers)
+            return bool(responses)
 
-        await wait.until_async(answered, START_S, f"a response to {fields['op']}")
-        return answers[0]
+        await wait.until_async(try_send, START_S, f"a response to {fields['op']}")
+        return responses[0]
 
     # ------------------------------------------------------------ the run
 
@@ -213,12 +203,14 @@ class Wakes:
         """Send wakes and kill TAMQ, then wait for every acknowledgement or a timeout."""
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
-            watching = group.create_task(self._be_a_person())
+            watching = group.create_task(self._submit_drafts())
             work = [group.create_task(self._send(one, start_s)) for one in self.planned]
             work += [group.create_task(self._kill(start_s + at_s)) for at_s in self.kills_s]
             work.append(group.create_task(self._kill_after_a_delivery()))
             try:
-                await wait.until_async(self._all_over, QUIET_S, "every wake to be acknowledged")
+                await wait.until_async(
+                    self._all_acknowledged, QUIET_S, "every wake to be acknowledged"
+                )
                 await asyncio.wait(work)
             except wait.WaitTimeoutError as error:
                 self.trouble.append(str(error))
@@ -231,7 +223,7 @@ class Wakes:
         await wait.at(start_s + planned.at_s)
         request = WakeRequest(planned.key, "demo", planned.repo, planned.body)
 
-        async def answered() -> bool:
+        async def try_send() -> bool:
             try:
                 receipt = await self.adapter.wake(request)
             except TamqError as error:
@@ -241,7 +233,7 @@ class Wakes:
             self.ids[planned.key].append(receipt.message_id)
             return True
 
-        await wait.until_async(answered, START_S, f"a response to the wake {planned.key}")
+        await wait.until_async(try_send, START_S, f"a response to the wake {planned.key}")
 
     async def _kill(self, at_s: float) -> None:
         await wait.at(at_s)
@@ -253,21 +245,21 @@ class Wakes:
         await wait.until_true(lambda: seen.exists() and seen.stat().st_size, START_S, "a delivery")
         self.supervisor.kill(TAMQ)
 
-    async def _all_over(self) -> bool:
+    async def _all_acknowledged(self) -> bool:
         for ids in list(self.ids.values()):
             if ids[0] not in self.over:
-                receipt = await self._ask({"op": "message", "message_id": ids[0]})
+                receipt = await self._request({"op": "message", "message_id": ids[0]})
                 if receipt["state"] == ACKNOWLEDGED:
                     self.over.add(ids[0])
         return len(self.over) == len(self.planned)
 
-    async def _be_a_person(self) -> None:
+    async def _submit_drafts(self) -> None:
         """Press Enter on text that a kill left in the pane, which TAMQ treats as a draft."""
         since_s = time.monotonic()
         while True:
             await wait.at(time.monotonic() + LOOK_S)
             with suppress(TamqError, wait.WaitTimeoutError, UnavailableError):
-                live = await self._live()
+                live = await self._endpoints_by_repo()
                 if PANE not in live or live[PANE]["ready"] != "draft":
                     since_s = time.monotonic()
                 elif time.monotonic() - since_s > LONGEST_DRAFT_S:
@@ -282,20 +274,20 @@ class Wakes:
         for planned in self.planned:
             if ids := tuple(self.ids[planned.key]):
                 evidence.wakes.append(Wake(planned.key, planned.repo, planned.body, ids))
-        found = await self._ask({"op": "history", "client_id": CLIENT_ID, "limit": 100})
+        found = await self._request({"op": "history", "client_id": CLIENT_ID, "limit": 100})
         for one in found["messages"]:
-            known = await self._ask({"op": "message", "message_id": one["message_id"]})
+            known = await self._request({"op": "message", "message_id": one["message_id"]})
             evidence.receipts.append(_receipt(known))
-        evidence.shown = [one for repo in (PANE, PTY) for one in self._seen(repo)]
+        evidence.shown = [one for repo in (PANE, PTY) for one in self._read_session_log(repo)]
         happened = self.supervisor.timeline
         evidence.kills_ms = [one.at_ms for one in happened if one.process == TAMQ and one.lethal]
-        live = await self._live()
+        live = await self._endpoints_by_repo()
         for repo, was in self._sessions.items():
             same = repo in live and live[repo]["endpoint_id"] == was["endpoint_id"]
             evidence.sessions[repo] = same and _exists(was["terminal"]["process"]["pid"])
         return evidence
 
-    def _seen(self, repo: str) -> list[Shown]:
+    def _read_session_log(self, repo: str) -> list[Shown]:
         file = self.folder / "seen" / repo
         lines = file.read_text(encoding="utf-8").splitlines() if file.exists() else []
         return [Shown(repo=repo, **json.loads(line)) for line in lines]

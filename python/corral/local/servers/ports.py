@@ -17,11 +17,11 @@ BLOCKS = range(16_384, 32_768, 64)  # Linux picks from 32,768 upwards
 
 def _unused() -> Iterator[int]:
     for first in secrets.SystemRandom().sample(BLOCKS, len(BLOCKS)):
-        if _binds(first, keep=True):
-            yield from filter(_binds, range(first + 1, first + BLOCKS.step))
+        if _can_bind(first, keep=True):
+            yield from filter(_can_bind, range(first + 1, first + BLOCKS.step))
 
 
-def _binds(port: int, *, keep: bool = False) -> bool:
+def _can_bind(port: int, *, keep: bool = False) -> bool:
     with socket.socket() as probe, contextlib.suppress(OSError):
         probe.bind((LOOPBACK, port))
         if keep:

@@ -209,9 +209,9 @@ class PostgresServer(ServerProcess):
         self.prepare()
         environ = {"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"}
         self._spawn(self.argv(), self.log_file, environ)
-        wait.until(self._answers, timeout_s, f"the server on {self.socket} to respond")
+        wait.until(self._responds, timeout_s, f"the server on {self.socket} to respond")
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         self._must_run(f"see {self.log_file}")
         said = subprocess.run(
             [self._bin / "pg_isready", "-q", "-h", self.socket_dir, "-p", str(PORT)], check=False

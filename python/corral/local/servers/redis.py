@@ -196,9 +196,9 @@ class RedisServer(ServerProcess):
         """Start the server with its existing data, and wait until it responds."""
         self.write()
         self._spawn(tethered(self.argv()), self.log_file)
-        wait.until(self._answers, timeout_s, f"the server on {self.socket} to respond")
+        wait.until(self._responds, timeout_s, f"the server on {self.socket} to respond")
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         self._must_run(f"see {self.log_file}")
         try:
             with self.client() as client:

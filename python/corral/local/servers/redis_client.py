@@ -23,29 +23,22 @@ ANSWER_TIMEOUT_S = 5.0
 SILENT = connector.SILENT
 
 
-def _options(username: str, password: str, protocol: int) -> dict[str, Any]:
-    return {
-        "username": username,
-        "password": password,
-        "protocol": protocol,
-        "socket_timeout": ANSWER_TIMEOUT_S,
-        "socket_connect_timeout": ANSWER_TIMEOUT_S,
-        "driver_info": SILENT,
-    }
-
-
 def blocking_client(
     socket: Path, username: str, password: str, *, protocol: int = 3
 ) -> "redis.Redis":
     """A client for fixtures and tests that have no event loop."""
-    options = _options(username, password, protocol)
     pool = redis.ConnectionPool(
         connection_class=redis.UnixDomainSocketConnection,
         path=str(socket),
         retry=Retry(NoBackoff(), 0),
         # Over RESP3 the client would request notifications, which every identity's ACL denies.
         maint_notifications_config=MaintNotificationsConfig(enabled=False),
-        **options,
+        username=username,
+        password=password,
+        protocol=protocol,
+        socket_timeout=ANSWER_TIMEOUT_S,
+        socket_connect_timeout=ANSWER_TIMEOUT_S,
+        driver_info=SILENT,
     )
     return redis.Redis.from_pool(pool)
 
@@ -69,3 +62,10 @@ async def command(connection: "redis.asyncio.Redis", *words: str | bytes | int) 
     """Send a raw command and return the client's parsed response."""
     run = cast(Callable[..., Awaitable[Any]], connection.execute_command)
     return await run(*words)
+
+
+def decode_map(response: Any) -> dict[str, Any]:
+    """Return a map of either protocol as a dict with text keys."""
+    if not isinstance(response, dict):
+        response = dict(zip(response[::2], response[1::2], strict=True))
+    return {k.decode() if isinstance(k, bytes) else k: v for k, v in response.items()}

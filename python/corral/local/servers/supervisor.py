@@ -131,7 +131,9 @@ class Supervisor:
             service = self.services[name]
             if service.keeper is None or service.keeper.done():
                 service.wanted = True
-                service.keeper = asyncio.create_task(self._keep(service), name=f"keep {name}")
+                service.keeper = asyncio.create_task(
+                    self._keep_running(service), name=f"keep {name}"
+                )
         for name in names:
             await self.ready(name, timeout_s)
 
@@ -166,10 +168,10 @@ class Supervisor:
         for keeper in done:
             await keeper
 
-    async def _keep(self, service: Service) -> None:
-        pause_s = RESTART_FIRST_S
+    async def _keep_running(self, service: Service) -> None:
+        delay_s = RESTART_FIRST_S
         while service.wanted:
-            born = time.monotonic()
+            started_s = time.monotonic()
             try:
                 process = await self._spawn(service)
             except OSError as error:
@@ -178,15 +180,16 @@ class Supervisor:
                 self.record(service.name, "not started", cause=error.strerror or "")
                 await wait.at(time.monotonic() + RESTART_MAX_S)
                 continue
-            self._kill_unwanted(service)
+            if not service.wanted:  # its stop was requested while it was being started
+                self._kill_quietly(service)
             code = await process.wait()
             self._close_pidfd(service)
             if process.pid not in service.killed_pids:
                 self.record(service.name, "ended", pid=process.pid, code=code)
-            quick = time.monotonic() - born < QUICK_DEATH_S
-            pause_s = min(pause_s * 2, RESTART_MAX_S) if quick else RESTART_FIRST_S
+            quick = time.monotonic() - started_s < QUICK_DEATH_S
+            delay_s = min(delay_s * 2, RESTART_MAX_S) if quick else RESTART_FIRST_S
             if service.wanted:
-                await wait.at(time.monotonic() + pause_s)
+                await wait.at(time.monotonic() + delay_s)
 
     async def _spawn(self, service: Service) -> Child:
         argv = list(service.command(service.starts))
@@ -201,11 +204,11 @@ class Supervisor:
         service.process = process
         with suppress(ProcessLookupError):
             service.pidfd = procfs.pidfd_open(process.pid)
-        self._note_pid(service.name, process.pid)
+        self._write_pid_file(service.name, process.pid)
         self.record(service.name, "started", pid=process.pid)
         return process
 
-    def _note_pid(self, name: str, pid: int) -> None:
+    def _write_pid_file(self, name: str, pid: int) -> None:
         """Write `pids/<name>`. On a full disk, remove the file rather than leave it stale."""
         pid_file = self.pids / name
         scratch = pid_file.with_suffix(".new")
@@ -294,12 +297,6 @@ class Supervisor:
             if service.keeper is not None:
                 with suppress(asyncio.CancelledError, OSError, UnavailableError):
                     await service.keeper
-
-    @classmethod
-    def _kill_unwanted(cls, service: Service) -> None:
-        """Kill a process whose stop was requested while it was being started."""
-        if not service.wanted:
-            cls._kill_quietly(service)
 
     @classmethod
     def _kill_quietly(cls, service: Service) -> None:

@@ -172,9 +172,9 @@ class Synapse(ServerProcess):
         self.write()
         output = self.directory / "output.log"
         self._spawn(tethered(self.argv()), output, self.environment())
-        wait.until(self._answers, timeout_s, f"Synapse on {self.url} to respond")
+        wait.until(self._responds, timeout_s, f"Synapse on {self.url} to respond")
 
-    def _answers(self) -> bool:
+    def _responds(self) -> bool:
         self._must_run(f"see output.log and {self.log_file.name} there")
         return answers(self.url)
 

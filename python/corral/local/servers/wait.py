@@ -31,15 +31,15 @@ def until(condition: Callable[[], T], timeout_s: float, what: str) -> T:
     Raises WaitTimeoutError, which names `what`, the timeout and the last value seen.
     """
     deadline = time.monotonic() + timeout_s
-    pause_s = POLL_FIRST_S
+    delay_s = POLL_FIRST_S
     while True:
         value = condition()
         if value:
             return value
         if time.monotonic() >= deadline:
-            raise _too_late(what, timeout_s, value)
-        time.sleep(pause_s)
-        pause_s = min(pause_s * 1.5, POLL_MAX_S)
+            raise _timeout_error(what, timeout_s, value)
+        time.sleep(delay_s)
+        delay_s = min(delay_s * 1.5, POLL_MAX_S)
 
 
 async def until_async(
@@ -47,17 +47,17 @@ async def until_async(
 ) -> T:
     """Like `until`, for a coroutine function. `sparing` selects `sparing_pause_s` as backoff."""
     began = time.monotonic()
-    pause_s = POLL_FIRST_S
+    delay_s = POLL_FIRST_S
     while True:
-        asked = time.monotonic()
+        polled = time.monotonic()
         value = await condition()
         if value:
             return value
         now = time.monotonic()
         if now - began >= timeout_s:
-            raise _too_late(what, timeout_s, value)
-        await asyncio.sleep(sparing_pause_s(now - began, now - asked) if sparing else pause_s)
-        pause_s = min(pause_s * 1.5, POLL_MAX_S)
+            raise _timeout_error(what, timeout_s, value)
+        await asyncio.sleep(sparing_pause_s(now - began, now - polled) if sparing else delay_s)
+        delay_s = min(delay_s * 1.5, POLL_MAX_S)
 
 
 def sparing_pause_s(waited_s: float, question_s: float) -> float:
@@ -71,10 +71,10 @@ def sparing_pause_s(waited_s: float, question_s: float) -> float:
 async def until_true(condition: Callable[[], T], timeout_s: float, what: str) -> T:
     """Like `until`, for a synchronous condition, without blocking the event loop."""
 
-    async def ask() -> T:
+    async def poll() -> T:
         return condition()
 
-    return await until_async(ask, timeout_s, what)
+    return await until_async(poll, timeout_s, what)
 
 
 async def at(mono_s: float) -> None:
@@ -82,6 +82,6 @@ async def at(mono_s: float) -> None:
     await asyncio.sleep(max(0.0, mono_s - time.monotonic()))
 
 
-def _too_late(what: str, timeout_s: float, last: object) -> WaitTimeoutError:
+def _timeout_error(what: str, timeout_s: float, last: object) -> WaitTimeoutError:
     seen = "" if last is None or last is False else f"; last seen: {last!r:.200}"
     return WaitTimeoutError(f"waited {timeout_s:g} s for {what}{seen}")

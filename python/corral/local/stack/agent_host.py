@@ -21,7 +21,7 @@ class GatewaySide:
 
     def __init__(self, base: Path, own: OwnAgent | None = None) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
-        edit = _report_progress if own else _answers_in_capitals
+        edit = _report_progress if own else _use_uppercase_agent
         options = Options(agent=AGENT_NAME, base=base, sweep=False, edit=edit, own=own)
         self.deployment = Deployment(options)
         self.deployment.keep = True
@@ -53,7 +53,7 @@ def _report_progress(sources: dict[str, Any]) -> None:
     sources["sources"][SOURCE]["progress"] = True
 
 
-def _answers_in_capitals(sources: dict[str, Any]) -> None:
+def _use_uppercase_agent(sources: dict[str, Any]) -> None:
     code = Path(__file__).parents[1] / "agents" / "uppercase.py"
     sources["sources"][SOURCE]["runner"] = {
         "kind": "exec",

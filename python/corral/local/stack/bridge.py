@@ -9,16 +9,14 @@ import contextlib
 import json
 import os
 import secrets
-import shlex
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Final, Self
 from urllib.parse import quote
 
-import aiohttp
 import asyncpg
 
 from corral.bridge.appservice import registration
@@ -33,6 +31,8 @@ from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Service, Supervisor
 from corral.local.servers.synapse import Synapse
 from corral.local.stack.agent_host import GatewaySide
+from corral.local.stack.gateway import responds
+from corral.local.stack.operator_env import write_exports
 from corral.local.stack.own_agent import TURN_TIMEOUT_S, OwnAgent
 
 POSTGRES: Final = "postgres"
@@ -85,21 +85,21 @@ class BridgeStack:
         self.base = options.directory
         # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)
-        self.facts = self._remembered()
+        self.facts = self._load_facts()
         self.postgres = PostgresServer(self.base / "pg", choose_postgres())
         self.config_file = self.base / "bridge.json"
         self.key_file = self.base / "encryption_key"
         self.effects = self.base / "agent-starts.log"
         self.side = GatewaySide(self.base / "agents", options.own) if options.gateway else None
         self._write_config()
-        self.settings = self._settings()
+        self.settings = self._load_settings()
         self.homeserver = Synapse(self.base / SYNAPSE, self._synapse_options())
         self.supervisor = Supervisor(self.base)
         self._add_services()
 
     # ------------------------------------------------------------ files
 
-    def _remembered(self) -> dict[str, Any]:
+    def _load_facts(self) -> dict[str, Any]:
         """Return the ports, tokens and the password of `you`, generated once per directory."""
         path = self.base / "facts.json"
         if path.exists():
@@ -139,8 +139,7 @@ class BridgeStack:
             write_private(self.key_file, secrets.token_hex(32))
         write_private(self.base / "database", self.postgres.dsn("bridge"))
         exported = self.environment() | (self.side.variables() if self.side is not None else {})
-        lines = [f"export {key}={shlex.quote(one)}\n" for key, one in exported.items()]
-        write_private(self.base / "env", "".join(lines))
+        write_exports(self.base / "env", exported)
 
     def environment(self) -> dict[str, str]:
         """Return the environment for `a2a-bridge` with this stack's settings."""
@@ -152,7 +151,7 @@ class BridgeStack:
             "BRIDGE_DATABASE_FILE": str(self.base / "database"),
         }
 
-    def _settings(self) -> BridgeSettings:
+    def _load_settings(self) -> BridgeSettings:
         given = files.read_config(self.config_file)
         secret = {name: self.facts[name] for name in ("as_token", "hs_token")}
         if self.key_file.exists():
@@ -195,15 +194,17 @@ class BridgeStack:
             AGENT: ours,
             BRIDGE: ours | self.environment() | dict(self.options.environment),
         }
-        ready = {
-            POSTGRES: self._postgres_ready,
-            SYNAPSE: self._synapse_ready,
-            AGENT: self._agent_ready,
-            BRIDGE: self._bridge_ready,
+        paths = {
+            SYNAPSE: "_matrix/client/versions",
+            AGENT: ".well-known/agent-card.json",
+            BRIDGE: "readyz",
         }
         for name in self.processes:
-            one = Service(name, lines[name], environments[name], self.base, ready[name])
-            self.supervisor.add(one)
+            ready: Callable[[], Awaitable[bool]] = self._postgres_ready
+            if name in paths:
+                port = self.facts[f"{name}_port"]
+                ready = partial(responds, f"http://{LOOPBACK}:{port}/{paths[name]}")
+            self.supervisor.add(Service(name, lines[name], environments[name], self.base, ready))
 
     async def start(self, *names: str) -> None:
         """Start processes in order, each once the previous is ready. The gateway side is first."""
@@ -214,9 +215,9 @@ class BridgeStack:
                 await asyncio.to_thread(self.postgres.prepare)
             await self.supervisor.start(name, timeout_s=START_TIMEOUT_S)
             if name == POSTGRES:
-                await self._databases()
+                await self._create_databases()
 
-    async def _databases(self) -> None:
+    async def _create_databases(self) -> None:
         made = await asyncpg.connect(self.postgres.dsn())
         try:
             for name in ("bridge", SYNAPSE):
@@ -237,25 +238,10 @@ class BridgeStack:
         await made.close()
         return True
 
-    async def _synapse_ready(self) -> bool:
-        return await _answers(f"{self.homeserver.url}/_matrix/client/versions")
-
-    async def _agent_ready(self) -> bool:
-        url = f"http://{LOOPBACK}:{self.facts['agent_port']}/.well-known/agent-card.json"
-        return await _answers(url)
-
-    async def _bridge_ready(self) -> bool:
-        return await _answers(f"http://{LOOPBACK}:{self.facts['bridge_port']}/readyz")
-
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self.supervisor.stop(*reversed(self.processes))
         await self.supervisor.abandon()
         if self.side is not None:
@@ -321,12 +307,3 @@ class BridgeStack:
 def ghost_of(agent: str) -> str:
     """Return the Matrix user id of an agent's ghost."""
     return f"@{agent}:{SERVER_NAME}"
-
-
-async def _answers(url: str) -> bool:
-    try:
-        timeout = aiohttp.ClientTimeout(total=5)
-        async with aiohttp.ClientSession(timeout=timeout) as http, http.get(url) as response:
-            return response.status == 200
-    except (aiohttp.ClientError, OSError, TimeoutError):
-        return False

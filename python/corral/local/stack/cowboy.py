@@ -10,7 +10,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self
 
 import redis
@@ -20,7 +19,7 @@ from corral.core.errors import UnavailableError
 from corral.local.checker.evidence import Policy, Seen
 from corral.local.servers import wait
 from corral.local.servers.redis import RedisServer, find_server, write_private
-from corral.local.servers.redis_client import client, command
+from corral.local.servers.redis_client import client, command, decode_map
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.plan import SECRET_WORD
@@ -68,12 +67,7 @@ class Options:
 def plain_launch(agent: str) -> Launch:
     """Return the ordinary command lines of the daemon and runner."""
     verbs = {DAEMON: "run", RUNNER: "runner"}
-
-    def command(name: str, start: int) -> Sequence[str]:
-        del start
-        return [sys.executable, "-m", "corral.cowboy.main", verbs[name], agent]
-
-    return command
+    return lambda name, _: [sys.executable, "-m", "corral.cowboy.main", verbs[name], agent]
 
 
 class Deployment:
@@ -175,12 +169,7 @@ class Deployment:
         await self.supervisor.start(REDIS)
         return self
 
-    async def __aexit__(
-        self,
-        exc_type: type[BaseException] | None,
-        exc: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._drop_admin()
         await self.supervisor.abandon()
         for pid in left_behind(str(self.base)) if self.options.sweep else ():
@@ -376,15 +365,10 @@ class Deployment:
         except (redis.ResponseError, IndexError):
             group = None
         if group is not None:
-            facts = _as_dict(group)
+            facts = decode_map(group)
             pending = int(facts["pending"])
             after = b"(" + facts["last-delivered-id"]
             lag = len(await self.ask("XRANGE", inbox, after, "+", "COUNT", "100"))
         else:
             lag = int(await self.ask("XLEN", inbox))
         return pending, lag, int(await self.ask("HLEN", f"{keys}:replies"))
-
-
-def _as_dict(group: Any) -> dict[str, Any]:
-    pairs = group if isinstance(group, dict) else dict(zip(group[::2], group[1::2], strict=True))
-    return {k.decode() if isinstance(k, bytes) else k: v for k, v in pairs.items()}

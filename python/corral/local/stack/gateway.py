@@ -78,13 +78,18 @@ class Front:
         return Service(GATEWAY, lambda _: program, environment, self.folder, self._ready)
 
     async def _ready(self) -> bool:
-        connector = aiohttp.UnixConnector(str(self.socket))
-        timeout = aiohttp.ClientTimeout(total=5)
-        try:
-            async with (
-                aiohttp.ClientSession(connector=connector, timeout=timeout) as http,
-                http.get("http://localhost/readyz") as response,
-            ):
-                return response.status == 200
-        except (aiohttp.ClientError, OSError, TimeoutError):
-            return False
+        return await responds("http://localhost/readyz", self.socket)
+
+
+async def responds(url: str, socket: Path | None = None) -> bool:
+    """Whether a GET, optionally through a Unix socket, gets status 200."""
+    connector = aiohttp.UnixConnector(str(socket)) if socket else None
+    timeout = aiohttp.ClientTimeout(total=5)
+    try:
+        async with (
+            aiohttp.ClientSession(connector=connector, timeout=timeout) as http,
+            http.get(url) as response,
+        ):
+            return response.status == 200
+    except (aiohttp.ClientError, OSError):
+        return False

@@ -9,10 +9,10 @@ import os
 import signal
 import sys
 import time
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from corral.core.errors import CorralError, UnavailableError
 from corral.local import hints
@@ -24,6 +24,7 @@ BRIDGE_DIR = Path(".corral") / "bridge"
 LOCK_FILE = "lock"
 LOCK_WAIT_S = 0.5  # `running` holds the lock for an instant
 LOOK_S = 0.2
+T = TypeVar("T")
 
 
 @contextmanager
@@ -38,7 +39,7 @@ def locked(directory: Path) -> Iterator[None]:
         ) from error
     try:
         try:
-            wait.until(lambda: _take(fd, fcntl.LOCK_EX), LOCK_WAIT_S, "the lock")
+            wait.until(lambda: _try_lock(fd, fcntl.LOCK_EX), LOCK_WAIT_S, "the lock")
         except wait.WaitTimeoutError:
             raise UnavailableError(
                 f"another `corral up` uses {directory}", hint="stop it, or choose another --dir"
@@ -49,7 +50,7 @@ def locked(directory: Path) -> Iterator[None]:
         os.close(fd)
 
 
-def _take(fd: int, kind: int) -> bool:
+def _try_lock(fd: int, kind: int) -> bool:
     try:
         fcntl.flock(fd, kind | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -60,7 +61,7 @@ def _take(fd: int, kind: int) -> bool:
 def running(directory: Path) -> bool:
     try:
         with (directory / LOCK_FILE).open() as lock:
-            return not _take(lock.fileno(), fcntl.LOCK_SH)
+            return not _try_lock(lock.fileno(), fcntl.LOCK_SH)
     except (FileNotFoundError, NotADirectoryError):
         return False
 
@@ -82,22 +83,21 @@ def default_agent(directory: Path) -> str:
 
 async def tell(supervisor: Supervisor) -> None:
     """Print process starts and exits to standard error."""
-    told = len(supervisor.timeline)
+    printed = len(supervisor.timeline)
     while True:
-        for event in supervisor.timeline[told:]:
+        for event in supervisor.timeline[printed:]:
             detail = f" ({event.cause})" if event.cause else ""
             detail = f" (status {event.code})" if event.code is not None else detail
             print(f"up: {event.process} {event.what}{detail}", file=sys.stderr, flush=True)
-        told = len(supervisor.timeline)
+        printed = len(supervisor.timeline)
         await wait.at(time.monotonic() + LOOK_S)
 
 
-async def _until_asked(work: Coroutine[Any, Any, None]) -> None:
+async def cancel_on_sigterm(work: Awaitable[T]) -> T:
     """Run `work`. SIGTERM stops all its processes, like Ctrl-C."""
-    task = asyncio.current_task()
-    if task is not None:
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
-    await work
+    task = asyncio.ensure_future(work)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    return await task
 
 
 def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], see: str) -> int:
@@ -109,7 +109,7 @@ def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], 
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         with locked(directory):
-            asyncio.run(_until_asked(work()))
+            asyncio.run(cancel_on_sigterm(work()))
     except (KeyboardInterrupt, asyncio.CancelledError):
         print(f"up: stopped; everything is kept in {directory}", file=sys.stderr)
         return 0

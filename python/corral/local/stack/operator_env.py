@@ -28,9 +28,11 @@ def operator_variables(deployment: Deployment) -> dict[str, str]:
 
 def write_environment(deployment: Deployment) -> Path:
     """Write the operator's environment, without secrets, to source before `./corral cowboy`."""
-    values = operator_variables(deployment)
-    lines = [f"export {name}={shlex.quote(value)}\n" for name, value in values.items()]
-    path = deployment.base / "env"
+    return write_exports(deployment.base / "env", operator_variables(deployment))
+
+
+def write_exports(path: Path, variables: dict[str, str]) -> Path:
+    lines = [f"export {name}={shlex.quote(value)}\n" for name, value in variables.items()]
     write_private(path, "".join(lines))
     return path
 

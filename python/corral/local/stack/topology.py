@@ -98,7 +98,9 @@ class Topology:
                     edit(sources[agent])
         topology = cls(base, plain, sources, {})
         for name in plain["credentials"]:
-            topology._secrets[name] = _kept(topology.credential_file(name)) or secrets.token_hex(24)
+            topology._secrets[name] = _read_secret(
+                topology.credential_file(name)
+            ) or secrets.token_hex(24)
         topology._write()
         return topology
 
@@ -212,7 +214,7 @@ class Topology:
         shutil.rmtree(self.base, ignore_errors=True)
 
 
-def _kept(credential: Path) -> str:
+def _read_secret(credential: Path) -> str:
     """Return the secret from an earlier start, or "" if it is missing or malformed."""
     try:
         secret = credential.read_text(encoding="ascii").removesuffix("\n")

@@ -148,7 +148,7 @@ class Sender:
             cancels=text(cancels) or None,
         )
         self.board.note_trying(trying)
-        entry_id, lost = await self._until_added(fields)
+        entry_id, lost = await self._add_with_retries(fields)
         sent = replace(
             trying,
             entry_id=entry_id,
@@ -159,7 +159,7 @@ class Sender:
         self.board.note_sent(sent)
         return sent
 
-    async def _until_added(self, fields: dict[bytes, bytes]) -> tuple[str, int]:
+    async def _add_with_retries(self, fields: dict[bytes, bytes]) -> tuple[str, int]:
         """Return the entry id, and the number of earlier attempts whose response was lost."""
         lost = 0
         while True:
@@ -249,7 +249,7 @@ class Reader:
                 continue
             for outbox_id, fields in entries:
                 if fields:
-                    self._take(outbox_id, fields)
+                    self._record(outbox_id, fields)
             last = entries[-1][0]
             await command(
                 self._client, "XACK", self.outbox, READER_GROUP, *[entry[0] for entry in entries]
@@ -269,7 +269,7 @@ class Reader:
         )
         return entries_of(answer)
 
-    def _take(self, outbox_id: str, fields: dict[bytes, bytes]) -> None:
+    def _record(self, outbox_id: str, fields: dict[bytes, bytes]) -> None:
         content = fields.get(b"content", b"")
         names = (b"sender", b"channel", b"thread", b"message_id", b"traceparent")
         seen = Seen(

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TypeVar
 
@@ -21,16 +21,9 @@ from corral.cowboy.runner.protocol import (
     Welcome,
 )
 from corral.local.servers.wait import until_true
-from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.world import AGENT, LEDGER, WAIT_S, World, prepare_request, shell
 
 E = TypeVar("E", bound=RunnerEvent)
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        yield made
 
 
 class Seen:
@@ -189,15 +182,11 @@ async def test_a_prompt_that_fits_no_frame_is_an_error_connected_or_not(world: W
 
 async def test_a_second_client_takes_over_and_the_first_is_told(world: World) -> None:
     world.start()
-    first = Seen(world.socket)
-    task = asyncio.create_task(first.client.run())
-    await first.link(1)
-    async with client(world.socket) as second:
-        await second.link(1)
-        assert await first.link(2) == "lost"
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
+    async with client(world.socket) as first:
+        await first.link(1)
+        async with client(world.socket) as second:
+            await second.link(1)
+            assert await first.link(2) == "lost"
 
 
 async def test_a_runner_of_another_agent_is_no_connection(world: World) -> None:

@@ -5,7 +5,6 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -28,14 +27,10 @@ from tests.unit.cowboy.runner.world import (
 
 assert RunnerOptions.__module__  # what is imported here registers every point
 
-RAN = "echo $$ >> RAN; "
 
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        made.program(*shell(RAN.replace("RAN", str(tmp_path / "ran")) + "cat"))
-        yield made
+@pytest.fixture(autouse=True)
+def _count_runs(world: World) -> None:
+    world.program(*shell(f"echo $$ >> {world.directory / 'ran'}; cat"))
 
 
 def times_run(world: World) -> int:
@@ -216,7 +211,7 @@ def test_a_recovering_runner_dies_at(world: World, point: str, use_cgroups: bool
     world.start(crash_at=point, use_cgroups=use_cgroups)
     world.wait_killed()
     assert world.records == ["going.1.json", "waiting.1.json"]
-    assert worlds.gone(*family) == (point == "runner.recover.killed") or worlds.gone(*family)
+    assert point != "runner.recover.killed" or worlds.gone(*family)
     world.start(use_cgroups=use_cgroups)
     daemon = world.connect()
     assert worlds.gone(*family)

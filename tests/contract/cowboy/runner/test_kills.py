@@ -3,11 +3,8 @@
 import os
 import signal
 import sys
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-
-import pytest
 
 from corral.cowboy.runner.protocol import (
     Finished,
@@ -23,19 +20,6 @@ from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.supervision.trees import HIDDEN, STAY, TREES, Families, in_cgroup
 from tests.unit.cowboy.runner.world import WAIT_S, World, shell, wait_lines
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        yield made
-
-
-@pytest.fixture(params=["group", "cgroup"])
-def contained(request: pytest.FixtureRequest, world: World) -> World:
-    """Both ways of holding a run together; where there are no cgroups, the choice falls back."""
-    world.launch = replace(world.launch, use_cgroups=request.param == "cgroup")
-    return world
 
 
 def test_a_kill_ends_the_run_and_everything_it_started(contained: World) -> None:

@@ -5,7 +5,6 @@ import json
 import os
 import socket
 import stat
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -34,12 +33,6 @@ from tests.unit.cowboy.runner.world import AGENT, LEDGER, WAIT_S, World, prepare
 
 DAEMON_UID, THIRD_UID = 61_234, 61_235
 TURN = "scout.a2a.1.1732935482123-0"
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        yield made
 
 
 def test_a_run_from_hello_to_forget(world: World) -> None:
@@ -320,7 +313,7 @@ def test_the_longest_socket_path(
     tmp_path_factory: pytest.TempPathFactory, length: int, status: int | None
 ) -> None:
     base = tmp_path_factory.mktemp("p")
-    with worlds.world(base) as world:
+    with contextlib.closing(World(base)) as world:
         path = base / ("s" * (length - len(str(base)) - 1))
         world.launch = replace(world.launch, socket=str(path))
         if status is None:

@@ -3,7 +3,6 @@
 import os
 import signal
 import time
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,19 +14,6 @@ from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.supervision.trees import HIDDEN, STAY, TREES, Families, in_cgroup
 from tests.unit.cowboy.runner.world import WAIT_S, World, shell, wait_gone
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        yield made
-
-
-@pytest.fixture(params=["group", "cgroup"])
-def contained(request: pytest.FixtureRequest, world: World) -> World:
-    """Both ways of holding a run together; where there are no cgroups, the choice falls back."""
-    world.launch = replace(world.launch, use_cgroups=request.param == "cgroup")
-    return world
 
 
 def _ticks() -> int:

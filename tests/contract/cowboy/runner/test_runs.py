@@ -4,7 +4,7 @@ import json
 import os
 import resource
 import sys
-from collections.abc import Iterator
+import time
 from pathlib import Path
 
 import pytest
@@ -17,12 +17,6 @@ from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.world import WAIT_S, World, prepare_request, python, shell
 
 MIB = 1024 * 1024
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        yield made
 
 
 def outcome(world: World, *command: str, prompt: bytes = b"hello", **rules: object) -> RunResult:
@@ -140,18 +134,15 @@ def test_a_program_that_cannot_start(world: World, command: tuple[str, ...], det
     assert result.went
 
 
-def test_a_file_without_permission_to_execute_it_cannot_start(world: World) -> None:
-    plain = world.directory / "plain"
-    plain.write_text("#!/bin/sh\n")
-    plain.chmod(0o644)
-    assert outcome(world, str(plain)).detail == "plain: Permission denied"
-
-
-def test_a_script_without_an_interpreter_line_cannot_start(world: World) -> None:
+@pytest.mark.parametrize(
+    ("text", "mode", "error"),
+    [("#!/bin/sh\n", 0o644, "Permission denied"), ("echo hello\n", 0o755, "Exec format error")],
+)
+def test_a_script_that_cannot_start(world: World, text: str, mode: int, error: str) -> None:
     script = world.directory / "script"
-    script.write_text("echo hello\n")
-    script.chmod(0o755)
-    assert outcome(world, str(script)).detail == "script: Exec format error"
+    script.write_text(text)
+    script.chmod(mode)
+    assert outcome(world, str(script)).detail == f"script: {error}"
 
 
 def test_a_program_name_is_looked_up_in_the_path_of_the_run(world: World) -> None:
@@ -254,8 +245,8 @@ def test_the_time_limit_counts_from_go(world: World) -> None:
     daemon.prepare("waits")
     result = daemon.run("sleeper", prompt=b"")
     assert result.outcome == "completed"
-    began = worlds.monotonic_ms()
-    until(lambda: worlds.monotonic_ms() - began > 2200, WAIT_S, "longer than turn_timeout_s")
+    began = time.monotonic()
+    until(lambda: time.monotonic() - began > 2.2, WAIT_S, "longer than turn_timeout_s")
     daemon.send(Go("waits", 1))
     assert daemon.expect(Finished).result.outcome == "completed"
 

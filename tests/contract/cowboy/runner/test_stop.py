@@ -1,21 +1,10 @@
 """On SIGTERM the runner rejects new runs, kills active ones and waits briefly for commits."""
 
-from collections.abc import Iterator
-from pathlib import Path
-
-import pytest
-
 from corral.cowboy.runner.protocol import Go, RunPhase
 from corral.local.servers.wait import until
 from tests.unit.cowboy.runner import world as worlds
 from tests.unit.cowboy.runner.supervision.trees import STAY
 from tests.unit.cowboy.runner.world import WAIT_S, World, prepare_request, shell, wait_lines
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    with worlds.world(tmp_path) as made:
-        yield made
 
 
 def test_sigterm_kills_runs_and_leaves_their_outcome_unknown(world: World) -> None:

@@ -7,7 +7,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -36,9 +35,9 @@ from corral.cowboy.runner.supervision import cgroup, processes
 from corral.cowboy.runner.supervision.recovery import leftovers
 from corral.cowboy.runner.supervision.store import RecordStore
 from corral.local.servers.wait import until
+from tests.lint.repository import ROOT
 from tests.unit.cowboy.runner.launch import Launch, Program
 
-ROOT = Path(__file__).resolve().parents[4]
 WAIT_S = 30.0
 AGENT = "scout"
 LEDGER = "6f9b2c54-3f0e-4a1e-9d57-0d8b8f3c9a11"
@@ -273,15 +272,6 @@ class World:
 
 
 @contextlib.contextmanager
-def world(directory: Path) -> Iterator[World]:
-    made = World(directory)
-    try:
-        yield made
-    finally:
-        made.close()
-
-
-@contextlib.contextmanager
 def sleeper(
     environment: Mapping[str, str] | None = None, *, session: bool = False
 ) -> Iterator[subprocess.Popen[bytes]]:
@@ -311,7 +301,3 @@ def wait_lines(path: Path, count: int) -> list[str]:
     """The first lines that programs have appended to a file, once there are ``count``."""
     until(lambda: path.exists() and path.read_text().count("\n") >= count, WAIT_S, f"{path.name}")
     return path.read_text().splitlines()
-
-
-def monotonic_ms() -> float:
-    return time.monotonic() * 1000

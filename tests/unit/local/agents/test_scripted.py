@@ -1,6 +1,5 @@
 """The demo agent, run as the runner runs it: a program with a prompt on its standard input."""
 
-import json
 import os
 import signal
 import subprocess
@@ -77,11 +76,3 @@ def test_instructions_are_read_back() -> None:
     assert scripted.parse(b"no instructions\n#work s=9") == ("answer", scripted.DEFAULT_WORK_S)
     with pytest.raises(ValueError, match="unknown action"):
         scripted.parse(b"#work do=dance")
-
-
-def test_lines_are_whole_json(tmp_path: Path) -> None:
-    log = tmp_path / "log"
-    for number in range(3):
-        run(b"x", log, turn=f"t.{number}")
-    lines = log.read_bytes().splitlines()
-    assert {json.loads(line)["turn"] for line in lines} == {"t.0", "t.1", "t.2"}

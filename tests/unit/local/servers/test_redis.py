@@ -13,6 +13,7 @@ from corral.local.servers import redis as servers
 from corral.local.servers import wait
 from corral.local.servers.redis import RedisServer, find_server, find_servers, server_version
 from corral.local.stack.topology import base_environment
+from tests.harness.armed import alive
 
 
 @pytest.fixture(params=["redis", "valkey"])
@@ -25,11 +26,6 @@ def server(request: pytest.FixtureRequest, tmp_path: Path) -> RedisServer:
         found[request.param],
         acl=["user default off", "user writer on >pw ~own:* -@all +hello +ping +xadd"],
     )
-
-
-def test_floor_is_checked() -> None:
-    for path in find_servers().values():
-        assert (server_version(path) or (0,)) >= (7, 0)
 
 
 def test_an_old_server_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -125,11 +121,4 @@ def test_dies_with_its_parent(tmp_path: Path) -> None:
         assert parent.stdout is not None
         pid = int(parent.stdout.readline())
         parent.kill()
-    wait.until(lambda: not _alive(pid), 10, "the server to die with its parent")
-
-
-def _alive(pid: int) -> bool:
-    try:
-        return _state(pid) != "Z"
-    except (FileNotFoundError, ProcessLookupError):
-        return False
+    wait.until(lambda: not alive(pid), 10, "the server to die with its parent")

@@ -18,12 +18,12 @@ from corral.cowboy.runner.acp import approvals, crashpoints
 from corral.cowboy.runner.acp.conversation import AgentError, Conversation, Permission, Question
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
-from corral.cowboy.runner.outcome import Cause, diagnosed, with_attachments
+from corral.cowboy.runner.base_run import BaseRun
+from corral.cowboy.runner.outcome import Cause, diagnosed, notice, reply_too_large, with_attachments
 from corral.cowboy.runner.protocol import (
     REPLY_OUTCOMES,
     PrepareRequest,
     Progress,
-    RunIdentity,
     RunOutcome,
     RunPhase,
     RunResult,
@@ -45,39 +45,24 @@ _ONLY_NO = "Your answer counted as no. The agent did not get the rest of it: sen
 _log = logs.get("cowboy.runner")
 
 
-class AcpRun:
-    """`on_over` is called once. Unless the result is a reply, the agent is gone by then."""
+class AcpRun(BaseRun):
+    """Unless the result is a reply, the agent is gone when the run finishes."""
 
     def __init__(
         self, pool: Pool, request: PrepareRequest, on_over: Callable[[], None],
         on_progress: Callable[[Progress], None],
     ) -> None:  # fmt: skip
-        self.identity = RunIdentity(0, 0, "none")
-        self.phase = RunPhase.PREPARED
-        self.result: RunResult | None = None
-        self.stderr_bytes = 0
+        super().__init__(on_over)
         self._pool, self._plan, self._request = pool, pool.plan, request
-        self._on_over, self._on_progress = on_over, on_progress
+        self._on_progress = on_progress
         self._conversation = pool.claim(request)
         self._answers = self._conversation is None or self._conversation.question is not None
-        self._cause: Cause | None = None
-        self._note = ""
         self._task: asyncio.Task[None] | None = None
-
-    @property
-    def ending(self) -> bool:
-        return self._cause is not None
-
-    @property
-    def stopped(self) -> bool:
-        """Whether the runner's shutdown ended the turn, leaving its outcome unknown."""
-        own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
-        return self._cause is Cause.STOP and not own_end
 
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
         if self._conversation is None:
-            self._finish(_notice(RunOutcome.APPROVAL_EXPIRED))
+            self._finish(notice(RunOutcome.APPROVAL_EXPIRED))
         else:
             self._task = watched(asyncio.create_task(self._run(self._conversation)))
 
@@ -90,13 +75,12 @@ class AcpRun:
         if self.phase is RunPhase.PREPARED:
             if self._conversation is not None and self._answers:
                 self._pool.retire(self._conversation)
-            self._finish(RunResult(RunOutcome.KILLED, b"", note, went=False))
+            self._finish(notice(RunOutcome.KILLED, note, went=False))
 
-    def _finish(self, result: RunResult) -> None:
+    def _finish(self, result: RunResult | None) -> None:
         if self._conversation is not None:
             self._pool.release(self._conversation)
-        self.result, self.phase = result, RunPhase.FINISHED
-        self._on_over()
+        super()._finish(result)
 
     async def _run(self, conversation: Conversation) -> None:
         exceeded = self._pool.limits.watch()
@@ -119,12 +103,12 @@ class AcpRun:
         """Send the prompt or apply the answer. Returns a result if the turn ends here."""
         request, question = self._request, conversation.question
         if self.ending:
-            return _notice(RunOutcome.KILLED, self._note)
+            return notice(RunOutcome.KILLED, self._note)
         if not self._answers:
             conversation.prompt(request, self._pool.retired)
             return None
         if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
-            return _notice(RunOutcome.APPROVAL_EXPIRED)
+            return notice(RunOutcome.APPROVAL_EXPIRED)
         allowed = approvals.decision(request.prompt, self._pool.agent)
         if request.sender != conversation.asker:
             return self._show(question, "Only the person who made the request can answer.\n\n")
@@ -157,14 +141,14 @@ class AcpRun:
         if isinstance(conversation.result, str) or conversation.transcript.too_large:
             return self._reply(conversation)
         if self.ending:
-            return _notice(RunOutcome.KILLED, self._note)
+            return notice(RunOutcome.KILLED, self._note)
         if conversation.result is not None:
-            return _notice(conversation.result.outcome, conversation.result.detail)
+            return notice(conversation.result.outcome, conversation.result.detail)
         if _has_exited(conversation):
-            return _notice(RunOutcome.EXIT_NONZERO)
+            return notice(RunOutcome.EXIT_NONZERO)
         if permission := _next_permission(conversation):
             return self._ask(conversation, permission)
-        return _notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
+        return notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
 
     def _needs_attention(self, conversation: Conversation) -> bool:
         return (
@@ -211,7 +195,7 @@ class AcpRun:
         elif note := _STOP_NOTES.get(str(conversation.result)):
             transcript.note(note)
         if len(transcript.text) > rules.reply_max_bytes:
-            return _notice(RunOutcome.REPLY_TOO_LARGE, f"more than {rules.reply_max_bytes} bytes")
+            return reply_too_large(rules)
         outcome = RunOutcome.FAILED if conversation.result == "refusal" else RunOutcome.COMPLETED
         result = RunResult(outcome, bytes(transcript.text), "", went=True)
         return with_attachments(rules, result, transcript.files)
@@ -220,14 +204,14 @@ class AcpRun:
         end = conversation.exit
         if end.start_error is not None:
             program = PurePath(self._plan.command[0]).name
-            return _notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
+            return notice(RunOutcome.START_FAILED, f"{program}: {end.start_error}")
         if conversation.process is not None and conversation.process.stdout.overflowed:
             detail = f"an ACP message of more than {MESSAGE_MAX_BYTES} bytes"
-            return _notice(RunOutcome.OUTPUT_INVALID, detail)
+            return notice(RunOutcome.OUTPUT_INVALID, detail)
         if end.exit_status == 0:
-            return _notice(RunOutcome.OUTPUT_INVALID, "it exited without an ACP response")
+            return notice(RunOutcome.OUTPUT_INVALID, "it exited without an ACP response")
         how = f"signal {end.signal}" if end.signal else f"exit status {end.exit_status}"
-        return _notice(RunOutcome.EXIT_NONZERO, how)
+        return notice(RunOutcome.EXIT_NONZERO, how)
 
 
 def _has_exited(conversation: Conversation) -> bool:
@@ -236,7 +220,3 @@ def _has_exited(conversation: Conversation) -> bool:
 
 def _next_permission(conversation: Conversation) -> Permission | None:
     return next((one for one in conversation.permissions if not one.allowed.done()), None)
-
-
-def _notice(outcome: RunOutcome, detail: str = "") -> RunResult:
-    return RunResult(outcome, b"", detail, went=True)

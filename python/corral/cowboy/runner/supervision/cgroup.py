@@ -38,7 +38,7 @@ def mounts(mountinfo: str) -> list[CgroupMount]:
         left, _, right = line.partition(" - ")
         if right.split(" ")[0] == "cgroup2":
             fields = left.split(" ")
-            found.append(CgroupMount(_unescaped(fields[3]), _unescaped(fields[4])))
+            found.append(CgroupMount(_unescape(fields[3]), _unescape(fields[4])))
     return found
 
 
@@ -236,5 +236,5 @@ def _can_join(path: Path) -> bool:
     return os.waitpid(pid, 0)[1] == 0
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     return _OCTAL.sub(lambda match: chr(int(match[1], 8)), text)

@@ -83,13 +83,13 @@ class Strays:
 
     async def end(self) -> None:
         """Kill strays until two consecutive scans find none."""
-        clean_looks = 0
+        clean_scans = 0
         while True:
             found = self._find()
             for process in found:
                 processes.kill(process)
-            clean_looks = 0 if found else clean_looks + 1
-            if clean_looks >= CLEAN_SCANS:
+            clean_scans = 0 if found else clean_scans + 1
+            if clean_scans >= CLEAN_SCANS:
                 return
             await asyncio.sleep(SCAN_PAUSE_FIRST_S)
 
@@ -132,19 +132,19 @@ class CgroupContainment:
 
 def kill_leader(leader: int) -> None:
     """Kill the leader. It is not reaped yet, so its pid cannot have been reused."""
-    with _refusals_logged(leader):
+    with _log_refusal(leader):
         os.kill(leader, signal.SIGKILL)
 
 
 def kill_group(leader: int) -> None:
     """Kill the leader's process group atomically, so that no fork escapes."""
     # ESRCH: the leader was killed before it called setsid.
-    with _refusals_logged(leader), contextlib.suppress(ProcessLookupError):
+    with _log_refusal(leader), contextlib.suppress(ProcessLookupError):
         os.killpg(leader, signal.SIGKILL)
 
 
 @contextlib.contextmanager
-def _refusals_logged(leader: int) -> Iterator[None]:
+def _log_refusal(leader: int) -> Iterator[None]:
     try:
         yield
     except PermissionError:

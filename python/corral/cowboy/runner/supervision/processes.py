@@ -37,16 +37,16 @@ class Process(NamedTuple):
 
 def parse_stat(text: bytes) -> Process:
     """Parse one line of /proc/PID/stat."""
-    return _process(procfs.parse_stat(text))
+    return _from_stat(procfs.parse_stat(text))
 
 
 def read(pid: int) -> Process | None:
     """The process with this pid now, or None."""
     stat = procfs.read_stat(pid)
-    return None if stat is None else _process(stat)
+    return None if stat is None else _from_stat(stat)
 
 
-def _process(stat: procfs.Stat) -> Process:
+def _from_stat(stat: procfs.Stat) -> Process:
     return Process(*stat[:4], stat.start_ticks, stat.alive, stat.kernel_thread)
 
 
@@ -58,7 +58,7 @@ def table() -> dict[int, Process]:
 
 def tokens(pid: int) -> frozenset[str]:
     """Return the run tokens in the process's initial environment; empty if it is unreadable."""
-    environment = _environment(f"/proc/{pid}") or _environment_of_threads(pid)
+    environment = _read_environment(f"/proc/{pid}") or _environment_of_threads(pid)
     return frozenset(match.decode() for match in _TOKEN.findall(environment))
 
 
@@ -70,7 +70,7 @@ def in_exec(process: Process) -> bool:
     if not process.alive or process.of_kernel:
         return False
     try:
-        return not _contents(f"/proc/{process.pid}/environ")
+        return not _read_file(f"/proc/{process.pid}/environ")
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return False
 
@@ -101,7 +101,7 @@ def children() -> list[int]:
     """Pids of this process's children, zombies included."""
     own = os.getpid()
     try:
-        listed = _contents(f"/proc/self/task/{own}/children")
+        listed = _read_file(f"/proc/self/task/{own}/children")
     except FileNotFoundError:  # a kernel without this file
         return [process.pid for process in table().values() if process.ppid == own]
     return [int(pid) for pid in listed.split()]
@@ -123,10 +123,10 @@ def _prctl(option: int, value: int) -> None:
         raise OSError(number, f"prctl: {os.strerror(number)}")
 
 
-def _environment(task: str) -> bytes:
+def _read_environment(task: str) -> bytes:
     """Return the environment; empty for a kernel thread, an exited task, or without permission."""
     with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
-        return _contents(f"{task}/environ")
+        return _read_file(f"{task}/environ")
     return b""
 
 
@@ -135,11 +135,11 @@ def _environment_of_threads(pid: int) -> bytes:
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208
         others = (f"/proc/{pid}/task/{name}" for name in threads if int(name) != pid)
-        return b"\0".join(_environment(task) for task in others)
+        return b"\0".join(_read_environment(task) for task in others)
     return b""
 
 
-def _contents(path: str) -> bytes:
+def _read_file(path: str) -> bytes:
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         parts = []

@@ -45,7 +45,7 @@ async def recover(store: RecordStore, boot: str, cgroup_root: CgroupRoot | None)
     if cgroup_root is not None:
         cgroup_root.sweep()
         groups.update(cgroup_root.existing())
-    await _until_gone([record for record in of_this_boot if record.pid], groups)
+    await _kill_until_gone([record for record in of_this_boot if record.pid], groups)
     crashpoint(RECOVER_KILLED)
     for record in records:
         _log.info("run_ended_by_restart", turn_id=record.turn, phase=record.phase.value)
@@ -54,9 +54,9 @@ async def recover(store: RecordStore, boot: str, cgroup_root: CgroupRoot | None)
     return {record.turn: record.attempt for record in prepared}
 
 
-async def _until_gone(records: Collection[RunRecord], groups: Collection[Path]) -> None:
-    pauses = Backoff(initial_s=0.001, max_s=0.1, jitter=0.0)
-    veiled = _Veiled()
+async def _kill_until_gone(records: Collection[RunRecord], groups: Collection[Path]) -> None:
+    backoff = Backoff(initial_s=0.001, max_s=0.1, jitter=0.0)
+    unreadable = _UnreadableProcesses()
     clean_scans = 0
     warned_s = mono_s()
     while records and clean_scans < CLEAN_SCANS:
@@ -64,23 +64,23 @@ async def _until_gone(records: Collection[RunRecord], groups: Collection[Path]) 
         left = leftovers(table, records, os.getpid(), processes.tokens)
         for process in left:
             processes.kill(process)
-        sure = veiled.none_new(table, min(record.start_ticks for record in records))
-        clean_scans = clean_scans + 1 if sure and not left else 0
+        settled = unreadable.all_settled(table, min(record.start_ticks for record in records))
+        clean_scans = clean_scans + 1 if settled and not left else 0
         if left and mono_s() - warned_s > STUCK_WARNING_EVERY_S:
             warned_s = mono_s()
             _log.warning("old_run_not_gone", pids=[process.pid for process in left])
-        await asyncio.sleep(pauses.next_s())
+        await asyncio.sleep(backoff.next_s())
     for group in sorted(groups):
         await end_cgroup(group)
 
 
-class _Veiled:
+class _UnreadableProcesses:
     """Young processes without a visible environment: inside execve, or started without one."""
 
     def __init__(self) -> None:
         self._since_s: dict[tuple[int, int], float] = {}
 
-    def none_new(self, table: Mapping[int, Process], oldest_ticks: int) -> bool:
+    def all_settled(self, table: Mapping[int, Process], oldest_ticks: int) -> bool:
         """Whether all such processes have lacked an environment for longer than an execve takes."""
         now_s = mono_s()
         self._since_s = {
@@ -94,7 +94,7 @@ class _Veiled:
 
 async def end_cgroup(path: Path) -> None:
     """Kill the cgroup, wait until it is empty, and remove it."""
-    pauses = Backoff(initial_s=0.0005, max_s=0.1, jitter=0.0)
+    backoff = Backoff(initial_s=0.0005, max_s=0.1, jitter=0.0)
     warned_s = mono_s()
     while True:
         cgroups.kill(path)
@@ -103,7 +103,7 @@ async def end_cgroup(path: Path) -> None:
         if mono_s() - warned_s > STUCK_WARNING_EVERY_S:
             warned_s = mono_s()
             _log.warning("cgroup_not_gone", cgroup=str(path))
-        await asyncio.sleep(pauses.next_s())
+        await asyncio.sleep(backoff.next_s())
 
 
 def leftovers(
@@ -119,21 +119,21 @@ def leftovers(
     oldest = min((record.start_ticks for record in records), default=0)
     young = [process for process in table.values() if process.start_ticks >= oldest]
     tokens = {process.pid: tokens_of(process.pid) for process in young if process.alive}
-    taken: set[int] = set()
+    members: set[int] = set()
     for record in records:
-        taken |= _named(young, record, tokens)
+        members |= _find_members(young, record, tokens)
     children: dict[int, list[int]] = {}
     for process in young:
         children.setdefault(process.ppid, []).append(process.pid)
-    below = list(taken)
+    below = list(members)
     while below:
-        new = set(children.get(below.pop(), ())) - taken
-        taken |= new
+        new = set(children.get(below.pop(), ())) - members
+        members |= new
         below.extend(new)
-    return [table[pid] for pid in sorted(taken) if table[pid].alive and pid != own_pid]
+    return [table[pid] for pid in sorted(members) if table[pid].alive and pid != own_pid]
 
 
-def _named(
+def _find_members(
     young: Collection[Process], record: RunRecord, tokens: Mapping[int, Collection[str]]
 ) -> set[int]:
     marked = {process.pid for process in young if record.token in tokens.get(process.pid, ())}

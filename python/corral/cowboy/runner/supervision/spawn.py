@@ -81,7 +81,7 @@ def spawn(
     ``nofile_soft`` is the program's soft limit on open descriptors.
     """
     with contextlib.ExitStack() as undo:
-        pipes = [_pipe(undo) for _ in range(5)]
+        pipes = [_open_pipe(undo) for _ in range(5)]
         (stdin_r, stdin_w), (stdout_r, stdout_w), (stderr_r, stderr_w), barrier, failure = pipes
         theirs = [stdin_r, stdout_w, stderr_w, barrier[0], failure[1]]
         place = None if cgroup is None else os.fsencode(cgroup)
@@ -90,10 +90,10 @@ def spawn(
         try:
             pid = os.fork()
             if pid == 0:
-                _child(theirs, command, environment, place, nofile_soft, cwd)
+                _exec_child(theirs, command, environment, place, nofile_soft, cwd)
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, old_mask)
-        child = _parent(pid, [stdin_w, stdout_r, stderr_r, barrier[1], failure[0]])
+        child = _attach_to_child(pid, [stdin_w, stdout_r, stderr_r, barrier[1], failure[0]])
         undo.pop_all()
     for fd in theirs:
         os.close(fd)
@@ -128,14 +128,14 @@ def raise_nofile_limit() -> tuple[int, int]:
     return soft, hard
 
 
-def _pipe(undo: contextlib.ExitStack) -> tuple[int, int]:
+def _open_pipe(undo: contextlib.ExitStack) -> tuple[int, int]:
     ends = os.pipe()
     for fd in ends:
         undo.callback(os.close, fd)
     return ends
 
 
-def _parent(pid: int, ours: list[int]) -> Child:
+def _attach_to_child(pid: int, ours: list[int]) -> Child:
     try:
         pidfd = procfs.pidfd_open(pid)
         leader = processes.read(pid)
@@ -151,7 +151,7 @@ def _parent(pid: int, ours: list[int]) -> Child:
     return Child(pid, leader.start_ticks, pidfd, stdin, stdout, stderr, barrier, failure)
 
 
-def _child(
+def _exec_child(
     theirs: list[int],
     command: Sequence[str],
     environment: Mapping[bytes, bytes],

@@ -58,7 +58,7 @@ class RecordStore:
             for left in self._directory.glob(f"*{_TEMPORARY}"):
                 left.unlink()
         except OSError as error:
-            raise self._failed(error) from error
+            raise self._storage_error(error) from error
 
     def save(self, record: RunRecord) -> None:
         """Replace the run's record. On `OSError` the previous record is unchanged."""
@@ -87,13 +87,13 @@ class RecordStore:
         try:
             texts = {path: path.read_bytes() for path in self._directory.glob("*.json")}
         except OSError as error:
-            raise self._failed(error) from error
+            raise self._storage_error(error) from error
         for path, text in texts.items():
             if not text:
                 path.unlink()
         return [_parse(path, text) for path, text in sorted(texts.items()) if text]
 
-    def _failed(self, error: OSError) -> StorageError:
+    def _storage_error(self, error: OSError) -> StorageError:
         return StorageError(f"{self._directory}: {error.strerror}")
 
 

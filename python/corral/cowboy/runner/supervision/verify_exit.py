@@ -22,7 +22,7 @@ SCAN_PAUSE_MAX_S = 0.1
 STUCK_WARNING_EVERY_S = 5.0
 
 TokensOf = Callable[[int], Collection[str]]
-_BELOW_US = ""  # in a set of owners: a descendant of the runner
+_DESCENDANT = ""  # in a set of owners: a descendant of the runner
 
 _log = logs.get("cowboy.runner")
 
@@ -54,8 +54,8 @@ def survivors(
     ownership = _Ownership(table, live, own_pid, tokens_of, oldest)
     for process in table.values():
         if process.alive and process.start_ticks >= oldest and process.pid != own_pid:
-            owners = ownership.of(process.pid)
-            hidden = owners == {_BELOW_US}
+            owners = ownership.owners(process.pid)
+            hidden = owners == {_DESCENDANT}
             for token, processes_left in found.items():
                 if hidden or token in owners:
                     processes_left.append(process)
@@ -77,10 +77,10 @@ class _Ownership:
         self._own_pid = own_pid
         self._tokens_of = tokens_of
         self._oldest = oldest
-        self._known: dict[int, frozenset[str]] = {own_pid: frozenset({_BELOW_US})}
+        self._known: dict[int, frozenset[str]] = {own_pid: frozenset({_DESCENDANT})}
 
-    def of(self, pid: int) -> frozenset[str]:
-        """Tokens of the runs that the process belongs to, and `_BELOW_US` for descendants."""
+    def owners(self, pid: int) -> frozenset[str]:
+        """Tokens of the runs that the process belongs to, and `_DESCENDANT` for descendants."""
         chain = []
         while pid not in self._known:
             process = self._table.get(pid)
@@ -91,11 +91,11 @@ class _Ownership:
             pid = process.ppid
         owners = self._known.get(pid, frozenset())
         for below in reversed(chain):
-            owners |= self._named(self._table[below])
+            owners |= self._direct_owners(self._table[below])
             self._known[below] = owners
         return owners
 
-    def _named(self, process: Process) -> frozenset[str]:
+    def _direct_owners(self, process: Process) -> frozenset[str]:
         numbers = {process.pid, process.session, process.pgid} & self._by_leader.keys()
         named = frozenset(self._by_leader[number] for number in numbers)
         if process.start_ticks >= self._oldest and process.alive:
@@ -137,12 +137,12 @@ class Scanner:
         await ending.over
 
     async def _scan_until_idle(self) -> None:
-        pause_s = SCAN_PAUSE_FIRST_S
+        delay_s = SCAN_PAUSE_FIRST_S
         while self._ending:
             clean = self._scan()
-            pause_s = SCAN_PAUSE_FIRST_S if clean else min(pause_s * 2, SCAN_PAUSE_MAX_S)
+            delay_s = SCAN_PAUSE_FIRST_S if clean else min(delay_s * 2, SCAN_PAUSE_MAX_S)
             if self._ending:
-                await asyncio.sleep(pause_s)
+                await asyncio.sleep(delay_s)
 
     def _scan(self) -> bool:
         """Scan all processes once. Return True if no ending run has any left."""
@@ -156,10 +156,10 @@ class Scanner:
             for entry in self._ending.values():
                 entry.clean_scans = -1
         for token, found in left.items():
-            self._judge(self._ending[token], found)
+            self._kill_survivors(self._ending[token], found)
         return not any(left.values())
 
-    def _judge(self, entry: _Ending, found: list[Process]) -> None:
+    def _kill_survivors(self, entry: _Ending, found: list[Process]) -> None:
         for process in found:
             processes.kill(process)
         entry.clean_scans = 0 if found else entry.clean_scans + 1

@@ -66,7 +66,7 @@ def test_what_is_not_there_is_none() -> None:
 
 def test_children_are_listed_zombies_included() -> None:
     with subprocess.Popen(["/bin/true"]) as child:
-        until(lambda: not _alive(child.pid), WAIT_S, "the child to end")
+        until(lambda: worlds.gone(child.pid), WAIT_S, "the child to end")
         assert child.pid in processes.children()
 
 
@@ -78,7 +78,7 @@ def test_without_the_kernels_list_children_are_found_in_the_table(
 
     with worlds.sleeper() as child:
         listed = set(processes.children())
-        monkeypatch.setattr(processes, "_contents", missing)
+        monkeypatch.setattr(processes, "_read_file", missing)
         assert set(processes.children()) == listed >= {child.pid}
 
 
@@ -103,7 +103,7 @@ def test_tokens(environment: dict[str, str], expected: set[str]) -> None:
 
 def test_what_has_ended_is_not_starting() -> None:
     with subprocess.Popen(["/bin/true"]) as child:
-        until(lambda: not _alive(child.pid), WAIT_S, "the child to end")
+        until(lambda: worlds.gone(child.pid), WAIT_S, "the child to end")
         assert not _in_exec(child.pid)
     assert not processes.in_exec(Process(2**22 + 1, 1, 1, 1, 1, True))
     assert not processes.in_exec(Process(os.getpid(), 2, 0, 0, 1, True, of_kernel=True))
@@ -184,11 +184,6 @@ def test_orphans_are_adopted() -> None:
 def test_the_boot_has_an_id() -> None:
     assert len(processes.boot_id()) == 36
     assert processes.boot_id() == processes.boot_id()
-
-
-def _alive(pid: int) -> bool:
-    process = processes.read(pid)
-    return process is not None and process.alive
 
 
 def _in_exec(pid: int) -> bool:

@@ -237,16 +237,16 @@ def test_a_process_inside_execve_gets_time_to_show_its_environment(
     monkeypatch.setattr(recovery, "mono_s", lambda: now_s[0])
     monkeypatch.setattr(processes, "in_exec", lambda process: process.pid in veiled)
     made = table(process(201, INIT), process(202, INIT), process(203, INIT, start_ticks=999))
-    looks = recovery._Veiled()
-    assert not looks.none_new(made, 1000)
+    unreadable = recovery._UnreadableProcesses()
+    assert not unreadable.all_settled(made, 1000)
     now_s[0] += recovery.EXEC_MAX_S - 0.001
-    assert not looks.none_new(made, 1000)
+    assert not unreadable.all_settled(made, 1000)
     veiled |= {202, 203}  # the last is older than any run
     now_s[0] += 0.001
-    assert not looks.none_new(made, 1000)
+    assert not unreadable.all_settled(made, 1000)
     now_s[0] += recovery.EXEC_MAX_S
-    assert looks.none_new(made, 1000)
+    assert unreadable.all_settled(made, 1000)
     veiled.clear()
-    assert looks.none_new(made, 1000)
+    assert unreadable.all_settled(made, 1000)
     veiled.add(201)
-    assert not looks.none_new(made, 1000)  # again inside one
+    assert not unreadable.all_settled(made, 1000)  # again inside one

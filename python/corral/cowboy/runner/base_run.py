@@ -1,0 +1,33 @@
+"""The state that every kind of run has."""
+
+from collections.abc import Callable
+
+from corral.cowboy.runner.outcome import Cause
+from corral.cowboy.runner.protocol import RunIdentity, RunOutcome, RunPhase, RunResult
+
+
+class BaseRun:
+    """``on_over`` is called once, when the run has finished and its result is set."""
+
+    def __init__(self, on_over: Callable[[], None]) -> None:
+        self.identity = RunIdentity(0, 0, "none")
+        self.phase = RunPhase.PREPARED
+        self.result: RunResult | None = None
+        self.stderr_bytes = 0
+        self._on_over = on_over
+        self._cause: Cause | None = None
+        self._note = ""
+
+    @property
+    def ending(self) -> bool:
+        return self._cause is not None
+
+    @property
+    def stopped(self) -> bool:
+        """Whether the runner's shutdown ended the run, leaving its outcome unknown."""
+        own_end = self.result is not None and self.result.outcome != RunOutcome.KILLED
+        return self._cause is Cause.STOP and not own_end
+
+    def _finish(self, result: RunResult | None) -> None:
+        self.result, self.phase = result, RunPhase.FINISHED
+        self._on_over()
