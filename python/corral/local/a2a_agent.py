@@ -96,7 +96,7 @@ class Server:
             case "ListTasks":
                 tasks = self._agent.of_context(params["contextId"])
                 history = int(params.get("historyLength", 0))
-                shown = [one.shown(wall_ms(), old=False, history=history) for one in tasks]
+                shown = [task.shown(wall_ms(), old=False, history=history) for task in tasks]
                 return _result(call, {"tasks": shown, "nextPageToken": ""})
             case _:
                 raise RpcRefusal(-32601)

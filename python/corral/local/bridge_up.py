@@ -61,7 +61,7 @@ async def up(options: Options) -> None:
         say_how(stack)
         supervisors = [stack.supervisor, *([side.supervisor] if side is not None else [])]
         await asyncio.gather(
-            *(tell(one) for one in supervisors), *(one.failure() for one in supervisors)
+            *(tell(supervisor) for supervisor in supervisors), *(supervisor.failure() for supervisor in supervisors)
         )
 
 

@@ -286,8 +286,8 @@ def _check_evidence(settings: Settings, found: Found, supervisors: Sequence[Supe
         ok=not violations,
         command=settings.command,
         rows=table,
-        violations=[str(one) for one in violations],
-        lanes=html_data.lanes([one.timeline for one in supervisors]),
+        violations=[str(violation) for violation in violations],
+        lanes=html_data.lanes([supervisor.timeline for supervisor in supervisors]),
         messages=messages,
         hops=hops,
         headlines=_headlines(

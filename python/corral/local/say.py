@@ -100,7 +100,7 @@ def label(event: Event) -> str:
 
 
 def _print(kind: str, text: str) -> None:
-    lines = [printable(one) if has_control(one) else one for one in text.expandtabs().splitlines()]
+    lines = [printable(splitline) if has_control(splitline) else splitline for splitline in text.expandtabs().splitlines()]
     print(f"{kind}: " + "\n".join(lines), flush=True)
 
 
@@ -143,7 +143,7 @@ async def _find_deployment(chosen: Path | None) -> Path:
     places = [chosen] if chosen else [lifecycle.BRIDGE_DIR, lifecycle.UP_DIR]
 
     def running() -> list[Path]:
-        return [one for one in places if lifecycle.running(one) or _started_by_a_program(one)]
+        return [place for place in places if lifecycle.running(place) or _started_by_a_program(place)]
 
     with suppress(wait.WaitTimeoutError):
         places = await wait.until_true(running, STARTING_S, "`corral up` to start")

@@ -66,7 +66,7 @@ def test_each_channel_has_its_own_history_which_shrinks_to_fit(tmp_path):
         assert ask(f"{url}/v1/chat/completions", tmp_path / "1", "b").stdout == "B"
         assert ask(url, tmp_path / "1", "b").stdout == "B"  # the same turn, resumed
         assert ask(url, tmp_path / "1", "c").stdout == "C"
-    assert ["".join(one) for one in requests] == ["a", "ü", "aAb", "aAbBc", "bBc"]
+    assert ["".join(request) for request in requests] == ["a", "ü", "aAb", "aAbBc", "bBc"]
 
 
 @pytest.mark.quick

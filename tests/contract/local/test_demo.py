@@ -94,5 +94,5 @@ async def test_a_turn_whose_session_is_killed_is_ended_by_the_next_one() -> None
     assert (turn.entry_id, turn.outcome, turn.starts) == (entry, "completed", 2)
     assert fields[b"content"] == answer(prompt, turn.turn_id)
     assert not left.trouble
-    events = [one.ev for one in left.effects]
+    events = [effect.ev for effect in left.effects]
     assert events == ["shown", "start", "shown", "start", "end", "taken"]

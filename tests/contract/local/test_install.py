@@ -78,7 +78,7 @@ def readme_up(option):
 
 
 def at(url, arguments):
-    return [url if one.startswith("http://") else one for one in arguments]
+    return [url if argument.startswith("http://") else argument for argument in arguments]
 
 
 def test_the_readmes_commands_for_real_agents(reachable):

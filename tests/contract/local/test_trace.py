@@ -65,7 +65,7 @@ async def test_a_live_sessions_message_by_each_of_its_ids(live: Live, one_backen
         await live.until_withdrawn(1)
         await house.until_quiet("a2a")
         ((answer,),) = found.values()
-        (wake,) = [one["message_id"] for one in await live.receipts()]
+        (wake,) = [receipt["message_id"] for receipt in await live.receipts()]
         ids = [entry, turn_of(entry), wake, answer.outbox_id]
         for any_id in (answer.outbox_id, "m-1"):
             whole = await traced(house, live, any_id)

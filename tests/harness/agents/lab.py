@@ -187,7 +187,7 @@ class AgentLab(contextlib.ExitStack):
     def _requests(self, role, part):
         *complete, _ = self._log.read_text().split("\n")
         entries = map(json.loads, complete)
-        return [one["text"] for one in entries if one["role"] == role and part in one["text"]]
+        return [entry["text"] for entry in entries if entry["role"] == role and part in entry["text"]]
 
     def _write_files(self):
         for folder in ("model", "tmp"):
@@ -208,7 +208,7 @@ class AgentLab(contextlib.ExitStack):
     def _mounts(self):
         """Shell commands that hide the host's folders and bind the shared ones back."""
         paths = sorted({Path(one).resolve() for one in self._shared})
-        covered = [one for one in paths if any(map(one.is_relative_to, HIDDEN))]
+        covered = [path for path in paths if any(map(path.is_relative_to, HIDDEN))]
         kept = list(enumerate((shlex.quote(str(one)) for one in covered), start=10))
         yield from (f"exec {fd}<{path}" for fd, path in kept)
         yield from (f"mount -n -t tmpfs tmpfs {one}" for one in HIDDEN if Path(one).is_dir())

@@ -57,8 +57,8 @@ def transcript(body):
         elif role in {"user", "assistant", "model", "tool"}:
             content = message.get("content") or message.get("parts") or ()
             parts = [{"text": content}] if isinstance(content, str) else content
-            texts = [one["text"] for one in parts if "text" in one]
-            if written := [one for one in texts if not one.startswith("<system-reminder>")]:
+            texts = [part["text"] for part in parts if "text" in part]
+            if written := [text for text in texts if not text.startswith("<system-reminder>")]:
                 yield role, written[-1]
             for part in parts:
                 if "tool_use_id" in part or "functionResponse" in part:
@@ -104,7 +104,7 @@ def tool_call(prompt, tools):
     if command is None:
         return None
     if "exec_command" not in tools:
-        name = next(one for one in SHELL_TOOLS if one in tools)
+        name = next(tool for tool in SHELL_TOOLS if tool in tools)
         return Response(tool=name, arguments={"command": command, "description": "Scripted"})
     arguments = {"cmd": command, "yield_time_ms": 30_000}
     if "ESCALATE" in prompt:

@@ -97,7 +97,7 @@ class Talk:
 
     def told(self) -> list[Told]:
         """The conversation's final messages: reply parts or notices."""
-        replies = [one for one in self.events() if label(one) != "thread"]
+        replies = [event for event in self.events() if label(event) != "thread"]
         return [one for one in told_in(replies, GHOSTS) if one.final]
 
     async def over(self) -> None:

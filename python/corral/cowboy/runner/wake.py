@@ -204,7 +204,7 @@ def perhaps_shown(receipt: Mapping[str, Any]) -> bool:
     """False only if it is certain that no session was shown the message."""
     attempts = receipt.get("attempts") or []
     return receipt["state"] in _SHOWN or any(
-        one.get("reason") not in _NOT_WRITTEN for one in attempts
+        attempt.get("reason") not in _NOT_WRITTEN for attempt in attempts
     )
 
 

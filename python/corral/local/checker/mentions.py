@@ -151,7 +151,7 @@ def judge(evidence: MentionEvidence) -> Report[MentionSummary]:
     """Check a run against every rule."""
     case = Case(evidence)
     violations = [violation for rule in RULES for violation in rule(case)]
-    count = {rule: sum(one.rule == rule for one in violations) for rule in COUNTED}
+    count = {rule: sum(violation.rule == rule for violation in violations) for rule in COUNTED}
     turns, live = evidence.turns, [asked for asked in evidence.asked if asked.agent == LIVE]
     answered = sum(case.answer(asked) is not None for asked in evidence.asked)
     ended = sum(case.ended(asked) for asked in evidence.asked)
@@ -280,7 +280,7 @@ RULES: Final = (
 
 def told_in(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> list[Told]:
     """Collect the ghosts' replies, with edits applied. `ghosts` maps agents to user ids."""
-    kind = [one for one in events if one["type"] == ROOM_KIND]
+    kind = [event for event in events if event["type"] == ROOM_KIND]
     return [
         told
         for agent, ghost in ghosts.items()
@@ -317,7 +317,7 @@ def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> No
     evidence.asked = [
         replace(asked, place=places.get(asked.event_id, -1)) for asked in evidence.asked
     ]
-    states = Counter(State(one["state"]) for one in jobs)
+    states = Counter(State(job["state"]) for job in jobs)
     evidence.jobs = {state: count for state, count in states.items() if state not in FINE}
 
 
@@ -342,7 +342,7 @@ def hops(evidence: MentionEvidence) -> list[Hop]:
     """Return the latency of each hop, for mentions answered after one run."""
     case = Case(evidence)
     entered = {row.turn_id: float(row.entry_id.partition("-")[0]) for row in evidence.turns}
-    ends = {one.turn: one.at_ms for one in evidence.effects if one.ev == "end"}
+    ends = {effect.turn: effect.at_ms for effect in evidence.effects if effect.ev == "end"}
     took: dict[str, list[float]] = defaultdict(list)
     for asked in evidence.asked:
         answer = case.answer(asked)

@@ -89,9 +89,9 @@ def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
     seen = _shown_by_message(evidence)
     summary = WakeSummary(
         sent=len(evidence.wakes),
-        acknowledged=sum(one.state == ACKNOWLEDGED for one in evidence.receipts),
-        lost=len({one.ids for one in violations if one.rule == "wake_lost"}),
-        doubled_keys=len({one.ids for one in violations if one.rule == "wake_key"}),
+        acknowledged=sum(receipt.state == ACKNOWLEDGED for receipt in evidence.receipts),
+        lost=len({violation.ids for violation in violations if violation.rule == "wake_lost"}),
+        doubled_keys=len({violation.ids for violation in violations if violation.rule == "wake_key"}),
         redelivered=sum(len(shown) > 1 for shown in seen.values()),
         killed_between=_killed_between(evidence),
         kills=len(evidence.kills_ms),
@@ -120,7 +120,7 @@ def _check_none_lost(evidence: WakeEvidence) -> Iterator[Violation]:
     if len(evidence.wakes) < evidence.planned:
         text = f"{evidence.planned - len(evidence.wakes)} wakes got no response"
         yield Violation("wake_unanswered", (), text)
-    receipts = {one.message_id: one for one in evidence.receipts}
+    receipts = {receipt.message_id: receipt for receipt in evidence.receipts}
     seen = _shown_by_message(evidence)
     for wake in evidence.wakes:
         ids = (wake.key, wake.message_ids[0])
@@ -137,21 +137,21 @@ def _check_one_message_per_key(evidence: WakeEvidence) -> Iterator[Violation]:
     for wake in evidence.wakes:
         if len(set(wake.message_ids)) > 1:
             yield Violation("wake_key", (wake.key,), f"has {len(set(wake.message_ids))} messages")
-    keys = [one.key for one in evidence.receipts]
+    keys = [receipt.key for receipt in evidence.receipts]
     for key in sorted({key for key in keys if keys.count(key) > 1}):
         yield Violation("wake_key", (key,), "has more than one row")
 
 
 def _check_attempts(evidence: WakeEvidence) -> Iterator[Violation]:
     seen = _shown_by_message(evidence)
-    for one in evidence.receipts:
-        ids = (one.key, one.message_id)
-        if one.attempt_count > one.attempts_max:
-            yield Violation("wake_attempts", ids, f"{one.attempt_count} attempts were made")
-        if sorted(one.attempts) != list(range(1, one.attempt_count + 1)):
-            yield Violation("wake_attempts", ids, f"counted, but not recorded: {one.attempts}")
-        numbers = [shown.attempt for shown in seen[one.message_id]]
-        if len(set(numbers)) != len(numbers) or not set(numbers) <= set(one.attempts):
+    for receipt in evidence.receipts:
+        ids = (receipt.key, receipt.message_id)
+        if receipt.attempt_count > receipt.attempts_max:
+            yield Violation("wake_attempts", ids, f"{receipt.attempt_count} attempts were made")
+        if sorted(receipt.attempts) != list(range(1, receipt.attempt_count + 1)):
+            yield Violation("wake_attempts", ids, f"counted, but not recorded: {receipt.attempts}")
+        numbers = [shown.attempt for shown in seen[receipt.message_id]]
+        if len(set(numbers)) != len(numbers) or not set(numbers) <= set(receipt.attempts):
             yield Violation("wake_attempts", ids, f"attempts {numbers} were shown")
 
 

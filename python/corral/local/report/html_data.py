@@ -27,7 +27,7 @@ def write(page: Page, path: Path) -> None:
 
 def lanes(timelines: Iterable[Sequence[Event]]) -> list[Lane]:
     """Return one timeline row per process, in order of first start."""
-    events = sorted((one for each in timelines for one in each), key=lambda one: one.at_ms)
+    events = sorted((one for timeline in timelines for one in timeline), key=lambda one: one.at_ms)
     last_ms = events[-1].at_ms if events else 0
     spans: dict[str, list[tuple[int, int]]] = defaultdict(list)
     kills: dict[str, list[int]] = defaultdict(list)

@@ -54,7 +54,7 @@ def render(page: Page) -> str:
         *(f"<p>{escape(note)}</p>" for note in page.notes),
     ]
     if page.violations:
-        items = "".join(f"<li>{escape(one)}</li>" for one in page.violations)
+        items = "".join(f"<li>{escape(violation)}</li>" for violation in page.violations)
         parts.append(f"<h2>Violations</h2><ul class='bad'>{items}</ul>")
     cards = (f"<div><dt>{escape(k)}</dt><dd>{_figures(v)}</dd></div>" for k, v in page.headlines)
     parts.append(f"<dl>{''.join(cards)}</dl>")
@@ -127,12 +127,12 @@ def _picture(page: Page) -> str:
         top += LANE
     top += 14
     groups = sorted(
-        {one.group for one in page.messages}, key=lambda name: (name[:5] != "room ", name)
+        {message.group for message in page.messages}, key=lambda name: (name[:5] != "room ", name)
     )
     step = max(ROW_MIN, min(12, ROWS_HEIGHT // max(1, len(page.messages))))
     for group in groups:
         mine = sorted(
-            (one for one in page.messages if one.group == group), key=lambda one: one.sent_ms
+            (message for message in page.messages if message.group == group), key=lambda one: one.sent_ms
         )
         shapes.append(_label(group, top + step * len(mine) / 2 + 4))
         for one in mine:
@@ -150,8 +150,8 @@ def _picture(page: Page) -> str:
 def _axis(page: Page) -> _Axis:
     times: list[float] = [at for lane in page.lanes for span in lane.up for at in span]
     times += [at for lane in page.lanes for at in lane.kills]
-    times += [one.sent_ms for one in page.messages]
-    times += [one.end_ms for one in page.messages if one.end_ms is not None]
+    times += [message.sent_ms for message in page.messages]
+    times += [message.end_ms for message in page.messages if message.end_ms is not None]
     first = min(times, default=0.0)
     return _Axis(first, max(max(times, default=0.0), first + 1))
 
@@ -214,7 +214,7 @@ def percentile(sample: Sequence[float], share: float) -> float:
 
 def _hops(hops: Sequence[Hop]) -> str:
     titles = ("hop", "messages", "median", "p99", "slowest")
-    lines = ["<tr>" + "".join(f"<th scope='col'>{one}</th>" for one in titles) + "</tr>"]
+    lines = ["<tr>" + "".join(f"<th scope='col'>{title}</th>" for title in titles) + "</tr>"]
     for hop in hops:
         if hop.took_ms:
             numbers = (
@@ -222,7 +222,7 @@ def _hops(hops: Sequence[Hop]) -> str:
                 percentile(hop.took_ms, 0.99),
                 max(hop.took_ms),
             )
-            cells = "".join(f"<td>{one:.1f} ms</td>" for one in numbers)
+            cells = "".join(f"<td>{number:.1f} ms</td>" for number in numbers)
             name = f"<th scope='row'>{escape(hop.name)}</th>"
             lines.append(f"<tr>{name}<td>{len(hop.took_ms)}</td>{cells}</tr>")
     return f"<table>{''.join(lines)}</table>"

@@ -116,7 +116,7 @@ class Progress:
                     state, style = ("stopped", "yellow") if service.paused else ("up", "green")
                 states.append(f"{name} ").append(state, style=style).append("   ")
         lines.append(states)
-        happened = [event for one in self.supervisors for event in one.timeline]
+        happened = [event for supervisor in self.supervisors for event in supervisor.timeline]
         told = deque(
             filter(worth_telling, sorted(happened, key=lambda event: event.at_ms)),
             maxlen=EVENTS_SHOWN,

@@ -106,7 +106,7 @@ class Pilot:
         """Whether a session has started a turn whose reply is not confirmed yet."""
         effects = read_effects(self.journal)
         begun, over = (
-            {one.turn for one in effects if one.ev in events}
+            {effect.turn for effect in effects if effect.ev in events}
             for events in ({"start"}, {"taken", "refused"})
         )
         return bool(begun - over)
@@ -133,7 +133,7 @@ class Pilot:
             asked = {"op": "history", "client_id": CLIENT_ID, "limit": 100}
             wakes = (await self.client.request(asked))["messages"]
             return (
-                all(one["state"] == ACKNOWLEDGED for one in wakes)
+                all(wake["state"] == ACKNOWLEDGED for wake in wakes)
                 and not any(await self.deployment.state_of(SOURCE, LIVE))
                 and await self.deployment.no_open_turns(LIVE)
             )

@@ -242,7 +242,7 @@ class Mentions:
         times: dict[str, int] = {}
         for room_id in self._rooms:
             events = await self._people[0].history(room_id)
-            times |= {one["event_id"]: int(one["origin_server_ts"]) for one in events}
+            times |= {event["event_id"]: int(event["origin_server_ts"]) for event in events}
             evidence.told += told_in(events, GHOSTS)
         for asked in self.asked.values():
             evidence.asked.append(replace(asked, at_ms=times.get(asked.event_id, 0)))
@@ -253,7 +253,7 @@ class Mentions:
         evidence.trouble += [f"{name} was killed too seldom" for name in missing]
         evidence.kills_in_flight = sum(one.in_flight > 0 for one in happened)
         sessions = [one for one in happened if one.process == PILOT_SESSION]
-        evidence.session_ends_ms = [one.at_ms for one in sessions]
+        evidence.session_ends_ms = [session.at_ms for session in sessions]
         return evidence
 
     async def _list_jobs(self) -> list[dict[str, Any]]:
@@ -281,7 +281,7 @@ def add_turns(mentions: MentionEvidence, inbound: Evidence) -> None:
     turns = [row for row in inbound.rows if row.source == SOURCE]
     ours = {row.turn_id for row in turns}
     mentions.turns += turns
-    mentions.effects += [one for one in inbound.effects if one.turn in ours]
+    mentions.effects += [effect for effect in inbound.effects if effect.turn in ours]
     inbound.rows = [row for row in inbound.rows if row.source != SOURCE]
-    inbound.effects = [one for one in inbound.effects if one.turn not in ours]
-    inbound.notes = [one for one in inbound.notes if one.source != SOURCE]
+    inbound.effects = [effect for effect in inbound.effects if effect.turn not in ours]
+    inbound.notes = [note for note in inbound.notes if note.source != SOURCE]

@@ -138,7 +138,7 @@ class Wakes:
     async def __aexit__(self, *_: object) -> None:
         """Stop tmux and `tamq run`, and wait for the sessions' programs to exit on SIGHUP."""
         await self.supervisor.abandon()
-        pids = [one["terminal"]["process"]["pid"] for one in self._sessions.values()]
+        pids = [session["terminal"]["process"]["pid"] for session in self._sessions.values()]
         await wait.until_true(lambda: not any(map(_exists, pids)), START_S, "the sessions to exit")
 
     async def _create_pane(self) -> bool:

@@ -81,7 +81,7 @@ class BridgeStack:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.processes = tuple(one for one in PROCESSES if one != AGENT or options.agents is None)
+        self.processes = tuple(process for process in PROCESSES if process != AGENT or options.agents is None)
         self.base = options.directory
         # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)

@@ -64,7 +64,7 @@ def test_a_turn_that_is_shown_twice_is_done_and_answered_once(
         for _ in range(2):
             work(journal, ID, PROMPT)
     assert replies == [answer(PROMPT, ID)]
-    assert [one.ev for one in read_effects(tmp_path / "journal")] == ["start", "end", "taken"]
+    assert [effect.ev for effect in read_effects(tmp_path / "journal")] == ["start", "end", "taken"]
 
 
 def test_what_a_killed_session_had_done_is_answered_and_not_done_again(
@@ -75,7 +75,7 @@ def test_what_a_killed_session_had_done_is_answered_and_not_done_again(
     before.note("end", ID)
     work(Journal(tmp_path / "journal"), ID, PROMPT)
     assert replies == [answer(PROMPT, ID)]
-    assert [one.ev for one in read_effects(tmp_path / "journal")] == ["start", "end", "taken"]
+    assert [effect.ev for effect in read_effects(tmp_path / "journal")] == ["start", "end", "taken"]
 
 
 def test_what_a_killed_session_had_begun_is_begun_again(
@@ -84,5 +84,5 @@ def test_what_a_killed_session_had_begun_is_begun_again(
     Journal(tmp_path / "journal").note("start", ID)
     work(Journal(tmp_path / "journal"), ID, PROMPT)
     assert len(replies) == 1
-    events = [one.ev for one in read_effects(tmp_path / "journal")]
+    events = [effect.ev for effect in read_effects(tmp_path / "journal")]
     assert events == ["start", "start", "end", "taken"]

@@ -82,8 +82,8 @@ def test_nothing_is_found_in_a_clean_run() -> None:
     assert report.ok
     assert (report.summary.asked, report.summary.answered, report.summary.notices) == (8, 8, 0)
     assert (report.summary.asked_live, report.summary.answered_live) == (2, 2)
-    assert all(one.outcome == "answered" for one in messages(clean()))
-    assert {one.name: one.took_ms[0] for one in hops(clean())} == {
+    assert all(message.outcome == "answered" for message in messages(clean()))
+    assert {hop.name: hop.took_ms[0] for hop in hops(clean())} == {
         f"{way}: {name}": took_ms
         for way in ("room", "room, live session")
         for name, took_ms in (
@@ -227,8 +227,8 @@ def test_agents_are_asked_apart_and_kept_in_order_apart() -> None:
     found = clean()
     found.asked[1] = replace(found.asked[1], place=90)  # behind 3 and 5, which are the program's
     found.asked[7] = replace(found.asked[7], place=0)
-    assert {one.rule for one in judge(found).violations} == {"mention_order"}
-    assert [one.ids for one in judge(found).violations] == [("$e1",)]
+    assert {violation.rule for violation in judge(found).violations} == {"mention_order"}
+    assert [violation.ids for violation in judge(found).violations] == [("$e1",)]
 
 
 def event(number: int, body: str, relation: dict[str, Any], **more: object) -> dict[str, Any]:
@@ -275,8 +275,8 @@ def test_the_turns_of_the_gateway_are_judged_with_the_mentions() -> None:
     add_turns(mentions, inbound)
     assert mentions.turns == [turn(7), turn(0)]
     assert inbound.rows == [other]
-    assert [one.turn for one in mentions.effects] == [turn_id(0)]
-    assert [one.turn for one in inbound.effects] == ["other"]
+    assert [effect.turn for effect in mentions.effects] == [turn_id(0)]
+    assert [effect.turn for effect in inbound.effects] == ["other"]
 
 
 def test_every_room_is_asked_in_and_every_process_killed_twice(seed: int) -> None:

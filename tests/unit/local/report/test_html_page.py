@@ -131,8 +131,8 @@ def test_a_simulated_run_is_shown_whole() -> None:
     assert any(one.outcome == "answered" for one in shown)
     assert all((one.end_ms is None) == (one.outcome == "no reply") for one in shown)
     hops = html_data.hops(evidence)
-    assert len({len(one.took_ms) for one in hops}) == 1
-    assert min(ms for one in hops for ms in one.took_ms) >= 0
+    assert len({len(hop.took_ms) for hop in hops}) == 1
+    assert min(ms for hop in hops for ms in hop.took_ms) >= 0
 
 
 def test_a_page_that_cannot_be_written_says_so(tmp_path: Path) -> None:

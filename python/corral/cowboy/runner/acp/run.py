@@ -219,4 +219,4 @@ def _has_exited(conversation: Conversation) -> bool:
 
 
 def _next_permission(conversation: Conversation) -> Permission | None:
-    return next((one for one in conversation.permissions if not one.allowed.done()), None)
+    return next((permission for permission in conversation.permissions if not permission.allowed.done()), None)

@@ -184,7 +184,7 @@ def record(**fields: object) -> RunRecord:
 def left(
     processes: Mapping[int, Process], tokens_of: Callable[[int], Collection[str]] = no_tokens
 ) -> list[int]:
-    return [one.pid for one in leftovers(processes, [record()], RUNNER, tokens_of)]
+    return [leftover.pid for leftover in leftovers(processes, [record()], RUNNER, tokens_of)]
 
 
 living_leader = process(LEADER, INIT, start_ticks=1000)
