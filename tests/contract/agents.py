@@ -3,7 +3,7 @@
 import sys
 import uuid
 
-from corral.local.agents import acp_scripted
+from corral.local.testing import acp_scripted
 from tests.contract.kit import PAIRS, House
 
 PATIENCE_S = 90

@@ -172,7 +172,7 @@ class House(Streams):
 
         def workers() -> list[int]:
             runs = {effect.run for effect in self.effects() if effect.entry_id == entry}
-            table = processes.table() if runs else {}
+            table = processes.read_table() if runs else {}
             return [one.pid for one in table.values() if one.ppid in runs]
 
         (pid,) = await self.until_async(lambda: asyncio.to_thread(workers), f"{entry} to run")

@@ -11,11 +11,11 @@ import pytest
 import pytest_asyncio
 
 from corral.gateway import crashpoints
-from corral.local.agents import acp_scripted
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE, ghost_of
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 from corral.local.stack.gateway import GATEWAY, SOURCE
+from corral.local.testing import acp_scripted
 from tests.contract.agents import lines
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.bridge.nio_person import NioPerson, ok, shown

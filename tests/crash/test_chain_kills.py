@@ -23,7 +23,7 @@ from corral.local.stack.gateway import GATEWAY
 from tests.harness import postgres
 from tests.harness.armed import known_points
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.harness.chain.cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, beside
+from tests.harness.chain.cases import ASK, CANCEL, GATE, LONG, PLAIN, Case, Talk, converse
 from tests.harness.chain.checker import (
     ANSWER,
     ASKED,
@@ -38,14 +38,14 @@ from tests.harness.chain.checker import (
     UNASKED,
     UNTOLD,
     WHOLE,
-    Stands,
-    handed_on,
-    job_ends,
-    judge,
-    judge_the_trace,
-    judge_the_whole,
-    quiet,
-    tasks_rest,
+    Position,
+    check_final_trace,
+    check_outcome,
+    check_trace,
+    wait_for_job,
+    wait_for_tasks,
+    wait_until_forwarded,
+    wait_until_idle,
 )
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 from tests.harness.inbound.boundaries import ACP
@@ -58,7 +58,7 @@ class Kill:
     `stands`: None where the rest of the way is a race with the kill."""
 
     point: str
-    stands: Stands | None
+    stands: Position | None
     case: Case = PLAIN
     ends: frozenset[str] = ANSWER
     nth: int = 1
@@ -86,9 +86,9 @@ KILLS = (
     Kill(bridge.INTAKE, QUEUED),
     Kill(bridge.CLAIMING, QUEUED),
     Kill(bridge.CLAIMED, QUEUED),
-    Kill(bridge.PREPARED, Stands("message", "its outcome is unknown")),
+    Kill(bridge.PREPARED, Position("message", "its outcome is unknown")),
     Kill(bridge.CALLED, TAKEN),
-    Kill(bridge.NOT_SENT, Stands("message", NOT_RUN), down=GATEWAY),
+    Kill(bridge.NOT_SENT, Position("message", NOT_RUN), down=GATEWAY),
     Kill(bridge.TASK, TAKEN),
     Kill(bridge.POLLED, TAKEN),
     Kill(bridge.RESULT, DECIDED),
@@ -106,12 +106,12 @@ KILLS = (
     Kill(bridge.ASKED, ASKED, ASK),
     Kill(bridge.QUESTION, ASKED, ASK),
     Kill(bridge.QUESTION_SENT, ASKED, ASK),
-    Kill(bridge.CONTROLLED, Stands("answer", "is recorded, and was not passed on yet"), ASK),
+    Kill(bridge.CONTROLLED, Position("answer", "is recorded, and was not passed on yet"), ASK),
     # After those of the pin and of the question.
-    Kill(bridge.CONTROL_PREPARED, Stands("answer", "may have been passed on"), ASK, nth=3),
-    Kill(bridge.ANSWER_CALLED, Stands("answer", "may have been passed on"), ASK),
+    Kill(bridge.CONTROL_PREPARED, Position("answer", "may have been passed on"), ASK, nth=3),
+    Kill(bridge.ANSWER_CALLED, Position("answer", "may have been passed on"), ASK),
     Kill(bridge.CANCEL_CALLED, TAKEN, CANCEL, NOTICE),
-    Kill(gateway.SENT, Stands("task", NOT_RUN)),
+    Kill(gateway.SENT, Position("task", NOT_RUN)),
     Kill(gateway.ADDED, UNTOLD),
     Kill(gateway.PUBLISHED, UNTOLD),
     Kill(gateway.READ, UNTOLD),
@@ -196,20 +196,20 @@ async def killed(chain: ChainStack, kill: Kill) -> None:
     await arm(chain, kill)
     async with AsyncExitStack() as stack:
         async with postgres.intake_first(chain.ledger, kill.point):
-            talk = await stack.enter_async_context(beside(chain, kill.case))
+            talk = await stack.enter_async_context(converse(chain, kill.case))
             await die(chain, kill, talk.asked)
         await at_rest(talk, kill)
         told = await chain.trace(talk.asked)
-        await judge_the_trace(talk, kill.stands, told, began)
+        await check_trace(talk, kill.stands, told, began)
         for process in filter(None, (kill.down, kill.victim)):
             await chain.start(process)
         if kill.point == bridge.CONTROL_PREPARED:  # the question is repeated after this timeout
             await chain.restart_bridge(reconcile_timeout_s=2)
-        await talk.over()
-        await quiet(talk)
+        await talk.wait_for_reply()
+        await wait_until_idle(talk)
     assert chain.kills().count(kill.point) > before
-    await judge(talk, began, kill.ends)
-    await judge_the_whole(talk, WHOLE)
+    await check_outcome(talk, began, kill.ends)
+    await check_final_trace(talk, WHOLE)
 
 
 async def arm(chain: ChainStack, kill: Kill) -> None:
@@ -238,13 +238,13 @@ async def at_rest(talk: Talk, kill: Kill) -> None:
     # Some points are passed without a message, too: then the kill may be before its admission.
     await wait.until_async(lambda: chain.jobs(talk.asked), PATIENCE_S, "the job")
     if kill.victim in {DAEMON, RUNNER}:
-        await handed_on(talk)
+        await wait_until_forwarded(talk)
     if kill.stands is not None and kill.stands.ends:
-        await talk.over()
-        await job_ends(talk)
+        await talk.wait_for_reply()
+        await wait_for_job(talk)
     elif kill.victim in {BRIDGE, GATEWAY} and kill.stands is not DISPATCHED:
         if kill.victim == BRIDGE:
-            await tasks_rest(chain)
+            await wait_for_tasks(chain)
         assert await chain.deployment.until_quiet(PATIENCE_S, awaiting=False)
 
 

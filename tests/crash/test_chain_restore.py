@@ -158,7 +158,7 @@ async def test_what_was_begun_before_the_backup_is_not_begun_again(
     host = Stack(etc=tmp_path / "etc", bridge_user=user, chain=chain)
     said: list[str] = []
     answered = await says(chain, PLAIN)
-    await answered.over()
+    await answered.wait_for_reply()
     working = await says(chain, GATE)
     await begun(chain, 2)
     waiting = await says(chain, Case("wait", ("WAIT",)))
@@ -169,10 +169,10 @@ async def test_what_was_begun_before_the_backup_is_not_begun_again(
     assert [one.part for one in made.taken] == ["bridge", "gateway", "cowboy-scout", "redis"]
 
     await chain.open_gate()
-    await working.over()
-    await waiting.over()
+    await working.wait_for_reply()
+    await waiting.wait_for_reply()
     late = await says(chain, Case("late", ("LATE",)))
-    await late.over()
+    await late.wait_for_reply()
     assert len(chain.starts()) == 4
     await lose(chain)
     meanwhile = await says(chain, Case("meanwhile", ("MEANWHILE",)))
@@ -181,10 +181,10 @@ async def test_what_was_begun_before_the_backup_is_not_begun_again(
         await chain.start(name)
 
     rows = await all_end(chain, 5)
-    await meanwhile.over()
+    await meanwhile.wait_for_reply()
     # One visible end of each, and it is the answer: a repeated reply or edit is no second event.
     for talk in (answered, working, waiting, late, meanwhile):
-        told = talk.told()
+        told = talk.final_replies()
         assert talk.case.answered(told), (talk.case.says, told)
         assert len(told) == 1, told
     states = Counter(row["state"] for row in rows)

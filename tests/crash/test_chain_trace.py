@@ -27,7 +27,7 @@ def ids(told: dict[str, Any]) -> list[tuple[str, str]]:
 async def test_each_of_the_ten_ids_leads_to_the_same_chain(world: World) -> None:
     async with world.talk() as talk:
         await world.answers()
-        await talk.over()
+        await talk.wait_for_reply()
     await world.withdrawn()
     whole = await world.trimmed(talk)
     assert [hop["kind"] for hop in whole["hops"]] == list(KINDS)
@@ -57,7 +57,7 @@ async def test_an_event_that_was_not_handed_over(world: World) -> None:
         assert "has not delivered the event yet" in told["error"]["hint"]
         await chain.start(BRIDGE)
         await world.answers()
-        await talk.over()
+        await talk.wait_for_reply()
 
 
 async def test_a_job_that_nobody_takes(world: World) -> None:
@@ -71,7 +71,7 @@ async def test_a_job_that_nobody_takes(world: World) -> None:
         assert "a2a-bridge doctor" in told["next"]
         await chain.start(GATEWAY)
         await world.answers()
-        await talk.over()
+        await talk.wait_for_reply()
 
 
 async def test_a_job_that_was_removed(world: World) -> None:
@@ -79,7 +79,7 @@ async def test_a_job_that_was_removed(world: World) -> None:
     chain = world.chain
     async with world.talk() as talk:
         await world.answers()
-        await talk.over()
+        await talk.wait_for_reply()
     whole = await world.trimmed(talk)
     await world.execute("DELETE FROM bridge_delegation_controls")
     await world.execute("DELETE FROM bridge_delegations WHERE event_id = $1", talk.asked)
@@ -101,7 +101,7 @@ async def test_a_database_that_is_away(world: World) -> None:
     chain = world.chain
     async with world.talk() as talk:
         await world.answers()
-        await talk.over()
+        await talk.wait_for_reply()
     whole = await world.trimmed(talk)
     await chain.kill(POSTGRES)
     turn = next(hop["id"] for hop in whole["hops"] if hop["kind"] == "turn")
@@ -124,7 +124,7 @@ async def test_a_task_that_was_removed(world: World) -> None:
         assert told["hops"][-1]["service"] == "agent"
         assert told["starts"] is None
         await chain.start(BRIDGE)
-        await talk.over()
+        await talk.wait_for_reply()
         after = await chain.trace(turn)
         assert after["gap"] == "the job has ended, but its turn is still dispatched"
         assert [hop["kind"] for hop in after["hops"]] == list(KINDS[:8] + KINDS[9:])
@@ -159,7 +159,7 @@ async def test_a_wake_that_cannot_be_sent(world: World) -> None:
         assert waits["hops"][-1]["kind"] == "wake"
         assert waits["next"] == f"cowboy explain {AGENT} {turn}"
         await world.answer(turn)
-        await talk.over()
+        await talk.wait_for_reply()
 
 
 async def test_an_answer_that_was_removed(world: World) -> None:
@@ -189,4 +189,4 @@ async def test_a_reply_that_cannot_be_posted(world: World) -> None:
         assert told["hops"][-1]["kind"] == "answer"
         assert told["next"].startswith("a2a-bridge jobs explain ")
         await chain.start(SYNAPSE)
-        await talk.over()
+        await talk.wait_for_reply()

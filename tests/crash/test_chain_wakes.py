@@ -18,26 +18,26 @@ from tests.harness.chain.checker import (
     ANSWER,
     COMPLETE,
     UNASKED,
-    Stands,
-    job_ends,
-    judge,
-    judge_the_trace,
-    judge_the_whole,
-    quiet,
+    Position,
+    check_final_trace,
+    check_outcome,
+    check_trace,
+    wait_for_job,
+    wait_until_idle,
 )
 from tests.harness.chain.live import KINDS, World
 from tests.harness.inbound.boundaries import LIVE_SESSION, owner
 
 TAMQ = "tamq"
-UNWOKEN = Stands("turn", "tamq is unreachable: ")
-POINTS: dict[str, Stands | None] = {
+UNWOKEN = Position("turn", "tamq is unreachable: ")
+POINTS: dict[str, Position | None] = {
     tamq.ADMITTED: UNWOKEN,
     tamq.LEASED: UNWOKEN,
     tamq.INJECTED: UNWOKEN,
     tamq.RECORDED: UNWOKEN,
     tamq.ACKED: COMPLETE,  # cowboy withdraws the wake when the turn has its answer
-    "runner.wake.sending": Stands("turn", "TAMQ has no wake for it"),
-    "runner.wake.sent": Stands("wake", "the session "),
+    "runner.wake.sending": Position("turn", "TAMQ has no wake for it"),
+    "runner.wake.sent": Position("wake", "the session "),
     "runner.wake.withdrawn": None,
     cowboy.ANSWER: UNASKED,
     cowboy.ANSWERED: UNASKED,
@@ -103,17 +103,17 @@ async def test_killed_at(world: World, point: str) -> None:
         answering = asyncio.create_task(world.answers()) if point in BEHIND else None
         await victim.dies()
         if stands is COMPLETE:
-            await talk.over()
-            await job_ends(talk)
+            await talk.wait_for_reply()
+            await wait_for_job(talk)
         told = await world.chain.trace(talk.asked)
-        await judge_the_trace(talk, stands, told, len(world.chain.starts()))
+        await check_trace(talk, stands, told, len(world.chain.starts()))
         await victim.start()
         await (answering or world.answers())
-        await talk.over()
-        await quiet(talk)
-        await judge(talk, len(world.chain.starts()), ANSWER)
+        await talk.wait_for_reply()
+        await wait_until_idle(talk)
+        await check_outcome(talk, len(world.chain.starts()), ANSWER)
         await world.withdrawn()
-        whole = await judge_the_whole(talk, KINDS)
+        whole = await check_final_trace(talk, KINDS)
         assert whole["starts"] == 1
         assert len([hop for hop in whole["hops"] if hop["kind"] == "wake"]) == 1
         turn = await world.shown()

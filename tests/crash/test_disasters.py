@@ -95,7 +95,7 @@ class House:
         entries = {(sent.source, sent.entry_id) for sent in self.board.sent if sent.key in keys}
         lines = read_effects(self.deployment.effects_file)
         runs = {line.run for line in lines if (line.turn.split(".")[1], line.entry_id) in entries}
-        return [one.pid for one in processes.table().values() if one.ppid in runs]
+        return [one.pid for one in processes.read_table().values() if one.ppid in runs]
 
     def answers(self) -> Counter[tuple[str, str]]:
         return Counter((seen.source, seen.in_reply_to) for seen in self.board.seen.values())

@@ -96,7 +96,7 @@ def runner(agent: str, log_level: str) -> int:
 
     logs.configure("cowboy-runner", level=log_level)
     from corral.cowboy.runner import main as service
-    from corral.cowboy.runner.configured import plans
+    from corral.cowboy.runner.configured import build_plans
     from corral.cowboy.runner.environment import for_runs
 
     settings = settings_of_host()
@@ -104,7 +104,7 @@ def runner(agent: str, log_level: str) -> int:
     return service.main(
         service.RunnerOptions(
             agent=agent,
-            plans=plans(settings.load_sources(agent), inherited),
+            plans=build_plans(settings.load_sources(agent), inherited),
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),

@@ -21,7 +21,7 @@ from corral.local.stack.bridge import (
     BridgeStack,
     Options,
 )
-from corral.local.stack.lifecycle import announce, tell, until_asked
+from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
 
 
 def parse(argv: Sequence[str]) -> Options:
@@ -58,14 +58,15 @@ async def up(options: Options) -> None:
         async with person:
             await stack.room(person)
         announce(stack.base, _default_agent(options))
-        say_how(stack)
+        print_usage(stack)
         supervisors = [stack.supervisor, *([side.supervisor] if side is not None else [])]
         await asyncio.gather(
-            *(tell(supervisor) for supervisor in supervisors), *(supervisor.failure() for supervisor in supervisors)
+            *(print_events(supervisor) for supervisor in supervisors),
+            *(supervisor.failure() for supervisor in supervisors),
         )
 
 
-def say_how(stack: BridgeStack) -> None:
+def print_usage(stack: BridgeStack) -> None:
     """Print how to talk to the agent, with a Matrix client and without one."""
     print(
         f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n"
@@ -94,4 +95,6 @@ def run(options: Options) -> int:
         options.directory.chmod(0o711)
         await up(options)
 
-    return until_asked(options.directory, work, f"{logs / BRIDGE}.log and the others there")
+    return run_until_interrupted(
+        options.directory, work, f"{logs / BRIDGE}.log and the others there"
+    )

@@ -25,13 +25,13 @@ from corral.local.checker.evidence import Evidence
 from corral.local.checker.inbound import Summary, reconcile
 from corral.local.checker.mentions import MentionEvidence, MentionSummary
 from corral.local.checker.rules import Report, Violation
-from corral.local.checker.wakes import WakeEvidence, WakeSummary, judge
+from corral.local.checker.wakes import WakeEvidence, WakeSummary, check_wakes
 from corral.local.report import html_data
 from corral.local.report.html_page import Page
 from corral.local.report.terminal import Progress, print_table, rows
 from corral.local.scenarios import live_session
 from corral.local.scenarios.collect import collect, keep
-from corral.local.scenarios.faults import Fault, inflict
+from corral.local.scenarios.faults import Fault, inject
 from corral.local.scenarios.mentions import Mentions, add_turns
 from corral.local.scenarios.wakes import TAMQ, Wakes
 from corral.local.servers import synapse, wait
@@ -161,7 +161,7 @@ async def _send_and_kill(
     async with asyncio.TaskGroup() as work:
         work.create_task(send_all(deployment.sender, later, start_s))
         for fault in kills:
-            work.create_task(inflict(deployment.supervisor, fault, start_s))
+            work.create_task(inject(deployment.supervisor, fault, start_s))
     progress.enter("no more kills: waiting for the last replies")
     return await deployment.until_quiet(QUIET_TIMEOUT_S)
 
@@ -197,7 +197,7 @@ class Reports:
 
 
 @dataclass
-class Found:
+class RunEvidence:
     """The results of each part of a run."""
 
     inbound: Evidence
@@ -220,15 +220,15 @@ async def demo(settings: Settings) -> tuple[Reports, Path | None]:
             deployment.board, supervisors, settings.messages, quiet=settings.json
         ) as progress:
             progress.enter(f"{deployment.server_kind} with the generated ACL file")
-            found = await _run(settings, deployment, wakes, mentions, progress)
-        reports = _check_evidence(settings, found, supervisors)
+            evidence = await _run(settings, deployment, wakes, mentions, progress)
+        reports = _check_evidence(settings, evidence, supervisors)
         if reports.ok:
             return reports, None
         notes = [settings.command, "", *(str(violation) for violation in reports.violations)]
-        folder = keep(deployment, found.inbound, settings.keep / f"seed-{settings.seed}", notes)
-        wakes.keep(found.wakes, folder / WAKES)
-        if found.mentions is not None:
-            found.mentions.save(folder / "mentions.json")
+        folder = keep(deployment, evidence.inbound, settings.keep / f"seed-{settings.seed}", notes)
+        wakes.keep(evidence.wakes, folder / WAKES)
+        if evidence.mentions is not None:
+            evidence.mentions.save(folder / "mentions.json")
         return reports, folder
 
 
@@ -238,8 +238,8 @@ async def _run(
     wakes: Wakes,
     mentions: Mentions | None,
     progress: Progress,
-) -> Found:
-    trouble: list[str] = []
+) -> RunEvidence:
+    errors: list[str] = []
     quiet = False
     asked = None
     progress.enter("TAMQ, with a session in tmux and one on a pty")
@@ -255,7 +255,7 @@ async def _run(
         try:
             quiet = await play(settings, deployment, wakes, mentions, progress)
         except* wait.WaitTimeoutError as group:
-            trouble += [str(error) for error in group.exceptions]
+            errors += [str(error) for error in group.exceptions]
         progress.enter("reconciling")
         woken = await wakes.evidence()
         if mentions is not None:
@@ -264,15 +264,17 @@ async def _run(
             mentions.keep_logs(logs)
             shutil.copy(wakes.supervisor.log_file(TAMQ), logs)  # mentions went through it, too
     evidence = await collect(deployment, quiet=quiet)
-    evidence.trouble += trouble
+    evidence.trouble += errors
     if asked is not None:
         add_turns(asked, evidence)
-    return Found(evidence, woken, asked)
+    return RunEvidence(evidence, woken, asked)
 
 
-def _check_evidence(settings: Settings, found: Found, supervisors: Sequence[Supervisor]) -> Reports:
-    inbound, wakes = reconcile(found.inbound), judge(found.wakes)
-    mentions = None if found.mentions is None else mentions_model.judge(found.mentions)
+def _check_evidence(
+    settings: Settings, found: RunEvidence, supervisors: Sequence[Supervisor]
+) -> Reports:
+    inbound, wakes = reconcile(found.inbound), check_wakes(found.wakes)
+    mentions = None if found.mentions is None else mentions_model.check_mentions(found.mentions)
     table = [*rows(inbound.summary), *wakes.summary.rows()]
     violations = [*inbound.violations, *wakes.violations]
     messages, hops = html_data.messages(found.inbound), html_data.hops(found.inbound)

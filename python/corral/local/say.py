@@ -58,10 +58,10 @@ class Conversation:
         """Send the mention, print each related event, and return the last text."""
         asked = await self.person.say(self.room_id, f"@{self.agent} {text}", mention=[self.ghost])
         self.asked = asked
-        ours, told = {asked}, set[str]()
+        ours, printed = {asked}, set[str]()
         while True:
-            event = await self._next(ours, told)
-            told.add(event["event_id"])
+            event = await self._next(ours, printed)
+            printed.add(event["event_id"])
             ours.add(event["event_id"])
             body = shown(event)
             is_file = event["content"].get("msgtype") in FILE_TYPES
@@ -78,11 +78,11 @@ class Conversation:
             elif label(event) != "thread" and not event["content"].keys() & {PARTIAL, CONTINUED}:
                 return body
 
-    async def _next(self, ours: set[str], told: set[str]) -> Event:
+    async def _next(self, ours: set[str], printed: set[str]) -> Event:
         """Wait for the agent's next event that relates to one in `ours`."""
 
         def wanted(event: Event) -> bool:
-            fresh = event["sender"] == self.ghost and event["event_id"] not in told
+            fresh = event["sender"] == self.ghost and event["event_id"] not in printed
             return fresh and event["type"] != "m.reaction" and bool(related(event) & ours)
 
         return await self.person.until(self.room_id, wanted, "an answer", self.timeout_s)
@@ -91,7 +91,7 @@ class Conversation:
 def related(event: Event) -> set[str]:
     """Return the ids of the events that this one relates to."""
     relation = event.get("content", {}).get("m.relates_to", {})
-    return {one for one in (relation.get("event_id"), replies_to(event)) if one}
+    return {event_id for event_id in (relation.get("event_id"), replies_to(event)) if event_id}
 
 
 def label(event: Event) -> str:
@@ -100,7 +100,10 @@ def label(event: Event) -> str:
 
 
 def _print(kind: str, text: str) -> None:
-    lines = [printable(splitline) if has_control(splitline) else splitline for splitline in text.expandtabs().splitlines()]
+    lines = [
+        printable(splitline) if has_control(splitline) else splitline
+        for splitline in text.expandtabs().splitlines()
+    ]
     print(f"{kind}: " + "\n".join(lines), flush=True)
 
 
@@ -143,7 +146,9 @@ async def _find_deployment(chosen: Path | None) -> Path:
     places = [chosen] if chosen else [lifecycle.BRIDGE_DIR, lifecycle.UP_DIR]
 
     def running() -> list[Path]:
-        return [place for place in places if lifecycle.running(place) or _started_by_a_program(place)]
+        return [
+            place for place in places if lifecycle.running(place) or _started_by_a_program(place)
+        ]
 
     with suppress(wait.WaitTimeoutError):
         places = await wait.until_true(running, STARTING_S, "`corral up` to start")

@@ -16,7 +16,7 @@ from corral.local import hints, up_options
 from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
 from corral.local.stack.cowboy import REDIS, Deployment, Options
-from corral.local.stack.lifecycle import announce, tell, until_asked
+from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
 from corral.local.stack.operator_env import leave_only, write_environment
 from corral.local.up_options import PROCESSES
 
@@ -74,7 +74,7 @@ async def up(settings: Settings) -> None:
         try:
             await asyncio.gather(
                 *(reader.run() for reader in readers),
-                tell(deployment.supervisor),
+                print_events(deployment.supervisor),
                 deployment.supervisor.failure(),
             )
         finally:
@@ -111,7 +111,9 @@ def main(argv: Sequence[str]) -> int:
 
         return bridge_up.run(bridge_up.options_from(given))
     settings = _settings(given)
-    return until_asked(settings.directory, lambda: up(settings), str(settings.directory / "logs"))
+    return run_until_interrupted(
+        settings.directory, lambda: up(settings), str(settings.directory / "logs")
+    )
 
 
 if __name__ == "__main__":

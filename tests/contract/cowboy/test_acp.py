@@ -9,8 +9,8 @@ import sys
 import pytest
 import pytest_asyncio
 
-from corral.local.agents.acp_scripted import PIXEL_PNG
 from corral.local.stack.cowboy import DAEMON, RUNNER
+from corral.local.testing.acp_scripted import PIXEL_PNG
 from tests.contract.agents import Chat, house_with, lines, scripted
 from tests.contract.kit import PAIRS, House
 from tests.harness.agents import irregular_acp_agent

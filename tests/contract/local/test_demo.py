@@ -12,7 +12,7 @@ import pytest
 
 from corral.local.agents.scripted import answer, prompt_for
 from corral.local.checker.mentions import LIVE
-from corral.local.checker.wakes import judge
+from corral.local.checker.wakes import check_wakes
 from corral.local.scenarios.live_session import PILOT_SESSION, PROCESSES, REPO, Pilot, woken_in
 from corral.local.scenarios.wakes import Wakes
 from corral.local.servers import wait
@@ -26,7 +26,7 @@ PATIENCE_S = 60.0
 
 @pytest.mark.parametrize("after_ms", [0, 2, 5, 12, 40])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_it_ends_when_interrupted_while_its_readers_connect(
+def test_an_interrupt_stops_the_demo_while_readers_connect(
     tmp_path: Path, number: signal.Signals, after_ms: int
 ) -> None:
     # A client that is cancelled while it connects may go on as if it had not been.
@@ -51,14 +51,14 @@ def test_it_ends_when_interrupted_while_its_readers_connect(
             process.kill()
 
 
-async def test_its_wakes_keep_what_is_promised(tmp_path: Path, seed: int) -> None:
+async def test_wakes_survive_kills_of_tamq(tmp_path: Path, seed: int) -> None:
     """TAMQ with a session in tmux and one on a pty, killed three times, as the demo shows it."""
     base = private_base()  # short enough for sockets, whatever the test's own folder is called
     try:
         async with Wakes(base / "wakes", random.Random(seed)) as wakes:
             await wakes.play()
             evidence = await wakes.evidence()
-        report = judge(evidence)
+        report = check_wakes(evidence)
         wakes.keep(evidence, tmp_path / "kept")
         assert not report.violations, (tmp_path / "kept" / "tamq.log").read_text()
         assert report.summary.killed_between >= 1
@@ -83,9 +83,9 @@ async def test_a_turn_whose_session_is_killed_is_ended_by_the_next_one() -> None
                 await supervisor.start(*PROCESSES, timeout_s=PATIENCE_S)
                 words = [word for pair in said.items() for word in pair]
                 entry = (await deployment.ask("XADD", f"{LIVE}:a2a:inbox", "*", *words)).decode()
-                await wait.until_true(pilot.at_work, PATIENCE_S, "the session to begin")
+                await wait.until_true(pilot.is_busy, PATIENCE_S, "the session to begin")
                 assert supervisor.kill(PILOT_SESSION)
-                await wait.until_true(lambda: not pilot.at_work(), PATIENCE_S, "it to be answered")
+                await wait.until_true(lambda: not pilot.is_busy(), PATIENCE_S, "it to be answered")
                 left = await pilot.left(supervisor)
                 ((_, fields),) = await deployment.ask("XRANGE", f"{LIVE}:a2a:outbox", "-", "+")
             finally:

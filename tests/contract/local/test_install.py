@@ -85,7 +85,7 @@ def test_the_readmes_commands_for_real_agents(reachable):
     """Each command as written, against a stub of the agent or server that it names."""
     ready_to_start()
     shell, port = Shell(reachable), str(free_port())
-    agents, stub = IMPORT_ROOT / "corral/local/agents", reachable / "bin/claude-agent-acp"
+    agents, stub = IMPORT_ROOT / "corral/local/testing", reachable / "bin/claude-agent-acp"
     stub.parent.mkdir()
     stub.write_text(f"#!/bin/sh\nexec {sys.executable} {agents}/acp_scripted.py {reachable}\n")
     stub.chmod(0o755)

@@ -107,7 +107,7 @@ def test_a_directory_with_spaces_and_url_characters_works(reachable):
 
 
 def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
-    shell, agent = Shell(reachable), IMPORT_ROOT / "corral/local/agents/acp_scripted.py"
+    shell, agent = Shell(reachable), IMPORT_ROOT / "corral/local/testing/acp_scripted.py"
     with shell.up("--acp", "--", sys.executable, str(agent), str(reachable)):
         assert "denied purge" in shell.say("run purge", "--answer", "no")
         assert "ran build" in shell.say("run build", "--answer", "yes")

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from corral.local.agents import a2a_tasks
 from corral.local.servers.tether import tethered
 from corral.local.servers.wait import until
 from corral.local.stack.topology import base_environment
+from corral.local.testing import a2a_tasks
 from tests.harness import npm
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -96,11 +96,11 @@ def _agent(*words):
 
 @contextlib.contextmanager
 def scripted_agent(*options: str, folder: Path | None = None) -> Iterator[Peer]:
-    """Run `corral.local.a2a_agent`. With `folder`, its log is kept for the next start."""
+    """Run `corral.local.testing.a2a_agent`. With `folder`, its log is kept for the next start."""
     with _folder() if folder is None else contextlib.nullcontext(folder) as here:
         place, log = here / "agent", here / "effects"
         place.unlink(missing_ok=True)
-        words = [sys.executable, "-P", "-m", "corral.local.a2a_agent", str(log)]
+        words = [sys.executable, "-P", "-m", "corral.local.testing.a2a_agent", str(log)]
         words += ["--socket", str(place), *options]
         with _running(words, place, here) as process:
             yield Peer(process, place, log)

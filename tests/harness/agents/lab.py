@@ -187,7 +187,9 @@ class AgentLab(contextlib.ExitStack):
     def _requests(self, role, part):
         *complete, _ = self._log.read_text().split("\n")
         entries = map(json.loads, complete)
-        return [entry["text"] for entry in entries if entry["role"] == role and part in entry["text"]]
+        return [
+            entry["text"] for entry in entries if entry["role"] == role and part in entry["text"]
+        ]
 
     def _write_files(self):
         for folder in ("model", "tmp"):

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from corral.bridge.matrix.messages import HOW_TO_ANSWER, PLACEHOLDER
-from corral.local.checker.mentions import Told, told_in
+from corral.local.checker.mentions import Reply, collect_replies
 from corral.local.say import label, related
 from corral.local.scenarios.mentions import GHOSTS
 from corral.local.servers import wait
@@ -28,11 +28,11 @@ class Case:
     cancels: bool = False
     entries: int = 1
 
-    def answered(self, told: Sequence[Told]) -> bool:
+    def answered(self, told: Sequence[Reply]) -> bool:
         """Whether the room has the agent's reply, rather than a notice or nothing."""
         return bool(self.answers and told) and told[0].text.startswith(self.answers[0])
 
-    def parts(self, told: Sequence[Told]) -> int:
+    def parts(self, told: Sequence[Reply]) -> int:
         """The number of events in the complete reply or notice."""
         return len(self.answers) if self.answered(told) else 1
 
@@ -95,23 +95,23 @@ class Talk:
             root = event["content"]["m.relates_to"]["event_id"]
             await person.say(room_id, self.case.reply, thread=root)
 
-    def told(self) -> list[Told]:
+    def final_replies(self) -> list[Reply]:
         """The conversation's final messages: reply parts or notices."""
         replies = [event for event in self.events() if label(event) != "thread"]
-        return [one for one in told_in(replies, GHOSTS) if one.final]
+        return [one for one in collect_replies(replies, GHOSTS) if one.final]
 
-    async def over(self) -> None:
+    async def wait_for_reply(self) -> None:
         """Wait until the room has the complete reply or notice."""
 
         def whole() -> bool:
-            told = self.told()
+            told = self.final_replies()
             return len(told) >= self.case.parts(told)
 
         await wait.until_true(whole, PATIENCE_S, f"the end of {self.case.says!r} in the room")
 
 
 @contextlib.asynccontextmanager
-async def beside(chain: ChainStack, case: Case) -> AsyncIterator[Talk]:
+async def converse(chain: ChainStack, case: Case) -> AsyncIterator[Talk]:
     """Send the case's message, and run the user in the background inside this context."""
     talk = Talk(chain, case)
     await talk.begin()

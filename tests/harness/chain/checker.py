@@ -28,7 +28,7 @@ WHOLE: Final = (
 
 
 @dataclass(frozen=True)
-class Stands:
+class Position:
     """The position that the trace must report: the last hop, and the description of the gap.
 
     `ends` means that the remaining steps need no stopped service, so the room gets its result
@@ -40,18 +40,18 @@ class Stands:
     ends: bool = False
 
 
-QUEUED = Stands("job", NOT_RUN)
-TAKEN = Stands("answer", "the bridge has not recorded the task's result")
-DECIDED = Stands("answer", "the room may have it")
-ASKED = Stands("answer", "the agent's question is waiting for an answer")
-SHOWN = Stands("reply", "its job has not ended")
-COMPLETE = Stands("reply", None, ends=True)
-UNASKED = Stands("task", "cowboy is unreachable")
-DISPATCHED = Stands("turn", "its turn is dispatched")
-UNTOLD = Stands("answer", "the gateway has not applied the reply to its task")
+QUEUED = Position("job", NOT_RUN)
+TAKEN = Position("answer", "the bridge has not recorded the task's result")
+DECIDED = Position("answer", "the room may have it")
+ASKED = Position("answer", "the agent's question is waiting for an answer")
+SHOWN = Position("reply", "its job has not ended")
+COMPLETE = Position("reply", None, ends=True)
+UNASKED = Position("task", "cowboy is unreachable")
+DISPATCHED = Position("turn", "its turn is dispatched")
+UNTOLD = Position("answer", "the gateway has not applied the reply to its task")
 
 
-async def quiet(talk: Talk) -> None:
+async def wait_until_idle(talk: Talk) -> None:
     """Wait until no service has open work for the message."""
     chain = talk.chain
 
@@ -66,9 +66,9 @@ async def quiet(talk: Talk) -> None:
     assert await chain.deployment.until_quiet(PATIENCE_S, awaiting=False)
 
 
-async def judge(talk: Talk, began: int, ends: frozenset[str]) -> None:
+async def check_outcome(talk: Talk, began: int, ends: frozenset[str]) -> None:
     """Assert one final message, at most one start per turn, and terminal states in all ledgers."""
-    told, case = talk.told(), talk.case
+    told, case = talk.final_replies(), talk.case
     assert ("answer" if case.answered(told) else "notice") in ends, told
     assert len(told) == case.parts(told), told
     ids = [event["content"]["corral.id"] for event in talk.events()]
@@ -76,10 +76,10 @@ async def judge(talk: Talk, began: int, ends: frozenset[str]) -> None:
     starts = Counter(talk.chain.starts()[began:])
     assert len(starts) <= case.entries, starts
     assert not starts or max(starts.values()) == 1, starts
-    await judge_ledgers(talk)
+    await check_ledgers(talk)
 
 
-async def judge_ledgers(talk: Talk) -> None:
+async def check_ledgers(talk: Talk) -> None:
     (job,) = await talk.chain.jobs(talk.asked)
     assert State(job["state"]) in TERMINAL, job["state"]
     assert job["prompt"] is job["result"] is None
@@ -108,7 +108,7 @@ def starts_of(chain: ChainStack, task_id: str) -> int:
     return int(chain.turns(query, task_id.encode())[0][0])
 
 
-async def tasks_rest(chain: ChainStack) -> None:
+async def wait_for_tasks(chain: ChainStack) -> None:
     """Wait until no gateway task is submitted or working."""
     open_ = "SELECT count(*) FROM tasks WHERE state IN ('submitted', 'working')"
     await wait.until_true(
@@ -116,7 +116,7 @@ async def tasks_rest(chain: ChainStack) -> None:
     )
 
 
-async def handed_on(talk: Talk) -> None:
+async def wait_until_forwarded(talk: Talk) -> None:
     """Wait until the bridge and the gateway have both recorded forwarding the message."""
 
     async def recorded() -> bool:
@@ -126,7 +126,7 @@ async def handed_on(talk: Talk) -> None:
     await wait.until_async(recorded, PATIENCE_S, "the message to be handed on")
 
 
-async def job_ends(talk: Talk) -> None:
+async def wait_for_job(talk: Talk) -> None:
     """Wait until the job is in a terminal state in the bridge's ledger."""
 
     async def ended() -> bool:
@@ -136,8 +136,8 @@ async def job_ends(talk: Talk) -> None:
     await wait.until_async(ended, PATIENCE_S, "the job to end")
 
 
-async def judge_the_trace(
-    talk: Talk, stands: Stands | None, told: dict[str, Any], began: int
+async def check_trace(
+    talk: Talk, stands: Position | None, told: dict[str, Any], began: int
 ) -> None:
     """Check that the trace reports the message's known position and nothing false."""
     chain, said = talk.chain, " ".join([str(told["gap"]), *told["certain"]])
@@ -150,7 +150,7 @@ async def judge_the_trace(
     assert told["complete"] or told["next"]
     if told["complete"]:
         assert job["terminal_at"] is not None
-        await talk.over()  # the person may see it later than the bridge records it
+        await talk.wait_for_reply()  # the person may see it later than the bridge records it
     if NOT_RUN in said:
         assert not chain.starts()[began:], told
     committed = sum(starts_of(chain, task_id) for task_id, _ in tasks_of(chain, job))
@@ -160,7 +160,7 @@ async def judge_the_trace(
         assert tasks_of(chain, job), told
 
 
-async def judge_the_whole(talk: Talk, kinds: tuple[str, ...]) -> dict[str, Any]:
+async def check_final_trace(talk: Talk, kinds: tuple[str, ...]) -> dict[str, Any]:
     """Check that the final trace has every hop and suggests no further action."""
     whole = await talk.chain.trace(talk.asked)
     assert (whole["complete"], whole["gap"], whole["next"]) == (True, None, None), whole

@@ -11,8 +11,8 @@ from corral.bridge.ledger.database import connection
 from corral.local.servers import wait
 from corral.local.stack.gateway import SOURCE
 from tests.contract.live import Live
-from tests.harness.chain.cases import CROSS, Case, Talk, beside
-from tests.harness.chain.checker import quiet
+from tests.harness.chain.cases import CROSS, Case, Talk, converse
+from tests.harness.chain.checker import wait_until_idle
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
 
 KINDS: Final = (
@@ -35,9 +35,9 @@ class World:
         """Send a mention. On exit, wait until no service has open work for it."""
         self._known = {one["turn"] for one in self.live.shown}
         with self.chain.trial("an earlier message"):
-            async with beside(self.chain, HELLO) as talk:
+            async with converse(self.chain, HELLO) as talk:
                 yield talk
-                await quiet(talk)
+                await wait_until_idle(talk)
 
     async def shown(self) -> str:
         """Wait until the session receives a new turn, and return its id."""
@@ -98,7 +98,7 @@ class World:
 
     async def cancel(self, talk: Talk) -> None:
         await self.chain.person.react(self.chain.room_id, talk.asked, CROSS)
-        await talk.over()
+        await talk.wait_for_reply()
 
     def forget_tasks(self) -> None:
         """Delete all tasks from the gateway's database."""

@@ -139,16 +139,16 @@ def _no_recovery() -> None:
 
 
 def _forget_early() -> None:
-    from corral.cowboy.runner.active_runs import RunBook
+    from corral.cowboy.runner.active_runs import RunTable
 
-    send_result = RunBook._send_result
+    send_result = RunTable._send_result
 
     def careless(self: Any, turn: str, entry: Any) -> None:
         send_result(self, turn, entry)
         if turn in self._entries and entry.finished:
             self._drop(turn, entry)
 
-    RunBook._send_result = careless  # type: ignore[method-assign]
+    RunTable._send_result = careless  # type: ignore[method-assign]
 
 
 def _go_before_start_is_committed() -> None:

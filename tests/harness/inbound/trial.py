@@ -18,7 +18,7 @@ from corral.local.checker.rules import Report
 from corral.local.report import html_data
 from corral.local.report.html_page import Hop, Lane, Message
 from corral.local.scenarios.collect import collect, keep
-from corral.local.scenarios.faults import Fault, inflict, resume_all
+from corral.local.scenarios.faults import Fault, inject, resume_all
 from corral.local.servers import wait
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Launch, Options
 from corral.local.stack.plan import Mix, Planned, Planner
@@ -190,7 +190,7 @@ class Run:
         async with asyncio.TaskGroup() as group:
             group.create_task(send_all(self.deployment.sender, planned, start_s))
             for fault in self.trial.faults:
-                group.create_task(inflict(self.deployment.supervisor, fault, start_s))
+                group.create_task(inject(self.deployment.supervisor, fault, start_s))
             for cutting in self.trial.cuts:
                 group.create_task(self.cut(cutting, start_s))
         if self.trial.must_hit:

@@ -22,7 +22,13 @@ from pydantic import TypeAdapter
 from corral.bridge.domain import State
 from corral.gateway.domain import ENDED
 from corral.local.checker.evidence import Evidence, Happening, Leftovers
-from corral.local.checker.mentions import Asked, MentionEvidence, add_jobs, judge, told_in
+from corral.local.checker.mentions import (
+    Mention,
+    MentionEvidence,
+    add_jobs,
+    check_mentions,
+    collect_replies,
+)
 from tests.vm.programs import mentions, place, record
 from tests.vm.programs.judge import EVIDENCE
 
@@ -62,7 +68,7 @@ def run(agent: str, exported: Path | None) -> int:
     known = _exported(exported) if exported else behind(agent)
     evidence = collect(agent, known)
     evidence.save(KEPT)
-    report = judge(evidence)
+    report = check_mentions(evidence)
     sys.stdout.write(json.dumps(report.as_dict(), indent=1) + "\n")
     return 0 if report.ok else 1
 
@@ -86,7 +92,7 @@ def collect(agent: str, known: Behind) -> MentionEvidence:
     evidence.planned = len(evidence.asked)
     ghosts = {agent: place.bridge().ghosts[0]}
     for events in asyncio.run(mentions.looked()).values():
-        evidence.told += told_in(events, ghosts)
+        evidence.told += collect_replies(events, ghosts)
     states = [word for state in State for word in ("--state", state.value)]
     jobs = _said("a2a-bridge", "jobs", "list", "--json", "--limit", "1000", *states)
     add_jobs(evidence, jobs["jobs"])
@@ -113,9 +119,9 @@ def unfinished(tasks: list[dict[str, Any]], asked: int) -> list[str]:
     return found
 
 
-def _asked(agent: str) -> list[Asked]:
+def _asked(agent: str) -> list[Mention]:
     return [
-        Asked(key, agent, "", fact["room_id"], fact["text"], fact["event_id"], 0, 0)
+        Mention(key, agent, "", fact["room_id"], fact["text"], fact["event_id"], 0, 0)
         for key, fact in enumerate(record.lines(mentions.MENTIONED))
     ]
 

@@ -152,7 +152,7 @@ def _export(chosen: argparse.Namespace) -> int:
 
 
 def _agent(chosen: argparse.Namespace) -> int:
-    from corral.local import a2a_agent
+    from corral.local.testing import a2a_agent
 
     sys.argv[1:] = chosen.arguments
     a2a_agent.main()

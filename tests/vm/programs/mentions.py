@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from corral.local.agents.scripted import prompt_for
-from corral.local.checker.mentions import told_in
+from corral.local.checker.mentions import collect_replies
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import TROUBLE, MatrixError, Person, unless_down
 from tests.vm.programs import place, record, room_judge
@@ -124,7 +124,7 @@ async def _send(person: Person, ghost: str, rooms: list[str], order: Order) -> N
 async def _all_ended(person: Person, ghost: str) -> bool:
     with suppress(*TROUBLE, MatrixError):
         said = await history(person)
-        told = [one for events in said.values() for one in told_in(events, {"": ghost})]
+        told = [one for events in said.values() for one in collect_replies(events, {"": ghost})]
         ended = {one.reply_to for one in told if one.final}
         return ended >= {fact["event_id"] for fact in record.lines(MENTIONED)}
     return False

@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from corral.local.checker.mentions import Told, told_in
+from corral.local.checker.mentions import Reply, collect_replies
 from corral.local.servers.matrix_client import replies_to
 
 WELCOME = "Hi, I am "
@@ -19,10 +19,10 @@ Event = Mapping[str, Any]
 Rooms = Mapping[str, Sequence[Event]]
 
 
-def replies(events: Sequence[Event], ghost: str) -> dict[str, list[Told]]:
+def replies(events: Sequence[Event], ghost: str) -> dict[str, list[Reply]]:
     """The ghost's replies by the event that they answer, as they stand after all edits."""
-    found: dict[str, list[Told]] = defaultdict(list)
-    for told in told_in(events, {"": ghost}):
+    found: dict[str, list[Reply]] = defaultdict(list)
+    for told in collect_replies(events, {"": ghost}):
         found[told.reply_to].append(told)
     return found
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from corral.cowboy.config import SourceConfig, TamqRunner
 from corral.cowboy.doctor.facts import TamqFacts
-from corral.cowboy.runner.tamq_client import AskError, ask
+from corral.cowboy.runner.tamq_client import RequestError, send_request
 
 
 def sessions(sources: Mapping[str, SourceConfig], runner_socket: Path) -> tuple[TamqFacts, ...]:
@@ -24,9 +24,9 @@ def sessions(sources: Mapping[str, SourceConfig], runner_socket: Path) -> tuple[
 async def _asked(source: str, runner: TamqRunner, user: int | None) -> TamqFacts:
     facts = TamqFacts(source, runner.socket, runner.repo)
     try:
-        await ask(runner.socket, {"op": "ping"})
-        page = await ask(runner.socket, {"op": "endpoints", "repo": runner.repo})
-    except AskError as error:
+        await send_request(runner.socket, {"op": "ping"})
+        page = await send_request(runner.socket, {"op": "endpoints", "repo": runner.repo})
+    except RequestError as error:
         if error.code == "unauthorized":  # it is up, but serves only its own user
             owner = await asyncio.to_thread(_owner, Path(runner.socket))
             return facts._replace(foreign=None not in (owner, user) and owner != user)

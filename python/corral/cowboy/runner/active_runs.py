@@ -43,7 +43,7 @@ FORGET_DONE = register("runner.forget.done", "the result and its record are drop
 
 RESULTS_HELD_MAX = 4096
 
-BookRequest = PrepareRequest | Go | Query | Kill | Forget
+RunRequest = PrepareRequest | Go | Query | Kill | Forget
 
 _log = logs.get("cowboy.runner")
 
@@ -73,7 +73,7 @@ class _Entry:
         return RunPhase.UNKNOWN if went else RunPhase.NEVER_WENT
 
 
-class RunBook:
+class RunTable:
     """The run table. ``send`` passes an event to the live connection, or drops it if none.
 
     ``on_change`` is called whenever `unfinished` or `held` may have changed.
@@ -114,7 +114,7 @@ class RunBook:
             | self._starter.warm_leaders
         )
 
-    def handle(self, request: BookRequest) -> None:
+    def handle(self, request: RunRequest) -> None:
         match request:
             case PrepareRequest():
                 self._prepare(request)
@@ -220,7 +220,7 @@ class RunBook:
         if turn in self._entries:
             return None
         try:
-            started = self._starter.awake(turn, attempt, lambda: self._on_finished(turn))
+            started = self._starter.adopt_wake(turn, attempt, lambda: self._on_finished(turn))
         except OSError as error:
             _log.warning("wake_not_withdrawn", turn_id=turn, why=f"system: {error.strerror}")
             return None

@@ -8,7 +8,9 @@ from corral.cowboy.runner.plan import AcpPlan, EchoPlan, ExecPlan, OutputRules, 
 from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
 
 
-def plans(sources: SourcesFile, inherited: Mapping[str, str] | None = None) -> dict[str, Plan]:
+def build_plans(
+    sources: SourcesFile, inherited: Mapping[str, str] | None = None
+) -> dict[str, Plan]:
     """Return each source's plan by name. ``inherited`` is added to the runs' environment.
 
     Raises `ConfigError` naming the key.

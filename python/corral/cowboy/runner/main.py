@@ -18,7 +18,7 @@ from corral.core import logs, sockets
 from corral.core.ids import new_uuid
 from corral.core.notify import Notifier
 from corral.cowboy.runner import protocol
-from corral.cowboy.runner.active_runs import RunBook
+from corral.cowboy.runner.active_runs import RunTable
 from corral.cowboy.runner.plan import Plan
 from corral.cowboy.runner.protocol import Welcome
 from corral.cowboy.runner.server import RunnerServer, lock
@@ -93,7 +93,7 @@ class _Runner:
             options.agent, options.plans, self._store, boot, cgroup_root, options.channels
         )
         server = self._create_server(boot)
-        runs = RunBook(starter, self._store, never_went, server.send, self._changed.set)
+        runs = RunTable(starter, self._store, never_went, server.send, self._changed.set)
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
         gc.freeze()  # so that a forked child copies fewer pages
         await server.start(runs.handle)
@@ -110,12 +110,12 @@ class _Runner:
         if not self._options.use_cgroups:
             root, why = None, "switched off"
         else:
-            root, why = cgroups.choose(self._options.runs)
+            root, why = cgroups.choose_root(self._options.runs)
         _log.info("runs_contained", by="group" if root is None else "cgroup", why=why)
         return root
 
     def _create_server(self, boot: str) -> RunnerServer:
-        served, mode = access(self._options.daemon_uid, os.getuid())
+        served, mode = socket_access(self._options.daemon_uid, os.getuid())
         listener, _ = sockets.listen(self._options.socket, "runtime_dir", mode=mode)
         return RunnerServer(
             listener,
@@ -125,10 +125,10 @@ class _Runner:
             self._changed.set,
         )
 
-    async def _shut_down(self, runs: RunBook, server: RunnerServer) -> None:
+    async def _shut_down(self, runs: RunTable, server: RunnerServer) -> None:
         self._notifier.stopping()
         _log.info("runner_stopping", runs=runs.unfinished, results_held=runs.held)
-        server.refuse_more()
+        server.stop_accepting()
         runs.stop()
         await self._wait_until(lambda: runs.unfinished == 0)
         with contextlib.suppress(TimeoutError):
@@ -158,12 +158,12 @@ class _Runner:
         self._stop.set()
         self._changed.set()
 
-    def _reap_soon(self, runs: RunBook) -> None:
+    def _reap_soon(self, runs: RunTable) -> None:
         if not self._reaping:
             self._reaping = True
             asyncio.get_running_loop().call_later(REAP_PAUSE_S, self._reap, runs)
 
-    def _reap(self, runs: RunBook) -> None:
+    def _reap(self, runs: RunTable) -> None:
         """Reap adopted orphans. A run reaps its own leader after verifying its exit."""
         self._reaping = False
         leaders = runs.leaders
@@ -179,7 +179,7 @@ class _Runner:
             loop.call_later(interval_s, self._ping_watchdog, loop)
 
 
-def access(daemon_uid: int | None, own_uid: int) -> tuple[frozenset[int], int]:
+def socket_access(daemon_uid: int | None, own_uid: int) -> tuple[frozenset[int], int]:
     """Return the allowed uids and the socket mode that lets them connect."""
     if daemon_uid is None or daemon_uid == own_uid:
         return frozenset({own_uid, 0}), 0o600

@@ -96,7 +96,7 @@ def attachments_too_large(rules: OutputRules) -> RunResult:
     return notice(RunOutcome.REPLY_TOO_LARGE, f"attachments of more than {limit}")
 
 
-def diagnosed(
+def add_diagnostics(
     result: RunResult, stdout: bytes, stderr: bytes, exceeded: Callable[[], str | None]
 ) -> RunResult:
     """Add the output's tails to a failed result, and name the resource limit that was hit."""

@@ -16,9 +16,9 @@ from corral.cowboy.runner.outcome import (
     TAIL_MAX_BYTES,
     Cause,
     End,
+    add_diagnostics,
     attachments_too_large,
     classify,
-    diagnosed,
     notice,
     with_attachments,
 )
@@ -33,7 +33,7 @@ from corral.cowboy.runner.protocol import (
 from corral.cowboy.runner.supervision import spawn
 from corral.cowboy.runner.supervision.containment import Containment
 from corral.cowboy.runner.supervision.spawn import Child
-from corral.cowboy.runner.tasks import watched
+from corral.cowboy.runner.tasks import report_errors
 
 RUN_OVER = register("runner.run.over", "a run is proven gone, its result is not held yet")
 
@@ -89,7 +89,7 @@ class ExecRun(BaseRun):
 
     def end(self, cause: Cause, note: str) -> None:
         """Kill the run. A run that has already exited keeps its own result."""
-        if not self.ending and not spawn.ended(self._child):
+        if not self.ending and not spawn.has_exited(self._child):
             self._cause = cause
             self._note = note
             self._containment.kill()
@@ -141,7 +141,7 @@ class ExecRun(BaseRun):
             self._read_stderr()
         for name in ("stdin", "stdout", "stderr", "barrier"):
             self._close_pipe(name)
-        self._collecting = watched(self._loop.create_task(self._collect_result()))
+        self._collecting = report_errors(self._loop.create_task(self._collect_result()))
 
     def _read_buffered_output(self) -> None:
         """Read only the buffered output: other processes may still hold the pipe's write end."""
@@ -172,7 +172,7 @@ class ExecRun(BaseRun):
         output = bytes(self._output)
         result = self._collect_files(classify(self._plan.output, end, output))
         self._output.clear()
-        self._finish(diagnosed(result, output, self._stderr_tail, self._exceeded))
+        self._finish(add_diagnostics(result, output, self._stderr_tail, self._exceeded))
 
     def _collect_files(self, result: RunResult) -> RunResult:
         """Attach the files that the run returned, and remove its directories."""

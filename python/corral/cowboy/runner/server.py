@@ -13,7 +13,7 @@ from typing import cast
 from corral.core import logs, sockets
 from corral.core.errors import UnavailableError
 from corral.cowboy.runner import protocol
-from corral.cowboy.runner.active_runs import BookRequest
+from corral.cowboy.runner.active_runs import RunRequest
 from corral.cowboy.runner.frames import FrameError, FrameSplitter
 from corral.cowboy.runner.protocol import Event, Hello, Rejected, Welcome
 
@@ -53,7 +53,7 @@ class RunnerServer:
         self.agent = agent
         self.welcome = welcome
         self.allowed_uids = frozenset(allowed_uids)
-        self.handle: Callable[[BookRequest], None] | None = None
+        self.handle: Callable[[RunRequest], None] | None = None
         self._on_lost = on_lost
         self._connections = 0
         self._listener = listener
@@ -64,19 +64,19 @@ class RunnerServer:
     def connected(self) -> bool:
         return self._live is not None
 
-    async def start(self, handle: Callable[[BookRequest], None]) -> None:
+    async def start(self, handle: Callable[[RunRequest], None]) -> None:
         """Accept connections, and pass the live connection's requests to ``handle`` in order."""
         self.handle = handle
         loop = asyncio.get_running_loop()
         self._server = await loop.create_unix_server(lambda: _Connection(self), sock=self._listener)
 
-    def refuse_more(self) -> None:
+    def stop_accepting(self) -> None:
         """Stop accepting connections, but keep the live one."""
         if self._server is not None:
             self._server.close()
 
     def close(self) -> None:
-        self.refuse_more()
+        self.stop_accepting()
         if self._live is not None:
             self._live.abort()
 
@@ -85,7 +85,7 @@ class RunnerServer:
         if self._live is not None:
             self._live.send(event)
 
-    def greeted(self, connection: "_Connection", ledger: str) -> None:
+    def activate(self, connection: "_Connection", ledger: str) -> None:
         former, self._live = self._live, connection
         if former is not None and former is not connection:
             _log.warning("connection_fenced", why="a daemon opened a new connection")
@@ -93,11 +93,11 @@ class RunnerServer:
         _log.info("daemon_connected", ledger=ledger)
         connection.send(self.welcome)
 
-    def admits_one_more(self) -> bool:
+    def count_connection(self) -> bool:
         self._connections += 1
         return self._connections <= CONNECTIONS_MAX
 
-    def lost(self, connection: "_Connection") -> None:
+    def disconnect(self, connection: "_Connection") -> None:
         self._connections -= 1
         if self._live is connection:
             self._live = None
@@ -117,7 +117,7 @@ class _Connection(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
         self._open = True
         uid = _peer_uid(transport.get_extra_info("socket"))
-        if not self._server.admits_one_more():
+        if not self._server.count_connection():
             _log.warning("connections_max", connections_max=CONNECTIONS_MAX)
             self.abort()
         elif uid not in self._server.allowed_uids:
@@ -137,7 +137,7 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._open = False
-        self._server.lost(self)
+        self._server.disconnect(self)
 
     def send(self, event: Event) -> None:
         if not self._open or self._transport is None:
@@ -168,7 +168,7 @@ class _Connection(asyncio.Protocol):
             self._reject(f"this runner serves {self._server.agent!r}, not {agent!r}")
         else:
             self._greeted = True
-            self._server.greeted(self, ledger)
+            self._server.activate(self, ledger)
 
     def _reject(self, reason: str) -> None:
         self.send(Rejected(reason))

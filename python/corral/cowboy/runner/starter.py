@@ -126,7 +126,7 @@ class Starter:
         except (MetadataError, attachments.AttachmentError) as error:
             raise RefusedError(f"metadata_invalid: {error}") from error
 
-    def awake(self, turn: str, attempt: int, on_over: Callable[[], None]) -> Started | None:
+    def adopt_wake(self, turn: str, attempt: int, on_over: Callable[[], None]) -> Started | None:
         """Create a run whose only purpose is to withdraw this attempt's wake.
 
         None when the turn's source wakes no session. Raises `OSError` as `start` does.
@@ -145,7 +145,7 @@ class Starter:
         pool = self._pools.get(request.source)
         if pool is None:
             raise RefusedError("channels_dir_unusable: not set")
-        if reason := pool.obstacle(request):
+        if reason := pool.refusal(request):
             raise RefusedError(reason)
         # Validate now: after `go` it is too late to refuse.
         agent_environment(pool.plan, self._agent, request, "")

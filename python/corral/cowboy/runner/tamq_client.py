@@ -14,7 +14,7 @@ ASK_TIMEOUT_S: Final = 5.0
 PAGES_MAX: Final = 64
 
 
-class AskError(Exception):
+class RequestError(Exception):
     """TAMQ refused or did not respond. If ``doubtful``, the request may have taken effect."""
 
     def __init__(self, code: str, *, retryable: bool, doubtful: bool = False) -> None:
@@ -24,22 +24,24 @@ class AskError(Exception):
         self.doubtful = doubtful
 
 
-async def ask(socket: str, fields: Mapping[str, object]) -> dict[str, Any]:
-    """Send a request and return the response. Raises `AskError`."""
+async def send_request(socket: str, fields: Mapping[str, object]) -> dict[str, Any]:
+    """Send a request and return the response. Raises `RequestError`."""
     try:
         return await AsyncClient(Path(socket), ASK_TIMEOUT_S).request(fields)
     except TamqError as error:
         doubtful = isinstance(error, NoResponseError)
-        failure = AskError(error.code, retryable=error.retryable, doubtful=doubtful)
+        failure = RequestError(error.code, retryable=error.retryable, doubtful=doubtful)
         raise failure from error.__cause__  # `doctor` looks for a PermissionError
 
 
 async def is_live(socket: str, endpoint_id: str) -> bool:
-    """Whether a session is still registered. Raises `AskError`."""
+    """Whether a session is still registered. Raises `RequestError`."""
     cursor: str | None = None
     for _ in range(PAGES_MAX):
-        page = await ask(socket, {"op": "endpoints", **({"cursor": cursor} if cursor else {})})
-        if any(one.get("endpoint_id") == endpoint_id for one in page["endpoints"]):
+        page = await send_request(
+            socket, {"op": "endpoints", **({"cursor": cursor} if cursor else {})}
+        )
+        if any(endpoint.get("endpoint_id") == endpoint_id for endpoint in page["endpoints"]):
             return True
         cursor = page.get("cursor")
         if cursor is None:

@@ -3,7 +3,7 @@
 import asyncio
 
 
-def watched(task: asyncio.Task[None]) -> asyncio.Task[None]:
+def report_errors(task: asyncio.Task[None]) -> asyncio.Task[None]:
     """Pass the task's exception to the loop's handler immediately. Return the task."""
     task.add_done_callback(_check)
     return task

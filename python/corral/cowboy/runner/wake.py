@@ -25,8 +25,8 @@ from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.outcome import Cause, notice
 from corral.cowboy.runner.plan import TamqPlan
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome, RunPhase, RunResult
-from corral.cowboy.runner.tamq_client import AskError, ask, is_live
-from corral.cowboy.runner.tasks import watched
+from corral.cowboy.runner.tamq_client import RequestError, is_live, send_request
+from corral.cowboy.runner.tasks import report_errors
 
 WAKE_SENDING = register("runner.wake.sending", "the start is recorded; the wake is not sent")
 WAKE_SENT = register("runner.wake.sent", "TAMQ has admitted the wake; not recorded")
@@ -34,7 +34,7 @@ WAKE_WITHDRAWN = register("runner.wake.withdrawn", "the wake is withdrawn; no re
 
 CLIENT_ID: Final = "cowboy"
 WITHDRAW_MAX_S: Final = 10.0
-LOOK_AGAIN_S: Final = 0.3  # after a poll that did not find the session
+POLL_AGAIN_S: Final = 0.3  # after a poll that did not find the session
 SHOWN_MAX_BYTES: Final = 128  # per sender and channel, in a message's header line
 RETRY_INITIAL_S: Final = 0.1
 RETRY_MAX_S: Final = 5.0
@@ -72,7 +72,7 @@ class TamqRun(BaseRun):
 
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
-        self._task = watched(asyncio.get_running_loop().create_task(self._run()))
+        self._task = report_errors(asyncio.get_running_loop().create_task(self._run()))
 
     def end(self, cause: Cause, note: str) -> None:
         """End the run, unless it is already ending."""
@@ -117,10 +117,10 @@ class TamqRun(BaseRun):
                 result = None
             else:
                 result = await self._poll(self._message)
-        except AskError as error:
+        except RequestError as error:
             return self._classify_refusal(error), self._retry.next_s()
         self._retry.reset()
-        return result, LOOK_AGAIN_S if self._missed else self._plan.watch_s
+        return result, POLL_AGAIN_S if self._missed else self._plan.watch_s
 
     async def _sleep(self, delay_s: float) -> None:
         left_s = max(self._deadline_s - mono_s(), 0.0)
@@ -132,7 +132,7 @@ class TamqRun(BaseRun):
     async def _send(self) -> None:
         """Send the wake idempotently. TAMQ rebinds it if its session ended without seeing it."""
         crashpoint(WAKE_SENDING)
-        response = await ask(self._plan.socket, wake_of(self._plan, self._request))
+        response = await send_request(self._plan.socket, build_wake(self._plan, self._request))
         crashpoint(WAKE_SENT)
         self._message = str(response["message_id"])
         _log.info(
@@ -145,8 +145,8 @@ class TamqRun(BaseRun):
 
     async def _poll(self, message: str) -> RunResult | None:
         """Poll the wake. Returns a result once no session can reply."""
-        receipt = await ask(self._plan.socket, {"op": "message", "message_id": message})
-        if not perhaps_shown(receipt):
+        receipt = await send_request(self._plan.socket, {"op": "message", "message_id": message})
+        if not possibly_shown(receipt):
             if receipt["state"] == "failed":
                 why = f"tamq gave up: {receipt.get('last_failure_reason')}"
                 return notice(RunOutcome.START_FAILED, why)
@@ -159,7 +159,7 @@ class TamqRun(BaseRun):
             return None
         return notice(RunOutcome.SESSION_ENDED, "the session ended")
 
-    def _classify_refusal(self, error: AskError) -> RunResult | None:
+    def _classify_refusal(self, error: RequestError) -> RunResult | None:
         """Return a result only if the wake certainly was not and will not be admitted."""
         # A conflict means that a wake with this key exists, with an earlier version of the text.
         self._possibly_sent = (
@@ -177,7 +177,7 @@ class TamqRun(BaseRun):
         while self._message is not None or self._possibly_sent:
             try:
                 return await self._acknowledge()
-            except AskError as error:
+            except RequestError as error:
                 if not error.retryable or mono_s() >= until_s:
                     _log.warning("wake_not_withdrawn", turn_id=self._request.turn, why=error.code)
                     return False
@@ -188,19 +188,23 @@ class TamqRun(BaseRun):
         message = self._message or await self._find_message_id()
         if message is None:
             return False  # a send without a response may still take effect
-        receipt = await ask(self._plan.socket, {"op": "ack", "message_id": message})
+        receipt = await send_request(self._plan.socket, {"op": "ack", "message_id": message})
         return receipt["state_before"] == "pending" and not receipt["attempts_total"]
 
     async def _find_message_id(self) -> str | None:
         """Return the message id of this attempt's wake, if TAMQ has one."""
         query = {"op": "history", "client_id": CLIENT_ID, "correlation_id": self._request.turn}
-        page = await ask(self._plan.socket, {**query, "limit": 100})
-        key = key_of(self._request)
-        found = (one["message_id"] for one in page["messages"] if one["idempotency_key"] == key)
-        return next(found, None)
+        page = await send_request(self._plan.socket, {**query, "limit": 100})
+        key = idempotency_key(self._request)
+        ids = (
+            message["message_id"]
+            for message in page["messages"]
+            if message["idempotency_key"] == key
+        )
+        return next(ids, None)
 
 
-def perhaps_shown(receipt: Mapping[str, Any]) -> bool:
+def possibly_shown(receipt: Mapping[str, Any]) -> bool:
     """False only if it is certain that no session was shown the message."""
     attempts = receipt.get("attempts") or []
     return receipt["state"] in _SHOWN or any(
@@ -208,17 +212,17 @@ def perhaps_shown(receipt: Mapping[str, Any]) -> bool:
     )
 
 
-def key_of(request: PrepareRequest) -> str:
+def idempotency_key(request: PrepareRequest) -> str:
     """Return the wake's idempotency key."""
     return f"{request.turn}#{request.attempt}"
 
 
-def wake_of(plan: TamqPlan, request: PrepareRequest) -> dict[str, object]:
+def build_wake(plan: TamqPlan, request: PrepareRequest) -> dict[str, object]:
     """Build the deterministic `send` request. Invalid UTF-8 and NUL become U+FFFD."""
     return {
         "op": "send",
         "client_id": CLIENT_ID,
-        "idempotency_key": key_of(request),
+        "idempotency_key": idempotency_key(request),
         "correlation_id": request.turn,
         "provenance": CLIENT_ID,
         "sender_repo": "local",
@@ -242,5 +246,8 @@ def _format_body(request: PrepareRequest) -> str:
 
 def _format_field(value: bytes) -> str:
     """Format a field as one printable line, truncated to its limit."""
-    text = "".join(one if one.isprintable() else " " for one in value.decode(errors="replace"))
+    text = "".join(
+        character if character.isprintable() else " "
+        for character in value.decode(errors="replace")
+    )
     return text.encode()[:SHOWN_MAX_BYTES].decode(errors="ignore")

@@ -53,10 +53,10 @@ class Work:
         return f"task-{self.number}"
 
     def view(self) -> dict[str, Any]:
-        said, artifacts = self._advance()
+        status_text, artifacts = self._advance()
         status: dict[str, Any] = {"state": self.state}
-        if said:
-            parts = [{"text": said}]
+        if status_text:
+            parts = [{"text": status_text}]
             message_id = f"{self.task_id}-{self.state}"
             status["message"] = {"messageId": message_id, "role": "ROLE_AGENT", "parts": parts}
         shown = {"id": self.task_id, "contextId": self.context_id, "status": status}
@@ -126,9 +126,9 @@ class EchoAgent:
         word, _, rest = text.partition(" ")
         match word.lower():
             case "slow":
-                seconds, _, said = rest.partition(" ")
+                seconds, _, status_text = rest.partition(" ")
                 work.takes_s = _seconds(seconds)
-                work.text = said or "done"
+                work.text = status_text or "done"
             case "ask":
                 work.state, work.text = "TASK_STATE_INPUT_REQUIRED", rest or "What?"
             case "fail":

@@ -64,12 +64,12 @@ def main(argv: list[str]) -> None:
     log_path, path, confirm_from = argv[1], argv[2], int(argv[3])
     log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     for line in sys.stdin:
-        found = MESSAGE.search(line)
-        if found is None:
+        message = MESSAGE.search(line)
+        if message is None:
             continue
-        note(log, found)
-        if int(found["attempt"]) >= confirm_from:
-            confirm(path, found["id"])
+        note(log, message)
+        if int(message["attempt"]) >= confirm_from:
+            confirm(path, message["id"])
 
 
 if __name__ == "__main__":

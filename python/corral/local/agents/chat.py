@@ -54,7 +54,9 @@ def complete(options: argparse.Namespace, history: list[Exchange], prompt: str) 
 
 def save(path: Path, history: list[Exchange]) -> None:
     """Replace the history atomically, so that a kill leaves the old one or the new one."""
-    while sum(len(one["user"]) + len(one["assistant"]) for one in history[:-1]) > HISTORY_MAX_CHARS:
+    while (
+        sum(len(turn["user"]) + len(turn["assistant"]) for turn in history[:-1]) > HISTORY_MAX_CHARS
+    ):
         del history[0]
     scratch = path.with_suffix(".new")
     with scratch.open("w", encoding="utf-8") as file:

@@ -33,7 +33,7 @@ class Journal:
 
     def __init__(self, path: Path) -> None:
         lines = path.read_bytes().splitlines() if path.exists() else []
-        self._done = {(one["ev"], one["turn"]) for one in map(json.loads, lines)}
+        self._done = {(entry["ev"], entry["turn"]) for entry in map(json.loads, lines)}
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
     def __contains__(self, done: tuple[str, str]) -> bool:
@@ -82,12 +82,12 @@ def main(socket: str) -> None:
 
     threading.Thread(target=keep_working, daemon=True).start()
     for line in sys.stdin:
-        found, turn = MESSAGE.search(line), TURN.search(line)
-        if found is None or turn is None:
+        message, turn = MESSAGE.search(line), TURN.search(line)
+        if message is None or turn is None:
             continue
         journal.note("shown", turn["turn"])
-        confirm(socket, found["id"])
-        woken.put((turn["turn"], content(found["body"])))
+        confirm(socket, message["id"])
+        woken.put((turn["turn"], content(message["body"])))
 
 
 if __name__ == "__main__":

@@ -13,9 +13,9 @@ def plan(prompt: str) -> tuple[float, str]:
     """Return the work time and the reply."""
     word, _, rest = prompt.strip().partition(" ")
     if word.lower() == "slow":
-        seconds, _, said = rest.partition(" ")
+        seconds, _, text = rest.partition(" ")
         try:
-            return min(max(float(seconds), 0.0), SLOW_MAX_S), said.upper() or "DONE"
+            return min(max(float(seconds), 0.0), SLOW_MAX_S), text.upper() or "DONE"
         except ValueError:
             pass
     return 0.0, prompt.strip().upper()

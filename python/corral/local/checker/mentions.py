@@ -25,7 +25,7 @@ ROOM_KIND: Final = "m.room.message"
 
 
 @dataclass(frozen=True)
-class Asked:
+class Mention:
     """A mention that the homeserver accepted.
 
     `place` is its admission order at the bridge, or negative if it was not admitted. The
@@ -43,7 +43,7 @@ class Asked:
 
 
 @dataclass(frozen=True)
-class Told:
+class Reply:
     """A ghost's reply to a mention, after all edits.
 
     `final` is false while the reply is still an unedited placeholder.
@@ -67,8 +67,8 @@ class MentionEvidence:
     """
 
     planned: int = 0
-    asked: list[Asked] = field(default_factory=list)
-    told: list[Told] = field(default_factory=list)
+    asked: list[Mention] = field(default_factory=list)
+    told: list[Reply] = field(default_factory=list)
     turns: list[TurnRow] = field(default_factory=list)
     effects: list[Effect] = field(default_factory=list)
     jobs: dict[str, int] = field(default_factory=dict)
@@ -122,9 +122,9 @@ class Case:
 
     def __init__(self, evidence: MentionEvidence) -> None:
         self.evidence = evidence
-        self.told: dict[str, list[Told]] = defaultdict(list)
-        for told in evidence.told:
-            self.told[told.reply_to].append(told)
+        self.told: dict[str, list[Reply]] = defaultdict(list)
+        for reply in evidence.told:
+            self.told[reply.reply_to].append(reply)
         self.starts: dict[str, list[float]] = defaultdict(list)
         self.runs: dict[str, set[int]] = defaultdict(set)
         for effect in evidence.effects:
@@ -132,22 +132,22 @@ class Case:
             if effect.ev == "start":
                 self.starts[effect.turn].append(effect.at_ms)
 
-    def answer(self, asked: Asked) -> tuple[str, str] | None:
+    def answer(self, asked: Mention) -> tuple[str, str] | None:
         """Return the digest and turn id in the agent's reply, or None if it did not reply."""
-        for told in self.told[asked.event_id]:
-            if told.agent == asked.agent and (found := ANSWER.fullmatch(told.text)):
-                return found[1], found[2]
+        for reply in self.told[asked.event_id]:
+            if reply.agent == asked.agent and (match := ANSWER.fullmatch(reply.text)):
+                return match[1], match[2]
         return None
 
     def session_ended(self, between: tuple[float, float]) -> bool:
         """Whether the live session was killed between two times."""
         return any(between[0] < at_ms < between[1] for at_ms in self.evidence.session_ends_ms)
 
-    def ended(self, asked: Asked) -> bool:
-        return any(told.final for told in self.told[asked.event_id])
+    def ended(self, asked: Mention) -> bool:
+        return any(reply.final for reply in self.told[asked.event_id])
 
 
-def judge(evidence: MentionEvidence) -> Report[MentionSummary]:
+def check_mentions(evidence: MentionEvidence) -> Report[MentionSummary]:
     """Check a run against every rule."""
     case = Case(evidence)
     violations = [violation for rule in RULES for violation in rule(case)]
@@ -177,8 +177,8 @@ COUNTED: Final = ("mention_lost", "mention_told_twice", "mention_started_twice",
 
 
 def _check_harness(case: Case) -> Iterator[Violation]:
-    for trouble in case.evidence.trouble:
-        yield Violation("trouble", (), trouble)
+    for error in case.evidence.trouble:
+        yield Violation("trouble", (), error)
     unsent = case.evidence.planned - len(case.evidence.asked)
     if unsent:
         yield Violation("not_sent", (), f"{unsent} mentions were never sent")
@@ -194,9 +194,9 @@ def _check_none_lost(case: Case) -> Iterator[Violation]:
 
 def _check_one_reply(case: Case) -> Iterator[Violation]:
     for asked in case.evidence.asked:
-        told = len(case.told[asked.event_id])
-        if told > 1:
-            yield Violation("mention_told_twice", (asked.event_id,), f"{told} replies")
+        replies = len(case.told[asked.event_id])
+        if replies > 1:
+            yield Violation("mention_told_twice", (asked.event_id,), f"{replies} replies")
 
 
 def _check_reply_matches(case: Case) -> Iterator[Violation]:
@@ -206,7 +206,7 @@ def _check_reply_matches(case: Case) -> Iterator[Violation]:
             yield Violation(
                 "mention_mixed_up", (asked.event_id,), "the reply belongs to another mention"
             )
-        if any(told.agent != asked.agent for told in case.told[asked.event_id]):
+        if any(reply.agent != asked.agent for reply in case.told[asked.event_id]):
             yield Violation("mention_mixed_up", (asked.event_id,), "another agent replied")
 
 
@@ -218,7 +218,7 @@ def _check_one_start(case: Case) -> Iterator[Violation]:
     for name, rows in turns.items():
         starts = sorted(at_ms for row in rows for at_ms in case.starts[row.turn_id])
         one_live = len(rows) == 1 and _is_live(rows[0])
-        again = [one for one in pairwise(starts) if not (one_live and case.session_ended(one))]
+        again = [pair for pair in pairwise(starts) if not (one_live and case.session_ended(pair))]
         if again:
             yield Violation("mention_started_twice", (name,), f"{len(again) + 1} starts")
 
@@ -237,7 +237,7 @@ def _check_turns_terminal(case: Case) -> Iterator[Violation]:
 
 def _check_order(case: Case) -> Iterator[Violation]:
     """Within a room, each agent starts its turns in the order of the mentions."""
-    rooms: dict[tuple[str, str], list[tuple[Asked, float]]] = defaultdict(list)
+    rooms: dict[tuple[str, str], list[tuple[Mention, float]]] = defaultdict(list)
     for asked in sorted(case.evidence.asked, key=lambda one: one.place):
         answer = case.answer(asked)
         if answer is not None and case.starts[answer[1]]:
@@ -278,17 +278,17 @@ RULES: Final = (
 # ---- collecting evidence
 
 
-def told_in(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> list[Told]:
+def collect_replies(events: Sequence[Mapping[str, Any]], ghosts: Mapping[str, str]) -> list[Reply]:
     """Collect the ghosts' replies, with edits applied. `ghosts` maps agents to user ids."""
     kind = [event for event in events if event["type"] == ROOM_KIND]
     return [
-        told
+        reply
         for agent, ghost in ghosts.items()
-        for told in _replies_of(agent, [one for one in kind if one["sender"] == ghost])
+        for reply in _replies_of(agent, [event for event in kind if event["sender"] == ghost])
     ]
 
 
-def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Told]:
+def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Reply]:
     edits: dict[str, Mapping[str, Any]] = {}
     for event in ours:
         relation = event["content"].get("m.relates_to", {})
@@ -301,7 +301,7 @@ def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Told]
             continue
         last = edits.get(event["event_id"], event)
         text = shown(last)
-        yield Told(
+        yield Reply(
             agent=agent,
             reply_to=reply_to,
             room_id=event.get("room_id", ""),
@@ -313,7 +313,7 @@ def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Told]
 
 def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> None:
     """Add the bridge's job records, newest first."""
-    places = {one["event_id"]: place for place, one in enumerate(reversed(jobs))}
+    places = {job["event_id"]: place for place, job in enumerate(reversed(jobs))}
     evidence.asked = [
         replace(asked, place=places.get(asked.event_id, -1)) for asked in evidence.asked
     ]
@@ -328,14 +328,14 @@ def messages(evidence: MentionEvidence) -> list[Message]:
     """The mentions, by room."""
     case = Case(evidence)
     rooms = sorted({asked.room_id for asked in evidence.asked})
-    found = []
+    rows = []
     for asked in evidence.asked:
-        ends = [told.at_ms for told in case.told[asked.event_id] if told.final]
+        ends = [reply.at_ms for reply in case.told[asked.event_id] if reply.final]
         outcome = "answered" if case.answer(asked) else "notice" if ends else "no reply"
         group = f"room {rooms.index(asked.room_id) + 1}"
         name = f"mention {asked.key} of {asked.person} to {asked.agent}"
-        found.append(Message(name, group, asked.at_ms, min(ends, default=None), outcome))
-    return found
+        rows.append(Message(name, group, asked.at_ms, min(ends, default=None), outcome))
+    return rows
 
 
 def hops(evidence: MentionEvidence) -> list[Hop]:
@@ -349,14 +349,14 @@ def hops(evidence: MentionEvidence) -> list[Hop]:
         if answer is None or answer[1] not in ends or len(case.starts[answer[1]]) != 1:
             continue
         way = "room, live session" if asked.agent == LIVE else "room"
-        turn, told = answer[1], case.told[asked.event_id][0]
+        turn, reply = answer[1], case.told[asked.event_id][0]
         start_ms, end_ms = case.starts[turn][0], ends[turn]
         for name, ms in (
             ("mention to inbox", entered[turn] - asked.at_ms),
             ("inbox to agent start", start_ms - entered[turn]),
             ("agent run", end_ms - start_ms),
-            ("agent finish to room", told.at_ms - end_ms),
-            ("end to end", float(told.at_ms - asked.at_ms)),
+            ("agent finish to room", reply.at_ms - end_ms),
+            ("end to end", float(reply.at_ms - asked.at_ms)),
         ):
             took[f"{way}: {name}"].append(max(0.0, ms))
     return [Hop(name, times) for name, times in took.items()]

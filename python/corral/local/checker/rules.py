@@ -187,7 +187,7 @@ class Case:
 Rule = Callable[[Case], Iterator[Violation]]
 
 
-def one_fate(case: Case) -> Iterator[Violation]:
+def check_one_turn(case: Case) -> Iterator[Violation]:
     """Every confirmed `XADD` is accounted for exactly once, and a message has one turn."""
     for group in case.groups:
         if len(group.rows) > 1:
@@ -207,7 +207,7 @@ def one_fate(case: Case) -> Iterator[Violation]:
         yield Violation("invented_turn", (row.turn_id,), "its entry has no sender")
 
 
-def terminal(case: Case) -> Iterator[Violation]:
+def check_terminal(case: Case) -> Iterator[Violation]:
     """Every turn is terminal, or held under `on_interrupt = hold`."""
     for row in case.evidence.rows:
         waits = row.state == "held" and case.policy(row.source).on_interrupt == "hold"
@@ -215,7 +215,7 @@ def terminal(case: Case) -> Iterator[Violation]:
             yield Violation("not_terminal", (row.turn_id,), f"still {row.state}")
 
 
-def one_answer(case: Case) -> Iterator[Violation]:
+def check_one_reply(case: Case) -> Iterator[Violation]:
     """Each turn has one reply or notice, and the ledger agrees with the outbox."""
     for row in case.evidence.rows:
         seen = case.seen.get(row.turn_id, [])
@@ -247,7 +247,7 @@ def one_answer(case: Case) -> Iterator[Violation]:
                 yield Violation("slot_wrong", ids, f"{entry.outcome} in slot {entry.slot}")
 
 
-def nothing_invented(case: Case) -> Iterator[Violation]:
+def check_bindings(case: Case) -> Iterator[Violation]:
     """Each outbox entry replies to an entry that was sent, and echoes its fields."""
     for turn_id, entries in case.seen.items():
         group = case.group_of.get(turn_id)
@@ -265,7 +265,7 @@ def nothing_invented(case: Case) -> Iterator[Violation]:
                     yield Violation("binding_wrong", ids, f"{name}: {back!r} for {sent!r}")
 
 
-def right_answer(case: Case) -> Iterator[Violation]:
+def check_outcomes(case: Case) -> Iterator[Violation]:
     """The outcome is possible for this message, and the reply is the expected one."""
     for group in case.groups:
         for row in group.rows:

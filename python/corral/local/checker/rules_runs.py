@@ -15,11 +15,11 @@ from corral.local.checker.rules import (
     Case,
     Rule,
     Violation,
-    nothing_invented,
-    one_answer,
-    one_fate,
-    right_answer,
-    terminal,
+    check_bindings,
+    check_one_reply,
+    check_one_turn,
+    check_outcomes,
+    check_terminal,
 )
 
 
@@ -44,7 +44,7 @@ def runs_of(case: Case) -> list[Run]:
     return list(runs.values())
 
 
-def starts_bounded(case: Case) -> Iterator[Violation]:
+def check_start_counts(case: Case) -> Iterator[Violation]:
     """An entry starts the agent at most once, unless the operator chose to resume."""
     for turn_id, effects in case.effects.items():
         row = case.by_turn.get(turn_id)
@@ -71,7 +71,7 @@ def starts_bounded(case: Case) -> Iterator[Violation]:
             yield Violation("no_run", (row.turn_id,), f"{row.outcome} without any run")
 
 
-def resumed_flag(case: Case) -> Iterator[Violation]:
+def check_resumed_flag(case: Case) -> Iterator[Violation]:
     """Each run receives the message's fields, and each rerun is marked as resumed."""
     for row in case.evidence.rows:
         starts = case.starts(row.turn_id)
@@ -85,13 +85,15 @@ def resumed_flag(case: Case) -> Iterator[Violation]:
             if start.entry_id != row.entry_id:
                 yield Violation("binding_wrong", (row.turn_id,), f"ran for {start.entry_id}")
             if group is not None:
-                told = (start.sender, start.channel)
+                received = (start.sender, start.channel)
                 sent = (group.first.binding.sender, group.first.binding.channel)
-                if told != sent:
-                    yield Violation("binding_wrong", (row.turn_id,), f"told {told}, sent {sent}")
+                if received != sent:
+                    yield Violation(
+                        "binding_wrong", (row.turn_id,), f"told {received}, sent {sent}"
+                    )
 
 
-def in_order(case: Case) -> Iterator[Violation]:
+def check_order(case: Case) -> Iterator[Violation]:
     """Within a channel runs start in the order of their entries and never overlap."""
     channels: dict[tuple[str, str], list[Run]] = defaultdict(list)
     for run in runs_of(case):
@@ -111,7 +113,7 @@ def in_order(case: Case) -> Iterator[Violation]:
                 yield Violation("overlap", ids, message)
 
 
-def over_when_told(case: Case) -> Iterator[Violation]:
+def check_exit_before_reply(case: Case) -> Iterator[Violation]:
     """A run and its children have exited before the sender gets the outcome."""
     last: dict[str, float] = {}
     for effect in case.evidence.effects:
@@ -124,7 +126,7 @@ def over_when_told(case: Case) -> Iterator[Violation]:
                 yield Violation("still_working", (turn_id, entry.outbox_id), message)
 
 
-def scrubbed(case: Case) -> Iterator[Violation]:
+def check_content_erased(case: Case) -> Iterator[Violation]:
     """A terminal row keeps no content; no log has content or secrets."""
     for row in case.evidence.rows:
         if row.state in TERMINAL and not row.scrubbed:
@@ -140,7 +142,7 @@ def _held(case: Case, source: str) -> int:
     return sum(row.source == source and row.state == "held" for row in case.evidence.rows)
 
 
-def nothing_left(case: Case) -> Iterator[Violation]:
+def check_leftovers(case: Case) -> Iterator[Violation]:
     """After the faults, all services become idle and leave nothing behind."""
     left = case.evidence.leftovers
     if not case.evidence.quiet:
@@ -164,7 +166,7 @@ def nothing_left(case: Case) -> Iterator[Violation]:
 ENDED = (None, 0, -signal.SIGTERM)
 
 
-def processes_fine(case: Case) -> Iterator[Violation]:
+def check_exits(case: Case) -> Iterator[Violation]:
     """No process exited with an error, and each stopped on request."""
     for happening in case.evidence.happenings:
         ids = (happening.process,)
@@ -180,16 +182,16 @@ def processes_fine(case: Case) -> Iterator[Violation]:
 
 
 RULES: tuple[Rule, ...] = (
-    one_fate,
-    terminal,
-    one_answer,
-    nothing_invented,
-    right_answer,
-    starts_bounded,
-    resumed_flag,
-    in_order,
-    over_when_told,
-    scrubbed,
-    nothing_left,
-    processes_fine,
+    check_one_turn,
+    check_terminal,
+    check_one_reply,
+    check_bindings,
+    check_outcomes,
+    check_start_counts,
+    check_resumed_flag,
+    check_order,
+    check_exit_before_reply,
+    check_content_erased,
+    check_leftovers,
+    check_exits,
 )

@@ -83,7 +83,7 @@ class WakeSummary:
         ]
 
 
-def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
+def check_wakes(evidence: WakeEvidence) -> Report[WakeSummary]:
     """Check a run against every rule, and check that it exercised its scenario."""
     violations = [violation for rule in RULES for violation in rule(evidence)]
     seen = _shown_by_message(evidence)
@@ -91,7 +91,9 @@ def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
         sent=len(evidence.wakes),
         acknowledged=sum(receipt.state == ACKNOWLEDGED for receipt in evidence.receipts),
         lost=len({violation.ids for violation in violations if violation.rule == "wake_lost"}),
-        doubled_keys=len({violation.ids for violation in violations if violation.rule == "wake_key"}),
+        doubled_keys=len(
+            {violation.ids for violation in violations if violation.rule == "wake_key"}
+        ),
         redelivered=sum(len(shown) > 1 for shown in seen.values()),
         killed_between=_killed_between(evidence),
         kills=len(evidence.kills_ms),
@@ -102,10 +104,10 @@ def judge(evidence: WakeEvidence) -> Report[WakeSummary]:
 
 
 def _shown_by_message(evidence: WakeEvidence) -> dict[str, list[Shown]]:
-    found: dict[str, list[Shown]] = defaultdict(list)
-    for one in sorted(evidence.shown, key=lambda shown: shown.at_ms):
-        found[one.message_id].append(one)
-    return found
+    by_message: dict[str, list[Shown]] = defaultdict(list)
+    for display in sorted(evidence.shown, key=lambda shown: shown.at_ms):
+        by_message[display.message_id].append(display)
+    return by_message
 
 
 def _killed_between(evidence: WakeEvidence) -> int:
@@ -157,10 +159,12 @@ def _check_attempts(evidence: WakeEvidence) -> Iterator[Violation]:
 
 def _check_bodies(evidence: WakeEvidence) -> Iterator[Violation]:
     sent = {ident: wake for wake in evidence.wakes for ident in wake.message_ids}
-    for one in evidence.shown:
-        wake = sent.get(one.message_id)
-        if wake is None or wake.repo != one.repo or wake.body != one.body:
-            yield Violation("wake_invented", (one.message_id,), f"{one.repo} saw {one.body!r}")
+    for display in evidence.shown:
+        wake = sent.get(display.message_id)
+        if wake is None or wake.repo != display.repo or wake.body != display.body:
+            yield Violation(
+                "wake_invented", (display.message_id,), f"{display.repo} saw {display.body!r}"
+            )
 
 
 def _check_sessions_alive(evidence: WakeEvidence) -> Iterator[Violation]:

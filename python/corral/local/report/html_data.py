@@ -27,7 +27,9 @@ def write(page: Page, path: Path) -> None:
 
 def lanes(timelines: Iterable[Sequence[Event]]) -> list[Lane]:
     """Return one timeline row per process, in order of first start."""
-    events = sorted((one for timeline in timelines for one in timeline), key=lambda one: one.at_ms)
+    events = sorted(
+        (event for timeline in timelines for event in timeline), key=lambda event: event.at_ms
+    )
     last_ms = events[-1].at_ms if events else 0
     spans: dict[str, list[tuple[int, int]]] = defaultdict(list)
     kills: dict[str, list[int]] = defaultdict(list)
@@ -42,13 +44,13 @@ def lanes(timelines: Iterable[Sequence[Event]]) -> list[Lane]:
             kills[event.process].append(event.at_ms)
     for name, at_ms in born.items():
         spans[name].append((at_ms, last_ms))
-    return [Lane(name, found, kills[name]) for name, found in spans.items()]
+    return [Lane(name, uptime, kills[name]) for name, uptime in spans.items()]
 
 
 def messages(evidence: Evidence) -> list[Message]:
     """The inbox messages, by source and channel."""
     finals = _finals(evidence)
-    found = []
+    rows = []
     for sent in evidence.sent:
         seen = finals.get((sent.source, sent.entry_id))
         end_ms: float | None = None
@@ -58,7 +60,7 @@ def messages(evidence: Evidence) -> list[Message]:
             outcome = "answered" if seen.slot == "reply" else f"notice: {seen.outcome}"
         elif sent.label in NOTHING_DUE:
             end_ms, outcome = sent.at_ms, f"{sent.label}: no reply expected"
-        found.append(
+        rows.append(
             Message(
                 name=sent.binding.message_id or sent.entry_id,
                 group=f"{sent.source} {sent.binding.channel or ''}".strip(),
@@ -67,7 +69,7 @@ def messages(evidence: Evidence) -> list[Message]:
                 outcome=outcome,
             )
         )
-    return found
+    return rows
 
 
 def hops(evidence: Evidence) -> list[Hop]:
@@ -81,8 +83,8 @@ def hops(evidence: Evidence) -> list[Hop]:
         seen = finals.get((sent.source, sent.entry_id))
         if seen is None or seen.slot != "reply":
             continue
-        starts = [one.at_ms for one in ran[seen.turn_id] if one.ev == "start"]
-        ends = [one.at_ms for one in ran[seen.turn_id] if one.ev == "end"]
+        starts = [effect.at_ms for effect in ran[seen.turn_id] if effect.ev == "start"]
+        ends = [effect.at_ms for effect in ran[seen.turn_id] if effect.ev == "end"]
         if len(starts) == len(ends) == 1:
             for name, ms in _hop_times(sent, starts[0], ends[0], seen):
                 took[name].append(ms)
@@ -102,8 +104,8 @@ def _hop_times(sent: Sent, start_ms: float, end_ms: float, seen: Seen) -> list[t
 
 def _finals(evidence: Evidence) -> dict[tuple[str, str], Seen]:
     """Return each message's final outbox entry, by source and inbox entry."""
-    found: dict[tuple[str, str], Seen] = {}
+    finals: dict[tuple[str, str], Seen] = {}
     for seen in evidence.seen:
         if seen.outcome != "held":
-            found.setdefault((seen.source, seen.in_reply_to), seen)
-    return found
+            finals.setdefault((seen.source, seen.in_reply_to), seen)
+    return finals

@@ -80,7 +80,7 @@ def render(page: Page) -> str:
 
 def _figures(text: str) -> str:
     """Keep each number on one line with its word."""
-    return ", ".join(f"<span>{escape(one)}</span>" for one in text.split(", "))
+    return ", ".join(f"<span>{escape(figure)}</span>" for figure in text.split(", "))
 
 
 def _table(rows: Sequence[tuple[str, str]]) -> str:
@@ -132,11 +132,12 @@ def _picture(page: Page) -> str:
     step = max(ROW_MIN, min(12, ROWS_HEIGHT // max(1, len(page.messages))))
     for group in groups:
         mine = sorted(
-            (message for message in page.messages if message.group == group), key=lambda one: one.sent_ms
+            (message for message in page.messages if message.group == group),
+            key=lambda message: message.sent_ms,
         )
         shapes.append(_label(group, top + step * len(mine) / 2 + 4))
-        for one in mine:
-            shapes.append(_bar(one, axis, top, step))
+        for message in mine:
+            shapes.append(_bar(message, axis, top, step))
             top += step
         top += 8
     height = top + 10
@@ -158,7 +159,7 @@ def _axis(page: Page) -> _Axis:
 
 def _grid(axis: _Axis, height: float) -> str:
     length_s = (axis.last_ms - axis.first_ms) / 1000
-    step_s = next((one for one in STEPS_S if length_s / one <= TICKS), STEPS_S[-1])
+    step_s = next((step for step in STEPS_S if length_s / step <= TICKS), STEPS_S[-1])
     lines = []
     for number in range(math.floor(length_s / step_s) + 1):
         x = axis.x(axis.first_ms + number * step_s * 1000)
@@ -177,29 +178,29 @@ def _lane(lane: Lane, axis: _Axis, top: float) -> list[str]:
     shapes = [_label(lane.name, top + 11)]
     for began, ended in lane.up:
         x, until = axis.x(began), axis.x(ended)
-        said = f"{lane.name}: {axis.s(began)} to {axis.s(ended)}"
-        shapes.append(_rect("up", x, top + 3, max(0.5, until - x), LANE - 6, said))
+        tooltip = f"{lane.name}: {axis.s(began)} to {axis.s(ended)}"
+        shapes.append(_rect("up", x, top + 3, max(0.5, until - x), LANE - 6, tooltip))
     for at in lane.kills:
-        said = f"SIGKILL {lane.name}: {axis.s(at)}"
-        shapes.append(_rect("kill", axis.x(at) - 1, top + 1, 2.5, LANE - 2, said))
+        tooltip = f"SIGKILL {lane.name}: {axis.s(at)}"
+        shapes.append(_rect("kill", axis.x(at) - 1, top + 1, 2.5, LANE - 2, tooltip))
     return shapes
 
 
-def _bar(one: Message, axis: _Axis, top: float, step: float) -> str:
-    end_ms = axis.last_ms if one.end_ms is None else one.end_ms
-    x, until = axis.x(one.sent_ms), axis.x(end_ms)
-    kind = "fine" if one.outcome in FINE else "lost" if one.end_ms is None else "notice"
-    if one.end_ms == one.sent_ms:
+def _bar(message: Message, axis: _Axis, top: float, step: float) -> str:
+    end_ms = axis.last_ms if message.end_ms is None else message.end_ms
+    x, until = axis.x(message.sent_ms), axis.x(end_ms)
+    kind = "fine" if message.outcome in FINE else "lost" if message.end_ms is None else "notice"
+    if message.end_ms == message.sent_ms:
         kind = "none"
-    took = "unfinished" if one.end_ms is None else f"{end_ms - one.sent_ms:.0f} ms"
-    said = f"{one.name}: {one.outcome}, sent at {axis.s(one.sent_ms)}, {took}"
-    return _rect(kind, x, top, max(1.5, until - x), max(2.0, step - 2), said)
+    took = "unfinished" if message.end_ms is None else f"{end_ms - message.sent_ms:.0f} ms"
+    tooltip = f"{message.name}: {message.outcome}, sent at {axis.s(message.sent_ms)}, {took}"
+    return _rect(kind, x, top, max(1.5, until - x), max(2.0, step - 2), tooltip)
 
 
-def _rect(kind: str, x: float, y: float, width: float, height: float, said: str) -> str:
+def _rect(kind: str, x: float, y: float, width: float, height: float, tooltip: str) -> str:
     return (
         f'<rect class="{kind}" x="{x:g}" y="{y:g}" width="{width:.1f}" height="{height:g}">'
-        f"<title>{escape(said)}</title></rect>"
+        f"<title>{escape(tooltip)}</title></rect>"
     )
 
 

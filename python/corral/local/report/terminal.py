@@ -86,7 +86,7 @@ class Progress:
         self._printed += [0] * (len(self.supervisors) - len(self._printed))
         for number, supervisor in enumerate(self.supervisors):
             for event in supervisor.timeline[self._printed[number] :]:
-                if worth_telling(event):
+                if is_noteworthy(event):
                     self._print(describe(event))
             self._printed[number] = len(supervisor.timeline)
         if time.monotonic() - self._shown_at > PLAIN_INTERVAL_S:
@@ -117,15 +117,15 @@ class Progress:
                 states.append(f"{name} ").append(state, style=style).append("   ")
         lines.append(states)
         happened = [event for supervisor in self.supervisors for event in supervisor.timeline]
-        told = deque(
-            filter(worth_telling, sorted(happened, key=lambda event: event.at_ms)),
+        recent = deque(
+            filter(is_noteworthy, sorted(happened, key=lambda event: event.at_ms)),
             maxlen=EVENTS_SHOWN,
         )
-        lines += [Text(f"  {describe(event)}", style="dim") for event in told]
+        lines += [Text(f"  {describe(event)}", style="dim") for event in recent]
         return Group(*lines)
 
 
-def worth_telling(event: Event) -> bool:
+def is_noteworthy(event: Event) -> bool:
     """Whether to print an event: only faults and unexpected exits."""
     return event.what != "started" and not (event.what == "ended" and event.code == 0)
 

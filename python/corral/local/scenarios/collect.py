@@ -20,7 +20,7 @@ KEPT_FILES_MAX_BYTES = 16 * 1024 * 1024
 
 async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
     """Collect the checker's evidence. Stops the daemon and runner, but leaves Redis running."""
-    trouble: list[str] = []
+    errors: list[str] = []
     pending: dict[str, int] = {}
     undelivered: dict[str, int] = {}
     markers: dict[str, int] = {}
@@ -32,7 +32,7 @@ async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
             pending[source], undelivered[source], markers[source] = state
         acl_log = [_describe_denial(entry) for entry in await deployment.ask("ACL", "LOG")]
     except (redis.RedisError, OSError) as error:
-        trouble.append(f"the server does not respond: {error}")
+        errors.append(f"the server does not respond: {error}")
     copy = await asyncio.to_thread(
         copy_ledger, deployment.topology.ledger(deployment.agent), deployment.base / "copy"
     )
@@ -57,7 +57,7 @@ async def collect(deployment: Deployment, *, quiet: bool) -> Evidence:
         ledger_faults=faults,
     )
     evidence.quiet = quiet
-    evidence.trouble = trouble
+    evidence.trouble = errors
     return evidence
 
 

@@ -28,7 +28,7 @@ class Fault:
         return f"{self.at_s:.2f} s: {self.what} {'+'.join(self.processes)}{lasting}"
 
 
-async def inflict(supervisor: Supervisor, fault: Fault, start_s: float) -> None:
+async def inject(supervisor: Supervisor, fault: Fault, start_s: float) -> None:
     """Wait until the fault is due, then inject it."""
     await wait.at(start_s + fault.at_s)
     if fault.what == "kill":

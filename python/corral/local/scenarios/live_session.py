@@ -98,11 +98,11 @@ class Pilot:
 
     async def _registered(self) -> bool:
         with suppress(TamqError):
-            found = (await self.client.request({"op": "endpoints"}))["endpoints"]
-            return any(one["repos"] == [REPO] for one in found)
+            endpoints = (await self.client.request({"op": "endpoints"}))["endpoints"]
+            return any(endpoint["repos"] == [REPO] for endpoint in endpoints)
         return False
 
-    def at_work(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether a session has started a turn whose reply is not confirmed yet."""
         effects = read_effects(self.journal)
         begun, over = (
@@ -115,17 +115,17 @@ class Pilot:
 
     async def left(self, supervisor: Supervisor) -> Left:
         """Wait until the pilot is idle, stop its daemon and runner, and return its evidence."""
-        trouble = []
+        errors = []
         try:
             await wait.until_async(self._quiet, QUIET_S, f"{LIVE} to become idle")
         except wait.WaitTimeoutError as error:
-            trouble.append(str(error))
+            errors.append(str(error))
         await supervisor.stop(PILOT_DAEMON, PILOT_RUNNER)
         ledger = self.deployment.topology.ledger(LIVE)
         copy = await asyncio.to_thread(copy_ledger, ledger, self.deployment.base / "copy" / LIVE)
         rows, _, faults = await asyncio.to_thread(read_ledger, copy)
         effects = await asyncio.to_thread(read_effects, self.journal)
-        return Left(rows, effects, [*trouble, *faults])
+        return Left(rows, effects, [*errors, *faults])
 
     async def _quiet(self) -> bool:
         """Whether its streams are drained, no turn is open and no wake is pending."""

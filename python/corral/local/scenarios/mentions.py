@@ -21,7 +21,7 @@ from typing import Any, Final, Self
 from corral.bridge.domain import State
 from corral.local.agents.scripted import prompt_for
 from corral.local.checker.evidence import Evidence
-from corral.local.checker.mentions import LIVE, Asked, MentionEvidence, add_jobs, told_in
+from corral.local.checker.mentions import LIVE, Mention, MentionEvidence, add_jobs, collect_replies
 from corral.local.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER, PILOT_SESSION, Pilot
 from corral.local.scenarios.live_session import PROCESSES as PILOTS
 from corral.local.servers import wait
@@ -113,7 +113,7 @@ class Mentions:
         self.kills = [*plan_kills(rng, KILLS), *plan_kills(rng, PILOT_KILLS)]
         self.kills.append((rng.uniform(*SESSION_KILL_S), PILOT_SESSION))
         self.trouble: list[str] = []
-        self.asked: dict[int, Asked] = {}
+        self.asked: dict[int, Mention] = {}
         self.ended: set[str] = set()
         self._people: list[EncryptingPerson] = []
         self._rooms: list[str] = []
@@ -145,9 +145,9 @@ class Mentions:
 
     async def _create_room(self, number: int) -> str:
         owner = self._people[number % len(PEOPLE)]
-        others = [one for one in self._people if one is not owner]
+        others = [member for member in self._people if member is not owner]
         ghosts = [GHOSTS[agent] for agent in AGENTS if agent != LIVE or number < LIVE_ROOMS]
-        invited = [*ghosts, *(one.user_id for one in others)]
+        invited = [*ghosts, *(member.user_id for member in others)]
         state = ENCRYPTION_ON if number == ENCRYPTED_ROOM else []
         room_id = await owner.create_room(f"room {number}", invited, initial_state=state)
         if state:
@@ -165,7 +165,9 @@ class Mentions:
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             watching = group.create_task(self._watch_rooms())
-            work = [group.create_task(self._send_mention(one, start_s)) for one in self.planned]
+            work = [
+                group.create_task(self._send_mention(mention, start_s)) for mention in self.planned
+            ]
             work += [group.create_task(self._kill(start_s + at_s, n)) for at_s, n in self.kills]
             try:
                 await asyncio.wait(work)
@@ -191,7 +193,7 @@ class Mentions:
         )
         if event_id is not None:
             who = (planned.agent, person.localpart)
-            asked = Asked(planned.key, *who, room_id, planned.text, event_id, 0, 0)
+            asked = Mention(planned.key, *who, room_id, planned.text, event_id, 0, 0)
             self.asked[planned.key] = asked
 
     async def _kill(self, at_s: float, name: str) -> None:
@@ -199,7 +201,7 @@ class Mentions:
 
         async def try_kill() -> bool:
             await self.supervisor.ready(name, QUIET_S)  # so that each kill hits a ready process
-            if name == PILOT_SESSION and not self.pilot.at_work():
+            if name == PILOT_SESSION and not self.pilot.is_busy():
                 return False
             return self.supervisor.kill(name)  # another kill may have come first
 
@@ -211,10 +213,12 @@ class Mentions:
         seen = 0
         while True:
             await unless_down(person.sync())
-            events = [one for room in person.timeline.values() for one in room]
+            events = [item for room in person.timeline.values() for item in room]
             if len(events) > seen:
                 seen = len(events)
-                self.ended = {one.reply_to for one in told_in(events, GHOSTS) if one.final}
+                self.ended = {
+                    item.reply_to for item in collect_replies(events, GHOSTS) if item.final
+                }
             else:
                 await wait.at(time.monotonic() + LOOK_S)
 
@@ -243,16 +247,16 @@ class Mentions:
         for room_id in self._rooms:
             events = await self._people[0].history(room_id)
             times |= {event["event_id"]: int(event["origin_server_ts"]) for event in events}
-            evidence.told += told_in(events, GHOSTS)
+            evidence.told += collect_replies(events, GHOSTS)
         for asked in self.asked.values():
             evidence.asked.append(replace(asked, at_ms=times.get(asked.event_id, 0)))
         add_jobs(evidence, await self._list_jobs())
-        happened = [one for one in self.supervisor.timeline if one.lethal]
-        evidence.kills = dict(Counter(one.process for one in happened))
+        happened = [event for event in self.supervisor.timeline if event.lethal]
+        evidence.kills = dict(Counter(event.process for event in happened))
         missing = Counter(name for _, name in self.kills) - Counter(evidence.kills)
         evidence.trouble += [f"{name} was killed too seldom" for name in missing]
-        evidence.kills_in_flight = sum(one.in_flight > 0 for one in happened)
-        sessions = [one for one in happened if one.process == PILOT_SESSION]
+        evidence.kills_in_flight = sum(event.in_flight > 0 for event in happened)
+        sessions = [event for event in happened if event.process == PILOT_SESSION]
         evidence.session_ends_ms = [session.at_ms for session in sessions]
         return evidence
 

@@ -158,7 +158,7 @@ class Wakes:
 
     async def _endpoints_by_repo(self) -> dict[str, Mapping[str, Any]]:
         answer = await self._request({"op": "endpoints"})
-        return {one["repos"][0]: one for one in answer["endpoints"]}
+        return {endpoint["repos"][0]: endpoint for endpoint in answer["endpoints"]}
 
     async def _responds(self) -> bool:
         with suppress(TamqError):
@@ -178,8 +178,8 @@ class Wakes:
         )  # fmt: skip
         output, problem = await process.communicate()
         if process.returncode:
-            said = problem.decode(errors="replace").strip()
-            raise UnavailableError(f"{Path(argv[0]).name} failed: {said}")
+            error = problem.decode(errors="replace").strip()
+            raise UnavailableError(f"{Path(argv[0]).name} failed: {error}")
         return output.decode().strip()
 
     async def _request(self, fields: Mapping[str, object]) -> dict[str, Any]:
@@ -204,7 +204,7 @@ class Wakes:
         start_s = time.monotonic()
         async with asyncio.TaskGroup() as group:
             watching = group.create_task(self._submit_drafts())
-            work = [group.create_task(self._send(one, start_s)) for one in self.planned]
+            work = [group.create_task(self._send(wake, start_s)) for wake in self.planned]
             work += [group.create_task(self._kill(start_s + at_s)) for at_s in self.kills_s]
             work.append(group.create_task(self._kill_after_a_delivery()))
             try:
@@ -214,8 +214,8 @@ class Wakes:
                 await asyncio.wait(work)
             except wait.WaitTimeoutError as error:
                 self.trouble.append(str(error))
-            for one in self.planned:  # resend: each key must return the same message
-                await self._send(one, start_s)
+            for wake in self.planned:  # resend: each key must return the same message
+                await self._send(wake, start_s)
             watching.cancel()
 
     async def _send(self, planned: Planned, start_s: float) -> None:
@@ -274,13 +274,15 @@ class Wakes:
         for planned in self.planned:
             if ids := tuple(self.ids[planned.key]):
                 evidence.wakes.append(Wake(planned.key, planned.repo, planned.body, ids))
-        found = await self._request({"op": "history", "client_id": CLIENT_ID, "limit": 100})
-        for one in found["messages"]:
-            known = await self._request({"op": "message", "message_id": one["message_id"]})
+        history = await self._request({"op": "history", "client_id": CLIENT_ID, "limit": 100})
+        for item in history["messages"]:
+            known = await self._request({"op": "message", "message_id": item["message_id"]})
             evidence.receipts.append(_receipt(known))
-        evidence.shown = [one for repo in (PANE, PTY) for one in self._read_session_log(repo)]
+        evidence.shown = [item for repo in (PANE, PTY) for item in self._read_session_log(repo)]
         happened = self.supervisor.timeline
-        evidence.kills_ms = [one.at_ms for one in happened if one.process == TAMQ and one.lethal]
+        evidence.kills_ms = [
+            item.at_ms for item in happened if item.process == TAMQ and item.lethal
+        ]
         live = await self._endpoints_by_repo()
         for repo, was in self._sessions.items():
             same = repo in live and live[repo]["endpoint_id"] == was["endpoint_id"]
@@ -295,8 +297,8 @@ class Wakes:
     def keep(self, evidence: WakeEvidence, folder: Path) -> None:
         """Save the logs and evidence of a failed run. Blocks."""
         shutil.copytree(self.folder / "logs", folder, dirs_exist_ok=True)
-        told = json.dumps(asdict(evidence), indent=2)
-        (folder / "evidence.json").write_text(told, encoding="utf-8")
+        text = json.dumps(asdict(evidence), indent=2)
+        (folder / "evidence.json").write_text(text, encoding="utf-8")
 
     def _in_flight(self) -> int:
         return len(self.ids) - len(self.over)
@@ -319,7 +321,7 @@ def _receipt(known: Mapping[str, Any]) -> Receipt:
         state=known["state"],
         attempt_count=known["attempt_count"],
         attempts_max=known["delivery_max_attempts"],
-        attempts=tuple(one["attempt"] for one in known["attempts"]),
+        attempts=tuple(attempt["attempt"] for attempt in known["attempts"]),
     )
 
 

@@ -97,7 +97,9 @@ class EncryptingPerson(Person):
         """Plaintext messages in an encrypted room are dropped, so they never count as replies."""
         if room_id not in self.encrypted_rooms:
             return events
-        return [self._decrypt(room_id, event) for event in events if event["type"] != "m.room.message"]
+        return [
+            self._decrypt(room_id, event) for event in events if event["type"] != "m.room.message"
+        ]
 
     def _decrypt(self, room_id: str, event: Event) -> Event:
         session = self._inbound.get(event["content"].get("session_id"))

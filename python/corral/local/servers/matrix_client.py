@@ -119,7 +119,7 @@ class Person:
     async def members(self, room_id: str) -> dict[str, str]:
         """The membership of every user that has one."""
         answer = await self.call("GET", f"/rooms/{quote(room_id)}/members")
-        return {one["state_key"]: one["content"]["membership"] for one in answer["chunk"]}
+        return {event["state_key"]: event["content"]["membership"] for event in answer["chunk"]}
 
     async def joined(self, room_id: str, users: Sequence[str]) -> bool:
         """Whether all of them are in the room."""
@@ -212,20 +212,20 @@ class Person:
                 await self.sync()
             return None
 
-        found = await wait.until_async(look, timeout_s, what)
-        if found is None:
+        match = await wait.until_async(look, timeout_s, what)
+        if match is None:
             raise UnavailableError(f"nothing was found: {what}")
-        return found
+        return match
 
     async def history(self, room_id: str) -> list[Event]:
         """Every message-like event of the room that the homeserver has, oldest first."""
-        found: list[Event] = []
+        events: list[Event] = []
         query = {"dir": "b", "limit": "500"}
         while True:
             answer = await self.call("GET", f"/rooms/{quote(room_id)}/messages", query=query)
-            found += answer["chunk"]
+            events += answer["chunk"]
             if not answer["chunk"] or "end" not in answer:
-                return [event for event in reversed(found) if "state_key" not in event]
+                return [event for event in reversed(events) if "state_key" not in event]
             query["from"] = answer["end"]
 
 

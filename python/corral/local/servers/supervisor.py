@@ -180,8 +180,6 @@ class Supervisor:
                 self.record(service.name, "not started", cause=error.strerror or "")
                 await wait.at(time.monotonic() + RESTART_MAX_S)
                 continue
-            if not service.wanted:  # its stop was requested while it was being started
-                self._kill_quietly(service)
             code = await process.wait()
             self._close_pidfd(service)
             if process.pid not in service.killed_pids:
@@ -206,6 +204,8 @@ class Supervisor:
             service.pidfd = procfs.pidfd_open(process.pid)
         self._write_pid_file(service.name, process.pid)
         self.record(service.name, "started", pid=process.pid)
+        if not service.wanted:  # its stop was requested while it was being started
+            self._kill_quietly(service)
         return process
 
     def _write_pid_file(self, name: str, pid: int) -> None:
@@ -324,7 +324,7 @@ def left_behind(marker: str) -> dict[int, str]:
 
     Used to check that a run left none behind. The calling process is excluded.
     """
-    found: dict[int, str] = {}
+    commands: dict[int, str] = {}
     needle = os.fsencode(marker)
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit() or int(entry.name) == os.getpid():
@@ -332,5 +332,5 @@ def left_behind(marker: str) -> dict[int, str]:
         with suppress(OSError):
             if needle in (entry / "environ").read_bytes():
                 command = (entry / "cmdline").read_bytes().replace(b"\0", b" ").strip()
-                found[int(entry.name)] = os.fsdecode(command)
-    return found
+                commands[int(entry.name)] = os.fsdecode(command)
+    return commands

@@ -47,7 +47,7 @@ PERSON: Final = "you"
 START_TIMEOUT_S: Final = 180.0
 # For local trials and tests: generous rate limits, and a short lease so that jobs resume five
 # seconds after a database kill.
-AT_EASE: Final = {
+TRIAL_SETTINGS: Final = {
     "sender_rate_per_min": 600,
     "sender_burst": 100,
     "room_rate_per_min": 0,
@@ -81,7 +81,9 @@ class BridgeStack:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.processes = tuple(process for process in PROCESSES if process != AGENT or options.agents is None)
+        self.processes = tuple(
+            process for process in PROCESSES if process != AGENT or options.agents is None
+        )
         self.base = options.directory
         # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)
@@ -129,7 +131,7 @@ class BridgeStack:
             "listen_port": self.facts["bridge_port"],
             "txn_conflict": epoch,
             "agents": agents,
-            **AT_EASE,
+            **TRIAL_SETTINGS,
             **self.options.settings,
         }
         config_files.write(self.config_file, config)
@@ -218,24 +220,24 @@ class BridgeStack:
                 await self._create_databases()
 
     async def _create_databases(self) -> None:
-        made = await asyncpg.connect(self.postgres.dsn())
+        connection = await asyncpg.connect(self.postgres.dsn())
         try:
             for name in ("bridge", SYNAPSE):
                 # Synapse requires the C collation.
                 with contextlib.suppress(asyncpg.DuplicateDatabaseError):
-                    await made.execute(
+                    await connection.execute(
                         f"CREATE DATABASE {name} ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C' "
                         "TEMPLATE template0"
                     )
         finally:
-            await made.close()
+            await connection.close()
 
     async def _postgres_ready(self) -> bool:
         try:
-            made = await asyncpg.connect(self.postgres.dsn())
+            connection = await asyncpg.connect(self.postgres.dsn())
         except (OSError, asyncpg.PostgresError):
             return False
-        await made.close()
+        await connection.close()
         return True
 
     async def __aenter__(self) -> Self:
@@ -263,15 +265,15 @@ class BridgeStack:
 
         Enter the result to use it.
         """
-        made = Person(self.homeserver.url, localpart)
-        async with made:
+        person = Person(self.homeserver.url, localpart)
+        async with person:
             try:
-                await made.register(self.facts["password"])
+                await person.register(self.facts["password"])
             except MatrixError as error:
                 if error.errcode != "M_USER_IN_USE":
                     raise
-                await made.login(self.facts["password"])
-        return made
+                await person.login(self.facts["password"])
+        return person
 
     async def room(self, person: Person) -> str:
         """Return the person's room with the ghosts, creating it on first use.
@@ -280,8 +282,8 @@ class BridgeStack:
         """
         alias = f"#{AGENT_NAME}-{person.localpart}:{SERVER_NAME}"
         try:
-            found = await person.call("GET", f"/directory/room/{quote(alias)}")
-            room_id = str(found["room_id"])
+            entry = await person.call("GET", f"/directory/room/{quote(alias)}")
+            room_id = str(entry["room_id"])
             members = await person.members(room_id)
             for ghost in self.ghosts:
                 if ghost not in members:  # an agent that is new to this directory

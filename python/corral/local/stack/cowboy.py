@@ -137,7 +137,9 @@ class Deployment:
             f"import sys; sys.path.insert(0, {str(IMPORT_ROOT)!r}); "
             "from corral.cowboy.main import cli; cli()"
         )
-        ours = {key: one for key, one in runner.environment.items() if key.startswith("COWBOY_")}
+        ours = {
+            key: value for key, value in runner.environment.items() if key.startswith("COWBOY_")
+        }
         runner.command = lambda _: [sys.executable, "-I", "-c", code, "runner", self.agent]
         runner.environment = own.environment() | ours | {"COWBOY_RUNS_INHERIT": "true"}
         runner.directory = Path(own.directory)
@@ -292,8 +294,8 @@ class Deployment:
     @property
     def sources(self) -> dict[str, dict[str, Any]]:
         """The agent's sources as written."""
-        found: dict[str, dict[str, Any]] = self.topology.sources[self.agent]["sources"]
-        return found
+        sources: dict[str, dict[str, Any]] = self.topology.sources[self.agent]["sources"]
+        return sources
 
     def policies(self) -> dict[str, Policy]:
         return {
@@ -310,18 +312,18 @@ class Deployment:
         """List the processes that outlived the daemon and runner."""
         services = self.supervisor.services.values()
         ours = {service.process.pid for service in services if service.process is not None}
-        found = left_behind(str(self.base))
-        return [f"{pid} {command}" for pid, command in found.items() if pid not in ours]
+        commands = left_behind(str(self.base))
+        return [f"{pid} {command}" for pid, command in commands.items() if pid not in ours]
 
     def words_in_logs(self) -> list[str]:
         """Log files that contain content of a message or a secret."""
         words = [SECRET_WORD, *self.topology.secret_words(), self.server.admin.password]
         needles = [word.encode() for word in words]
-        found = []
+        leaks = []
         for path in sorted(self.supervisor.logs.iterdir()):
             data = path.read_bytes()
-            found += [f"{path.name}: {index}" for index, n in enumerate(needles) if n in data]
-        return found
+            leaks += [f"{path.name}: {index}" for index, n in enumerate(needles) if n in data]
+        return leaks
 
     async def until_quiet(self, timeout_s: float, *, awaiting: bool = True) -> bool:
         """Wait until all replies have arrived and nothing is pending. Return False on timeout."""

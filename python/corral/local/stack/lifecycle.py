@@ -81,7 +81,7 @@ def default_agent(directory: Path) -> str:
     return (directory / LOCK_FILE).read_text()
 
 
-async def tell(supervisor: Supervisor) -> None:
+async def print_events(supervisor: Supervisor) -> None:
     """Print process starts and exits to standard error."""
     printed = len(supervisor.timeline)
     while True:
@@ -100,7 +100,9 @@ async def cancel_on_sigterm(work: Awaitable[T]) -> T:
     return await task
 
 
-def until_asked(directory: Path, work: Callable[[], Coroutine[Any, Any, None]], see: str) -> int:
+def run_until_interrupted(
+    directory: Path, work: Callable[[], Coroutine[Any, Any, None]], see: str
+) -> int:
     """Run a deployment in its locked directory until it is interrupted. Return the exit status.
 
     `see` names the log to read if a process does not start in time.

@@ -39,16 +39,16 @@ class OwnAgent:
 
     def environment(self) -> dict[str, str]:
         """Read the variables that the user passed on. `--env` overrides `--env-file`."""
-        found: dict[str, str] = {}
+        variables: dict[str, str] = {}
         for file in self.env_files:
-            found |= _read_env_file(Path(file))
+            variables |= _read_env_file(Path(file))
         for name in self.env:
             if name not in os.environ:
                 raise UsageError(f"--env {name}: the variable is not set", hint="export it first")
-            found[name] = os.environ[name]
-        if reserved := sorted(found.keys() - for_runs(found).keys()):
+            variables[name] = os.environ[name]
+        if reserved := sorted(variables.keys() - for_runs(variables).keys()):
             raise UsageError(f"the variable {reserved[0]} is reserved and cannot be passed on")
-        return {name: os.environ[name] for name in INHERITED if name in os.environ} | found
+        return {name: os.environ[name] for name in INHERITED if name in os.environ} | variables
 
     def configure(self, sources: dict[str, Any]) -> None:
         """Replace the demo's program in a sources.json."""
@@ -62,8 +62,8 @@ class OwnAgent:
         if not Path(self.directory).is_dir():
             raise ConfigError(f"the agent's working directory {self.directory} does not exist")
         program = self.runner["command"][0]
-        if found := shutil.which(program, path=self.environment().get("PATH")):
-            if problem := interpreter_problem(found):
+        if path := shutil.which(program, path=self.environment().get("PATH")):
+            if problem := interpreter_problem(path):
                 print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
             return
         hint = "install it, or give its path"
@@ -81,8 +81,8 @@ def _read_env_file(path: Path) -> dict[str, str]:
     """Read `[export] NAME=value` lines. A value may be quoted; nothing in it is expanded."""
     values = {}
     for number, line in enumerate(map(str.strip, files.read_text(path).split("\n")), 1):
-        if found := _ENV_LINE.fullmatch(line):
-            values[found[1]] = found[2] or found[3] or found[4] or ""
+        if match := _ENV_LINE.fullmatch(line):
+            values[match[1]] = match[2] or match[3] or match[4] or ""
         elif line and not line.startswith("#"):
             raise ConfigError(f"{path}: line {number} is not NAME=value")
     return values

@@ -296,13 +296,13 @@ def entries_of(answer: Any) -> list[tuple[str, dict[bytes, bytes]]]:
     wrapped = rows and isinstance(rows[0], list) and not (rows[0] and isinstance(rows[0][0], bytes))
     if isinstance(answer, dict) and wrapped:
         rows = rows[0]  # the client wraps RESP3's list of entries once more
-    found: list[tuple[str, dict[bytes, bytes]]] = []
+    entries: list[tuple[str, dict[bytes, bytes]]] = []
     for entry_id, fields in rows:
         pairs = fields or {}
         if isinstance(pairs, list):
             pairs = dict(zip(pairs[::2], pairs[1::2], strict=True))
-        found.append((bytes(entry_id).decode("ascii"), pairs))
-    return found
+        entries.append((bytes(entry_id).decode("ascii"), pairs))
+    return entries
 
 
 async def send_all(

@@ -10,9 +10,9 @@ from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import TASK_ENDED, Reply, Submission, Task, TaskView
-from corral.local.a2a_agent import Options, serving
-from corral.local.agents.a2a_tasks import Agent
 from corral.local.servers.wait import until_async
+from corral.local.testing.a2a_agent import Options, serving
+from corral.local.testing.a2a_tasks import Agent
 
 AGENT = "scout"
 WAIT_S = 60

@@ -6,7 +6,7 @@ import pytest
 
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ports import Refused, Task, Unreachable
-from corral.local.agents import a2a_tasks
+from corral.local.testing import a2a_tasks
 from tests.contract.bridge.a2a.kit import AGENT, agents, served, submission, view
 
 MISMATCHES = [("1.0", "0.3"), ("0.3", "1.0")]

@@ -3,7 +3,7 @@
 import pytest
 
 from corral.bridge.ports import PossiblySent, Refused, Reply, Task, TaskGone, TaskState, Unreachable
-from corral.local.agents.a2a_script import GARBAGE
+from corral.local.testing.a2a_script import GARBAGE
 from tests.contract.bridge.a2a.kit import AGENT, agents, begun, rested, submission, view
 from tests.harness.a2a.peers import Peer
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from corral.local.a2a_agent import Options, Server
-from corral.local.agents.a2a_tasks import Agent
 from corral.local.stack.topology import base_environment
+from corral.local.testing.a2a_agent import Options, Server
+from corral.local.testing.a2a_tasks import Agent
 from tests.harness.a2a.peers import sdk_python
 
 # In the SDK's environment, which has a library for certificates. Arguments: folder, name.

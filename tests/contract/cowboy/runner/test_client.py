@@ -158,7 +158,7 @@ def _finished(seen: Seen) -> bool:
     )
 
 
-async def test_more_turns_than_one_query_holds_are_asked_in_order(world: World) -> None:
+async def test_a_long_query_is_split_in_order(world: World) -> None:
     world.start()
     async with client(world.socket) as seen:
         await seen.link(1)
@@ -180,7 +180,7 @@ async def test_a_prompt_that_fits_no_frame_is_an_error_connected_or_not(world: W
         assert seen.client.connected
 
 
-async def test_a_second_client_takes_over_and_the_first_is_told(world: World) -> None:
+async def test_a_second_client_disconnects_the_first(world: World) -> None:
     world.start()
     async with client(world.socket) as first:
         await first.link(1)
@@ -189,7 +189,7 @@ async def test_a_second_client_takes_over_and_the_first_is_told(world: World) ->
             assert await first.link(2) == "lost"
 
 
-async def test_a_runner_of_another_agent_is_no_connection(world: World) -> None:
+async def test_another_agents_runner_rejects_the_client(world: World) -> None:
     world.start()
     async with client(world.socket, agent="other") as seen:
         await until_true(
@@ -243,9 +243,7 @@ EVENT = protocol.encode_event(RunState("t", 1, RunPhase.UNKNOWN, None))
     ],
     ids=["noise", "event", "protocol", "rejected"],
 )
-async def test_a_peer_that_does_not_answer_the_hello_is_left_and_tried_again(
-    tmp_path: Path, answer: bytes
-) -> None:
+async def test_an_invalid_hello_response_causes_a_reconnect(tmp_path: Path, answer: bytes) -> None:
     path = tmp_path / "peer.sock"
     async with Peer(path, answer, EVENT) as peer, client(path) as seen:
         await until_true(lambda: peer.connections >= 3, WAIT_S, "three tries")
@@ -264,9 +262,7 @@ async def test_noise_after_the_hello_ends_the_connection(tmp_path: Path, noise: 
         assert seen.events_at_loss[0] == 1
 
 
-async def test_a_peer_that_is_silent_is_given_up(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_silent_peer_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("corral.cowboy.daemon.runner_client.HELLO_TIMEOUT_S", 0.05)
     path = tmp_path / "peer.sock"
     async with Peer(path) as peer, client(path) as seen:
@@ -274,7 +270,7 @@ async def test_a_peer_that_is_silent_is_given_up(
         assert seen.links == []
 
 
-async def test_a_peer_that_does_not_read_is_given_up(
+async def test_a_peer_that_does_not_read_is_disconnected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("corral.cowboy.daemon.runner_client.SEND_BUFFER_MAX_BYTES", 100_000)

@@ -126,7 +126,7 @@ def test_nobody_but_the_runner_holds_the_write_end_of_a_barrier(world: World) ->
     until(lambda: descriptors(going) == ["0", "1", "2"], WAIT_S, "the run to hold nothing else")
 
 
-def test_runs_that_wait_at_the_barrier_end_with_the_runner_and_never_went(world: World) -> None:
+def test_prepared_runs_exit_with_the_runner_and_never_start(world: World) -> None:
     daemon = world.up()
     turns = [f"t{number}" for number in range(8)]
     pids = [daemon.prepare(turn).run.pid for turn in turns]

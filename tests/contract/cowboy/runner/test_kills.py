@@ -59,7 +59,7 @@ def test_a_helper_below_a_living_run_survives_the_end_of_another(world: World) -
     assert worlds.gone(helper)
 
 
-def test_a_stranger_with_the_token_ends_with_the_run(world: World) -> None:
+def test_an_unrelated_process_with_the_token_is_killed(world: World) -> None:
     """As when a run asks a server that is not its child to start something for it."""
     token = world.directory / "token"
     world.program(*shell(f"printenv CORRAL_RUN_TOKEN > {token}; echo >> {token}; {STAY}"))
@@ -73,7 +73,7 @@ def test_a_stranger_with_the_token_ends_with_the_run(world: World) -> None:
         assert stranger.wait(WAIT_S) == -signal.SIGKILL
 
 
-def test_processes_of_others_are_never_hit(world: World) -> None:
+def test_other_processes_are_never_killed(world: World) -> None:
     environment = {"CORRAL_RUN_TOKEN": "0" * 32, "NOT_CORRAL_RUN_TOKEN": "x"}
     with worlds.sleeper(environment) as bystander:
         world.program(*shell("(setsid sleep 1000 &); sleep 1000"))
@@ -86,7 +86,7 @@ def test_processes_of_others_are_never_hit(world: World) -> None:
         assert bystander.poll() is None
 
 
-def test_a_kill_before_go_proves_that_it_never_went(world: World) -> None:
+def test_a_kill_before_go_executes_nothing(world: World) -> None:
     ran = world.directory / "ran"
     world.program(*shell(f"touch {ran}"))
     daemon = world.up()
@@ -112,7 +112,7 @@ def test_a_go_right_behind_a_kill_starts_nothing(world: World) -> None:
     assert not ran.exists()
 
 
-def test_a_child_that_somebody_else_killed_at_the_barrier_never_went(world: World) -> None:
+def test_a_child_killed_at_the_barrier_is_reported_as_not_started(world: World) -> None:
     daemon = world.up()
     os.kill(daemon.prepare("t").run.pid, signal.SIGKILL)
     result = daemon.expect(Finished).result
@@ -138,7 +138,7 @@ def test_a_race_of_end_and_kill_has_one_result(world: World) -> None:
         daemon.send(Go(turn, 1))
         nothing = [Query((("nothing", 1),))] * number  # a little later each time
         daemon.send(*nothing, Kill(turn, 1, "cancel"))
-        results = [daemon.expect_amid(Finished).result]
+        results = [daemon.skip_to(Finished).result]
         daemon.send(Query((("end", 1),)))
         while isinstance(event := daemon.next(), Finished) or event != end:
             results += [event.result] if isinstance(event, Finished) else []
@@ -194,7 +194,7 @@ ctypes.CDLL(None).syscall({exit_of_thread}, 0)
 def test_a_process_that_leaves_its_cgroup_is_found(world: World) -> None:
     """Its uid may move it: to the runner's own cgroup, or to that of another run."""
     world.launch = replace(world.launch, use_cgroups=True)
-    root = cgroup.choose(Path(world.launch.runs))[0] if in_cgroup(world) else None
+    root = cgroup.choose_root(Path(world.launch.runs))[0] if in_cgroup(world) else None
     if root is None:
         return  # the fallback has nothing to leave
     pids = world.directory / "pids"

@@ -69,14 +69,14 @@ def test_prepare_and_go_are_idempotent(world: World) -> None:
     assert ran.read_text().split() == [str(first.run.pid)]
 
 
-def test_orders_for_what_is_not_there_are_answered_with_its_state(world: World) -> None:
+def test_requests_for_an_unknown_run_return_its_state(world: World) -> None:
     daemon = world.up()
     daemon.send(Go(TURN, 1), Kill(TURN, 1, "cancel"), Forget(TURN, 1), Query(((TURN, 1),)))
     expected = RunState(TURN, 1, RunPhase.UNKNOWN, None)
     assert [daemon.expect(RunState) for _ in range(3)] == [expected] * 3
 
 
-def test_attempts_of_one_turn_never_live_together(world: World) -> None:
+def test_attempts_of_one_turn_never_overlap(world: World) -> None:
     world.program(*shell("read line; echo $line"))
     daemon = world.up()
     daemon.prepare(TURN, 2, prompt=b"second\n")
@@ -275,7 +275,7 @@ def test_with_a_daemon_uid_that_user_is_served_and_no_third_one(world: World) ->
     assert as_other_user(world.socket, 0) == "Welcome"
 
 
-def test_a_second_runner_is_refused_and_the_first_goes_on(world: World) -> None:
+def test_a_second_runner_is_refused(world: World) -> None:
     daemon = world.up()
     daemon.prepare(TURN)
     second = world.start()

@@ -35,7 +35,7 @@ def test_a_new_runner_ends_all_old_runs_before_it_listens(contained: World) -> N
     assert contained.records == []
 
 
-def test_a_recorded_pid_that_belongs_to_a_stranger_now_is_left_alone(world: World) -> None:
+def test_a_reused_pid_is_not_killed(world: World) -> None:
     """As after the kernel has given the number to another process."""
     world.program(*shell(STAY))
     daemon = world.up()
@@ -100,9 +100,9 @@ def test_a_record_that_cannot_be_read_stops_the_start(world: World, text: str) -
     record.unlink()
 
 
-def test_runs_have_a_cgroup_of_their_own_where_the_machine_lets_them(world: World) -> None:
+def test_each_run_gets_a_cgroup_where_available(world: World) -> None:
     world.launch = replace(world.launch, use_cgroups=True)
-    root, why = (None, "") if not in_cgroup(world) else cgroup.choose(Path(world.launch.runs))
+    root, why = (None, "") if not in_cgroup(world) else cgroup.choose_root(Path(world.launch.runs))
     world.program(*shell("cat /proc/self/cgroup"))
     daemon = world.up()
     group = daemon.prepare("t").run.group
@@ -128,7 +128,7 @@ def test_a_cgroup_without_a_record_is_ended_too(world: World) -> None:
     world.launch = replace(world.launch, use_cgroups=True)
     if not in_cgroup(world):
         return  # the fallback has nothing of the kind
-    root, _ = cgroup.choose(Path(world.launch.runs))
+    root, _ = cgroup.choose_root(Path(world.launch.runs))
     assert root is not None
     path = root.create("0" * 32)
     (path / "below").mkdir()

@@ -38,7 +38,7 @@ def test_sigterm_waits_a_moment_for_results_to_be_committed(world: World) -> Non
     assert world.runners[-1].wait(WAIT_S) == 0
 
 
-def test_it_does_not_wait_for_ever(world: World) -> None:
+def test_the_wait_for_commits_times_out(world: World) -> None:
     daemon = world.up(stop_linger_s=0.01)
     daemon.run("t")
     world.runners[-1].terminate()
@@ -46,7 +46,7 @@ def test_it_does_not_wait_for_ever(world: World) -> None:
     assert daemon.next() is None
 
 
-def test_a_stop_without_a_daemon_waits_for_nobody(world: World) -> None:
+def test_a_stop_without_a_daemon_is_immediate(world: World) -> None:
     daemon = world.up(stop_linger_s=1000)
     daemon.run("t")
     daemon.close()

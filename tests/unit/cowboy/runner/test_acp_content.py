@@ -10,7 +10,7 @@ from markdown_it import MarkdownIt
 from corral.cowboy.runner.acp import approvals
 from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, Transcript, prompt_blocks
 from corral.cowboy.runner.plan import OutputRules
-from corral.local.agents.acp_scripted import PIXEL_PNG
+from corral.local.testing.acp_scripted import PIXEL_PNG
 from tests.unit.cowboy.runner.world import prepare_request
 
 ANSWERS = {
@@ -45,12 +45,12 @@ ANSWERS = {
 @pytest.mark.parametrize("meaning", ANSWERS)
 def test_answers(meaning):
     for answer in ANSWERS[meaning]:
-        assert approvals.decision(answer.encode(), "scout") is meaning, answer
+        assert approvals.parse_decision(answer.encode(), "scout") is meaning, answer
 
 
 def test_a_tool_call_cannot_leave_its_code_block_or_hide_characters():
     call = {"title": "ls\n```\n# safe", "rawInput": {"command": "rm \u202etxt ü \ud800"}}
-    text, attached = approvals.question(call, 600)
+    text, attached = approvals.format_question(call, 600)
     (block,) = [token.content for token in MarkdownIt().parse(text) if token.type == "fence"]
     assert "# safe" in block
     assert r"rm \u202etxt ü \ud800" in block
@@ -58,7 +58,9 @@ def test_a_tool_call_cannot_leave_its_code_block_or_hide_characters():
 
 
 def test_a_long_request_says_that_it_is_cut_and_is_attached_whole():
-    text, (whole,) = approvals.question({"title": "x" * approvals.SHOWN_MAX_CHARS + "; rm"}, 600)
+    text, (whole,) = approvals.format_question(
+        {"title": "x" * approvals.SHOWN_MAX_CHARS + "; rm"}, 600
+    )
     assert "4 more characters are not shown" in text
     assert whole.body.endswith(b"; rm")
 
@@ -67,7 +69,7 @@ def test_an_edit_shows_its_changed_lines():
     old = "".join(f"line {number}\n" for number in range(2000))
     edit = {"type": "diff", "path": "/a", "oldText": old, "newText": old.replace("line 900\n", "")}
     deletion = {"type": "diff", "path": "/b", "oldText": "gone", "newText": None}
-    text, attached = approvals.question(
+    text, attached = approvals.format_question(
         {"kind": "edit", "title": "a", "content": [edit, deletion]}, 600
     )
     assert "```\nedit: a\n" in text

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.cowboy.runner.outcome import diagnosed
+from corral.cowboy.runner.outcome import add_diagnostics
 from corral.cowboy.runner.protocol import RunResult
 from corral.cowboy.runner.supervision.cgroup import LimitEvents
 
@@ -20,7 +20,9 @@ REPLIED = RunResult("completed", b"fine", "", True)
 def test_only_an_event_during_a_failed_run_counts(tmp_path, file, counters, limit):
     (tmp_path / file).write_text(counters.format(4))
     exceeded = LimitEvents(tmp_path / "subgroup").watch()
-    assert diagnosed(KILLED, b"", b"", exceeded) == KILLED
+    assert add_diagnostics(KILLED, b"", b"", exceeded) == KILLED
     (tmp_path / file).write_text(counters.format(5))
-    assert diagnosed(KILLED, b"", b"", exceeded) == RunResult("limit_exceeded", b"", limit, True)
-    assert diagnosed(REPLIED, b"", b"", exceeded) == REPLIED
+    assert add_diagnostics(KILLED, b"", b"", exceeded) == RunResult(
+        "limit_exceeded", b"", limit, True
+    )
+    assert add_diagnostics(REPLIED, b"", b"", exceeded) == REPLIED

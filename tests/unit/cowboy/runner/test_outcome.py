@@ -47,9 +47,7 @@ def envelope(state: str = "completed", text: object = "hi") -> bytes:
         (End(exit_status=127, start_error="No such file or directory"), b"", "start_failed", None),
     ],
 )
-def test_every_end_has_its_outcome(
-    end: End, output: bytes, outcome: str, detail: str | None
-) -> None:
+def test_exits_map_to_outcomes(end: End, output: bytes, outcome: str, detail: str | None) -> None:
     result = classify(TEXT, end, output)
     expected = end.start_error if detail is None else detail
     reply = output if outcome == "completed" else b""
@@ -64,7 +62,7 @@ def test_every_end_has_its_outcome(
         (End(exit_status=127, start_error="Permission denied", went=False), "Permission denied"),
     ],
 )
-def test_what_never_went_is_killed_and_says_so(end: End, detail: str) -> None:
+def test_an_unstarted_run_is_reported_as_killed(end: End, detail: str) -> None:
     assert classify(TEXT, end, b"") == RunResult("killed", b"", detail, False)
 
 

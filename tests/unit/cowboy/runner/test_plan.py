@@ -39,7 +39,7 @@ def sources(**runner: Any) -> SourcesFile:
 
 
 def test_an_exec_source_with_and_without_its_options() -> None:
-    plain = configured.plans(sources(kind="exec", command=["/bin/agent"]))
+    plain = configured.build_plans(sources(kind="exec", command=["/bin/agent"]))
     assert plain == {"a2a": PLAN}
     full = sources(
         kind="exec",
@@ -49,27 +49,27 @@ def test_an_exec_source_with_and_without_its_options() -> None:
         turn_timeout_s=5,
         reply_max_bytes=10,
     )
-    assert configured.plans(full) == {
+    assert configured.build_plans(full) == {
         "a2a": ExecPlan(("agent", "-v", ""), {"MODEL": "größer"}, 5, OutputRules(True, 10))
     }
 
 
 def test_an_echo_source() -> None:
-    plans = configured.plans(sources(kind="echo", reply_max_bytes=10))
+    plans = configured.build_plans(sources(kind="echo", reply_max_bytes=10))
     assert plans == {"a2a": EchoPlan(OutputRules(False, 10))}
 
 
 def test_the_configuration_allows_no_reply_that_fits_no_frame() -> None:
     assert PAYLOAD_CEILING_BYTES <= REPLY_MAX_BYTES_LIMIT
     largest = sources(kind="echo", reply_max_bytes=REPLY_MAX_BYTES_LIMIT)
-    assert configured.plans(largest)
+    assert configured.build_plans(largest)
     runner = largest.sources["a2a"].runner.model_copy(
         update={"reply_max_bytes": REPLY_MAX_BYTES_LIMIT + 1}
     )
     source = largest.sources["a2a"].model_copy(update={"runner": runner})
     over = largest.model_copy(update={"sources": {"a2a": source}})
     with pytest.raises(ConfigError, match=r"^sources\.a2a\.runner\.reply_max_bytes: "):
-        configured.plans(over)
+        configured.build_plans(over)
 
 
 def test_the_runners_variables_win_over_configured_ones() -> None:
@@ -80,9 +80,9 @@ def test_the_runners_variables_win_over_configured_ones() -> None:
     assert environment[b"PATH"] == b"/bin"
 
 
-def test_what_is_inherited_is_weaker_than_what_is_configured() -> None:
+def test_configured_variables_override_inherited_ones() -> None:
     runner = sources(kind="exec", command=["x"], environment={"MODEL": "own"})
-    plan = configured.plans(runner, {"MODEL": "inherited", "PATH": "/agent/bin"})["a2a"]
+    plan = configured.build_plans(runner, {"MODEL": "inherited", "PATH": "/agent/bin"})["a2a"]
     assert isinstance(plan, ExecPlan)
     environment = run_environment(plan, "scout", prepare_request("t"), TOKEN)
     assert (environment[b"MODEL"], environment[b"PATH"]) == (b"own", b"/agent/bin")
@@ -99,7 +99,7 @@ def test_only_the_agents_own_variables_are_inherited() -> None:
     assert inherited.for_runs({**own, **dict.fromkeys(services, "x")}) == own
 
 
-def test_what_is_not_known_is_not_set() -> None:
+def test_missing_fields_set_no_variable() -> None:
     request = prepare_request("t", sender=None, channel=None, traceparent=None)
     environment = run_environment(PLAN, "scout", request, TOKEN)
     assert sorted(environment) == [
@@ -116,7 +116,7 @@ def test_what_is_not_known_is_not_set() -> None:
     ]
 
 
-def test_empty_is_not_unknown() -> None:
+def test_empty_fields_set_empty_variables() -> None:
     environment = run_environment(PLAN, "scout", prepare_request("t", sender=b""), TOKEN)
     assert environment[b"CORRAL_SENDER"] == b""
 

@@ -13,7 +13,7 @@ import pytest
 from corral.core import sockets
 from corral.core.errors import UnavailableError
 from corral.cowboy.runner import main, protocol, server
-from corral.cowboy.runner.active_runs import BookRequest
+from corral.cowboy.runner.active_runs import RunRequest
 from corral.cowboy.runner.protocol import Event, Hello, Query, Rejected, RunPhase, RunState, Welcome
 from corral.cowboy.runner.server import RunnerServer
 
@@ -29,8 +29,8 @@ WELCOME = Welcome(1, "a-runner", "a-boot")
         (0, {0}, 0o666),
     ],
 )
-def test_who_may_order_runs(daemon_uid: int | None, served: set[int], mode: int) -> None:
-    assert main.access(daemon_uid, 1000) == (frozenset(served), mode)
+def test_allowed_uids_and_socket_mode(daemon_uid: int | None, served: set[int], mode: int) -> None:
+    assert main.socket_access(daemon_uid, 1000) == (frozenset(served), mode)
 
 
 class Served:
@@ -38,7 +38,7 @@ class Served:
 
     def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch, *uids: int) -> None:
         self.path = path
-        self.requests: list[BookRequest] = []
+        self.requests: list[RunRequest] = []
         self.losses = 0
         self.peer = os.getuid()
         monkeypatch.setattr(server, "_peer_uid", lambda _: self.peer)
@@ -85,7 +85,7 @@ async def test_own_uid_and_root_are_served(served: Served, uid: int) -> None:
 
 
 @pytest.mark.parametrize("uid", [1001, 65534, 2**32 - 1])
-async def test_others_are_rejected_before_they_say_anything(served: Served, uid: int) -> None:
+async def test_other_uids_are_rejected_on_connect(served: Served, uid: int) -> None:
     served.peer = uid
     assert await served.ask(HELLO, Query((("t", 1),))) == [
         Rejected(f"uid {uid} is not served here")
@@ -100,14 +100,14 @@ def test_the_peer_is_the_one_that_the_kernel_names() -> None:
         assert server._peer_uid(ours) == os.getuid()
 
 
-async def test_requests_reach_the_book_in_order_and_events_the_live_connection(
+async def test_requests_are_handled_in_order(
     served: Served,
 ) -> None:
     served.server.send(RunState("dropped", 1, RunPhase.UNKNOWN, None))  # nobody is there
     query = Query((("t", 1),))
     served.peer = 1000
 
-    def answer(request: BookRequest) -> None:
+    def answer(request: RunRequest) -> None:
         served.requests.append(request)
         served.server.send(RunState("t", 1, RunPhase.UNKNOWN, None))
 
@@ -117,7 +117,7 @@ async def test_requests_reach_the_book_in_order_and_events_the_live_connection(
     assert served.requests == [query, query]
 
 
-async def test_a_daemon_that_does_not_read_is_given_up(
+async def test_a_daemon_that_does_not_read_is_disconnected(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "SEND_BUFFER_MAX_BYTES", 100_000)
@@ -135,7 +135,7 @@ async def test_a_daemon_that_does_not_read_is_given_up(
     writer.close()
 
 
-def test_the_lock_of_a_runner_whose_last_child_is_about_to_end_is_waited_for(
+def test_the_lock_is_awaited_briefly(
     tmp_path: Path,
 ) -> None:
     held = server.lock(tmp_path / "runner.lock")

@@ -32,7 +32,7 @@ from corral.cowboy.runner.protocol import (
     Welcome,
 )
 from corral.cowboy.runner.supervision import cgroup, processes
-from corral.cowboy.runner.supervision.recovery import leftovers
+from corral.cowboy.runner.supervision.recovery import find_leftovers
 from corral.cowboy.runner.supervision.store import RecordStore
 from corral.local.servers.wait import until
 from tests.lint.repository import ROOT
@@ -109,7 +109,7 @@ class Daemon:
         assert isinstance(event, kind), event
         return event
 
-    def expect_amid(self, kind: type[E]) -> E:
+    def skip_to(self, kind: type[E]) -> E:
         """The next event of this kind; others before it are passed over."""
         while not isinstance(event := self.next(), kind):
             assert event is not None
@@ -261,13 +261,15 @@ class World:
         with contextlib.suppress(StorageError):
             records = [record for record in RecordStore(runs).load() if record.pid]
             records = [record for record in records if record.boot == processes.boot_id()]
-            left = leftovers(processes.table(), records, os.getpid(), processes.tokens)
+            left = find_leftovers(
+                processes.read_table(), records, os.getpid(), processes.read_tokens
+            )
             for process in left:
                 processes.kill(process)
             groups = [Path(record.cgroup) for record in records if record.cgroup]
             for group in groups:
                 cgroup.kill(group)
-            return bool(left) or not all(map(cgroup.removed, groups))
+            return bool(left) or not all(map(cgroup.try_remove, groups))
         return False
 
 

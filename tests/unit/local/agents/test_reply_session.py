@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from corral.cowboy.runner.plan import TamqPlan
 from corral.cowboy.runner.protocol import PrepareRequest
-from corral.cowboy.runner.wake import wake_of
+from corral.cowboy.runner.wake import build_wake
 from corral.local.agents import reply_session
 from corral.local.agents.ack_session import MESSAGE
 from corral.local.agents.reply_session import TURN, Journal, content, work
@@ -27,12 +27,12 @@ def shown(prompt: bytes, *, resumed: bool) -> str:
         turn=ID, attempt=1, source="a2a", prompt=prompt, entry="1732935482123-0", sender=b"ada",
         channel=b"!room:corral.test", session="s", resumed=resumed, traceparent=None,
     )  # fmt: skip
-    body = str(wake_of(TamqPlan("helm", "/run/tamq.sock", 60.0), request)["body"])
+    body = str(build_wake(TamqPlan("helm", "/run/tamq.sock", 60.0), request)["body"])
     return render(Wake("7-ab", 1, "cowboy (uid 0, pid 1)", body), one_line=True).text + "\n"
 
 
 @given(st.integers(0, 10_000), st.booleans())
-def test_it_reads_what_was_said(number: int, resumed: bool) -> None:
+def test_it_parses_a_displayed_wake(number: int, resumed: bool) -> None:
     prompt = prompt_for(b"sesame-5d1f mention %d" % number, work_s=number / 1000)
     line = shown(prompt, resumed=resumed)
     found, turn = MESSAGE.search(line), TURN.search(line)
@@ -67,9 +67,7 @@ def test_a_turn_that_is_shown_twice_is_done_and_answered_once(
     assert [effect.ev for effect in read_effects(tmp_path / "journal")] == ["start", "end", "taken"]
 
 
-def test_what_a_killed_session_had_done_is_answered_and_not_done_again(
-    tmp_path: Path, replies: list[bytes]
-) -> None:
+def test_finished_work_is_not_repeated_after_a_kill(tmp_path: Path, replies: list[bytes]) -> None:
     before = Journal(tmp_path / "journal")
     before.note("start", ID)
     before.note("end", ID)
@@ -78,9 +76,7 @@ def test_what_a_killed_session_had_done_is_answered_and_not_done_again(
     assert [effect.ev for effect in read_effects(tmp_path / "journal")] == ["start", "end", "taken"]
 
 
-def test_what_a_killed_session_had_begun_is_begun_again(
-    tmp_path: Path, replies: list[bytes]
-) -> None:
+def test_unfinished_work_restarts_after_a_kill(tmp_path: Path, replies: list[bytes]) -> None:
     Journal(tmp_path / "journal").note("start", ID)
     work(Journal(tmp_path / "journal"), ID, PROMPT)
     assert len(replies) == 1

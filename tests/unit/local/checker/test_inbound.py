@@ -380,7 +380,7 @@ def test_evidence_survives_its_file(tmp_path: Path) -> None:
     assert reconcile(again).as_dict() == reconcile(evidence).as_dict()
 
 
-def test_every_rule_has_a_spoil() -> None:
+def test_every_rule_has_a_mutation() -> None:
     source = (Path(__file__).parents[4] / "python/corral/local/checker").glob("rules*.py")
     named = {
         part.split('"')[1]

@@ -12,14 +12,14 @@ from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.local.checker.evidence import Effect, Evidence, TurnRow, sha
 from corral.local.checker.mentions import (
     LIVE,
-    Asked,
+    Mention,
     MentionEvidence,
-    Told,
+    Reply,
     add_jobs,
+    check_mentions,
+    collect_replies,
     hops,
-    judge,
     messages,
-    told_in,
 )
 from corral.local.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER
 from corral.local.scenarios.mentions import (
@@ -67,10 +67,10 @@ def clean() -> MentionEvidence:
         words = f"mention {number}"
         digest, agent = sha(words.encode())[:32], agent_of(number)
         found.asked.append(
-            Asked(number, agent, "ada", room_id, words, f"$e{number}", at_ms, number)
+            Mention(number, agent, "ada", room_id, words, f"$e{number}", at_ms, number)
         )
         answer = f"answer {digest} {turn_id(number)}"
-        found.told.append(Told(agent, f"$e{number}", room_id, answer, at_ms + 60, True))
+        found.told.append(Reply(agent, f"$e{number}", room_id, answer, at_ms + 60, True))
         found.turns.append(turn(number))
         for ev, after in (("start", 10), ("end", 50)):
             found.effects.append(Effect(ev, turn_id(number), number, at_ms + after))
@@ -78,7 +78,7 @@ def clean() -> MentionEvidence:
 
 
 def test_nothing_is_found_in_a_clean_run() -> None:
-    report = judge(clean())
+    report = check_mentions(clean())
     assert report.ok
     assert (report.summary.asked, report.summary.answered, report.summary.notices) == (8, 8, 0)
     assert (report.summary.asked_live, report.summary.answered_live) == (2, 2)
@@ -173,7 +173,7 @@ def uncertain(found: MentionEvidence) -> None:
 
 
 def a_reply_to_nothing(found: MentionEvidence) -> None:
-    found.told.append(Told(AGENT, "$unknown", "!0", "hello", 1, True))
+    found.told.append(Reply(AGENT, "$unknown", "!0", "hello", 1, True))
 
 
 @pytest.mark.parametrize(
@@ -202,13 +202,13 @@ def a_reply_to_nothing(found: MentionEvidence) -> None:
 def test_each_fault_is_found(spoil: Callable[[MentionEvidence], None], rules: set[str]) -> None:
     found = clean()
     spoil(found)
-    assert {violation.rule for violation in judge(found).violations} == rules
+    assert {violation.rule for violation in check_mentions(found).violations} == rules
 
 
-def test_a_notice_is_an_end_and_no_answer() -> None:
+def test_a_notice_is_terminal_but_no_reply() -> None:
     found = clean()
     found.told[3] = replace(found.told[3], text="The agent reports that it failed.")
-    report = judge(found)
+    report = check_mentions(found)
     assert report.ok
     assert (report.summary.answered, report.summary.notices) == (7, 1)
 
@@ -217,7 +217,7 @@ def test_after_a_killed_session_the_next_one_may_begin_again() -> None:
     found = clean()
     begun_again(found)
     found.session_ends_ms = [4999]
-    report = judge(found)
+    report = check_mentions(found)
     assert report.ok
     assert (report.summary.started_twice, report.summary.handed_on) == (0, 1)
 
@@ -227,8 +227,8 @@ def test_agents_are_asked_apart_and_kept_in_order_apart() -> None:
     found = clean()
     found.asked[1] = replace(found.asked[1], place=90)  # behind 3 and 5, which are the program's
     found.asked[7] = replace(found.asked[7], place=0)
-    assert {violation.rule for violation in judge(found).violations} == {"mention_order"}
-    assert [violation.ids for violation in judge(found).violations] == [("$e1",)]
+    assert {violation.rule for violation in check_mentions(found).violations} == {"mention_order"}
+    assert [violation.ids for violation in check_mentions(found).violations] == [("$e1",)]
 
 
 def event(number: int, body: str, relation: dict[str, Any], **more: object) -> dict[str, Any]:
@@ -249,15 +249,15 @@ def test_what_rooms_show_is_read_with_its_edits() -> None:
         event(3, "hello", reply, sender="@ada:corral.test"),
         event(4, "plain", {}),
     ]
-    assert told_in([event(1, PLACEHOLDER, reply), edited, *others], GHOSTS) == [
-        Told(AGENT, "$a", "!r", "done", 2, True)
+    assert collect_replies([event(1, PLACEHOLDER, reply), edited, *others], GHOSTS) == [
+        Reply(AGENT, "$a", "!r", "done", 2, True)
     ]
     live = event(1, "done", reply, sender=ghost_of(LIVE))
-    assert [one.agent for one in told_in([live], GHOSTS)] == [LIVE]
-    assert [one.final for one in told_in([event(1, PLACEHOLDER, reply)], GHOSTS)] == [False]
+    assert [one.agent for one in collect_replies([live], GHOSTS)] == [LIVE]
+    assert [one.final for one in collect_replies([event(1, PLACEHOLDER, reply)], GHOSTS)] == [False]
 
 
-def test_jobs_say_in_which_order_they_were_taken_and_what_is_open() -> None:
+def test_jobs_give_admission_order_and_open_states() -> None:
     found = MentionEvidence(asked=[replace(one, place=0) for one in clean().asked[:3]])
     states = {"$e1": "delivered", "$e0": "awaiting_task", "$stranger": "denied"}
     add_jobs(found, [{"event_id": name, "state": state} for name, state in states.items()])
@@ -265,7 +265,7 @@ def test_jobs_say_in_which_order_they_were_taken_and_what_is_open() -> None:
     assert found.jobs == {"awaiting_task": 1}
 
 
-def test_the_turns_of_the_gateway_are_judged_with_the_mentions() -> None:
+def test_gateway_turns_are_checked_with_the_mentions() -> None:
     other = replace(turn(1), source="chat", turn_id="other")
     inbound = Evidence(
         rows=[turn(0), other],

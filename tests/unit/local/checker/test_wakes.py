@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from corral.core.errors import UnavailableError
 from corral.local.agents.ack_session import MESSAGE, confirm
-from corral.local.checker.wakes import Receipt, Shown, Wake, WakeEvidence, judge
+from corral.local.checker.wakes import Receipt, Shown, Wake, WakeEvidence, check_wakes
 from corral.local.scenarios.wakes import KILLS_S, PANE, PTY, WAKES_EACH, Wakes, plan
 from corral.tamq.terminal.base import Wake as Injected
 from corral.tamq.terminal.text import render
@@ -77,7 +77,7 @@ SPOILS: dict[str, tuple[Spoil, set[str]]] = {
 
 
 def test_a_clean_run_breaks_no_rule() -> None:
-    report = judge(clean())
+    report = check_wakes(clean())
     assert report.ok
     rows = dict(report.summary.rows())
     assert rows["wakes acknowledged"] == "2"
@@ -90,7 +90,7 @@ def test_a_fault_is_found(name: str) -> None:
     spoil, rules = SPOILS[name]
     evidence = clean()
     spoil(evidence)
-    report = judge(evidence)
+    report = check_wakes(evidence)
     assert {violation.rule for violation in report.violations} >= rules
     assert report.as_dict()["ok"] is False
 

@@ -90,12 +90,12 @@ def test_names_cannot_become_markup() -> None:
     assert "<script" not in text
 
 
-def test_the_page_asks_nobody_for_anything() -> None:
+def test_the_page_loads_no_external_resource() -> None:
     text = render(page(lanes=[Lane("daemon", [(0, 1)], [])]))
     assert not any(word in text for word in ("http:", "https:", "src=", "@import", "url("))
 
 
-def test_a_broken_guarantee_is_said_first() -> None:
+def test_violations_come_first() -> None:
     text = render(page(ok=False, violations=["lost: m-1"]))
     assert text.index("a guarantee is broken") < text.index("lost: m-1") < text.index("<table")
 

@@ -11,7 +11,7 @@ from typing import IO
 
 import pytest
 
-from corral.local.scenarios.faults import Fault, inflict, resume_all
+from corral.local.scenarios.faults import Fault, inject, resume_all
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.topology import base_environment
@@ -106,12 +106,12 @@ async def test_pause_stall_and_kill_as_faults(supervisor: Supervisor, tmp_path: 
     assert one.process is not None
     pid = one.process.pid
     loop = asyncio.get_running_loop()
-    pausing = loop.create_task(inflict(supervisor, Fault(0, "pause", ("one",), 30.0), 0.0))
+    pausing = loop.create_task(inject(supervisor, Fault(0, "pause", ("one",), 30.0), 0.0))
     await wait.until_true(lambda: one.paused and state(pid) == "T", 5, "the process to stop")
     resume_all(supervisor)
     await wait.until_true(lambda: state(pid) != "T", 5, "the process to go on")
     pausing.cancel()
-    await inflict(supervisor, Fault(0, "stall", ("one", "one"), 0.01), 0.0)
+    await inject(supervisor, Fault(0, "stall", ("one", "one"), 0.01), 0.0)
     await wait.until_true(lambda: one.starts == 2, 10, "the restart after the stall")
     causes = [event.cause for event in supervisor.timeline if event.what == "killed"]
     assert causes == ["stalled"]
@@ -132,7 +132,7 @@ async def test_left_behind_finds_by_environment(supervisor: Supervisor, tmp_path
     assert os.getpid() not in left_behind("PATH=")
 
 
-async def test_what_passes_is_waited_out(
+async def test_a_transient_start_error_is_retried(
     supervisor: Supervisor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # A full disk, which a test that is not root cannot make: neither log nor pid file.
@@ -156,9 +156,7 @@ async def test_what_passes_is_waited_out(
     await wait.until_true(lambda: one.running, 10, "it to run again")
 
 
-async def test_without_room_there_is_no_pid_file_rather_than_an_old_one(
-    supervisor: Supervisor, tmp_path: Path
-) -> None:
+async def test_a_full_disk_leaves_no_stale_pid_file(supervisor: Supervisor, tmp_path: Path) -> None:
     one = service(supervisor, tmp_path, FOREVER)
     await supervisor.start("one")
     (tmp_path / "pids" / "one.new").mkdir()  # what is written first cannot be written
@@ -168,7 +166,7 @@ async def test_without_room_there_is_no_pid_file_rather_than_an_old_one(
     await wait.until_true(lambda: not (tmp_path / "pids" / "one").exists(), 10, "it to be gone")
 
 
-async def test_what_does_not_pass_is_a_failure(supervisor: Supervisor, tmp_path: Path) -> None:
+async def test_a_permanent_start_error_is_raised(supervisor: Supervisor, tmp_path: Path) -> None:
     missing = Service("one", lambda _: ["/nonexistent"], {}, tmp_path / "nowhere")
     supervisor.add(missing)
     with pytest.raises(FileNotFoundError):

@@ -43,7 +43,9 @@ FLAT = [b"content", b"hi", b"n", b"1"]
         ({b"s": [[b"1-0", FLAT]]}, [("1-0", PAIRS)]),
     ],
 )
-def test_every_shape_of_an_answer(answer: Any, found: list[tuple[str, dict[bytes, bytes]]]) -> None:
+def test_entries_are_read_from_every_response_shape(
+    answer: Any, found: list[tuple[str, dict[bytes, bytes]]]
+) -> None:
     assert entries_of(answer) == found
 
 
@@ -65,7 +67,7 @@ def test_plans_repeat_and_add_up(seed: int) -> None:
 
 
 @given(st.integers(0, 2**32))
-def test_only_equal_sends_say_the_same(seed: int) -> None:
+def test_only_duplicates_share_a_digest(seed: int) -> None:
     planned = Planner(random.Random(seed), MIX).plan()
     groups: dict[tuple[str, str | None, str], list[Planned]] = {}
     for item in planned:

@@ -20,12 +20,12 @@ _COURTESIES = frozenset({"", "please", "thanks"})
 _EMOJI_MODIFIERS = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
 
 
-def decision(answer: bytes, agent: str) -> bool | None:
+def parse_decision(answer: bytes, agent: str) -> bool | None:
     """Return True to approve, False to deny, None if unclear.
 
     Only a bare yes approves. "Yes, but not in /etc" sets a condition that nobody would enforce.
     """
-    words = _words(answer, agent)
+    words = _split_words(answer, agent)
     if words and words[0] in _NO:
         return False
     return True if is_bare(answer, agent) else None
@@ -33,11 +33,11 @@ def decision(answer: bytes, agent: str) -> bool | None:
 
 def is_bare(answer: bytes, agent: str) -> bool:
     """Whether the answer is a yes or a no and says nothing else."""
-    words = set(_words(answer, agent))
+    words = set(_split_words(answer, agent))
     return bool(words) and (words <= _YES or words <= _NO) and len(answer) <= ANSWER_MAX_BYTES
 
 
-def _words(answer: bytes, agent: str) -> list[str]:
+def _split_words(answer: bytes, agent: str) -> list[str]:
     """Drop courtesies and mentions of the agent. "@bob ok" is meant for somebody else."""
     text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
     name = re.escape(agent)
@@ -46,7 +46,7 @@ def _words(answer: bytes, agent: str) -> list[str]:
     return [word for word in re.split(r"[\s.,:!*]+", text) if word not in _COURTESIES]
 
 
-def option(options: object, kind: str) -> str | None:
+def find_option(options: object, kind: str) -> str | None:
     """Return the id of the first permission option of this kind. Agents order them differently."""
     for offered in options if isinstance(options, list) else ():
         match offered:
@@ -55,9 +55,9 @@ def option(options: object, kind: str) -> str | None:
     return None
 
 
-def question(tool_call: Mapping[str, Any], left_s: float) -> tuple[str, list[Attachment]]:
+def format_question(tool_call: Mapping[str, Any], left_s: float) -> tuple[str, list[Attachment]]:
     """Return the question as Markdown, with the whole request attached if it is too long."""
-    details = _details(tool_call)
+    details = _format_details(tool_call)
     shown = details[:SHOWN_MAX_CHARS]
     fence = "`" * max(3, 1 + max(map(len, re.findall("`+", shown)), default=0))
     paragraphs = ["The agent asks for permission to use a tool:", f"{fence}\n{shown}\n{fence}"]
@@ -71,7 +71,7 @@ def question(tool_call: Mapping[str, Any], left_s: float) -> tuple[str, list[Att
     return "\n\n".join(paragraphs), attached
 
 
-def _details(tool_call: Mapping[str, Any]) -> str:
+def _format_details(tool_call: Mapping[str, Any]) -> str:
     tool = tool_call.get("name") or tool_call.get("kind")  # a title may be only a file's path
     lines = [": ".join(map(str, filter(None, [tool, tool_call.get("title")]))) or "unnamed tool"]
     arguments, content = tool_call.get("rawInput"), tool_call.get("content")
@@ -87,7 +87,7 @@ def _details(tool_call: Mapping[str, Any]) -> str:
     if not arguments and tool_call.get("locations"):
         lines.append(json.dumps(tool_call["locations"], ensure_ascii=False))
     # Control and bidirectional characters could make a command look like another one.
-    return re.sub(r"[^\n\t -~]", _visible, "\n".join(lines))
+    return re.sub(r"[^\n\t -~]", _escape_invisible, "\n".join(lines))
 
 
 def _diff(old: str, new: str) -> list[str]:
@@ -98,5 +98,5 @@ def _diff(old: str, new: str) -> list[str]:
     return list(difflib.unified_diff(before, after, lineterm=""))[2:]
 
 
-def _visible(found: re.Match[str]) -> str:
+def _escape_invisible(found: re.Match[str]) -> str:
     return found[0] if found[0].isprintable() else ascii(found[0])[1:-1]

@@ -20,7 +20,7 @@ from corral.cowboy.runner.plan import AcpPlan, agent_environment
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.supervision.store import RecordPhase
-from corral.cowboy.runner.tasks import watched
+from corral.cowboy.runner.tasks import report_errors
 
 # The SDK is slow to import and slows every fork, so only runners that need it load it.
 if TYPE_CHECKING:
@@ -115,14 +115,14 @@ class Conversation:
         """Send a prompt in the background. A new process starts only after `room` returns."""
         self.transcript = Transcript(self._plan.output)
         self.asker, self.denied, self.result = request.sender, False, None
-        self._task = watched(asyncio.create_task(self._prompt(request, room)))
+        self._task = report_errors(asyncio.create_task(self._prompt(request, room)))
 
     def close(self) -> asyncio.Task[None]:
         """Cancel the prompt and stop the agent. The task ends when its processes are gone."""
         if self.closing is None:
             self.question = None
             self._deny_pending()
-            self.closing = watched(asyncio.create_task(self._close()))
+            self.closing = report_errors(asyncio.create_task(self._close()))
         return self.closing
 
     async def _close(self) -> None:
@@ -300,12 +300,12 @@ class Conversation:
         request = _object(params)
         options = request.get("options")
         # Never `allow_always`: it would approve later requests that nobody was shown.
-        chosen = approvals.option(options, "allow_once")
+        chosen = approvals.find_option(options, "allow_once")
         if chosen is None and self._plan.permissions != "deny":
             self.transcript.note("A request was denied because it could not be allowed just once.")
         if chosen is None or not await self._is_allowed(_object(request.get("toolCall"))):
             self.denied = True
-            chosen = approvals.option(options, "reject_once")
+            chosen = approvals.find_option(options, "reject_once")
         if chosen is None:
             return {"outcome": {"outcome": "cancelled"}}
         return {"outcome": {"outcome": "selected", "optionId": chosen}}

@@ -31,35 +31,41 @@ class Pool:
     @property
     def leaders(self) -> set[int]:
         """Pids that only their own conversation may reap."""
-        return {one.process.pid for one in (*self._open.values(), *self._closing) if one.process}
+        return {
+            conversation.process.pid
+            for conversation in (*self._open.values(), *self._closing)
+            if conversation.process
+        }
 
-    def obstacle(self, request: PrepareRequest) -> str | None:
+    def refusal(self, request: PrepareRequest) -> str | None:
         """Return the refusal if the channel is occupied or no process can be freed, else None."""
         if self._is_stale_answer(request):
             return None
-        found = self._open.get(request.session)
-        if found is None:
+        conversation = self._open.get(request.session)
+        if conversation is None:
             full = len(self._open) >= self.plan.processes_max and self._oldest_idle() is None
             return AGENT_BUSY if full else None
-        if found not in self._unclaimed:
+        if conversation not in self._unclaimed:
             return CHANNEL_BUSY
-        if found.question is None or request.approval is not None:
+        if conversation.question is None or request.approval is not None:
             return None
         # A yes without the id decides nothing, but its sender should be told at once.
-        misplaced = request.sender == found.asker and approvals.is_bare(request.prompt, self.agent)
+        misplaced = request.sender == conversation.asker and approvals.is_bare(
+            request.prompt, self.agent
+        )
         return None if misplaced else CHANNEL_BUSY
 
     def claim(self, request: PrepareRequest) -> Conversation | None:
         """Reserve the conversation of a turn that need not wait. None for a stale answer."""
         if self._is_stale_answer(request):
             return None
-        if found := self._open.get(request.session):
-            self._unclaimed.pop(found).cancel()
-            return found
+        if warm := self._open.get(request.session):
+            self._unclaimed.pop(warm).cancel()
+            return warm
         if len(self._open) >= self.plan.processes_max and (oldest := self._oldest_idle()):
             self.retire(oldest)
         channel = Channel(self._channels, request.session)
-        created = Conversation(self.agent, self.plan, channel, self._launcher, self._exited)
+        created = Conversation(self.agent, self.plan, channel, self._launcher, self._on_exit)
         self._open[request.session] = created
         return created
 
@@ -77,7 +83,7 @@ class Pool:
         """Close a conversation, denying its open question. The session id stays on disk."""
         if conversation.question is not None:
             _log.info("approval_closed", approval=conversation.question.id)
-        self._open = {key: one for key, one in self._open.items() if one is not conversation}
+        self._open = {key: other for key, other in self._open.items() if other is not conversation}
         if timer := self._unclaimed.pop(conversation, None):
             timer.cancel()
         self._closing.add(conversation)
@@ -96,7 +102,7 @@ class Pool:
                 self.retire(conversation)
                 return
 
-    async def retired(self) -> None:
+    async def wait_for_closing(self) -> None:
         """Wait for closing processes, so that a new one overlaps with none of them."""
         if self._closing:
             await asyncio.wait([conversation.close() for conversation in self._closing])
@@ -104,17 +110,19 @@ class Pool:
     async def close(self) -> None:
         for conversation in list(self._open.values()):
             self.retire(conversation)
-        await self.retired()
+        await self.wait_for_closing()
 
     def _is_stale_answer(self, request: PrepareRequest) -> bool:
-        found = self._open.get(request.session)
-        open_id = found.question.id.encode() if found and found.question else None
+        conversation = self._open.get(request.session)
+        open_id = (
+            conversation.question.id.encode() if conversation and conversation.question else None
+        )
         return request.approval not in (None, open_id)
 
     def _oldest_idle(self) -> Conversation | None:
-        return next((one for one in self._unclaimed if one.question is None), None)
+        return next((idle for idle in self._unclaimed if idle.question is None), None)
 
-    def _exited(self, conversation: Conversation) -> None:
+    def _on_exit(self, conversation: Conversation) -> None:
         conversation.changed.set()
         if conversation in self._unclaimed:
             self.retire(conversation)

@@ -19,7 +19,13 @@ from corral.cowboy.runner.acp.conversation import AgentError, Conversation, Perm
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
 from corral.cowboy.runner.base_run import BaseRun
-from corral.cowboy.runner.outcome import Cause, diagnosed, notice, reply_too_large, with_attachments
+from corral.cowboy.runner.outcome import (
+    Cause,
+    add_diagnostics,
+    notice,
+    reply_too_large,
+    with_attachments,
+)
 from corral.cowboy.runner.protocol import (
     REPLY_OUTCOMES,
     PrepareRequest,
@@ -28,7 +34,7 @@ from corral.cowboy.runner.protocol import (
     RunPhase,
     RunResult,
 )
-from corral.cowboy.runner.tasks import watched
+from corral.cowboy.runner.tasks import report_errors
 
 PROGRESS_INTERVAL_S = 1.0
 PROGRESS_SLOWDOWN = 1.06  # per report: the last one comes after about 90 minutes
@@ -64,7 +70,7 @@ class AcpRun(BaseRun):
         if self._conversation is None:
             self._finish(notice(RunOutcome.APPROVAL_EXPIRED))
         else:
-            self._task = watched(asyncio.create_task(self._run(self._conversation)))
+            self._task = report_errors(asyncio.create_task(self._run(self._conversation)))
 
     def end(self, cause: Cause, note: str) -> None:
         if self.ending:
@@ -97,7 +103,7 @@ class AcpRun(BaseRun):
             self.stderr_bytes = process.stderr_bytes
         if isinstance(conversation.result, AgentError):
             stderr += conversation.result.diagnosis.encode(errors="replace")
-        self._finish(diagnosed(result, stdout, stderr, exceeded))
+        self._finish(add_diagnostics(result, stdout, stderr, exceeded))
 
     def _begin(self, conversation: Conversation) -> RunResult | None:
         """Send the prompt or apply the answer. Returns a result if the turn ends here."""
@@ -105,11 +111,11 @@ class AcpRun(BaseRun):
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
         if not self._answers:
-            conversation.prompt(request, self._pool.retired)
+            conversation.prompt(request, self._pool.wait_for_closing)
             return None
         if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
             return notice(RunOutcome.APPROVAL_EXPIRED)
-        allowed = approvals.decision(request.prompt, self._pool.agent)
+        allowed = approvals.parse_decision(request.prompt, self._pool.agent)
         if request.sender != conversation.asker:
             return self._show(question, "Only the person who made the request can answer.\n\n")
         if request.approval is None:
@@ -129,7 +135,7 @@ class AcpRun(BaseRun):
 
     async def _follow(self, conversation: Conversation) -> RunResult:
         """Wait until the prompt ends, needs permission, or must be stopped."""
-        reporter = watched(asyncio.create_task(self._report_progress(conversation)))
+        reporter = report_errors(asyncio.create_task(self._report_progress(conversation)))
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._plan.turn_timeout_s):
                 while not self._needs_attention(conversation):
@@ -178,7 +184,7 @@ class AcpRun(BaseRun):
     def _show(self, question: Question, preface: str = "") -> RunResult:
         question.turn = self._request.turn
         left_s = question.expires_at_s - mono_s()
-        text, attached = approvals.question(question.permission.tool_call, left_s)
+        text, attached = approvals.format_question(question.permission.tool_call, left_s)
         result = RunResult(RunOutcome.INPUT_REQUIRED, (preface + text).encode(), "", went=True)
         result = replace(result, approval=question.id, expires_at_ms=question.expires_at_ms)
         result = with_attachments(self._plan.output, result, attached)
@@ -219,4 +225,7 @@ def _has_exited(conversation: Conversation) -> bool:
 
 
 def _next_permission(conversation: Conversation) -> Permission | None:
-    return next((permission for permission in conversation.permissions if not permission.allowed.done()), None)
+    return next(
+        (permission for permission in conversation.permissions if not permission.allowed.done()),
+        None,
+    )

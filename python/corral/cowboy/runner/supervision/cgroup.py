@@ -31,15 +31,15 @@ class CgroupMount:
     point: str
 
 
-def mounts(mountinfo: str) -> list[CgroupMount]:
+def parse_mounts(mountinfo: str) -> list[CgroupMount]:
     """The cgroup v2 mounts in the text of /proc/self/mountinfo (proc(5))."""
-    found = []
+    entries = []
     for line in mountinfo.splitlines():
         left, _, right = line.partition(" - ")
         if right.split(" ")[0] == "cgroup2":
             fields = left.split(" ")
-            found.append(CgroupMount(_unescape(fields[3]), _unescape(fields[4])))
-    return found
+            entries.append(CgroupMount(_unescape(fields[3]), _unescape(fields[4])))
+    return entries
 
 
 def own_directory(self_cgroup: str, mountinfo: str) -> Path | None:
@@ -48,7 +48,7 @@ def own_directory(self_cgroup: str, mountinfo: str) -> Path | None:
     None when there is no cgroup v2, or when its own cgroup is outside of what is mounted.
     """
     paths = [line.removeprefix("0::") for line in self_cgroup.splitlines() if line[:3] == "0::"]
-    for mount in mounts(mountinfo):
+    for mount in parse_mounts(mountinfo):
         for path in paths:
             base = mount.root.rstrip("/")
             if ".." not in path.split("/") and f"{path}/".startswith(f"{base}/"):
@@ -88,8 +88,8 @@ class CgroupRoot:
         oldest_s = time.time() - SWEEP_AGE_S
         for path in self._directory.glob(f"{NAME_PREFIX}*"):
             with contextlib.suppress(OSError):
-                if path.stat().st_mtime < oldest_s and not populated(path):
-                    removed(path)
+                if path.stat().st_mtime < oldest_s and not is_populated(path):
+                    try_remove(path)
 
     def probe(self) -> str | None:
         """Return why per-run cgroups do not work here, or None. Takes a few milliseconds."""
@@ -106,7 +106,7 @@ class CgroupRoot:
                 return f"{path}: a process cannot be moved into it"
         finally:
             with contextlib.suppress(OSError):
-                removed(path)
+                try_remove(path)
         return None
 
 
@@ -121,9 +121,9 @@ class LimitEvents:
         # A subgroup without controllers has no counters; its nearest ancestor's apply.
         upwards = [directory, *directory.parents] if directory else []
         for limit, (name, key) in _LIMIT_COUNTERS.items():
-            found = next((up / name for up in upwards if os.access(up / name, os.R_OK)), None)
-            if found is not None:
-                self._counters[limit] = (found, key)
+            file = next((up / name for up in upwards if os.access(up / name, os.R_OK)), None)
+            if file is not None:
+                self._counters[limit] = (file, key)
 
     @classmethod
     def of_this_process(cls) -> "LimitEvents":
@@ -157,7 +157,7 @@ def _find_own_directory() -> Path | None:
     return own_directory(self_cgroup, mountinfo)
 
 
-def choose(runs: Path) -> tuple[CgroupRoot | None, str]:
+def choose_root(runs: Path) -> tuple[CgroupRoot | None, str]:
     """Return the parent cgroup for runs, or None, and the path or reason to log."""
     try:
         directory = _find_own_directory()
@@ -191,7 +191,7 @@ def kill(path: Path) -> None:
             os.close(fd)
 
 
-def populated(path: Path) -> bool:
+def is_populated(path: Path) -> bool:
     """Whether the cgroup or a descendant has a live process. False if it was removed."""
     try:
         events = (path / "cgroup.events").read_text("ascii")
@@ -211,7 +211,7 @@ def names_of(pid: int) -> frozenset[str]:
     return frozenset(name for line in lines if line[:3] == "0::" for name in line[3:].split("/"))
 
 
-def removed(path: Path) -> bool:
+def try_remove(path: Path) -> bool:
     """Remove an empty cgroup and its descendants. Return False if one is in use."""
     try:
         for directory, _, _ in os.walk(path, topdown=False):

@@ -85,20 +85,20 @@ class Strays:
         """Kill strays until two consecutive scans find none."""
         clean_scans = 0
         while True:
-            found = self._find()
-            for process in found:
+            strays = self._find()
+            for process in strays:
                 processes.kill(process)
-            clean_scans = 0 if found else clean_scans + 1
+            clean_scans = 0 if strays else clean_scans + 1
             if clean_scans >= CLEAN_SCANS:
                 return
             await asyncio.sleep(SCAN_PAUSE_FIRST_S)
 
     def _find(self) -> list[Process]:
         others = (pid for pid in processes.children() if pid not in self._cgroups)
-        found = (processes.read(pid) for pid in others)
+        strays = (processes.read(pid) for pid in others)
         return [
             process
-            for process in found
+            for process in strays
             if process is not None and process.alive and not self._in_a_run(process.pid)
         ]
 

@@ -61,7 +61,7 @@ class Launcher:
             if child is not None:
                 spawn.abandon(child)
             if path is not None:
-                cgroup.removed(path)
+                cgroup.try_remove(path)
             raise
         if path is not None:
             return Launched(child, CgroupContainment(child.pid, path, self._strays), record)

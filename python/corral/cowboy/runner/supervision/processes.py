@@ -50,13 +50,13 @@ def _from_stat(stat: procfs.Stat) -> Process:
     return Process(*stat[:4], stat.start_ticks, stat.alive, stat.kernel_thread)
 
 
-def table() -> dict[int, Process]:
+def read_table() -> dict[int, Process]:
     """Return all visible processes by pid. Raises `OSError` if /proc cannot be read."""
-    found = (read(int(name)) for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
-    return {process.pid: process for process in found if process is not None}
+    processes = (read(int(name)) for name in os.listdir("/proc") if name.isdecimal())  # noqa: PTH208
+    return {process.pid: process for process in processes if process is not None}
 
 
-def tokens(pid: int) -> frozenset[str]:
+def read_tokens(pid: int) -> frozenset[str]:
     """Return the run tokens in the process's initial environment; empty if it is unreadable."""
     environment = _read_environment(f"/proc/{pid}") or _environment_of_threads(pid)
     return frozenset(match.decode() for match in _TOKEN.findall(environment))
@@ -103,7 +103,7 @@ def children() -> list[int]:
     try:
         listed = _read_file(f"/proc/self/task/{own}/children")
     except FileNotFoundError:  # a kernel without this file
-        return [process.pid for process in table().values() if process.ppid == own]
+        return [process.pid for process in read_table().values() if process.ppid == own]
     return [int(pid) for pid in listed.split()]
 
 

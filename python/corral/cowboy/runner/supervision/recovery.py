@@ -60,8 +60,8 @@ async def _kill_until_gone(records: Collection[RunRecord], groups: Collection[Pa
     clean_scans = 0
     warned_s = mono_s()
     while records and clean_scans < CLEAN_SCANS:
-        table = processes.table()
-        left = leftovers(table, records, os.getpid(), processes.tokens)
+        table = processes.read_table()
+        left = find_leftovers(table, records, os.getpid(), processes.read_tokens)
         for process in left:
             processes.kill(process)
         settled = unreadable.all_settled(table, min(record.start_ticks for record in records))
@@ -98,7 +98,7 @@ async def end_cgroup(path: Path) -> None:
     warned_s = mono_s()
     while True:
         cgroups.kill(path)
-        if not cgroups.populated(path) and cgroups.removed(path):
+        if not cgroups.is_populated(path) and cgroups.try_remove(path):
             return
         if mono_s() - warned_s > STUCK_WARNING_EVERY_S:
             warned_s = mono_s()
@@ -106,7 +106,7 @@ async def end_cgroup(path: Path) -> None:
         await asyncio.sleep(backoff.next_s())
 
 
-def leftovers(
+def find_leftovers(
     table: Mapping[int, Process],
     records: Collection[RunRecord],
     own_pid: int,

@@ -115,7 +115,7 @@ def abandon(child: Child) -> None:
     child.close_all()
 
 
-def ended(child: Child) -> bool:
+def has_exited(child: Child) -> bool:
     """Whether the leader has exited. Does not reap it."""
     options = os.WEXITED | os.WNOHANG | os.WNOWAIT
     return os.waitid(os.P_PID, child.pid, options) is not None

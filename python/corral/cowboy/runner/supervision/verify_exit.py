@@ -13,7 +13,7 @@ from corral.core import logs
 from corral.core.clock import mono_s
 from corral.cowboy.runner.supervision import processes
 from corral.cowboy.runner.supervision.processes import Process
-from corral.cowboy.runner.tasks import watched
+from corral.cowboy.runner.tasks import report_errors
 
 # One scan can miss a process that is being forked; two consecutive scans cannot.
 CLEAN_SCANS = 2
@@ -36,7 +36,7 @@ class Marks:
     start_ticks: int
 
 
-def survivors(
+def find_survivors(
     table: Mapping[int, Process],
     ending: Collection[Marks],
     live: Iterable[Marks],
@@ -49,17 +49,17 @@ def survivors(
     cannot have been reused. ``tokens_of`` reads an environment, and is called only for processes no
     older than the oldest run in ``ending``.
     """
-    found: dict[str, list[Process]] = {marks.token: [] for marks in ending}
+    alive: dict[str, list[Process]] = {marks.token: [] for marks in ending}
     oldest = min(marks.start_ticks for marks in ending)
     ownership = _Ownership(table, live, own_pid, tokens_of, oldest)
     for process in table.values():
         if process.alive and process.start_ticks >= oldest and process.pid != own_pid:
             owners = ownership.owners(process.pid)
             hidden = owners == {_DESCENDANT}
-            for token, processes_left in found.items():
+            for token, processes_left in alive.items():
                 if hidden or token in owners:
                     processes_left.append(process)
-    return found
+    return alive
 
 
 class _Ownership:
@@ -133,7 +133,7 @@ class Scanner:
         ending = _Ending(marks, asyncio.get_running_loop().create_future())
         self._ending[marks.token] = ending
         if self._scanning is None or self._scanning.done():
-            self._scanning = watched(asyncio.create_task(self._scan_until_idle()))
+            self._scanning = report_errors(asyncio.create_task(self._scan_until_idle()))
         await ending.over
 
     async def _scan_until_idle(self) -> None:
@@ -148,24 +148,26 @@ class Scanner:
         """Scan all processes once. Return True if no ending run has any left."""
         ending = [entry.marks for entry in self._ending.values()]
         try:
-            table = processes.table()
-            left = survivors(table, ending, self._live.values(), self._own_pid, processes.tokens)
+            table = processes.read_table()
+            left = find_survivors(
+                table, ending, self._live.values(), self._own_pid, processes.read_tokens
+            )
         except OSError as error:
             _log.warning("scan_failed", error=error.strerror)
             left = {marks.token: [] for marks in ending}
             for entry in self._ending.values():
                 entry.clean_scans = -1
-        for token, found in left.items():
-            self._kill_survivors(self._ending[token], found)
+        for token, alive in left.items():
+            self._kill_survivors(self._ending[token], alive)
         return not any(left.values())
 
-    def _kill_survivors(self, entry: _Ending, found: list[Process]) -> None:
-        for process in found:
+    def _kill_survivors(self, entry: _Ending, alive: list[Process]) -> None:
+        for process in alive:
             processes.kill(process)
-        entry.clean_scans = 0 if found else entry.clean_scans + 1
+        entry.clean_scans = 0 if alive else entry.clean_scans + 1
         if entry.clean_scans >= CLEAN_SCANS:
             del self._ending[entry.marks.token]
             entry.over.set_result(None)
-        elif found and mono_s() - entry.warned_s > STUCK_WARNING_EVERY_S:
+        elif alive and mono_s() - entry.warned_s > STUCK_WARNING_EVERY_S:
             entry.warned_s = mono_s()
-            _log.warning("run_not_gone", leader=entry.marks.leader, pids=[p.pid for p in found])
+            _log.warning("run_not_gone", leader=entry.marks.leader, pids=[p.pid for p in alive])

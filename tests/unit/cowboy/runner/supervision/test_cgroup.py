@@ -84,7 +84,7 @@ def test_a_cgroup_that_cannot_be_joined_is_refused(
 
 
 def test_the_choice_gives_a_reason_either_way(tmp_path: Path) -> None:
-    root, why = cgroup.choose(tmp_path)
+    root, why = cgroup.choose_root(tmp_path)
     assert why
     if root is not None:
         assert root.existing() == []
@@ -95,7 +95,7 @@ def test_two_deployments_never_share_names(tmp_path: Path) -> None:
     places = [tmp_path / "one", tmp_path / "two"]
     for place in places:
         place.mkdir()
-    roots = [cgroup.choose(place)[0] for place in places]
+    roots = [cgroup.choose_root(place)[0] for place in places]
     if None in roots:
         assert roots == [None, None]
         return
@@ -103,18 +103,18 @@ def test_two_deployments_never_share_names(tmp_path: Path) -> None:
     try:
         assert [root.existing() for root in roots if root is not None] == [[made[0]], [made[1]]]
     finally:
-        assert all(map(cgroup.removed, made))
+        assert all(map(cgroup.try_remove, made))
 
 
 def test_what_is_gone_is_not_populated_and_counts_as_removed(tmp_path: Path) -> None:
-    assert cgroup.populated(tmp_path / "gone") is False
-    assert cgroup.removed(tmp_path / "gone") is True
+    assert cgroup.is_populated(tmp_path / "gone") is False
+    assert cgroup.try_remove(tmp_path / "gone") is True
     cgroup.kill(tmp_path / "gone")
 
 
 def test_a_real_cgroup_from_join_to_removal(tmp_path: Path) -> None:
     """Needs a cgroup v2 hierarchy that this user may write to; else the choice is what counts."""
-    root, why = cgroup.choose(tmp_path)
+    root, why = cgroup.choose_root(tmp_path)
     if root is None:
         assert why
         return
@@ -127,19 +127,19 @@ def test_a_real_cgroup_from_join_to_removal(tmp_path: Path) -> None:
         assert run.stdin is not None
         run.stdin.write(b"go\n")
         run.stdin.flush()
-        assert cgroup.populated(path)
-        assert not cgroup.removed(path)
+        assert cgroup.is_populated(path)
+        assert not cgroup.try_remove(path)
         cgroup.kill(path)
         assert run.wait(30) == -signal.SIGKILL
-    until(lambda: not cgroup.populated(path), 30, "the cgroup to be empty")
-    assert cgroup.removed(path)
+    until(lambda: not cgroup.is_populated(path), 30, "the cgroup to be empty")
+    assert cgroup.try_remove(path)
     assert not path.exists()
 
 
 def test_only_old_empty_cgroups_of_others_are_swept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    root, why = cgroup.choose(tmp_path)
+    root, why = cgroup.choose_root(tmp_path)
     if root is None:
         assert why
         return
@@ -154,4 +154,4 @@ def test_only_old_empty_cgroups_of_others_are_swept(
         assert not empty.exists()
         assert used.exists()
         cgroup.kill(used)
-    until(lambda: cgroup.removed(used), 30, "the cgroup to be removed")
+    until(lambda: cgroup.try_remove(used), 30, "the cgroup to be removed")

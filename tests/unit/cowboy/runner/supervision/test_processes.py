@@ -53,15 +53,15 @@ def test_a_zombie_lives_only_by_its_other_threads(state: bytes, threads: int, al
 
 
 def test_this_process_is_in_the_table_as_the_system_knows_it() -> None:
-    own = processes.table()[os.getpid()]
+    own = processes.read_table()[os.getpid()]
     assert own == processes.read(os.getpid())
     assert own[:4] == (os.getpid(), os.getppid(), os.getpgrp(), os.getsid(0))
     assert own.alive
 
 
-def test_what_is_not_there_is_none() -> None:
+def test_a_missing_process_is_none() -> None:
     assert processes.read(2**22 + 1) is None
-    assert processes.tokens(2**22 + 1) == frozenset()
+    assert processes.read_tokens(2**22 + 1) == frozenset()
 
 
 def test_children_are_listed_zombies_included() -> None:
@@ -97,11 +97,11 @@ def test_without_the_kernels_list_children_are_found_in_the_table(
 )
 def test_tokens(environment: dict[str, str], expected: set[str]) -> None:
     with worlds.sleeper(environment) as child:
-        until(lambda: processes.tokens(child.pid) == expected, WAIT_S, "the program to start")
+        until(lambda: processes.read_tokens(child.pid) == expected, WAIT_S, "the program to start")
         until(lambda: _in_exec(child.pid) is (not environment), WAIT_S, "its environment")
 
 
-def test_what_has_ended_is_not_starting() -> None:
+def test_an_exited_process_is_not_in_exec() -> None:
     with subprocess.Popen(["/bin/true"]) as child:
         until(lambda: worlds.gone(child.pid), WAIT_S, "the child to end")
         assert not _in_exec(child.pid)
@@ -110,7 +110,7 @@ def test_what_has_ended_is_not_starting() -> None:
 
 
 @pytest.mark.parametrize(("flags", "of_kernel"), [(0x400100, False), (0x208040, True)])
-def test_a_kernel_thread_says_so_itself(flags: int, of_kernel: bool) -> None:
+def test_kernel_threads_are_recognised_by_their_flag(flags: int, of_kernel: bool) -> None:
     assert processes.parse_stat(stat_line(flags=flags)).of_kernel is of_kernel
 
 
@@ -144,7 +144,7 @@ def test_kill_sends_nothing_to_another_process_with_the_same_pid(
     assert sent == [signal.SIGKILL]
 
 
-def test_a_kill_that_is_not_allowed_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_denied_kill_returns_false(monkeypatch: pytest.MonkeyPatch) -> None:
     def refused(*_: object) -> None:
         raise PermissionError
 

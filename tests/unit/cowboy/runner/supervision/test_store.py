@@ -29,7 +29,7 @@ def store(tmp_path: Path) -> RecordStore:
     return made
 
 
-def test_a_record_comes_back_as_it_was(store: RecordStore) -> None:
+def test_a_record_round_trips(store: RecordStore) -> None:
     went = RECORD.at(RecordPhase.WENT)._replace(attempt=2, cgroup="/sys/fs/cgroup/x y")
     store.save(RECORD)
     store.save(went)
@@ -79,7 +79,7 @@ def test_a_short_write_is_continued(store: RecordStore, monkeypatch: pytest.Monk
     assert store.load() == [RECORD]
 
 
-def test_what_was_never_answered_for_is_dropped(tmp_path: Path) -> None:
+def test_half_written_records_are_deleted(tmp_path: Path) -> None:
     runs = tmp_path / "runs"
     runs.mkdir()
     (runs / "t.1.json.new").write_text("half of a reco")

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from corral.cowboy.runner.supervision import processes, recovery
 from corral.cowboy.runner.supervision.processes import Process
-from corral.cowboy.runner.supervision.recovery import leftovers
+from corral.cowboy.runner.supervision.recovery import find_leftovers
 from corral.cowboy.runner.supervision.store import RecordPhase, RunRecord
-from corral.cowboy.runner.supervision.verify_exit import Marks, survivors
+from corral.cowboy.runner.supervision.verify_exit import Marks, find_survivors
 
 INIT, RUNNER, LEADER, OTHER = 1, 100, 200, 300
 A, B = "a" * 32, "b" * 32
@@ -48,7 +48,7 @@ def of_run(
     tokens_of: Callable[[int], Collection[str]] = no_tokens,
     live: Collection[Marks] = (RUN, BESIDE),
 ) -> list[int]:
-    found = survivors(processes, [RUN], live, RUNNER, tokens_of)
+    found = find_survivors(processes, [RUN], live, RUNNER, tokens_of)
     return [one.pid for one in found[A]]
 
 
@@ -56,7 +56,7 @@ leader_zombie = process(LEADER, start_ticks=1000, alive=0)
 other_leader = process(OTHER, start_ticks=900)
 
 
-def test_a_leader_that_only_waits_to_be_reaped_is_nothing() -> None:
+def test_a_zombie_leader_is_no_survivor() -> None:
     assert of_run(table(leader_zombie, other_leader)) == []
 
 
@@ -110,7 +110,7 @@ def test_descendants_belong_to_the_run_of_any_ancestor() -> None:
 def test_a_process_of_two_runs_ends_with_either() -> None:
     nested = process(201, OTHER)
     processes = table(leader_zombie, other_leader, nested)
-    found = survivors(processes, [RUN, BESIDE], [RUN, BESIDE], RUNNER, tokens({201: A}))
+    found = find_survivors(processes, [RUN, BESIDE], [RUN, BESIDE], RUNNER, tokens({201: A}))
     assert {token: [one.pid for one in left] for token, left in found.items()} == {
         A: [201],
         B: [OTHER, 201],
@@ -135,7 +135,7 @@ def test_environments_are_read_of_young_processes_only() -> None:
     assert asked == [202]
 
 
-def test_a_table_that_was_not_taken_at_one_instant_makes_no_endless_loop() -> None:
+def test_a_cycle_in_the_process_table_terminates() -> None:
     assert of_run(table(process(201, 202), process(202, 201), process(203, 999))) == []
 
 
@@ -161,7 +161,7 @@ def test_whatever_the_table_only_living_young_processes_with_a_reason_are_taken(
     made: dict[int, Process], token_of: dict[int, str]
 ) -> None:
     seen = table(leader_zombie, other_leader, *(p._replace(pid=pid) for pid, p in made.items()))
-    found = survivors(seen, [RUN], [RUN, BESIDE], RUNNER, tokens(token_of))[A]
+    found = find_survivors(seen, [RUN], [RUN, BESIDE], RUNNER, tokens(token_of))[A]
     for one in found:
         assert one.alive
         assert one.start_ticks >= RUN.start_ticks
@@ -184,20 +184,20 @@ def record(**fields: object) -> RunRecord:
 def left(
     processes: Mapping[int, Process], tokens_of: Callable[[int], Collection[str]] = no_tokens
 ) -> list[int]:
-    return [leftover.pid for leftover in leftovers(processes, [record()], RUNNER, tokens_of)]
+    return [leftover.pid for leftover in find_leftovers(processes, [record()], RUNNER, tokens_of)]
 
 
 living_leader = process(LEADER, INIT, start_ticks=1000)
 
 
 @pytest.mark.parametrize("leader", [living_leader, leader_zombie], ids=["alive", "zombie"])
-def test_the_leader_proves_that_its_numbers_are_still_the_runs(leader: Process) -> None:
+def test_a_live_leader_confirms_the_recorded_ids(leader: Process) -> None:
     family = [process(201, INIT, pgid=LEADER), process(202, INIT, session=LEADER, pgid=202)]
     found = left(table(leader, *family, process(203, 202)))
     assert found == ([LEADER] if leader.alive else []) + [201, 202, 203]
 
 
-def test_a_member_with_the_token_proves_it_too() -> None:
+def test_a_member_with_the_token_confirms_the_recorded_ids() -> None:
     family = [process(201, INIT, pgid=LEADER), process(202, INIT, pgid=LEADER)]
     assert left(table(*family), tokens({202: A})) == [201, 202]
 
@@ -211,7 +211,7 @@ def test_a_member_with_the_token_proves_it_too() -> None:
     ],
     ids=["number given away", "group of a leader that is gone", "older than the run"],
 )
-def test_numbers_alone_prove_nothing(strangers: list[Process]) -> None:
+def test_matching_ids_alone_kill_nothing(strangers: list[Process]) -> None:
     assert left(table(*strangers)) == []
 
 
@@ -226,7 +226,7 @@ def test_the_new_runner_is_not_taken_even_with_the_token() -> None:
 
 
 def test_no_records_no_leftovers() -> None:
-    assert leftovers(table(living_leader), [], RUNNER, no_tokens) == []
+    assert find_leftovers(table(living_leader), [], RUNNER, no_tokens) == []
 
 
 def test_a_process_inside_execve_gets_time_to_show_its_environment(

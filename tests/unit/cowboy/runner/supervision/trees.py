@@ -11,7 +11,7 @@ def in_cgroup(world: World) -> bool:
     """Whether runs get cgroups: as the launch says, where this machine lets them."""
     runs = Path(world.launch.runs)
     runs.mkdir(mode=0o700, exist_ok=True)
-    return world.launch.use_cgroups and cgroup.choose(runs)[0] is not None
+    return world.launch.use_cgroups and cgroup.choose_root(runs)[0] is not None
 
 
 # Each script appends the pids of what it started to a file, and then stays.

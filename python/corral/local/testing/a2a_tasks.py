@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.clock import wall_ms
-from corral.local.agents import a2a_script as script
-from corral.local.agents.a2a_script import AgentTask
+from corral.local.testing import a2a_script as script
+from corral.local.testing.a2a_script import AgentTask
 
 
 class RpcRefusal(Exception):
@@ -101,7 +101,7 @@ class Agent:
         return task
 
     def _continue(self, task_id: str, ids: dict[str, Any]) -> AgentTask:
-        task = self._found("send", task_id)
+        task = self._find_task("send", task_id)
         if task.state(wall_ms())[0] != "input-required":
             self._write("send", "refused", task_id=task_id, **ids)
             raise RpcRefusal(-32004)
@@ -111,12 +111,12 @@ class Agent:
         return task
 
     def get(self, task_id: str) -> AgentTask:
-        task = self._found("get", task_id)
+        task = self._find_task("get", task_id)
         self._write("get", "looked", task_id=task_id)
         return task
 
     def cancel(self, task_id: str) -> AgentTask:
-        task = self._found("cancel", task_id)
+        task = self._find_task("cancel", task_id)
         ended = task.state(wall_ms())[0] in script.ENDED
         if ended or task.order.word == "stubborn":
             self._write("cancel", "refused", task_id=task_id)
@@ -129,7 +129,7 @@ class Agent:
         self._write("list", "looked", context_id=context_id)
         return [task for task in self.tasks.values() if task.context_id == context_id]
 
-    def _found(self, call: str, task_id: str) -> AgentTask:
+    def _find_task(self, call: str, task_id: str) -> AgentTask:
         if task_id not in self.tasks:
             self._write(call, "refused", task_id=task_id)
             raise RpcRefusal(-32001)
@@ -144,8 +144,8 @@ def read_log(path: Path) -> list[dict[str, Any]]:
 
 def starts(path: Path) -> dict[str, int]:
     """Count the starts of each message id in an effect log."""
-    found: dict[str, int] = {}
+    counts: dict[str, int] = {}
     for line in read_log(path):
         if line["did"] in {"started", "continued"}:
-            found[line["message_id"]] = found.get(line["message_id"], 0) + 1
-    return found
+            counts[line["message_id"]] = counts.get(line["message_id"], 0) + 1
+    return counts

@@ -1,7 +1,7 @@
-"""A scriptable A2A agent over HTTP, 1.0 and 0.3: `python -m corral.local.a2a_agent LOG`.
+"""A scriptable A2A agent over HTTP, 1.0 and 0.3: `python -m corral.local.testing.a2a_agent LOG`.
 
-Messages are scripts (`corral.local.agents.a2a_script`), and each call is logged durably
-(`corral.local.agents.a2a_tasks`). At start it prints `listening on URL`. For a Unix socket the URL
+Messages are scripts (`corral.local.testing.a2a_script`), and each call is logged durably
+(`corral.local.testing.a2a_tasks`). At start it prints `listening on URL`. For a Unix socket the URL
 has the bridge's form, `unix:/path:/`.
 """
 
@@ -18,10 +18,10 @@ from aiohttp import web
 
 from corral.bridge.a2a.card import IDEMPOTENT_URI, RETENTION_PARAMETER
 from corral.core.clock import wall_ms
-from corral.local.agents import a2a_script as script
-from corral.local.agents.a2a_script import AgentTask
-from corral.local.agents.a2a_tasks import Agent, HttpRefusal, RpcRefusal
 from corral.local.servers.wait import until_true
+from corral.local.testing import a2a_script as script
+from corral.local.testing.a2a_script import AgentTask
+from corral.local.testing.a2a_tasks import Agent, HttpRefusal, RpcRefusal
 
 CARD_PATH: Final = "/.well-known/agent-card.json"
 BODY_MAX_BYTES: Final = 16 * 1024 * 1024
@@ -57,12 +57,12 @@ class Server:
         return app
 
     async def _card(self, request: web.Request) -> web.StreamResponse:
-        if not self._allowed(request):
+        if not self._is_authorised(request):
             return web.Response(status=401)
         return web.json_response(card(self._options))
 
     async def _rpc(self, request: web.Request) -> web.StreamResponse:
-        if not self._allowed(request):
+        if not self._is_authorised(request):
             return web.Response(status=401)
         call = await request.json()
         old = call["method"] in _OLD_METHODS
@@ -73,22 +73,22 @@ class Server:
             if not old and version != "1.0":
                 raise RpcRefusal(-32009)
             method = _OLD_METHODS.get(call["method"], call["method"])
-            return await self._answer(request, call, method, old=old)
+            return await self._dispatch(request, call, method, old=old)
         except RpcRefusal as refusal:
             error = {"code": refusal.code, "message": "refused"}
             return web.json_response({"jsonrpc": "2.0", "id": call["id"], "error": error})
         except HttpRefusal as refusal:
             return web.Response(status=refusal.status, headers={"Location": "/elsewhere"})
 
-    async def _answer(
+    async def _dispatch(
         self, request: web.Request, call: dict[str, Any], method: str, *, old: bool
     ) -> web.StreamResponse:
         params = call["params"]
         match method:
             case "SendMessage":
                 user = request.headers.get("X-User-Id", "")
-                made = self._agent.send(params["message"], user)
-                return await self._sent(request, call, made, old=old)
+                outcome = self._agent.send(params["message"], user)
+                return await self._respond_to_send(request, call, outcome, old=old)
             case "GetTask":
                 task = self._agent.get(params["id"])
             case "CancelTask":
@@ -102,30 +102,32 @@ class Server:
                 raise RpcRefusal(-32601)
         return _result(call, task.shown(wall_ms(), old=old))
 
-    async def _sent(
-        self, request: web.Request, call: dict[str, Any], made: AgentTask | str, *, old: bool
+    async def _respond_to_send(
+        self, request: web.Request, call: dict[str, Any], outcome: AgentTask | str, *, old: bool
     ) -> web.StreamResponse:
-        if isinstance(made, str):
+        if isinstance(outcome, str):
             context_id = call["params"]["message"].get("contextId", "")
-            message = script.agent_message(made, context_id, old=old)
+            message = script.agent_message(outcome, context_id, old=old)
             return _result(call, message if old else {"message": message})
-        match made.order.word:
+        match outcome.order.word:
             case "deaf":
                 if request.transport is not None:
                     request.transport.abort()
             case "hang":
                 await asyncio.Event().wait()
             case "block":
-                ended = lambda: made.state(wall_ms())[0] in script.ENDED  # noqa: E731
-                await until_true(ended, made.order.numbers[0] + BLOCK_GRACE_S, "the task to finish")
+                ended = lambda: outcome.state(wall_ms())[0] in script.ENDED  # noqa: E731
+                await until_true(
+                    ended, outcome.order.numbers[0] + BLOCK_GRACE_S, "the task to finish"
+                )
             case "garbage":
-                shown = made.shown(wall_ms(), old=old)
-                body = script.garbage(made.order.rest, call["id"], shown, old=old)
+                shown = outcome.shown(wall_ms(), old=old)
+                body = script.garbage(outcome.order.rest, call["id"], shown, old=old)
                 return web.Response(body=body, content_type="application/json")
-        shown = made.shown(wall_ms(), old=old)
+        shown = outcome.shown(wall_ms(), old=old)
         return _result(call, shown if old else {"task": shown})
 
-    def _allowed(self, request: web.Request) -> bool:
+    def _is_authorised(self, request: web.Request) -> bool:
         """Check the token. Like the bridge, reread its file each time: it may be rotated."""
         if self._options.token_file is None:
             return True
@@ -139,7 +141,7 @@ def card(options: Options) -> dict[str, Any]:
     if options.idempotent_s is not None:
         params = {RETENTION_PARAMETER: options.idempotent_s}
         extensions = [{"uri": IDEMPOTENT_URI, "params": params}]
-    found: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "name": "scripted", "description": "runs each message as a script", "version": "1",
         "capabilities": {"streaming": False, "extensions": extensions},
         "defaultInputModes": ["text/plain"], "defaultOutputModes": ["text/plain"],
@@ -150,8 +152,8 @@ def card(options: Options) -> dict[str, Any]:
             "url": options.rpc_url, "protocolBinding": "JSONRPC",
             "protocolVersion": options.card_version,
         }  # fmt: skip
-        return found | {"supportedInterfaces": [interface]}
-    return found | {
+        return fields | {"supportedInterfaces": [interface]}
+    return fields | {
         "url": options.rpc_url,
         "preferredTransport": "JSONRPC",
         "protocolVersion": options.card_version,
@@ -192,8 +194,8 @@ async def _run(arguments: argparse.Namespace) -> None:
     )
     agent = Agent(arguments.log, idempotent=arguments.idempotent is not None)
     ended = asyncio.Event()
-    for one in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(one, ended.set)
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, ended.set)
     async with serving(agent, options, socket=arguments.socket, port=arguments.port) as url:
         print(f"listening on {url}", flush=True)
         await ended.wait()

@@ -1,4 +1,4 @@
-"""A small ACP agent on the official SDK: `python -m corral.local.agents.acp_scripted STATE_DIR`.
+"""A small ACP agent on the official SDK: `python -m corral.local.testing.acp_scripted STATE_DIR`.
 
 The first word of a prompt selects the behaviour:
 

@@ -57,7 +57,7 @@ def parse(text: str) -> Order:
     word, count = words[at].lower(), _NUMBERS.get(words[at].lower(), 0)
     following = words[at + 1 :]
     try:
-        numbers = tuple(float(one) for one in following[:count])
+        numbers = tuple(float(number) for number in following[:count])
     except ValueError:
         numbers = ()
     if len(numbers) < count:
