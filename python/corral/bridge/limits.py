@@ -13,8 +13,8 @@ from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, Classified, Ignored, Mention, Refusal
 
 KEYS_MAX: Final = 10_000  # buckets and cached verdicts; the oldest are evicted
-STRANGER: Final = "sender_not_on_list"
-STRANGE_ROOM: Final = "room_not_on_list"
+UNLISTED_SENDER: Final = "sender_not_on_list"
+UNLISTED_ROOM: Final = "room_not_on_list"
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class Bucket:
         self.at_s = now_s
 
     @property
-    def has_one(self) -> bool:
+    def has_token(self) -> bool:
         # Allow for rounding errors in sums of small fractions.
         return self.tokens >= 1 - 1e-9
 
@@ -63,7 +63,7 @@ class Buckets:
     def __len__(self) -> int:
         return len(self._by_key)
 
-    def look(self, key: str, now_s: float) -> Bucket | None:
+    def get_bucket(self, key: str, now_s: float) -> Bucket | None:
         """Return the key's bucket, refilled, or None if there is no limit."""
         if not self._rate.per_minute:
             return None
@@ -85,7 +85,7 @@ class AllowList:
     _compiled: "re.Pattern[str] | None" = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        parts = [".*".join(map(re.escape, one.split("*"))) for one in self.patterns]
+        parts = [".*".join(map(re.escape, pattern.split("*"))) for pattern in self.patterns]
         compiled = re.compile("|".join(parts), re.DOTALL) if parts else None
         object.__setattr__(self, "_compiled", compiled)
 
@@ -145,13 +145,14 @@ class Policy:
     def unwelcome(self, sender: str, room_id: str) -> str | None:
         """Return why this sender's events in this room are not read, or None."""
         if not self.senders.allows(sender):
-            return STRANGER
-        return None if self.rooms.allows(room_id) else STRANGE_ROOM
+            return UNLISTED_SENDER
+        return None if self.rooms.allows(room_id) else UNLISTED_ROOM
 
     def judge(self, classified: Iterable[Classified], now_s: float) -> tuple[Classified, ...]:
         """Apply the policy to each mention, in order. `now_s` is monotonic time."""
         return tuple(
-            self._mention(one, now_s) if isinstance(one, Mention) else one for one in classified
+            self._judge_mention(item, now_s) if isinstance(item, Mention) else item
+            for item in classified
         )
 
     def may_invite(self, sender: str, room_id: str, ghost: str = "") -> bool:
@@ -175,40 +176,39 @@ class Policy:
         if self._verdicts.get((mention.event_id, mention.ghost, mention.sender)) != "":
             return
         for buckets, key in ((self._by_sender, mention.sender), (self._by_room, mention.room_id)):
-            if bucket := buckets.look(key, now_s):
+            if bucket := buckets.get_bucket(key, now_s):
                 bucket.tokens += 1
 
-    def _mention(self, mention: Mention, now_s: float) -> Classified:
+    def _judge_mention(self, mention: Mention, now_s: float) -> Classified:
         key = (mention.event_id, mention.ghost, mention.sender)
         verdict = self._verdicts.get(key)
         if verdict is None:
-            verdict = self._verdicts[key] = self._refuse(mention, now_s) or self._spend(
-                mention, now_s
-            )
+            verdict = self._check_access(mention, now_s) or self._take_tokens(mention, now_s)
+            self._verdicts[key] = verdict
             if len(self._verdicts) > self.keys_max:
                 self._verdicts.popitem(last=False)
-        if verdict == STRANGER:
-            return Ignored(mention.event_id, STRANGER, mention.position)
+        if verdict == UNLISTED_SENDER:
+            return Ignored(mention.event_id, UNLISTED_SENDER, mention.position)
         return Refusal(mention, verdict) if verdict else mention
 
-    def _refuse(self, mention: Mention, now_s: float) -> str | None:
+    def _check_access(self, mention: Mention, now_s: float) -> str | None:
         reason = self.access_refusal(mention.sender, mention.room_id, mention.ghost)
-        if reason and (bucket := self._refusals.look(mention.sender, now_s)):
-            if not bucket.has_one:
-                return STRANGER
+        if reason and (bucket := self._refusals.get_bucket(mention.sender, now_s)):
+            if not bucket.has_token:
+                return UNLISTED_SENDER
             bucket.take()
         return reason
 
-    def _spend(self, mention: Mention, now_s: float) -> str:
+    def _take_tokens(self, mention: Mention, now_s: float) -> str:
         """Take a token from both buckets and return "", or take none and return the reason."""
-        found = (
-            (self._by_sender.look(mention.sender, now_s), Reason.SENDER_RATE_LIMITED),
-            (self._by_room.look(mention.room_id, now_s), Reason.ROOM_RATE_LIMITED),
+        buckets = (
+            (self._by_sender.get_bucket(mention.sender, now_s), Reason.SENDER_RATE_LIMITED),
+            (self._by_room.get_bucket(mention.room_id, now_s), Reason.ROOM_RATE_LIMITED),
         )
-        for bucket, reason in found:
-            if bucket is not None and not bucket.has_one:
+        for bucket, reason in buckets:
+            if bucket is not None and not bucket.has_token:
                 return reason
-        for bucket, _ in found:
+        for bucket, _ in buckets:
             if bucket is not None:
                 bucket.take()
         return ""

@@ -1,13 +1,23 @@
 """Command line of `a2a-bridge`. docs/reference/bridge.md lists the exit codes."""
 
 import sys
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 import click
 
 from corral import __version__
 from corral.bridge.cli import card, encryption, jobs
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
+
+if TYPE_CHECKING:
+    from corral.bridge.settings import BridgeSettings
+
+
+def _load_settings() -> "BridgeSettings":
+    from corral.bridge.settings import BridgeSettings
+    from corral.core.settings import load
+
+    return load(BridgeSettings)
 
 
 class BridgeGroup(ProgramGroup):
@@ -44,15 +54,8 @@ def run(log_level: str) -> None:
 
     logs.configure("bridge", level=log_level)
     from corral.bridge.service import Bridge
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    settings = load(BridgeSettings)
-
-    async def serve() -> None:
-        await Bridge(settings).run()
-
-    asyncio.run(serve())
+    asyncio.run(Bridge(_load_settings()).run())
 
 
 @cli.command("check-config")
@@ -70,11 +73,9 @@ def check_config(output: Output) -> None:
     from corral.bridge import service
     from corral.bridge.a2a.agents import HttpAgents
     from corral.bridge.appservice import registration
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    settings = load(BridgeSettings)
-    registration.document(registration.of(settings))
+    settings = _load_settings()
+    registration.build_document(registration.from_settings(settings))
     HttpAgents(service.agent_targets(settings))
     agents = sorted(settings.agents)
     output.show({"ok": True, "agents": agents}, f"the settings are valid; agents: {agents}")
@@ -91,10 +92,8 @@ def show_registration() -> None:
       a2a-bridge registration > registration.yaml
     """
     from corral.bridge.appservice import registration
-    from corral.bridge.settings import BridgeSettings
-    from corral.core.settings import load
 
-    click.echo(registration.text(registration.of(load(BridgeSettings))), nl=False)
+    click.echo(registration.serialise(registration.from_settings(_load_settings())), nl=False)
 
 
 @cli.command()
@@ -114,11 +113,9 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     import asyncio
 
     from corral.bridge.doctor.collect import examine
-    from corral.bridge.settings import BridgeSettings
     from corral.core import findings
-    from corral.core.settings import load
 
-    return findings.show(output, asyncio.run(examine(load(BridgeSettings), rooms)))
+    return findings.show(output, asyncio.run(examine(_load_settings(), rooms)))
 
 
 for _command in (*jobs.COMMANDS, card.card, encryption.reset_encryption):

@@ -16,7 +16,7 @@ from corral.bridge.a2a.target import Target as AgentTarget
 from corral.bridge.appservice import catchup, events, server
 from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.catchup import CatchUp
-from corral.bridge.appservice.invites import Joining
+from corral.bridge.appservice.invites import InviteHandler
 from corral.bridge.appservice.lookups import Lookups
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.room_notices import RoomNotices
@@ -40,7 +40,7 @@ from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
-from corral.bridge.ports import Forbidden, Joined, JoinResult
+from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.worker.context import AgentPolicy, Homeserver, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
@@ -80,9 +80,11 @@ def rooms_options(settings: BridgeSettings) -> RoomsOptions:
         appservice_id=settings.appservice_id,
         as_token=settings.as_token.get_secret_value(),
         ghosts={key: settings.localpart(key) for key in settings.agents},
-        names={key: one.display_name for key, one in settings.agents.items() if one.display_name},
+        names={
+            key: agent.display_name for key, agent in settings.agents.items() if agent.display_name
+        },
         timeout_s=settings.request_timeout_s,
-        avatars={key: one.avatar for key, one in settings.agents.items() if one.avatar},
+        avatars={key: agent.avatar for key, agent in settings.agents.items() if agent.avatar},
         join_on_demand=False,
     )
 
@@ -91,26 +93,26 @@ def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
     return {
         key: AgentTarget(
             agent=key,
-            url=one.url,
-            version=Version(one.protocol) if one.protocol else None,
-            endpoint=one.endpoint,
-            token_file=one.token_file,
-            request_timeout_s=one.request_timeout_s or settings.request_timeout_s,
-            idempotent=one.idempotent,
-            subscribe=one.subscribe,
-            answer_max_bytes=one.answer_max_bytes,
-            task_timeout_s=one.task_timeout_s or settings.task_timeout_s,
+            url=agent.url,
+            version=Version(agent.protocol) if agent.protocol else None,
+            endpoint=agent.endpoint,
+            token_file=agent.token_file,
+            request_timeout_s=agent.request_timeout_s or settings.request_timeout_s,
+            idempotent=agent.idempotent,
+            subscribe=agent.subscribe,
+            answer_max_bytes=agent.answer_max_bytes,
+            task_timeout_s=agent.task_timeout_s or settings.task_timeout_s,
         )
-        for key, one in settings.agents.items()
+        for key, agent in settings.agents.items()
     }
 
 
 def job_policy(settings: BridgeSettings) -> Policy:
     agents = {
         key: AgentPolicy(
-            one.task_timeout_s or settings.task_timeout_s, one.reconcile, one.idempotent
+            agent.task_timeout_s or settings.task_timeout_s, agent.reconcile, agent.idempotent
         )
-        for key, one in settings.agents.items()
+        for key, agent in settings.agents.items()
     }
     return Policy(
         agents,
@@ -128,7 +130,7 @@ def job_policy(settings: BridgeSettings) -> Policy:
     )
 
 
-def _powerful(
+def _make_power_check(
     rooms: MatrixRooms, level: int | None
 ) -> Callable[[str, str], Awaitable[bool]] | None:
     """Whether a user's power level in a room is at least `level`."""
@@ -136,10 +138,14 @@ def _powerful(
         return None
 
     async def ask(room_id: str, user: str) -> bool:
-        found = await rooms.power_level(room_id, user)
-        return found is not None and found >= level
+        actual = await rooms.power_level(room_id, user)
+        return actual is not None and actual >= level
 
     return ask
+
+
+def _error_code(problem: Problem) -> str:
+    return getattr(problem, "code", "limited")
 
 
 async def _accept_invitation(
@@ -165,11 +171,12 @@ class Bridge:
         self.target = Target(settings.database.get_secret_value(), settings.database_pooled)
         self.metrics = Metrics("bridge")
         self.counts = JobMetrics(self.metrics)
-        self.replica = Replica(self.target, self._told)
+        self.replica = Replica(self.target, self._on_role_change)
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
         self._open_by_default = False
+        self._users = users(settings)
         self._directory: RoomDirectory | None = None
         self._ghost_failing = False
 
@@ -190,7 +197,7 @@ class Bridge:
 
     async def _serve(self, stop: asyncio.Event) -> None:
         settings = self.settings
-        await self._migrated()
+        await self._migrate()
         if self._open_by_default and settings.unset_access:
             _log.warning(
                 "access is open to users of any server",
@@ -227,9 +234,9 @@ class Bridge:
                     retention_h=settings.tombstone_retention_h,
                     counts=self.counts,
                 )
-                intake, loops = self._appservice(admission, ledger, rooms, directory)
+                intake, loops = self._build_intake(admission, ledger, rooms, directory)
                 with contextlib.closing(activity):
-                    await self._work(stop, self._coordinator, intake, loops)
+                    await self._run_loops(stop, self._coordinator, intake, loops)
         finally:
             await agents.close()
             await admission.close()
@@ -251,11 +258,7 @@ class Bridge:
             async with EncryptingRooms(rooms_options(settings), self._encryption) as rooms:
                 yield rooms
 
-    async def _decrypt(self, rooms: MatrixRooms, intake: server.Intake) -> None:
-        if self._encryption is not None:
-            await self._encryption.run(self.replica.active, rooms.prepare, intake.admit_events)
-
-    def _appservice(
+    def _build_intake(
         self,
         admission: LedgerAdmission,
         ledger: Ledger,
@@ -266,12 +269,12 @@ class Bridge:
         settings, store = self.settings, conversations.Conversations(ledger)
         policy = settings.intake_policy(open_by_default=self._open_by_default)
         profiles = {
-            key: AgentProfile(rooms.user_id(key), one.display_name or key, one.description)
-            for key, one in settings.agents.items()
+            key: AgentProfile(rooms.user_id(key), agent.display_name or key, agent.description)
+            for key, agent in settings.agents.items()
         }
         notices = RoomNotices(ledger, rooms, directory, policy, profiles)
         lookups = Lookups(rooms, directory, store)
-        joining: Joining = Joining(
+        joining: InviteHandler = InviteHandler(
             rooms,
             policy,
             rooms.options.ghosts,
@@ -281,48 +284,46 @@ class Bridge:
         intake: server.Intake = server.Intake(
             server.Options(settings.hs_token.get_secret_value(), settings.transaction_max_bytes),
             admission=admission,
-            users=users(settings),
+            users=self._users,
             policy=policy,
             metrics=self.metrics,
             ready=self.ready,
-            invited=joining.heard,
+            invited=joining.enqueue,
             accepting=self.replica.active.is_set,
-            powerful=_powerful(rooms, settings.cancel_power_level),
-            addressing=Addressing(users(settings), policy, settings.room_rules(), store, lookups),
+            powerful=_make_power_check(rooms, settings.cancel_power_level),
+            addressing=Addressing(self._users, policy, settings.room_rules(), store, lookups),
             noticed=notices.wake.set,
             encrypted=self._encryption.queue if self._encryption else None,
         )
-        catching = CatchUp(
+        catch_up = CatchUp(
             rooms,
             list(settings.agents),
             catchup.Options(
                 settings.catch_up_interval_s,
                 settings.catch_up_age_max_s,
-                users(settings).own,
+                self._users.own,
                 self.replica.active.is_set,
             ),
             admit=intake.catch_up,
-            invited=joining.heard,
+            invited=joining.enqueue,
         )
-        intake.heard = catching.heard
-        return intake, [
-            joining.run,
-            catching.run,
-            lambda: self._decrypt(rooms, intake),
-            lambda: notices.run(self.replica.active),
-            lambda: self._ping(rooms),
-            lambda: self._prepare_ghosts(rooms),
-        ]
+        intake.heard = catch_up.record_delivered
+        active = self.replica.active
+        loops: list[Loop] = [joining.run, catch_up.run, lambda: notices.run(active)]
+        loops += [lambda: self._ping(rooms), lambda: self._prepare_ghosts(rooms)]
+        if encryption := self._encryption:
+            loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
+        return intake, loops
 
-    async def _work(
+    async def _run_loops(
         self,
         stop: asyncio.Event,
         coordinator: Coordinator,
         intake: server.Intake,
         loops: list[Loop],
     ) -> None:
-        loops = [self._intake, coordinator.run, self._watchdog, *loops]
-        async with self._listening(intake), asyncio.TaskGroup() as group:
+        loops = [self._run_replica, coordinator.run, self._feed_watchdog, *loops]
+        async with self._listen(intake), asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop()) for loop in loops]
             # With its defaults, the collector would run three times per 100-event transaction.
             gc.freeze()
@@ -335,7 +336,7 @@ class Bridge:
                 task.cancel()
 
     @contextlib.asynccontextmanager
-    async def _listening(self, intake: server.Intake) -> AsyncIterator[None]:
+    async def _listen(self, intake: server.Intake) -> AsyncIterator[None]:
         runner = server.runner(intake.application())
         await runner.setup()
         try:
@@ -351,15 +352,15 @@ class Bridge:
         finally:
             await runner.cleanup()
 
-    async def _migrated(self) -> None:
+    async def _migrate(self) -> None:
         """Wait for the database and migrate it."""
         backoff = Backoff(0.1, MIGRATE_PAUSE_MAX_S)
         while True:
             try:
-                async with connection(self.target) as made:
-                    await migrate(made)
+                async with connection(self.target) as database:
+                    await migrate(database)
                     with faults_named():
-                        self._open_by_default = await made.fetchval(
+                        self._open_by_default = await database.fetchval(
                             conversations.SQL["open_by_default"]
                         )
                 await check_sessions(self.target)
@@ -368,7 +369,7 @@ class Bridge:
                 _log.warning("database unavailable; retrying", code=error.code)
                 await asyncio.sleep(backoff.next_s())
 
-    async def _intake(self) -> None:
+    async def _run_replica(self) -> None:
         """Compete for the intake lock, unless this process is only a worker."""
         if self.settings.takes_transactions:
             await self.replica.run()
@@ -376,7 +377,7 @@ class Bridge:
             self.notifier.ready("works, and takes no transactions")
             _log.info("ready", takes_transactions=False)
 
-    def _told(self, active: bool) -> None:
+    def _on_role_change(self, active: bool) -> None:
         """Report readiness to systemd. A standby counts as started."""
         status = "accepting transactions" if active else "standby: another replica is active"
         if self._directory is not None:
@@ -390,7 +391,7 @@ class Bridge:
         await self.replica.active.wait()
         backoff = Backoff(0.2, 30.0)
         while not isinstance(response := await rooms.ping(new_uuid()), Pinged):
-            code = getattr(response, "code", "limited")
+            code = _error_code(response)
             if code in UNSUPPORTED and isinstance(await rooms.whoami(), str):
                 _log.info("the homeserver has no appservice ping")
                 return
@@ -405,19 +406,13 @@ class Bridge:
         for ghost in rooms.options.ghosts:
             while problem := await rooms.prepare(ghost):
                 self._ghost_failing = isinstance(problem, Forbidden)
-                _log.warning(
-                    "ghost not ready", ghost=ghost, code=getattr(problem, "code", "limited")
-                )
+                _log.warning("ghost not ready", ghost=ghost, code=_error_code(problem))
                 await asyncio.sleep(backoff.next_s())
             self._ghost_failing = False
             if problem := await rooms.set_avatar(ghost):
-                _log.warning(
-                    "could not set the avatar",
-                    ghost=ghost,
-                    code=getattr(problem, "code", "limited"),
-                )
+                _log.warning("could not set the avatar", ghost=ghost, code=_error_code(problem))
 
-    async def _watchdog(self) -> None:
+    async def _feed_watchdog(self) -> None:
         interval_s = self.notifier.watchdog_interval_s
         while interval_s is not None:
             self.notifier.watchdog()

@@ -215,13 +215,13 @@ class BridgeSettings(ServiceSettings):
 
     @field_validator("homeserver_url", "url")
     @classmethod
-    def _http(cls, value: str | None) -> str | None:
+    def _check_url(cls, value: str | None) -> str | None:
         if value is not None and not value.startswith(("http://", "https://")):
             raise ValueError("must begin with http:// or https://")
         return value.rstrip("/") if value is not None else None
 
     @model_validator(mode="after")
-    def _agree(self) -> Self:
+    def _check_consistency(self) -> Self:
         spare = self.control_capacity_per_job - self.max_task_progress_posts
         if spare < 2:
             raise ValueError(
@@ -264,11 +264,8 @@ class BridgeSettings(ServiceSettings):
     @property
     def unset_access(self) -> list[str]:
         """The access settings that the operator has not chosen."""
-        return [
-            one
-            for one in ("allowed_senders", "allowed_inviters")
-            if one not in self.model_fields_set
-        ]
+        names = "allowed_senders", "allowed_inviters"
+        return [name for name in names if name not in self.model_fields_set]
 
     def intake_policy(self, *, open_by_default: bool = False) -> Policy:
         """`open_by_default`: unset lists allow everybody, as on a ledger of the first release."""
@@ -282,10 +279,10 @@ class BridgeSettings(ServiceSettings):
             AllowList(self.allowed_senders),
             AllowList(self.allowed_rooms),
             AllowList(self.allowed_inviters),
-            {key: AllowList(one.allowed_senders or senders) for key, one in agents},
-            agent_rooms={key: AllowList(one.allowed_rooms) for key, one in agents},
+            {key: AllowList(agent.allowed_senders or senders) for key, agent in agents},
+            agent_rooms={key: AllowList(agent.allowed_rooms) for key, agent in agents},
             agent_inviters={
-                key: AllowList(one.allowed_inviters or inviters) for key, one in agents
+                key: AllowList(agent.allowed_inviters or inviters) for key, agent in agents
             },
             default_inviters=AllowList(inviters),
         )

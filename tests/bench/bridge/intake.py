@@ -143,7 +143,7 @@ async def insert_all(
     digests = [
         (f"{name}-{number}", 0, digested[0].digest, [d.event_id for d in digested],
          [d.digest for d in digested])
-        for number, digested in enumerate(map(events.digests, given))
+        for number, digested in enumerate(map(events.digest_events, given))
     ]  # fmt: skip
     took, step = [], max(STEP_EVENTS // size, 1)
     before = await connection.fetchval(SQL["admissions"]) if ours else 0

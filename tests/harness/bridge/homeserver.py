@@ -17,15 +17,7 @@ from corral.bridge.appservice.events import Invite, Users
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.registration import Registration
 from corral.bridge.appservice.server import Intake, Options, runner
-from corral.bridge.incoming import (
-    Admission,
-    Admitted,
-    Committed,
-    Conflict,
-    Incoming,
-    Mention,
-    Replay,
-)
+from corral.bridge.incoming import Admission, Admitted, Committed, Incoming, Mention
 from corral.bridge.limits import Policy, Rate
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.core.metrics import Metrics
@@ -124,83 +116,38 @@ async def restart_delivered(homeserver: Synapse) -> None:
 
 @dataclass
 class Recording:
-    """In-memory admission that follows the ledger's rules and records its input.
+    """Records each transaction and passes it to `ledger`. Without one, everything is committed.
 
-    It replaces the slower ledger in tests of the homeserver's side. `fail` holds exceptions to
-    raise for the next transactions.
+    `fail` holds exceptions to raise for the next transactions.
     """
 
-    reject_conflicts: bool = False
-    came: list[Incoming] = field(default_factory=list)
+    ledger: Admission | None = None
+    received: list[Incoming] = field(default_factory=list)
     mentions: list[Mention] = field(default_factory=list)
     fail: list[Exception] = field(default_factory=list)
-    answers: list[Admitted] = field(default_factory=list)
-    _known: dict[str, tuple[bytes, dict[str, bytes]]] = field(default_factory=dict)
-    _seen: set[tuple[str, str]] = field(default_factory=set)
+    results: list[Admitted] = field(default_factory=list)
 
     async def admit(self, incoming: Incoming) -> Admitted:
-        self.came.append(incoming)
+        self.received.append(incoming)
         if self.fail:
             raise self.fail.pop(0)
-        self.answers.append(self._decide(incoming))
-        return self.answers[-1]
+        self.results.append(await self.ledger.admit(incoming) if self.ledger else Committed())
+        self.mentions += [item for item in incoming.classified if isinstance(item, Mention)]
+        return self.results[-1]
 
     async def fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
-        return [one for one in mentions if (one.event_id, one.ghost) not in self._seen]
-
-    def _decide(self, incoming: Incoming) -> Admitted:
-        theirs = {one.event_id: one.digest for one in incoming.events}
-        epoch = 0
-        if incoming.txn_id in self._known:
-            body, known = self._known[incoming.txn_id]
-            if body == incoming.body_digest:
-                return Replay(exact=True)
-            if all(known.get(event) == digest for event, digest in theirs.items()):
-                return Replay(exact=False)
-            if self.reject_conflicts:
-                return Conflict()
-            epoch = 1
-        self._known[incoming.txn_id] = (incoming.body_digest, theirs)
-        return Committed(accepted=self._take(incoming), epoch=epoch)
-
-    def _take(self, incoming: Incoming) -> int:
-        accepted = 0
-        for one in incoming.classified:
-            if isinstance(one, Mention) and (one.event_id, one.ghost) not in self._seen:
-                self._seen.add((one.event_id, one.ghost))
-                self.mentions.append(one)
-                accepted += 1
-        return accepted
+        return await self.ledger.fresh(mentions) if self.ledger else mentions
 
 
 @dataclass
-class Ledgered(Recording):
-    """The ledger's real admission, with its input recorded."""
-
-    ledger: Admission | None = None
-
-    async def admit(self, incoming: Incoming) -> Admitted:
-        self.came.append(incoming)
-        assert self.ledger is not None
-        self.answers.append(await self.ledger.admit(incoming))
-        if isinstance(self.answers[-1], Committed):
-            self._take(incoming)
-        return self.answers[-1]
-
-    async def fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
-        assert self.ledger is not None
-        return await self.ledger.fresh(mentions)
-
-
-@dataclass
-class Holding(Ledgered):
+class Holding(Recording):
     """Receives a transaction, and responds only once `go` is set."""
 
-    came_in: asyncio.Event = field(default_factory=asyncio.Event)
+    arrived: asyncio.Event = field(default_factory=asyncio.Event)
     go: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def admit(self, incoming: Incoming) -> Admitted:
-        self.came_in.set()
+        self.arrived.set()
         await self.go.wait()
         return await super().admit(incoming)
 
@@ -216,7 +163,7 @@ class Endpoint:
     `lose` is the number of transactions whose connection is cut after their commit.
     """
 
-    admission: Recording
+    admission: Recording = field(default_factory=Recording)
     port: int = field(default_factory=free_port)
     body_max_bytes: int = 16 * 1024 * 1024
     policy: Policy = field(default_factory=lambda: Policy(FREE, FREE))
@@ -238,12 +185,12 @@ class Endpoint:
             policy=self.policy,
             metrics=self.metrics,
             ready=self.ready,
-            invited=self._invited,
+            invited=self.invites.extend,
             powerful=self.powerful,
         )
         self.intake = intake
         app = intake.application()
-        app.middlewares.insert(0, self._wire)
+        app.middlewares.insert(0, self._record)
         served = runner(app)
         await served.setup()
         site = web.TCPSite(served, LOOPBACK, self.port, reuse_address=True)
@@ -253,23 +200,14 @@ class Endpoint:
         finally:
             await served.cleanup()
 
-    def _invited(self, found: Sequence[Invite]) -> None:
-        self.invites += found
-
-    @property
-    def _wire(self) -> Callable[..., Awaitable[web.StreamResponse]]:
-        @web.middleware
-        async def note(
-            request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
-        ) -> web.StreamResponse:
-            if "/transactions/" not in request.path:
-                return await handler(request)
-            self.paths.append(request.path)
-            response = await handler(request)
-            if self.lose and response.status == 200:
-                self.lose -= 1
-                if request.transport is not None:
-                    request.transport.abort()
-            return response
-
-        return note
+    @web.middleware
+    async def _record(self, request: web.Request, handler: Any) -> Any:
+        if "/transactions/" not in request.path:
+            return await handler(request)
+        self.paths.append(request.path)
+        response = await handler(request)
+        if self.lose and response.status == 200:
+            self.lose -= 1
+            if request.transport is not None:
+                request.transport.abort()
+        return response

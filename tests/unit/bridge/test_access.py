@@ -52,7 +52,7 @@ def messages(sender, count):
 
 def test_an_unauthorised_sender_cannot_flood_a_room_with_notices():
     verdicts = policy().judge(messages(REMOTE, REFUSAL_RATE.burst + 1), 0)
-    assert [type(one) for one in verdicts] == [Refusal] * REFUSAL_RATE.burst + [Ignored]
+    assert [type(verdict) for verdict in verdicts] == [Refusal] * REFUSAL_RATE.burst + [Ignored]
 
 
 def test_answers_to_questions_do_not_use_up_the_rate_limit():

@@ -23,12 +23,12 @@ GOOD: dict[str, Any] = {
 }
 
 
-def made(**more: Any) -> BridgeSettings:
+def load_settings(**more: Any) -> BridgeSettings:
     return load(BridgeSettings, **{**GOOD, **more})
 
 
 def test_the_defaults_are_those_of_the_contract() -> None:
-    settings = made()
+    settings = load_settings()
     assert settings.concurrency == 16
     assert settings.limits.room_queue_capacity == 32
     assert settings.limits.global_queue_capacity == 256
@@ -63,28 +63,26 @@ def test_the_defaults_are_those_of_the_contract() -> None:
         ({"homesever_url": "x"}, ("homesever_url",)),
     ],
 )
-def test_what_does_not_agree_is_refused_by_the_names_of_the_fields(
-    more: dict[str, Any], names: tuple[str, ...]
-) -> None:
+def test_errors_name_the_invalid_fields(more: dict[str, Any], names: tuple[str, ...]) -> None:
     with pytest.raises(ConfigError) as refused:
-        made(**more)
+        load_settings(**more)
     for name in names:
         assert name in refused.value.message
 
 
 def test_rules_hold_at_their_limits() -> None:
-    made(control_capacity_per_job=5, max_task_progress_posts=3)
-    made(room_queue_capacity=256)
-    made(retry_initial_s=30)
+    load_settings(control_capacity_per_job=5, max_task_progress_posts=3)
+    load_settings(room_queue_capacity=256)
+    load_settings(retry_initial_s=30)
 
 
 def test_no_secret_is_shown() -> None:
-    assert "aaaa" not in repr(made())
-    assert "aaaa" not in str(made().model_dump())
+    assert "aaaa" not in repr(load_settings())
+    assert "aaaa" not in str(load_settings().model_dump())
 
 
-def test_what_is_derived() -> None:
-    settings = made(
+def test_derived_values() -> None:
+    settings = load_settings(
         agents={
             "scout": {"url": "http://127.0.0.1:9000", "task_timeout_s": 5},
             "clerk": {
@@ -98,7 +96,7 @@ def test_what_is_derived() -> None:
         }
     )
     assert settings.appservice_url == "http://127.0.0.1:29331"
-    registered = registration.of(settings)
+    registered = registration.from_settings(settings)
     assert registered.ghosts == ("scout", "the-clerk")
     known = service.users(settings)
     assert known.ghosts.by_user == {

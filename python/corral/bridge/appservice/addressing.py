@@ -75,7 +75,7 @@ class Addressing:
                 self.lookups.directory.observe(event)
         return await _Batch(self, received, now_s).resolve(classified)
 
-    async def undelivered(self, found: Sequence[Any]) -> list[Any]:
+    async def select_undelivered(self, found: Sequence[Any]) -> list[Any]:
         """Keep only the events that no transaction contained: the others are already handled."""
         # `age` stopped counting when the event was fetched, so the timestamp is used instead.
         usable = [
@@ -102,31 +102,33 @@ class _Batch:
         self._rooms: dict[str, Room] = {}
 
     async def resolve(self, classified: Sequence[Classified]) -> tuple[Classified, ...]:
-        for one in classified:
-            if isinstance(one, Mention):
-                self._results += await self._mentioned(one, self._received[one.position])
-            elif isinstance(one, Continuation | Ignored):
-                reason = one.reason if isinstance(one, Ignored) else "no_mention"
-                found = await self._reconsider(self._received[one.position], one.position, reason)
-                self._results += found or [Ignored(one.event_id, reason, one.position)]
-            elif isinstance(one, Cancel):
-                self._results.append(await self._with_notice(one))
+        for item in classified:
+            if isinstance(item, Mention):
+                self._results += await self._resolve_mention(item, self._received[item.position])
+            elif isinstance(item, Continuation | Ignored):
+                reason = item.reason if isinstance(item, Ignored) else "no_mention"
+                resolved = await self._reconsider(
+                    self._received[item.position], item.position, reason
+                )
+                self._results += resolved or [Ignored(item.event_id, reason, item.position)]
+            elif isinstance(item, Cancel):
+                self._results.append(await self._with_notice(item))
             else:
-                self._results.append(one)
+                self._results.append(item)
         return tuple(self._results)
 
     async def _reconsider(self, event: Any, position: int, reason: str) -> Sequence[Classified]:
         if reason in {"no_mention", "not_text"}:
-            return await self._unmentioned(event, events.message_of(event, position))
+            return await self._resolve_plain(event, events.parse_message(event, position))
         if reason == "other_type" and (message := events.as_message(event)):
-            return await self._unmentioned(message, events.message_of(message, position))
+            return await self._resolve_plain(message, events.parse_message(message, position))
         if reason == "edit":
-            return await self._edited(event, position)
+            return await self._resolve_edit(event, position)
         if reason == "encrypted" and event.get(UNDECRYPTABLE) and self._rules.encryption:
             source = event["event_id"], event["room_id"], event["sender"]
             return [
                 Refusal(Mention(*source, ghost, "", position), Reason.UNDECRYPTABLE)
-                for ghost in (await self._room(event["room_id"])).ghosts[:1]
+                for ghost in (await self._get_room(event["room_id"])).ghosts[:1]
             ]
         if reason == "encrypted" or (reason != "malformed" and "state_key" in event):
             changes = RoomChanges(self._ghosts, self._policy, self._rules, self._lookups)
@@ -135,42 +137,44 @@ class _Batch:
 
     # ------------------------------------------------------------ finding the agent
 
-    async def _mentioned(self, request: Mention, event: dict[str, Any]) -> list[Classified]:
+    async def _resolve_mention(self, request: Mention, event: dict[str, Any]) -> list[Classified]:
         """In a direct chat, another agent's name inside a sentence is only the topic."""
-        if "@" in request.text and request.text == events.message_of(event, 0).body.strip():
+        if "@" in request.text and request.text == events.parse_message(event, 0).body.strip():
             partner = await self._direct_partner(event)
             if partner and request.ghost not in partner:
                 request.ghost, request.direct = partner[0], request.thread_root is None
-        return await self._requests(request, event)
+        return await self._split_new(request, event)
 
-    async def _unmentioned(self, event: dict[str, Any], message: Message) -> list[Classified]:
+    async def _resolve_plain(self, event: dict[str, Any], message: Message) -> list[Classified]:
         text, direct = message.body.strip(), False
-        ghosts = await self._replied_to(message) or await self._thread_agent(message)
+        ghosts = await self._find_replied_agent(message) or await self._thread_agent(message)
         if not ghosts:
             ghosts = await self._direct_partner(event)
             direct = bool(ghosts) and message.thread_root is None
         if not ghosts and (command := COMMANDS.get(text.lower())):
-            usable = await self._usable(message.room_id, message.sender)
+            usable = await self._usable_agents(message.room_id, message.sender)
             ghosts = usable if command is NoticeKind.NEW else usable[:1]
-            ghosts = ghosts or (await self._room(message.room_id)).ghosts[:1]
-        found = []
+            ghosts = ghosts or (await self._get_room(message.room_id)).ghosts[:1]
+        results = []
         for ghost in ghosts:
-            found += await self._requests(replace(message.to(ghost, text), direct=direct), event)
-        return found
+            results += await self._split_new(replace(message.to(ghost, text), direct=direct), event)
+        return results
 
     async def _direct_partner(self, event: dict[str, Any]) -> Sequence[str]:
-        room = await self._room(event["room_id"])
+        room = await self._get_room(event["room_id"])
         since_ms, sent_ms = room.direct_since_ms, as_int(event.get("origin_server_ts")) or 0
         return room.ghosts if since_ms is not None and since_ms <= sent_ms else ()
 
-    async def _usable(self, room_id: str, sender: str) -> list[str]:
-        ghosts = (await self._room(room_id)).ghosts
-        return [one for one in ghosts if not self._policy.access_refusal(sender, room_id, one)]
+    async def _usable_agents(self, room_id: str, sender: str) -> list[str]:
+        ghosts = (await self._get_room(room_id)).ghosts
+        return [
+            ghost for ghost in ghosts if not self._policy.access_refusal(sender, room_id, ghost)
+        ]
 
-    async def _replied_to(self, message: Message) -> Sequence[str]:
+    async def _find_replied_agent(self, message: Message) -> Sequence[str]:
         if message.reply_to is None or mentions.opens_with_person(message.content, message.body):
             return []
-        links = await self._links(message.room_id)
+        links = await self._get_links(message.room_id)
         for link in links:
             if link.own and link.event_id == message.reply_to:
                 return [link.ghost]
@@ -182,7 +186,9 @@ class _Batch:
         root = message.thread_root
         if root is None or mentions.opens_with_person(message.content, message.body):
             return []
-        links = [one for one in await self._links(message.room_id) if one.asker == message.sender]
+        links = [
+            link for link in await self._get_links(message.room_id) if link.asker == message.sender
+        ]
         ghost = next((link.ghost for link in reversed(links) if link.event_id == root), None)
         ghost = ghost or self._ghosts.by_user.get(await self._unrecorded_author(links, root))
         if ghost is None:
@@ -204,7 +210,7 @@ class _Batch:
                 return as_id(event.get("sender")) or ""
         return ""
 
-    async def _edited(self, event: dict[str, Any], position: int) -> list[Classified]:
+    async def _resolve_edit(self, event: dict[str, Any], position: int) -> list[Classified]:
         """The job takes the original's event id, so a message runs once however it is edited."""
         new = as_dict(event, "content", "m.new_content")
         original_id = as_id(as_dict(event, "content", "m.relates_to").get("event_id"))
@@ -214,7 +220,8 @@ class _Batch:
         users = mentions.find(new, text, self._ghosts).users
         if not users:
             return []
-        reader = (*(await self._room(event["room_id"])).ghosts, self._ghosts.by_user[users[0]])[0]
+        members = (await self._get_room(event["room_id"])).ghosts
+        reader = members[0] if members else self._ghosts.by_user[users[0]]
         # An original from before the ghost's invitation may be unreadable.
         original = await self._lookups.event(reader, event["room_id"], original_id)
         content = as_dict(original, "content")
@@ -225,30 +232,30 @@ class _Batch:
             return []
         content = new | {"m.relates_to": as_dict(content, "m.relates_to")}
         merged = event | {"event_id": original_id, "content": content}
-        message = events.message_of(merged, position)
-        found, results = mentions.find(content, text, self._ghosts), []
-        for user in found.users:
-            request = message.to(self._ghosts.by_user[user], found.text)
-            results += await self._mentioned(request, merged)
+        message = events.parse_message(merged, position)
+        mentioned, results = mentions.find(content, text, self._ghosts), []
+        for user in mentioned.users:
+            request = message.to(self._ghosts.by_user[user], mentioned.text)
+            results += await self._resolve_mention(request, merged)
         return results
 
     # ------------------------------------------------------------ completing the request
 
-    async def _requests(self, request: Mention, event: dict[str, Any]) -> list[Classified]:
+    async def _split_new(self, request: Mention, event: dict[str, Any]) -> list[Classified]:
         """Text after `!new` is the first request of the new conversation."""
         new = _NEW_WITH_TEXT.match(request.text)
         if new:
             request.text, request.may_answer = request.text[new.end() :], False
-        result = await self._request(request, event)
+        result = await self._complete_request(request, event)
         if new and result is request:
-            return [_notice(NoticeKind.NEW, request), request]
+            return [_make_notice(NoticeKind.NEW, request), request]
         return [result]
 
-    async def _request(self, request: Mention, event: dict[str, Any]) -> Classified:
+    async def _complete_request(self, request: Mention, event: dict[str, Any]) -> Classified:
         content, command = event["content"], COMMANDS.get(request.text.lower())
         local = request.sender.partition(":")[2] == self._ghosts.server_name
         request.age_s = _age_s(event, local=local)
-        request.attachments = quotes.attachments(content)
+        request.attachments = quotes.extract_attachments(content)
         if request.thread_root or request.reply_to:
             request.follows = as_id(
                 as_dict(content, "m.relates_to", "m.in_reply_to").get("event_id")
@@ -256,13 +263,12 @@ class _Batch:
         allowed = not self._policy.access_refusal(request.sender, request.room_id, request.ghost)
         if allowed and 0 < self._rules.message_age_max_s < request.age_s:
             return Refusal(request, Reason.MESSAGE_TOO_OLD)
-        if command is NoticeKind.NOTHING_TO_CANCEL and (cancel := await self._cancel(request)):
-            return cancel
-        if (
-            allowed
-            and request.reply_to
-            and not await self._add_quote(request, request.reply_to, content)
+        if command is NoticeKind.NOTHING_TO_CANCEL and (
+            cancel := await self._cancel_oldest(request)
         ):
+            return cancel
+        target = request.reply_to if allowed else None
+        if target and not await self._add_quote(request, target, content):
             return Ignored(request.event_id, "no_mention", request.position)
         if allowed and command is None and request.thread_root and not request.reply_to:
             await self._add_thread_root(request, request.thread_root)
@@ -275,28 +281,28 @@ class _Batch:
             return verdict
         if request.ghost in self._rules.per_thread:
             request.context_key = await self._thread_context(request)
-        return request if command is None else await self._command(request, command)
+        return request if command is None else await self._resolve_command(request, command)
 
     async def _add_quote(self, request: Mention, target: str, content: dict[str, Any]) -> bool:
         """Return False if the mention was only copied from the quoted message by the client."""
         quoted = await self._lookups.event(request.ghost, request.room_id, target)
         latest = await self._lookups.latest_content(request.ghost, request.room_id, quoted)
-        files = quotes.attachments(latest)
+        files = quotes.extract_attachments(latest)
         if as_id(quoted.get("sender")) in self._ghosts.by_user:
             relation = as_dict(quoted, "content", "m.relates_to")
             request.quoted_thread = as_id(relation.get("event_id"))
             files = () if self._rules.refusal(files) else files
-        elif quoted.get("sender") != request.sender and mentions.inherited(
+        elif quoted.get("sender") != request.sender and mentions.is_inherited(
             content, quoted, self._ghosts
         ):
             return False
-        request.quote = quotes.quote(quoted.get("sender"), latest)
+        request.quote = quotes.format_quote(quoted.get("sender"), latest)
         request.attachments += files
         return True
 
     async def _add_thread_root(self, request: Mention, root_id: str) -> None:
         """Show an agent the message that a thread is about, when it is first asked there."""
-        links = await self._links(request.room_id)
+        links = await self._get_links(request.room_id)
         if any((link.event_id, link.ghost) == (root_id, request.ghost) for link in links):
             return
         root = await self._lookups.event(request.ghost, request.room_id, root_id)
@@ -304,28 +310,28 @@ class _Batch:
         author = as_id(root.get("sender")) or ""
         if "body" not in latest or self._ghosts.by_user.get(author) == request.ghost:
             return
-        request.quote = quotes.quote(author, latest)
-        files = request.attachments + quotes.attachments(latest)
+        request.quote = quotes.format_quote(author, latest)
+        files = request.attachments + quotes.extract_attachments(latest)
         if not self._rules.refusal(files):
             request.attachments = files
 
     async def _thread_context(self, request: Mention) -> str:
         """A thread or reply on an agent's answer continues the context of that answer."""
         anchor = request.thread_root or request.reply_to
-        for link in await self._links(request.room_id) if anchor else ():
+        for link in await self._get_links(request.room_id) if anchor else ():
             if (link.event_id, link.ghost) == (anchor, request.ghost) and link.context_key:
                 return link.context_key
         return f"{request.room_id} {request.thread_root or request.event_id}"
 
-    async def _cancel(self, request: Mention) -> Cancel | None:
+    async def _cancel_oldest(self, request: Mention) -> Cancel | None:
         """`!cancel` without a target means the sender's oldest open request, this agent's first."""
-        mine = await self._open_requests(request.room_id, request.sender)
-        if not mine:
+        own = await self._open_requests(request.room_id, request.sender)
+        if not own:
             return None
-        link = min(mine, key=lambda one: (one.ghost != request.ghost, not one.asking))
+        oldest = min(own, key=lambda link: (link.ghost != request.ghost, not link.asking))
         return Cancel(
-            request.event_id, request.room_id, request.sender, link.request or "", request.position,
-            otherwise=_notice(NoticeKind.NOTHING_TO_CANCEL, request),
+            request.event_id, request.room_id, request.sender, oldest.request or "",
+            request.position, otherwise=_make_notice(NoticeKind.NOTHING_TO_CANCEL, request),
         )  # fmt: skip
 
     async def _with_notice(self, cancel: Cancel) -> Cancel:
@@ -333,52 +339,56 @@ class _Batch:
         event = self._received[cancel.position]
         if event["type"] != "m.room.message":
             return cancel
-        mine = await self._open_requests(cancel.room_id, cancel.sender)
-        ghosts = [link.ghost for link in mine] or await self._usable(cancel.room_id, cancel.sender)
+        own = await self._open_requests(cancel.room_id, cancel.sender)
+        ghosts = [link.ghost for link in own] or await self._usable_agents(
+            cancel.room_id, cancel.sender
+        )
         if not ghosts:
             return cancel
-        command = events.message_of(event, cancel.position).to(ghosts[0], CANCEL_WORD)
-        return replace(cancel, otherwise=_notice(NoticeKind.NOTHING_TO_CANCEL, command))
+        command = events.parse_message(event, cancel.position).to(ghosts[0], CANCEL_WORD)
+        return replace(cancel, otherwise=_make_notice(NoticeKind.NOTHING_TO_CANCEL, command))
 
     async def _open_requests(self, room_id: str, sender: str) -> list[Link]:
-        return [one for one in await self._links(room_id) if one.request and one.asker == sender]
+        return [
+            link for link in await self._get_links(room_id) if link.request and link.asker == sender
+        ]
 
-    async def _command(self, request: Mention, kind: NoticeKind) -> Classified:
-        room = await self._room(request.room_id)
+    async def _resolve_command(self, request: Mention, kind: NoticeKind) -> Classified:
+        room = await self._get_room(request.room_id)
         if room.known and request.ghost not in room.ghosts:
             return request  # the worker reports that the agent is not a member
-        return _notice(kind, request)
+        return _make_notice(kind, request)
 
     # ------------------------------------------------------------ lookups
 
-    async def _room(self, room_id: str) -> Room:
+    async def _get_room(self, room_id: str) -> Room:
         if room_id not in self._rooms:
             self._rooms[room_id] = await self._lookups.room(room_id)
         return self._rooms[room_id]
 
-    async def _links(self, room_id: str) -> list[Link]:
+    async def _get_links(self, room_id: str) -> list[Link]:
         """Return the room's links, including requests earlier in this transaction."""
         if self._stored is None:
             relations = [as_dict(event, "content", "m.relates_to") for event in self._received]
             relations += [as_dict(relation, "m.in_reply_to") for relation in relations]
             self._stored = await self._store.links(
-                _ids(relations, "event_id"), _ids(self._received, "room_id")
+                _collect_ids(relations, "event_id"), _collect_ids(self._received, "room_id")
             )
         return [link for link in self._stored if link.room_id == room_id] + [
             Link(
-                one.thread_root or one.event_id,
+                result.thread_root or result.event_id,
                 room_id,
-                one.ghost,
-                one.sender,
-                context_key=one.context_key,
-                request=one.event_id,
+                result.ghost,
+                result.sender,
+                context_key=result.context_key,
+                request=result.event_id,
             )
-            for one in self._results
-            if isinstance(one, Mention) and one.room_id == room_id
+            for result in self._results
+            if isinstance(result, Mention) and result.room_id == room_id
         ]
 
 
-def _notice(kind: NoticeKind, command: Mention) -> RoomNotice:
+def _make_notice(kind: NoticeKind, command: Mention) -> RoomNotice:
     return RoomNotice(
         ids.room_notice("command", command.event_id, command.ghost), kind, command.room_id,
         command.ghost, command.sender, command.event_id, command.thread_root,
@@ -386,8 +396,8 @@ def _notice(kind: NoticeKind, command: Mention) -> RoomNotice:
     )  # fmt: skip
 
 
-def _ids(objects: Sequence[Any], key: str) -> set[str]:
-    return {found for one in objects if (found := as_id(as_dict(one).get(key)))}
+def _collect_ids(objects: Sequence[Any], key: str) -> set[str]:
+    return {value for item in objects if (value := as_id(as_dict(item).get(key)))}
 
 
 def _age_s(event: dict[str, Any], *, local: bool) -> float:

@@ -17,9 +17,9 @@ from corral.bridge.ports import Forbidden, Problem
 from corral.core import logs
 from corral.core.errors import CorralError
 
-HEARD_MAX: Final = 20_000  # ids of delivered events to remember
+DELIVERED_IDS_MAX: Final = 20_000  # ids of delivered events to remember
 AT_ONCE_MAX: Final = 100  # events per admission
-AGAIN_S: Final = 1.0  # retry delay while the homeserver or the ledger is unavailable
+RETRY_S: Final = 1.0  # retry delay while the homeserver or the ledger is unavailable
 Event = Mapping[str, Any]
 
 _log = logs.get("bridge.catchup")
@@ -42,7 +42,7 @@ class Options:
 
 
 class CatchUp:
-    """`heard` records delivered events; `run` finds the others."""
+    """`run` finds the events that `record_delivered` was not given."""
 
     def __init__(
         self,
@@ -61,26 +61,26 @@ class CatchUp:
         self._known: OrderedDict[str, None] = OrderedDict()
         self._waiting: dict[str, Event] = {}  # synced, but not yet delivered by a transaction
 
-    def heard(self, events: Sequence[Any]) -> None:
+    def record_delivered(self, events: Sequence[Any]) -> None:
         """Record events that are committed."""
         for event in events:
             if isinstance(event, dict) and isinstance(event.get("event_id"), str):
-                self._know(event["event_id"])
+                self._mark_delivered(event["event_id"])
 
-    def _know(self, event_id: str) -> None:
+    def _mark_delivered(self, event_id: str) -> None:
         self._waiting.pop(event_id, None)
         self._known[event_id] = None
         self._known.move_to_end(event_id)
-        if len(self._known) > HEARD_MAX:
+        if len(self._known) > DELIVERED_IDS_MAX:
             self._known.popitem(last=False)
 
     async def run(self) -> None:
         """Sync periodically until cancelled."""
         while self._options.interval_s:
-            looked = self._options.active() and await self.look()
-            await asyncio.sleep(self._options.interval_s if looked else AGAIN_S)
+            synced = self._options.active() and await self.sync_once()
+            await asyncio.sleep(self._options.interval_s if synced else RETRY_S)
 
-    async def look(self) -> bool:
+    async def sync_once(self) -> bool:
         """Sync every ghost once. False if the homeserver or the ledger is unavailable."""
         missed = dict(self._waiting)
         for ghost, since in self._positions.items():
@@ -89,34 +89,34 @@ class CatchUp:
                 if isinstance(news, Forbidden):  # the sync position has expired
                     self._positions[ghost] = None
                 return False
-            self._take(ghost, news)
-        left = [event for name, event in missed.items() if name in self._waiting]
+            self._collect_events(ghost, news)
+        undelivered = [event for name, event in missed.items() if name in self._waiting]
         try:
-            for start in range(0, len(left), AT_ONCE_MAX):
-                await self._admitted(left[start : start + AT_ONCE_MAX])
+            for start in range(0, len(undelivered), AT_ONCE_MAX):
+                await self._admit_missed(undelivered[start : start + AT_ONCE_MAX])
         except CorralError as error:
             _log.warning("catch-up failed", code=error.code)
             return False
         return True
 
-    def _take(self, ghost: str, news: News) -> None:
+    def _collect_events(self, ghost: str, news: News) -> None:
         self._positions[ghost] = news.position
         for event in news.events:
             event_id, sender = event.get("event_id"), event.get("sender")
             echo = sender in self._options.own and "state_key" not in event
             if not isinstance(event_id, str) or echo:
                 continue
-            if event_id not in self._known and self._young(event):
+            if event_id not in self._known and self._is_recent(event):
                 self._waiting.setdefault(event_id, event)
         self._invited([Invite("", room_id, by, ghost) for room_id, by in news.invitations])
 
-    def _young(self, event: Event) -> bool:
+    def _is_recent(self, event: Event) -> bool:
         unsigned = event.get("unsigned")
         age = unsigned.get("age") if isinstance(unsigned, dict) else None
         return isinstance(age, int) and age <= self._options.age_max_s * 1000
 
-    async def _admitted(self, missed: Sequence[Event]) -> None:
+    async def _admit_missed(self, missed: Sequence[Event]) -> None:
         if admitted := await self._admit(missed):
             _log.info("caught up", events=admitted)
         for event in missed:
-            self._know(event["event_id"])
+            self._mark_delivered(event["event_id"])

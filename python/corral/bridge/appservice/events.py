@@ -83,7 +83,7 @@ class Message(NamedTuple):
         """Return this message as a request to one agent."""
         return Mention(
             self.event_id, self.room_id, self.sender, ghost, text, self.position, self.reply_to,
-            self.thread_root, _traceparent(self.content),
+            self.thread_root, _parse_traceparent(self.content),
         )  # fmt: skip
 
 
@@ -91,42 +91,36 @@ class Message(NamedTuple):
 Unwelcome = Callable[[str, str], str | None]
 
 
-def _everybody(_sender: str, _room_id: str) -> str | None:
-    return None
-
-
 def classify(
-    events: Sequence[Any], users: Users, unwelcome: Unwelcome = _everybody
+    events: Sequence[Any], users: Users, unwelcome: Unwelcome = lambda _sender, _room_id: None
 ) -> tuple[Classified, ...]:
     """Return one or more results per event, in order.
 
     Redactions count even from an unlisted sender, because the homeserver has authorised them.
     """
-    found: list[Classified] = []
+    classified: list[Classified] = []
     for position, event in enumerate(events):
         try:
-            found += _classify(event, position, users, unwelcome)
+            classified += _classify(event, position, users, unwelcome)
         except RecursionError:
-            found.append(Ignored(_shown_id(event, position), "malformed", position))
-    return tuple(found)
+            classified.append(Ignored(_id_or_position(event, position), "malformed", position))
+    return tuple(classified)
 
 
-def invites(events: Sequence[Any], users: Users) -> list[Invite]:
+def extract_invites(events: Sequence[Any], users: Users) -> list[Invite]:
     """Extract the invitations of ghosts from the events."""
-    found = []
+    invitations = []
     for event in events:
-        if not isinstance(event, dict) or event.get("type") != "m.room.member":
-            continue
-        ids = _ids(event)
+        ids = _parse_ids(event) if as_dict(event).get("type") == "m.room.member" else None
         if ids is None:
             continue
         ghost = users.ghosts.by_user.get(as_text(event.get("state_key")) or "")
         if ghost is not None and as_dict(event.get("content")).get("membership") == "invite":
-            found.append(Invite(*ids, ghost))
-    return found
+            invitations.append(Invite(*ids, ghost))
+    return invitations
 
 
-def digests(events: Sequence[Any]) -> tuple[EventDigest, ...]:
+def digest_events(events: Sequence[Any]) -> tuple[EventDigest, ...]:
     """Digest each event without `unsigned` and timestamps, which change between retries."""
     return tuple(_digest(event, position) for position, event in enumerate(events))
 
@@ -142,7 +136,7 @@ def _digest(event: Any, position: int) -> EventDigest:
     redacted = "redacted_because" in as_dict(values.get("unsigned")) or (
         values.get("type") == "m.room.message" and values.get("content") == {}
     )
-    return EventDigest(_shown_id(event, position), value, redacted)
+    return EventDigest(_id_or_position(event, position), value, redacted)
 
 
 def _canonical(value: object) -> str:
@@ -173,9 +167,9 @@ def as_message(event: Mapping[str, Any]) -> dict[str, Any] | None:
 
 
 def _classify(event: Any, position: int, users: Users, unwelcome: Unwelcome) -> list[Classified]:
-    ids = _ids(event)
+    ids = _parse_ids(event)
     if ids is None:
-        return [Ignored(_shown_id(event, position), "malformed", position)]
+        return [Ignored(_id_or_position(event, position), "malformed", position)]
     event_id, room_id, sender = ids
     kind, content = event.get("type"), event.get("content")
     if sender in users.own:
@@ -190,9 +184,9 @@ def _classify(event: Any, position: int, users: Users, unwelcome: Unwelcome) -> 
         case "m.room.message":
             if reason := why_ignored(event, content):
                 return [Ignored(event_id, reason, position)]
-            return _meanings(message_of(event, position), users)
+            return _classify_message(parse_message(event, position), users)
         case "m.reaction":
-            return [_reaction(event_id, room_id, sender, position, content)]
+            return [_classify_reaction(event_id, room_id, sender, position, content)]
         case "m.room.redaction":
             # `redacts` is a top-level field up to room version 10, and in the content from 11.
             target = as_id(content.get("redacts")) or as_id(event.get("redacts"))
@@ -204,7 +198,7 @@ def _classify(event: Any, position: int, users: Users, unwelcome: Unwelcome) -> 
     return [Ignored(event_id, "other_type", position)]
 
 
-def message_of(event: Mapping[str, Any], position: int) -> Message:
+def parse_message(event: Mapping[str, Any], position: int) -> Message:
     """Parse a message event that has valid ids and passes `why_ignored`."""
     content = event["content"]
     relation = as_dict(content.get("m.relates_to"))
@@ -233,29 +227,27 @@ def why_ignored(event: Mapping[str, Any], content: Mapping[str, Any]) -> str | N
     return None
 
 
-def _meanings(message: Message, users: Users) -> list[Classified]:
+def _classify_message(message: Message, users: Users) -> list[Classified]:
     at = (message.event_id, message.room_id, message.sender)
-    found = mentions.find(message.content, message.body, users.ghosts)
+    mentioned = mentions.find(message.content, message.body, users.ghosts)
     content = message.content
     # Unless it is a caption, the body of a file is its name, and mentions nobody.
-    written = content["msgtype"] in _TEXT_TYPES or content.get("filename") not in (
-        None,
-        content["body"],
-    )
+    captioned = content.get("filename") not in (None, content["body"])
+    written = content["msgtype"] in _TEXT_TYPES or captioned
     if not written and not as_dict(content, "m.mentions").get("user_ids"):
         return [Ignored(message.event_id, "not_text", message.position)]
-    if found.text.lower() == CANCEL_WORD:
-        target = message.reply_to or message.thread_root
-        if target is not None:
-            return [Cancel(*at, target, message.position)]
-    if found.users:
-        return [message.to(users.ghosts.by_user[user], found.text) for user in found.users]
+    if mentioned.text.lower() == CANCEL_WORD and (
+        target := message.reply_to or message.thread_root
+    ):
+        return [Cancel(*at, target, message.position)]
+    if mentioned.users:
+        return [message.to(users.ghosts.by_user[user], mentioned.text) for user in mentioned.users]
     if message.thread_root is not None:
         return [Continuation(*at, message.thread_root, message.body.strip(), message.position)]
     return [Ignored(message.event_id, "no_mention", message.position)]
 
 
-def _reaction(
+def _classify_reaction(
     event_id: str, room_id: str, sender: str, position: int, content: Mapping[str, Any]
 ) -> Classified:
     relation = as_dict(content.get("m.relates_to"))
@@ -270,7 +262,7 @@ def _reaction(
 # ---- untrusted fields -----------------------------------------------------------------------
 
 
-def _ids(event: Any) -> tuple[str, str, str] | None:
+def _parse_ids(event: Any) -> tuple[str, str, str] | None:
     """Return the event id, room id and sender, if all three are valid."""
     if not isinstance(event, dict):
         return None
@@ -281,12 +273,11 @@ def _ids(event: Any) -> tuple[str, str, str] | None:
     return (event_id, room_id, sender) if sender.startswith("@") and ":" in sender else None
 
 
-def _shown_id(event: Any, position: int) -> str:
+def _id_or_position(event: Any, position: int) -> str:
     """Return the event's id, or a substitute based on its position."""
-    found = as_id(event.get("event_id")) if isinstance(event, dict) else None
-    return found or f"malformed:{position}"
+    return as_id(as_dict(event).get("event_id")) or f"malformed:{position}"
 
 
-def _traceparent(content: Mapping[str, Any]) -> str | None:
+def _parse_traceparent(content: Mapping[str, Any]) -> str | None:
     value = content.get(TRACEPARENT_KEY)
     return value if isinstance(value, str) and _TRACEPARENT.fullmatch(value) else None

@@ -23,9 +23,9 @@ from corral.core import logs
 from corral.core.backoff import Backoff
 
 WAITING_MAX: Final = 10_000
-AT_ONCE: Final = 16  # concurrent requests
-TRIES_MAX: Final = 20
-PAUSE_MAX_S: Final = 30.0
+CONCURRENCY: Final = 16  # concurrent requests
+ATTEMPTS_MAX: Final = 20
+BACKOFF_MAX_S: Final = 30.0
 DECLINED: Final = "You are not allowed to invite this agent here. Ask the operator for access."
 
 _log = logs.get("bridge.joining")
@@ -33,15 +33,15 @@ AnswerT = TypeVar("AnswerT")
 
 
 class Host(Protocol):
-    """The homeserver calls that `Joining` needs."""
+    """The homeserver calls that `InviteHandler` needs."""
 
     async def join(self, ghost: str, room_id: str) -> JoinResult: ...
 
     async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | Problem: ...
 
 
-class Joining:
-    """`heard` queues invitations; `run` answers them concurrently.
+class InviteHandler:
+    """`enqueue` queues invitations; `run` answers them concurrently.
 
     `accept` replaces `host.join`. Without `decline`, a refused invitation is left pending.
     """
@@ -62,28 +62,30 @@ class Joining:
         self._ghosts = tuple(ghosts)
         self._waiting: asyncio.Queue[tuple[str, str, bool]] = asyncio.Queue()
         self._open: set[tuple[str, str, bool]] = set()
-        self._at_once = asyncio.Semaphore(AT_ONCE)
+        self._at_once = asyncio.Semaphore(CONCURRENCY)
 
-    def heard(self, invites: Sequence[Invite]) -> None:
+    def enqueue(self, invites: Sequence[Invite]) -> None:
         """Queue invitations without blocking. Past the limit, the next start finds them."""
-        for one in invites:
-            self._take(one.ghost, one.room_id, one.sender)
+        for invite in invites:
+            self._enqueue_invite(invite.ghost, invite.room_id, invite.sender)
 
-    def _take(self, ghost: str, room_id: str, sender: str) -> None:
-        one = (ghost, room_id, self._policy.may_invite(sender, room_id, ghost))
-        if one not in self._open and len(self._open) < WAITING_MAX:
-            self._open.add(one)
-            self._waiting.put_nowait(one)
+    def _enqueue_invite(self, ghost: str, room_id: str, sender: str) -> None:
+        invite = (ghost, room_id, self._policy.may_invite(sender, room_id, ghost))
+        if invite not in self._open and len(self._open) < WAITING_MAX:
+            self._open.add(invite)
+            self._waiting.put_nowait(invite)
 
     async def run(self) -> None:
         """Answer invitations until cancelled."""
         async with asyncio.TaskGroup() as group:
             for ghost in self._ghosts:
-                group.create_task(self._missed(ghost))
+                group.create_task(self._enqueue_pending(ghost))
             while True:
-                group.create_task(self._answer(*await self._waiting.get()))
+                group.create_task(self._handle_invite(*await self._waiting.get()))
 
-    async def _ask(self, ask: Callable[[], Awaitable[AnswerT]]) -> AnswerT | Unreachable:
+    async def _call_homeserver(
+        self, ask: Callable[[], Awaitable[AnswerT]]
+    ) -> AnswerT | Unreachable:
         async with self._at_once:
             try:
                 return await ask()
@@ -91,33 +93,31 @@ class Joining:
                 _log.error("internal error", **logs.fault(error))
                 return Unreachable("fault")
 
-    async def _missed(self, ghost: str) -> None:
-        backoff = Backoff(0.5, PAUSE_MAX_S)
+    async def _enqueue_pending(self, ghost: str) -> None:
+        backoff = Backoff(0.5, BACKOFF_MAX_S)
         while True:
-            found = await self._ask(lambda: self._host.invitations(ghost))
-            if isinstance(found, Limited | Unreachable | AuthFailed):
-                await asyncio.sleep(backoff.next_s())
-                continue
-            if isinstance(found, Sequence):
-                for room_id, sender in found:
-                    self._take(ghost, room_id, sender)
-            return
+            pending = await self._call_homeserver(lambda: self._host.invitations(ghost))
+            if not isinstance(pending, Limited | Unreachable | AuthFailed):
+                break
+            await asyncio.sleep(backoff.next_s())
+        for room_id, sender in pending if isinstance(pending, Sequence) else ():
+            self._enqueue_invite(ghost, room_id, sender)
 
-    async def _answer(self, ghost: str, room_id: str, allowed: bool) -> None:
+    async def _handle_invite(self, ghost: str, room_id: str, allowed: bool) -> None:
         try:
             if allowed:
-                await self._tries(ghost, room_id)
+                await self._join_with_retries(ghost, room_id)
                 return
             _log.info("invitation not accepted", ghost=ghost, room_id=room_id)
             if decline := self._decline:
-                await self._ask(lambda: decline(ghost, room_id, DECLINED))
+                await self._call_homeserver(lambda: decline(ghost, room_id, DECLINED))
         finally:
             self._open.discard((ghost, room_id, allowed))
 
-    async def _tries(self, ghost: str, room_id: str) -> None:
-        backoff = Backoff(0.2, PAUSE_MAX_S)
-        for _ in range(TRIES_MAX):
-            answer = await self._ask(lambda: self._accept(ghost, room_id))
+    async def _join_with_retries(self, ghost: str, room_id: str) -> None:
+        backoff = Backoff(0.2, BACKOFF_MAX_S)
+        for _ in range(ATTEMPTS_MAX):
+            answer = await self._call_homeserver(lambda: self._accept(ghost, room_id))
             if isinstance(answer, Joined):
                 _log.info("joined", ghost=ghost, room_id=room_id)
                 return

@@ -8,6 +8,7 @@ import asyncio
 import copy
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final, TypeVar
 
 from corral.bridge.ledger.conversations import Conversations
@@ -42,23 +43,18 @@ class Lookups:
         return scoped
 
     async def room(self, room_id: str) -> Room:
-        return await self._result(room_id, "state", lambda: self.directory.get(room_id)) or Room(
-            known=False
-        )
+        room = await self._fetch(room_id, "state", lambda: self.directory.get(room_id))
+        return room or Room(known=False)
 
     async def predecessor(self, ghost: str, room_id: str) -> str | None:
-        return await self._result(
+        return await self._fetch(
             room_id, "predecessor", lambda: self.directory.predecessor(ghost, room_id)
         )
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any]:
         """Return an event; empty if the ghost cannot read it."""
-        return (
-            await self._result(
-                room_id, "event", lambda: self._client.event(ghost, room_id, event_id), event_id
-            )
-            or {}
-        )
+        request = partial(self._client.event, ghost, room_id, event_id)
+        return await self._fetch(room_id, "event", request, event_id) or {}
 
     async def latest_content(
         self, ghost: str, room_id: str, event: dict[str, Any]
@@ -70,20 +66,20 @@ class Lookups:
                 return as_dict(edit, "content", "m.new_content")
         return as_dict(event, "content")
 
-    async def _result(
+    async def _fetch(
         self, room_id: str, kind: str, request: Callable[[], Awaitable[T | Problem]], key: str = ""
     ) -> T | None:
         # One timeout for each event would outlast the homeserver's own timeout on every delivery.
         if (room_id, kind) in self._skipped:
             return None
-        what, result = kind + key, await _in_time(request())
+        lookup, result = kind + key, await _call_with_timeout(request())
         if not isinstance(result, Unreachable | Limited | AuthFailed):
-            self._failures.pop((room_id, what), None)
+            self._failures.pop((room_id, lookup), None)
             return None if isinstance(result, Forbidden | TooLarge) else result
         if await self._store.knows_room(room_id):
-            others_work = isinstance(await _in_time(self._client.whoami()), str)
-            self._failures[room_id, what] += others_work
-            if self._failures[room_id, what] <= ATTEMPTS_MAX:
+            others_work = isinstance(await _call_with_timeout(self._client.whoami()), str)
+            self._failures[room_id, lookup] += others_work
+            if self._failures[room_id, lookup] <= ATTEMPTS_MAX:
                 raise UnavailableError(
                     "could not read the room from the homeserver",
                     hint="run a2a-bridge doctor",
@@ -94,7 +90,7 @@ class Lookups:
         return None
 
 
-async def _in_time(request: Awaitable[T]) -> T | Unreachable:
+async def _call_with_timeout(request: Awaitable[T]) -> T | Unreachable:
     try:
         async with asyncio.timeout(TIMEOUT_S):
             return await request

@@ -67,28 +67,30 @@ class Mentioned(NamedTuple):
 
 def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
     """`body` is the message's text without its reply fallback."""
-    pills = _pills(content)
-    named = _named(content, body, pills, ghosts)
+    pills = _find_pills(content)
+    named = _find_named_users(content, body, pills, ghosts)
     users = tuple(dict.fromkeys([user for user in named if user in ghosts.by_user]))
     if not users:
         return Mentioned((), body.strip())
     labels = tuple(dict.fromkeys([label.strip() for user, label in pills if user in users]))
     names = tuple(ghosts.names.get(ghosts.by_user[user], "") for user in users)
-    return Mentioned(users, _unaddressed(body, users, labels[:LABELS_MAX], names))
+    return Mentioned(users, _strip_mentions(body, users, labels[:LABELS_MAX], names))
 
 
-def _named(
+def _find_named_users(
     content: Mapping[str, Any], body: str, pills: list[tuple[str, str]], ghosts: Ghosts
 ) -> list[str]:
     linked, modern = [user for user, _ in pills], "m.mentions" in content
-    listed = _authoritative(content["m.mentions"]) if modern else linked or _in_text(body, ghosts)
+    listed = (
+        _listed_users(content["m.mentions"]) if modern else linked or _find_in_text(body, ghosts)
+    )
     agents = [user for user in listed if user in ghosts.by_user]
     # A reply lists the quoted author, whoever it is meant for.
     reply = modern and bool(content.get("m.relates_to"))
     if written := [user for user in agents if user in linked or not reply]:
         return written
     if not listed or (reply and not pills):
-        typed = _in_text(body, ghosts, typed_only=True)
+        typed = _find_in_text(body, ghosts, typed_only=True)
     else:
         typed = _typed_beside_others(content, body, pills, ghosts)
     return typed or ([] if agents and opens_with_person(content, body) else agents)
@@ -104,10 +106,10 @@ def _typed_beside_others(
         return unlisted
     first_word = len(body.split(maxsplit=1)[0]) if body.startswith("@") else 0
     first_pill = body.find(pills[0][1]) if pills else 0
-    typed = _in_text(body[: max(first_word, first_pill)], ghosts, typed_only=True)
+    typed = _find_in_text(body[: max(first_word, first_pill)], ghosts, typed_only=True)
     if not typed or not pills:
         return typed
-    shown = _in_text(_TAG.sub(" ", content["formatted_body"]), ghosts, typed_only=True)
+    shown = _find_in_text(_TAG.sub(" ", content["formatted_body"]), ghosts, typed_only=True)
     return [user for user in typed if user in shown]  # the room sees only the HTML
 
 
@@ -115,33 +117,33 @@ def opens_with_person(content: Mapping[str, Any], body: str) -> bool:
     """Whether a message that names no ghost starts with a mention and goes on: `Bob: look`."""
     text = (_MARKDOWN_LINK.sub(r"\1", body) if "](" in body else body).strip()
     bare = text.lstrip("@[")
-    for _, label in _pills(content)[:1]:
+    for _, label in _find_pills(content)[:1]:
         name = label.strip().lstrip("@[")
         if name and bare.startswith(name):
-            return any(one.isalnum() for one in bare[len(name) :])
+            return any(char.isalnum() for char in bare[len(name) :])
     return _TYPED_ADDRESS.match(text) is not None
 
 
 def linked_users(content: Mapping[str, Any]) -> list[str]:
     """Return everyone whom a message mentions through `m.mentions` or a pill."""
-    return _authoritative(content.get("m.mentions")) + [user for user, _ in _pills(content)]
+    return _listed_users(content.get("m.mentions")) + [user for user, _ in _find_pills(content)]
 
 
-def inherited(reply: Mapping[str, Any], quoted: Mapping[str, Any], ghosts: Ghosts) -> bool:
+def is_inherited(reply: Mapping[str, Any], quoted: Mapping[str, Any], ghosts: Ghosts) -> bool:
     """Whether a reply mentions ghosts only because its client copied the quoted `m.mentions`."""
-    listed = _authoritative(reply.get("m.mentions"))
+    listed = _listed_users(reply.get("m.mentions"))
     agents = {user for user in listed if user in ghosts.by_user}
     copied = agents <= set(linked_users(as_dict(quoted, "content")))
     if not agents or not copied or quoted.get("sender") not in listed:
         return False
-    written = [user for user, _ in _pills(reply)] + _in_text(reply["body"], ghosts)
+    written = [user for user, _ in _find_pills(reply)] + _find_in_text(reply["body"], ghosts)
     return not any(user in ghosts.by_user for user in written)
 
 
 def fallback_author(body: str) -> str | None:
     """Return the author in the quotation that older clients put in front of a reply."""
-    found = _FALLBACK_AUTHOR.match(body)
-    return found[1] if found else None
+    match = _FALLBACK_AUTHOR.match(body)
+    return match[1] if match else None
 
 
 def without_fallback(body: str) -> str:
@@ -157,11 +159,11 @@ def reply_text(content: Mapping[str, Any], body: str) -> str:
     text, formatted = without_fallback(body), content.get("formatted_body")
     if text == body or not isinstance(formatted, str):
         return text
-    own = _unescaped(_TAG.sub("", formatted.rpartition("</mx-reply>")[2])).strip()
+    own = _unescape(_TAG.sub("", formatted.rpartition("</mx-reply>")[2])).strip()
     return own if own and text.rstrip().endswith(f"\n\n{own}") else text
 
 
-def _authoritative(mentions: object) -> list[str]:
+def _listed_users(mentions: object) -> list[str]:
     users = mentions.get("user_ids") if isinstance(mentions, dict) else None
     if not isinstance(users, list):
         return []
@@ -179,19 +181,19 @@ _HREF: Final = re.compile(
 _QUOTED: Final = frozenset({"mx-reply", "blockquote"})
 
 
-def _pills(content: Mapping[str, Any]) -> list[tuple[str, str]]:
+def _find_pills(content: Mapping[str, Any]) -> list[tuple[str, str]]:
     """User ids that the formatted text links to outside of quotations, with the links' labels."""
     formatted = content.get("formatted_body")
     if content.get("format") != "org.matrix.custom.html" or not isinstance(formatted, str):
         return []
     if len(formatted) > FORMATTED_MAX:
         return []
-    links = _links(_uncommented(formatted))
-    found = ((_user_of(href), label) for href, label in links)
-    return [(user, label) for user, label in found if user is not None]
+    links = _parse_links(_strip_comments(formatted))
+    linked = ((_user_of(href), label) for href, label in links)
+    return [(user, label) for user, label in linked if user is not None]
 
 
-def _links(shown: str) -> Iterable[tuple[str, str]]:
+def _parse_links(shown: str) -> Iterable[tuple[str, str]]:
     quoted, href, label, end = 0, None, "", 0
     for tag in _TAG.finditer(shown):
         closes, name = tag[1], tag[2].lower()
@@ -203,20 +205,20 @@ def _links(shown: str) -> Iterable[tuple[str, str]]:
         elif name != "a":
             continue
         elif closes and href is not None:
-            yield href, _unescaped(label)
+            yield href, _unescape(label)
             href = None
         elif not closes and not quoted:
             target = _HREF.search(tag[3])
-            href, label = _unescaped(target[target.lastindex or 0]) if target else "", ""
+            href, label = _unescape(target[target.lastindex or 0]) if target else "", ""
 
 
-def _uncommented(formatted: str) -> str:
+def _strip_comments(formatted: str) -> str:
     """Remove HTML comments. An unclosed one extends to the end."""
     head, *others = formatted.split("<!--")
-    return head + "".join(one.partition("-->")[2] for one in others)
+    return head + "".join(part.partition("-->")[2] for part in others)
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     try:
         return html.unescape(text)
     except ValueError:  # Python refuses to parse a number with thousands of digits
@@ -224,17 +226,17 @@ def _unescaped(text: str) -> str:
 
 
 def _user_of(href: str) -> str | None:
-    if found := _MATRIX_TO.match(href):
-        return unquote(found[1])
-    if found := _MATRIX_URI.match(href):
-        return f"@{unquote(found[1])}"
+    if match := _MATRIX_TO.match(href):
+        return unquote(match[1])
+    if match := _MATRIX_URI.match(href):
+        return f"@{unquote(match[1])}"
     return None
 
 
 # ---- names in the text ----------------------------------------------------------------------
 
 
-def _in_text(body: str, ghosts: Ghosts, *, typed_only: bool = False) -> list[str]:
+def _find_in_text(body: str, ghosts: Ghosts, *, typed_only: bool = False) -> list[str]:
     """Find `@scout`, `@scout:server`, and a leading `scout:` or `scout,`; also by display name.
 
     `typed_only` requires the `@`, and reads a full user id inside a sentence as a reference.
@@ -243,22 +245,22 @@ def _in_text(body: str, ghosts: Ghosts, *, typed_only: bool = False) -> list[str
         return []
     by_name = {ghosts.names.get(key, "").lower(): user for user, key in ghosts.by_user.items()}
     by_name |= ghosts.localparts()
-    shown = _LINK.sub(" ", _NOT_SPOKEN.sub(" ", _unescaped(body))).lstrip()
+    shown = _LINK.sub(" ", _NOT_SPOKEN.sub(" ", _unescape(body))).lstrip()
     name = f"(?P<name>{_any_of(by_name)})"
     pattern = rf"{_BEFORE}@{name}(?::{re.escape(ghosts.server_name)})?{_AFTER}"
     named = [
-        found["name"]
-        for found in re.finditer(pattern, shown, re.IGNORECASE)
-        if not (typed_only and found.start() and ":" in found[0])
+        match["name"]
+        for match in re.finditer(pattern, shown, re.IGNORECASE)
+        if not (typed_only and match.start() and ":" in match[0])
     ]
     front = re.match(rf"{name}[:,](?:\s|$)", shown, re.IGNORECASE)
     if front and not typed_only:
         named.insert(0, front[1])
     # Case-insensitive matching also accepts letters such as the long s, which name nobody.
-    return [by_name[one.lower()] for one in named if one.lower() in by_name]
+    return [by_name[name_typed.lower()] for name_typed in named if name_typed.lower() in by_name]
 
 
-def _unaddressed(
+def _strip_mentions(
     body: str, users: tuple[str, ...], labels: tuple[str, ...], names: tuple[str, ...]
 ) -> str:
     """Remove mentions at the start and end. One inside a sentence is part of that sentence."""
@@ -271,12 +273,12 @@ def _unaddressed(
     first, further, last = _address_patterns(users, labels, names)
     quotation = _OWN_QUOTATION.match(text)
     start = end = quotation.end() if quotation else 0
-    found = first.match(text, end)
-    if found is None and (trailing := last.search(text, max(0, len(text) - 2 * LABEL_MAX))):
+    match = first.match(text, end)
+    if match is None and (trailing := last.search(text, max(0, len(text) - 2 * LABEL_MAX))):
         return text[: trailing.start()].rstrip(", \n") or text
-    while found:
-        end = found.end()
-        found = further.match(text, end)
+    while match:
+        end = match.end()
+        match = further.match(text, end)
     return text[:start] + text[end:] or text
 
 
@@ -293,10 +295,10 @@ def _address_patterns(
     punctuated = rf"(?:{typed}|{_any_of(bare)})(?!:(?:{server}))(?:\s*+{_SEPARATOR}\s*|$)"
     further = certain if len(users) > 1 else typed
     patterns = (
-        *(rf"(?:{one})\s++(?![:,]\s)|{punctuated}" for one in (certain, further)),
+        *(rf"(?:{pattern})\s++(?![:,]\s)|{punctuated}" for pattern in (certain, further)),
         rf"(?<=\s)(?:{certain}):?$",
     )
-    return tuple(re.compile(one, re.IGNORECASE) for one in patterns)
+    return tuple(re.compile(pattern, re.IGNORECASE) for pattern in patterns)
 
 
 def _any_of(names: Iterable[str]) -> str:

@@ -17,7 +17,7 @@ _FILE_DEPTH: Final = 3  # an encrypted file's deepest field is the list `key.key
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 
 
-def attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
+def extract_attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
     if content.get("msgtype") not in FILE_TYPES:
         return ()
     info, encrypted = as_dict(content, "info"), as_dict(content, "file")
@@ -28,21 +28,21 @@ def attachments(content: Mapping[str, Any]) -> tuple[Attachment, ...]:
         name=name[:NAME_MAX_CHARS],
         media_type=declared[0].lower() if declared else "application/octet-stream",
         size=max(0, as_int(info.get("size")) or 0),
-        encrypted=_pruned(encrypted, _FILE_DEPTH) or None,
+        encrypted=_prune(encrypted, _FILE_DEPTH) or None,
     )
     return (file,)
 
 
-def _pruned(value: Any, depth: int) -> Any:
+def _prune(value: Any, depth: int) -> Any:
     """Drop deeper levels: a value that cannot be serialised would fail its whole transaction."""
     if isinstance(value, dict):
-        return {key: _pruned(one, depth - 1) for key, one in value.items()} if depth else None
+        return {key: _prune(item, depth - 1) for key, item in value.items()} if depth else None
     if isinstance(value, list):
-        return [_pruned(one, depth - 1) for one in value] if depth else None
+        return [_prune(item, depth - 1) for item in value] if depth else None
     return value
 
 
-def quote(author: object, content: Mapping[str, Any]) -> str:
+def format_quote(author: object, content: Mapping[str, Any]) -> str:
     """Format a message as a Markdown quotation with its author."""
     body = content.get("body")
     if not isinstance(body, str) or not as_text(author):

@@ -6,7 +6,6 @@ YAML and needs no further quoting rules.
 
 import json
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
@@ -33,7 +32,7 @@ class Registration:
     hs_token: str = field(repr=False)
 
 
-def of(settings: "BridgeSettings") -> Registration:
+def from_settings(settings: "BridgeSettings") -> Registration:
     """Build the registration from the settings."""
     return Registration(
         id=settings.appservice_id,
@@ -46,7 +45,7 @@ def of(settings: "BridgeSettings") -> Registration:
     )
 
 
-def document(registration: Registration) -> dict[str, Any]:
+def build_document(registration: Registration) -> dict[str, Any]:
     """Build the registration for Synapse. Raises `ConfigError` if Synapse would reject it."""
     _check(registration)
     users = sorted({registration.sender_localpart, *registration.ghosts})
@@ -67,12 +66,12 @@ def document(registration: Registration) -> dict[str, Any]:
     }
 
 
-def text(registration: Registration) -> str:
+def serialise(registration: Registration) -> str:
     """Serialise the registration.
 
     It holds both tokens, so its file needs mode 0600, or 0640 with Synapse's group.
     """
-    return json.dumps(document(registration), indent=2, ensure_ascii=True) + "\n"
+    return json.dumps(build_document(registration), indent=2, ensure_ascii=True) + "\n"
 
 
 def _exclusive(localpart: str, server_name: str) -> dict[str, Any]:
@@ -81,14 +80,20 @@ def _exclusive(localpart: str, server_name: str) -> dict[str, Any]:
 
 
 def _check(registration: Registration) -> None:
-    for localpart in (registration.sender_localpart, *registration.ghosts):
+    localparts = (registration.sender_localpart, *registration.ghosts)
+    for localpart in localparts:
         if not _LOCALPART.fullmatch(localpart):
             raise ConfigError(
                 f"registration: {localpart!r} cannot be the local part of a Matrix user id",
                 hint="use a-z, 0-9 and . _ = - / +",
                 ids={"localpart": localpart},
             )
-    _distinct((registration.sender_localpart, *registration.ghosts))
+        if localparts.count(localpart) > 1:
+            raise ConfigError(
+                f"registration: the user {localpart} is named twice",
+                hint="each agent needs a user of its own, beside the bridge's own",
+                ids={"localpart": localpart},
+            )
     for name in ("as_token", "hs_token"):
         if len(getattr(registration, name).encode()) < TOKEN_BYTES_MIN:
             raise ConfigError(
@@ -100,15 +105,3 @@ def _check(registration: Registration) -> None:
             "registration: as_token and hs_token are the same",
             hint="generate two different tokens",
         )
-
-
-def _distinct(localparts: Iterable[str]) -> None:
-    seen: set[str] = set()
-    for localpart in localparts:
-        if localpart in seen:
-            raise ConfigError(
-                f"registration: the user {localpart} is named twice",
-                hint="each agent needs a user of its own, beside the bridge's own",
-                ids={"localpart": localpart},
-            )
-        seen.add(localpart)

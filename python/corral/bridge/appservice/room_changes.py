@@ -25,29 +25,29 @@ class RoomChanges:
             return []
         match event.get("type"):
             case "m.room.member":
-                return await self._joined(event)
+                return await self._on_join(event)
             case "m.room.encryption" | "m.room.encrypted":
-                return await self._encrypted(event["room_id"])
+                return await self._on_encryption(event["room_id"])
             case "m.room.tombstone" if event.get("state_key") == "":
-                return await self._upgraded(event)
+                return await self._on_upgrade(event)
         return []
 
-    async def _joined(self, event: dict[str, Any]) -> list[RoomNotice]:
+    async def _on_join(self, event: dict[str, Any]) -> list[RoomNotice]:
         ghost, room_id = self.ghosts.by_user.get(event["sender"]), event["room_id"]
         before = as_dict(event, "unsigned", "prev_content").get("membership")
-        if (
-            ghost is None
-            or before == "join"
-            or as_dict(event, "content").get("membership") != "join"
-        ):
+        after = as_dict(event, "content").get("membership")
+        if ghost is None or before == "join" or after != "join":
             return []
-        encrypted = await self._encrypted(room_id)
+        encrypted = await self._on_encryption(room_id)
         if old_room := await self.lookups.predecessor(ghost, room_id):
-            return [*encrypted, _once(NoticeKind.MOVED, room_id, ghost, context_key=old_room)]
+            return [
+                *encrypted,
+                _make_notice(NoticeKind.MOVED, room_id, ghost, context_key=old_room),
+            ]
         kind = NoticeKind.WELCOME if self.rules.welcome and not encrypted else NoticeKind.JOINED
-        return [*encrypted, _once(kind, room_id, ghost)]
+        return [*encrypted, _make_notice(kind, room_id, ghost)]
 
-    async def _encrypted(self, room_id: str) -> list[RoomNotice]:
+    async def _on_encryption(self, room_id: str) -> list[RoomNotice]:
         if self.rules.encryption:
             return []
         room = await self.lookups.room(room_id)
@@ -56,17 +56,17 @@ class RoomChanges:
         notice_id = ids.room_notice(NoticeKind.ENCRYPTED, room_id, "")  # one for all ghosts
         return [RoomNotice(notice_id, NoticeKind.ENCRYPTED, room_id, room.ghosts[0])]
 
-    async def _upgraded(self, event: dict[str, Any]) -> list[RoomNotice]:
+    async def _on_upgrade(self, event: dict[str, Any]) -> list[RoomNotice]:
         """An upgrade counts as an invitation to the new room by the person who made it."""
         new_room, sender = as_id(as_dict(event, "content").get("replacement_room")), event["sender"]
         if new_room is None:
             return []
         return [
-            _once(NoticeKind.FOLLOW, new_room, ghost, sender=sender)
+            _make_notice(NoticeKind.FOLLOW, new_room, ghost, sender=sender)
             for ghost in (await self.lookups.room(event["room_id"])).ghosts
             if self.policy.may_invite(sender, new_room, ghost)
         ]
 
 
-def _once(kind: NoticeKind, room_id: str, ghost: str, **fields: Any) -> RoomNotice:
+def _make_notice(kind: NoticeKind, room_id: str, ghost: str, **fields: Any) -> RoomNotice:
     return RoomNotice(ids.room_notice(kind, room_id, ghost), kind, room_id, ghost, **fields)

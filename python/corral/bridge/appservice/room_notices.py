@@ -87,10 +87,8 @@ class RoomNotices:
         notice_id = row["notice_id"]
         self._retry_at_s[notice_id] = time.monotonic() + RETRY_S  # also covers an exception
         result = await self._perform(row)
-        if (
-            isinstance(result, Limited | Unreachable | AuthFailed)
-            and row["age_s"] < DELIVERY_BUDGET_S
-        ):
+        retryable = isinstance(result, Limited | Unreachable | AuthFailed)
+        if retryable and row["age_s"] < DELIVERY_BUDGET_S:
             asked_s = result.retry_after_ms / 1000 if isinstance(result, Limited) else 0.0
             self._retry_at_s[notice_id] = time.monotonic() + max(RETRY_S, asked_s)
             return
@@ -114,31 +112,33 @@ class RoomNotices:
             case NoticeKind.WAITING:
                 sign = messages.waiting_sign(row["reply_to"])
                 return await self.client.send(ghost, room_id, txn_id, "m.reaction", sign)
-        text = await self._text(row) if ghost in self.agents else None
+        text = await self._compose_text(row) if ghost in self.agents else None
         return await self._post(row, text) if isinstance(text, str) else text
 
     async def _post(self, row: Any, text: str) -> Sent | Problem:
         ghost, room_id, txn_id = row["ghost"], row["room_id"], row["notice_id"]
         if row["age_s"] > SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
-            found = await self.client.find(ghost, room_id, txn_id)
-            if not isinstance(found, Found):
-                return found
-            if found.event_id:
-                return Sent(found.event_id)
+            search = await self.client.find(ghost, room_id, txn_id)
+            if not isinstance(search, Found):
+                return search
+            if search.event_id:
+                return Sent(search.event_id)
         place = Place(room_id, row["reply_to"], row["thread_root"]) if row["reply_to"] else None
         content = messages.room_notice(text, place, our_id=txn_id)
         return await self.client.send(ghost, room_id, txn_id, "m.room.message", content)
 
-    async def _text(self, row: Any) -> str | Problem | None:
+    async def _compose_text(self, row: Any) -> str | Problem | None:
         room_id = row["room_id"]
         if row["kind"] == NoticeKind.STATUS:
-            return command_replies.status(await self.ledger.fetch(SQL["room_status"], room_id))
+            return command_replies.format_status(
+                await self.ledger.fetch(SQL["room_status"], room_id)
+            )
         if row["kind"] != NoticeKind.AGENTS:
-            return command_replies.fixed(row["kind"], self.agents[row["ghost"]])
+            return command_replies.format_fixed(row["kind"], self.agents[row["ghost"]])
         room = await self.directory.get(room_id)
         if not isinstance(room, Room):
             return room
-        return command_replies.agents(
+        return command_replies.format_agents(
             (agent, key in room.ghosts)
             for key, agent in self.agents.items()
             if not self.policy.access_refusal(row["sender"], room_id, key)

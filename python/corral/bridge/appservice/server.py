@@ -57,7 +57,7 @@ from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRun
 from corral.core.metrics import Metrics
 
 TXN_ID_MAX_BYTES: Final = 255
-AT_ONCE_MAX: Final = 4  # transactions that are parsed and stored concurrently
+CONCURRENCY: Final = 4  # transactions that are parsed and stored concurrently
 HTTP_LIMITS: Final = HttpLimits(connections_max=256)
 PROBE_TIMEOUT_S: Final = 5.0
 POWER_TIMEOUT_S: Final = 2.0  # in a transaction, which the homeserver waits for
@@ -137,7 +137,7 @@ class Intake:
         self._powerful = powerful
         self.heard: Callable[[Sequence[Any]], None] = lambda _: None  # gets committed events
         self._counts = Counts(metrics)
-        self._at_once = asyncio.Semaphore(AT_ONCE_MAX)
+        self._at_once = asyncio.Semaphore(CONCURRENCY)
         self._bodies = BodyReader(options.body_max_bytes, HTTP_LIMITS)
         self._token = _fingerprint(options.hs_token)
         self._last_s = options.clock()
@@ -145,63 +145,59 @@ class Intake:
 
     def application(self) -> web.Application:
         """Build the application. Serve it only through `runner`."""
-        app = web.Application(middlewares=[_answer_errors])
+        app = web.Application(middlewares=[_handle_errors])
         v1 = "/_matrix/app/v1"
         for prefix in (v1, ""):  # old homeservers use unprefixed paths
-            app.router.add_put(f"{prefix}/transactions/{{txn_id}}", self._transaction)
-            app.router.add_get(f"{prefix}/users/{{user_id}}", self._user)
-            app.router.add_get(f"{prefix}/rooms/{{alias}}", self._alias)
-        app.router.add_post(f"{v1}/ping", self._ping)
-        app.router.add_get("/healthz", _healthy)
-        app.router.add_get("/readyz", self._readiness)
-        app.router.add_get("/metrics", self._expose)
+            app.router.add_put(f"{prefix}/transactions/{{txn_id}}", self._handle_transaction)
+            app.router.add_get(f"{prefix}/users/{{user_id}}", self._handle_user_query)
+            app.router.add_get(f"{prefix}/rooms/{{alias}}", self._handle_alias_query)
+        app.router.add_post(f"{v1}/ping", self._handle_ping)
+        app.router.add_get("/healthz", _handle_health)
+        app.router.add_get("/readyz", self._handle_readiness)
+        app.router.add_get("/metrics", self._handle_metrics)
         return app
 
     # ------------------------------------------------------------ transactions
 
-    async def _transaction(self, request: web.Request) -> web.Response:
+    async def _handle_transaction(self, request: web.Request) -> web.Response:
         began_s = self._options.clock()
         try:
-            answer, result = await self._admit(request)
-        except _Refused as refused:
-            self._counts.transactions.labels(refused.errcode.lower()).inc()
-            raise
-        except Exception:
-            self._counts.transactions.labels("failed").inc()
+            response, result = await self._admit(request)
+        except Exception as error:
+            result = error.errcode.lower() if isinstance(error, _Refused) else "failed"
+            self._counts.transactions.labels(result).inc()
             raise
         self._counts.transactions.labels(result).inc()
         now_s = self._options.clock()
         self._counts.seconds.observe(now_s - began_s)
-        if answer.status == 200:
+        if response.status == 200:
             self._last_s = now_s
-        return answer
+        return response
 
     async def _admit(self, request: web.Request) -> tuple[web.Response, str]:
         self._authorize(request)
         if not self._accepting():
             raise _Refused(503, "M_UNKNOWN", "this process is not accepting transactions")
         txn_id = _transaction_id(request.match_info["txn_id"])
-        async with self._body(request) as body, self._at_once:
-            received = _events_of(body)
+        async with self._read_body(request) as body, self._at_once:
+            received = _parse_events(body)
             readable, queued = await self._split(received)
-            incoming = await self._understood(txn_id, body, readable)
+            incoming = await self._classify(txn_id, body, readable)
             if queued:
-                incoming = replace(incoming, events=events.digests(received))
+                incoming = replace(incoming, events=events.digest_events(received))
             del body
             admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Conflict):
-            refused = _Refused(
-                409, CONFLICT, "this transaction id was already used for other events"
-            )
-            return refused.response(), "conflict"
+            error = "this transaction id was already used for other events"
+            return _Refused(409, CONFLICT, error).response(), "conflict"
         if isinstance(admitted, Committed):
-            self._committed(incoming, admitted)
+            self._record_commit(incoming, admitted)
         await self._enqueue(queued)  # on a replay too: the first attempt may have died here
         self.heard(received)
         # Also on a replay: the process that committed it may have died before joining.
-        if found := events.invites(received, self._users):
-            self._invited(found)
-        return web.json_response({}), _result(admitted)
+        if invitations := events.extract_invites(received, self._users):
+            self._invited(invitations)
+        return web.json_response({}), _result_label(admitted)
 
     async def _split(self, received: list[Any]) -> tuple[list[Any], list[Any]]:
         return (received, []) if self._encrypted is None else await self._encrypted.split(received)
@@ -210,45 +206,42 @@ class Intake:
         if self._encrypted is not None:
             await self._encrypted.store(queued)
 
-    async def _understood(self, txn_id: str, body: bytes, received: list[Any]) -> Incoming:
+    async def _classify(self, txn_id: str, body: bytes, received: list[Any]) -> Incoming:
         classified = events.classify(received, self._users, self._policy.unwelcome)
         if self._powerful is not None:
-            classified = tuple([await self._with_power(one) for one in classified])
+            classified = tuple([await self._with_power(item) for item in classified])
         now_s = self._options.clock()
         if self._addressing is None:
             classified = self._policy.judge(classified, now_s)
         else:
             classified = await self._addressing.resolve(classified, received, now_s)
         return Incoming(
-            txn_id=txn_id,
-            body_digest=hashlib.sha256(body).digest(),
-            events=events.digests(received),
-            classified=classified,
+            txn_id, hashlib.sha256(body).digest(), events.digest_events(received), classified
         )
 
-    async def _with_power(self, one: Classified) -> Classified:
+    async def _with_power(self, item: Classified) -> Classified:
         """Look up whether the sender may cancel for others. A timeout means no."""
-        if not isinstance(one, Cancel) or self._powerful is None:
-            return one
+        if not isinstance(item, Cancel) or self._powerful is None:
+            return item
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(POWER_TIMEOUT_S):
-                return replace(one, by_power=await self._powerful(one.room_id, one.sender))
-        return one
+                return replace(item, by_power=await self._powerful(item.room_id, item.sender))
+        return item
 
-    def _committed(self, incoming: Incoming, committed: Committed) -> None:
+    def _record_commit(self, incoming: Incoming, committed: Committed) -> None:
         for answer in committed.answers:
             self._policy.refund(answer, self._options.clock())
-        if any(isinstance(one, RoomNotice | Cancel) for one in incoming.classified):
+        if any(isinstance(item, RoomNotice | Cancel) for item in incoming.classified):
             self._noticed()
         meanings = Counter(
-            one.reason if isinstance(one, Ignored | Refusal) else type(one).__name__.lower()
-            for one in incoming.classified
+            item.reason if isinstance(item, Ignored | Refusal) else type(item).__name__.lower()
+            for item in incoming.classified
         )
         for meaning, count in meanings.items():
             self._counts.events.labels(meaning).inc(count)
 
     @contextlib.asynccontextmanager
-    async def _body(self, request: web.Request) -> AsyncIterator[bytes]:
+    async def _read_body(self, request: web.Request) -> AsyncIterator[bytes]:
         try:
             async with self._bodies.read(request) as body:
                 yield body
@@ -271,17 +264,17 @@ class Intake:
 
     async def admit_events(self, txn_id: str, received: list[Any]) -> None:
         """Admit events under a `txn_id` that is derived from them. On `CorralError`, retry."""
-        incoming = await self._understood(txn_id, txn_id.encode(), received)
+        incoming = await self._classify(txn_id, txn_id.encode(), received)
         # A digest of decrypted content would let a reader of the ledger confirm a guess.
         only_ids = [{"event_id": event.get("event_id")} for event in received]
-        incoming = replace(incoming, events=events.digests(only_ids))
+        incoming = replace(incoming, events=events.digest_events(only_ids))
         admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Committed):
-            self._committed(incoming, admitted)
+            self._record_commit(incoming, admitted)
 
     async def catch_up(self, missed: Sequence[Any]) -> int:
         """Admit those of the events that no transaction delivered, and return their number."""
-        select = self._addressing.undelivered if self._addressing else self._safe_to_repeat
+        select = self._addressing.select_undelivered if self._addressing else self._safe_to_repeat
         fresh = await select(missed)
         if fresh:
             name = hashlib.sha256(json.dumps(fresh).encode()).hexdigest()[:32]
@@ -293,30 +286,30 @@ class Intake:
 
     async def _safe_to_repeat(self, missed: Sequence[Any]) -> list[Any]:
         """Keep new mentions, cancellations and redactions."""
-        meant = events.classify(missed, self._users, self._policy.unwelcome)
-        asking = [one for one in meant if isinstance(one, Mention)]
-        wanted = {one.event_id for one in await self._admission.fresh(asking)}
-        wanted |= {one.event_id for one in meant if isinstance(one, Cancel | Redaction)}
-        return [one for one in missed if one["event_id"] in wanted]
+        classified = events.classify(missed, self._users, self._policy.unwelcome)
+        mentions = [item for item in classified if isinstance(item, Mention)]
+        wanted = {item.event_id for item in await self._admission.fresh(mentions)}
+        wanted |= {item.event_id for item in classified if isinstance(item, Cancel | Redaction)}
+        return [item for item in missed if item["event_id"] in wanted]
 
     # ------------------------------------------------------------ other endpoints
 
-    async def _ping(self, request: web.Request) -> web.Response:
+    async def _handle_ping(self, request: web.Request) -> web.Response:
         self._authorize(request)
-        async with self._body(request):
+        async with self._read_body(request):
             return web.json_response({})
 
-    async def _user(self, request: web.Request) -> web.Response:
+    async def _handle_user_query(self, request: web.Request) -> web.Response:
         self._authorize(request)
         if request.match_info["user_id"] not in self._users.own:
             raise _Refused(404, "M_NOT_FOUND", "not a user of this bridge")
         return web.json_response({})
 
-    async def _alias(self, request: web.Request) -> web.Response:
+    async def _handle_alias_query(self, request: web.Request) -> web.Response:
         self._authorize(request)
         raise _Refused(404, "M_NOT_FOUND", "this bridge has no room aliases")
 
-    async def _readiness(self, _request: web.Request) -> web.Response:
+    async def _handle_readiness(self, _request: web.Request) -> web.Response:
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 reason = await self._ready()
@@ -328,7 +321,7 @@ class Intake:
             return web.json_response({"ready": True})
         return web.json_response({"ready": False, "reason": reason}, status=503)
 
-    async def _expose(self, _request: web.Request) -> web.Response:
+    async def _handle_metrics(self, _request: web.Request) -> web.Response:
         return web.Response(text=self._metrics.render(), content_type="text/plain")
 
 
@@ -337,12 +330,12 @@ def runner(app: web.Application) -> web.AppRunner:
     return LimitedRunner(app, HTTP_LIMITS, logger="corral.bridge.wire")
 
 
-async def _healthy(_request: web.Request) -> web.Response:
+async def _handle_health(_request: web.Request) -> web.Response:
     return web.json_response({"healthy": True})
 
 
 @web.middleware
-async def _answer_errors(
+async def _handle_errors(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
     """Turn every failure into an error response that shows no message content."""
@@ -358,22 +351,14 @@ async def _answer_errors(
         _log.error("request failed", code=error.code, **error.ids)
         return _Refused(503, "M_UNKNOWN", "not stored: send it again").response()
     except Exception as error:
-        # Log only the location: an exception's text may quote an event.
-        _log.error("request failed", code="internal", error=type(error).__name__, at=_place(error))
+        _log.error("request failed", code="internal", **logs.fault(error))
         return _Refused(500, "M_UNKNOWN", "not stored: send it again").response()
 
 
-def _result(admitted: Committed | Replay) -> str:
+def _result_label(admitted: Committed | Replay) -> str:
     if isinstance(admitted, Committed):
         return "committed_epoch" if admitted.epoch else "committed"
     return "replay" if admitted.exact else "replay_rewritten"
-
-
-def _place(error: BaseException) -> str:
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    return f"{trace.tb_frame.f_code.co_qualname}:{trace.tb_lineno}" if trace else ""
 
 
 def _fingerprint(token: str) -> bytes:
@@ -386,9 +371,9 @@ def _transaction_id(txn_id: str) -> str:
     return txn_id
 
 
-def _events_of(body: bytes) -> list[Any]:
+def _parse_events(body: bytes) -> list[Any]:
     try:
-        content = _parsed(body)
+        content = _parse_json(body)
     except (ValueError, RecursionError):
         raise _Refused(400, "M_NOT_JSON", "the body is not JSON") from None
     received = content.get("events") if isinstance(content, dict) else None
@@ -397,7 +382,7 @@ def _events_of(body: bytes) -> list[Any]:
     return received
 
 
-def _parsed(body: bytes) -> Any:
+def _parse_json(body: bytes) -> Any:
     try:
         return json.loads(body)
     except (json.JSONDecodeError, UnicodeDecodeError):

@@ -8,16 +8,16 @@ transaction was admitted in between. Plain jobs usually need one statement and n
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from corral.bridge import crashpoints, ids
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
 from corral.bridge.ledger import admission_plan, audit, conversations
-from corral.bridge.ledger.admission_plan import Known, Plan
+from corral.bridge.ledger.admission_plan import LedgerSnapshot, Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
@@ -26,18 +26,17 @@ if TYPE_CHECKING:
     import asyncpg
 
 SQL: Final = load_sql("corral.bridge", "sql/intake.sql")
-TURNS_MAX: Final = 50  # write conflicts before giving up
-T = TypeVar("T")
+CONFLICTS_MAX: Final = 50  # write conflicts before giving up
 
 
-def _guarded(statement: str, *conditions: str) -> str:
+def _add_conditions(statement: str, *conditions: str) -> str:
     head, fence, tail = SQL[statement].partition("WHERE admissions = $1")
     return head + "\nAND ".join([fence, *(SQL[name].rstrip("; \n") for name in conditions)]) + tail
 
 
 _IF_NEW: Final = {
-    "record": _guarded("record", "new_transaction"),
-    "admit": _guarded("admit", "new_transaction", "new_mentions"),
+    "record": _add_conditions("record", "new_transaction"),
+    "admit": _add_conditions("admit", "new_transaction", "new_mentions"),
 }
 
 
@@ -51,7 +50,7 @@ class _Load:
     added: Counter[str] = field(default_factory=Counter)
 
     def add(self, plan: Plan) -> None:
-        rooms = [one.mention.room_id for one in plan.jobs if one.reason is None]
+        rooms = [job.mention.room_id for job in plan.jobs if job.reason is None]
         self.admissions += 1
         self.total += len(rooms)
         self.added.update(rooms)
@@ -75,22 +74,42 @@ class LedgerAdmission:
         self._by_power = by_power
         self._denied = denied
         self._load: _Load | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._connection: asyncpg.Connection[asyncpg.Record] | None = None
 
     async def admit(self, incoming: Incoming) -> Admitted:
         """See `corral.bridge.incoming.Admission`."""
-        return await self._alone(lambda: self._admit(incoming))
+        async with self._exclusive_connection() as connection:
+            if committed := await self._admit_without_reading(connection, incoming):
+                return committed
+            for _ in range(CONFLICTS_MAX):
+                if admitted := await self._read_and_admit(connection, incoming):
+                    return admitted
+            raise LedgerError(
+                f"could not store the transaction: {CONFLICTS_MAX} write conflicts "
+                "with another process",
+                hint="only one bridge process should accept transactions; run a2a-bridge doctor",
+            )
 
     async def fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
         """See `corral.bridge.incoming.Admission`."""
-        return await self._alone(lambda: self._fresh(mentions))
+        keys = {ids.mention_key(mention.event_id, mention.ghost): mention for mention in mentions}
+        async with self._exclusive_connection() as connection:
+            event_ids = [mention.event_id for mention in mentions]
+            row = await connection.fetchrow(SQL["seen"], list(keys), event_ids)
+        seen, processed = set(row["seen"] or ()), set(row["processed"] or ())
+        return [
+            new for key, new in keys.items() if key not in seen and new.event_id not in processed
+        ]
 
-    async def _alone(self, work: Callable[[], Awaitable[T]]) -> T:
-        async with self._turn:
+    @contextlib.asynccontextmanager
+    async def _exclusive_connection(self) -> AsyncIterator[Any]:
+        async with self._lock:
             try:
                 with faults_named():
-                    return await work()
+                    if self._connection is None or self._connection.is_closed():
+                        self._connection, self._load = await connect(self._target), None
+                    yield self._connection
             except BaseException:
                 # The connection's state is unknown, so the next admission opens a new one.
                 if self._connection is not None:
@@ -99,49 +118,18 @@ class LedgerAdmission:
                 raise
 
     async def close(self) -> None:
-        async with self._turn:
-            made, self._connection = self._connection, None
-            if made is not None:
-                await close(made)
+        async with self._lock:
+            connection, self._connection = self._connection, None
+            if connection is not None:
+                await close(connection)
 
-    async def _connected(self) -> "asyncpg.Connection[asyncpg.Record]":
-        connection = self._connection
-        if connection is None or connection.is_closed():
-            connection = self._connection = await connect(self._target)
-            self._load = None
-        return connection
-
-    async def _fresh(self, mentions: Sequence[Mention]) -> Sequence[Mention]:
-        marks = [ids.mention_key(one.event_id, one.ghost) for one in mentions]
-        connection = await self._connected()
-        row = await connection.fetchrow(SQL["seen"], marks, [one.event_id for one in mentions])
-        seen, processed = set(row["seen"] or ()), set(row["processed"] or ())
-        return [
-            one
-            for mark, one in zip(marks, mentions, strict=True)
-            if mark not in seen and one.event_id not in processed
-        ]
-
-    async def _admit(self, incoming: Incoming) -> Admitted:
-        connection = await self._connected()
-        if committed := await self._without_reading(connection, incoming):
-            return committed
-        for _ in range(TURNS_MAX):
-            admitted = await self._try(connection, incoming)
-            if admitted is not None:
-                return admitted
-        raise LedgerError(
-            f"could not store the transaction: {TURNS_MAX} write conflicts with another process",
-            hint="only one bridge process should accept transactions; run a2a-bridge doctor",
-        )
-
-    async def _without_reading(self, connection: Any, incoming: Incoming) -> Committed | None:
+    async def _admit_without_reading(self, connection: Any, incoming: Incoming) -> Committed | None:
         """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
         load = self._load
-        _, marks, _, rooms, needs_jobs = admission_plan.question(incoming)
+        _, marks, _, rooms, needs_jobs = admission_plan.build_query(incoming)
         if not load or needs_jobs or load.total + len(marks) > self._limits.global_queue_capacity:
             return None
-        known = Known(
+        known = LedgerSnapshot(
             load.admissions, epoch=None, body_digest=None, events={}, seen=frozenset(),
             processed=frozenset(), total=load.total, jobs=[],
             rooms={room: load.fullest + load.added.get(room, 0) for room in rooms},
@@ -151,22 +139,24 @@ class LedgerAdmission:
             return None
         if not await self._write_jobs(connection, incoming, plan, load.admissions, 0, sql=_IF_NEW):
             return None
-        return self._committed(incoming, plan, 0, [])
+        return self._record_commit(incoming, plan, 0, [])
 
-    async def _try(self, connection: Any, incoming: Incoming) -> Admitted | None:
+    async def _read_and_admit(self, connection: Any, incoming: Incoming) -> Admitted | None:
         """Return None, with nothing written, after a write conflict."""
-        row = await connection.fetchrow(SQL["look"], *admission_plan.question(incoming))
-        known = Known.of(row)
+        row = await connection.fetchrow(
+            SQL["read_admission_state"], *admission_plan.build_query(incoming)
+        )
+        known = LedgerSnapshot.of(row)
         self._load = _Load(known.admissions, known.total, row["fullest"] or 0)
-        seen = admission_plan.compare(incoming, known)
-        if isinstance(seen, Replay):
+        repeat = admission_plan.compare(incoming, known)
+        if isinstance(repeat, Replay):
             if since := admission_plan.redacted_since(incoming, known):
                 audit.log_redactions(await self._write_redactions(connection, since))
-            return seen
-        if isinstance(seen, Conflict) and not self._epochs:
-            await self._write_conflict(connection, incoming, "reject")
+            return repeat
+        if isinstance(repeat, Conflict) and not self._epochs:
+            await _record_conflict(connection, incoming, "reject")
             audit.log_conflict(incoming.txn_id, "reject")
-            return seen
+            return repeat
         epoch = 0 if known.epoch is None else known.epoch + 1
         plan = admission_plan.plan(incoming, known, self._limits, by_power=self._by_power)
         several = epoch > 0 or not plan.jobs_alone  # several statements need a transaction
@@ -174,14 +164,14 @@ class LedgerAdmission:
         if several:
             await connection.execute(SQL["begin"])
         written = await self._write_jobs(connection, incoming, plan, known.admissions, epoch)
-        written = written and await self._still_asking(connection, plan)
+        written = written and await self._lock_asking_jobs(connection, plan)
         if written and epoch:
-            await self._write_conflict(connection, incoming, "epoch")
+            await _record_conflict(connection, incoming, "epoch")
         if written and several:
             redacted = await self._write_rest(connection, plan)
         if several:
             await connection.execute(SQL["commit" if written else "rollback"])
-        return self._committed(incoming, plan, epoch, redacted) if written else None
+        return self._record_commit(incoming, plan, epoch, redacted) if written else None
 
     @staticmethod
     async def _write_jobs(
@@ -208,9 +198,9 @@ class LedgerAdmission:
         return written is not None
 
     @staticmethod
-    async def _still_asking(connection: Any, plan: Plan) -> bool:
+    async def _lock_asking_jobs(connection: Any, plan: Plan) -> bool:
         """Lock the jobs that get an answer. If one has moved on, the plan must be made again."""
-        jobs = {one.job_id for one in plan.controls if one.kind is ControlKind.CONTINUATION}
+        jobs = {new.job_id for new in plan.controls if new.kind is ControlKind.CONTINUATION}
         return not jobs or len(await connection.fetch(SQL["still_asking"], list(jobs))) == len(jobs)
 
     async def _write_rest(self, connection: Any, plan: Plan) -> list[str]:
@@ -218,30 +208,30 @@ class LedgerAdmission:
         if plan.answered:
             await connection.execute(SQL["answered"], plan.answered)
         if plan.canceled:
-            asked = [one.job_id for one in plan.canceled], [one.sender for one in plan.canceled]
-            over = await connection.fetch(SQL["cancel_queued"], *asked)
-            plan.claimed({row["job_id"] for row in over})
-        redacted = []
-        if plan.redacted:
-            redacted = await self._write_redactions(connection, plan.redacted)
+            columns = zip(
+                *[(cancel.job_id, cancel.sender) for cancel in plan.canceled], strict=True
+            )
+            ended = await connection.fetch(SQL["cancel_queued"], *columns)
+            plan.keep_unclaimed({row["job_id"] for row in ended})
+        redacted = await self._write_redactions(connection, plan.redacted) if plan.redacted else []
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
         await conversations.write(connection, plan)
         return redacted
 
-    def _committed(
+    def _record_commit(
         self, incoming: Incoming, plan: Plan, epoch: int, redacted: list[str]
     ) -> Committed:
         crashpoint(crashpoints.INTAKE)
         if self._load is not None:
             self._load.add(plan)
         # Defer logging, so that the homeserver gets its response first.
-        asyncio.get_running_loop().call_soon(_tell, incoming.txn_id, plan, epoch, redacted)
+        asyncio.get_running_loop().call_soon(_log_plan, incoming.txn_id, plan, epoch, redacted)
         if plan.denied:
             crashpoint(crashpoints.DENIED)
-        for one in plan.jobs:
-            if one.reason is not None:
-                self._denied(one.reason)
+        for job in plan.jobs:
+            if job.reason is not None:
+                self._denied(job.reason)
         if plan.controls or plan.canceled:
             crashpoint(crashpoints.CONTROLLED)
         if plan.notices:
@@ -256,17 +246,17 @@ class LedgerAdmission:
         )
 
     @staticmethod
-    async def _write_conflict(connection: Any, incoming: Incoming, answer: str) -> None:
-        await connection.execute(SQL["conflict"], incoming.txn_id, answer, incoming.body_digest)
-
-    @staticmethod
     async def _write_redactions(connection: Any, events: list[str]) -> list[str]:
         """End the queued jobs of redacted events, and return their ids."""
         rows = await connection.fetch(SQL["redact_queued"], events)
         return [row["job_id"] for row in rows]
 
 
-def _tell(txn_id: str, plan: Plan, epoch: int, redacted: list[str]) -> None:
+async def _record_conflict(connection: Any, incoming: Incoming, policy: str) -> None:
+    await connection.execute(SQL["conflict"], incoming.txn_id, policy, incoming.body_digest)
+
+
+def _log_plan(txn_id: str, plan: Plan, epoch: int, redacted: list[str]) -> None:
     if epoch:
         audit.log_conflict(txn_id, "epoch")
     audit.log_admission(txn_id, plan)

@@ -5,7 +5,7 @@ so the same events may have a different age, be redacted or be missing.
 """
 
 import json
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -57,22 +57,11 @@ class OpenJob:
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
-        return cls(
-            job_id=fields["job_id"],
-            event_id=fields["event_id"],
-            room_id=fields["room_id"],
-            sender=fields["sender"],
-            ghost=fields["ghost"],
-            state=State(fields["state"]),
-            thread_root=fields["thread_root"],
-            leased=fields["leased"],
-            input_generation=fields["input_generation"],
-            ours=tuple(event for event in fields["ours"] or () if event),
-            controls=fields["controls"],
-            answered=fields.get("answered", False),
-            earlier=tuple(filter(None, fields.get("earlier", ()))),
-            asked_s=fields.get("asked_s"),
-        )
+        job = cls(**{name: fields[name] for name in cls.__slots__ if name in fields})
+        job.state = State(job.state)
+        job.ours = tuple(filter(None, job.ours or ()))
+        job.earlier = tuple(filter(None, job.earlier))
+        return job
 
     def answers_in(self, root: str | None) -> bool:
         """Whether `root` is the job's thread root, its mention or an event posted for it."""
@@ -96,7 +85,7 @@ class OpenJob:
 
 
 @dataclass(slots=True)
-class Known:
+class LedgerSnapshot:
     """The ledger state that bears on a transaction. `epoch` is None for a new id."""
 
     admissions: int
@@ -110,7 +99,7 @@ class Known:
     jobs: list[OpenJob]
 
     @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "Known":
+    def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":
         jobs = json.loads(row["jobs"]) if row["jobs"] else []
         return cls(
             admissions=row["admissions"],
@@ -121,7 +110,7 @@ class Known:
             processed=frozenset(row["processed"] or ()),
             total=row["total"],
             rooms=json.loads(row["rooms"]) if row["rooms"] else {},
-            jobs=[OpenJob.of(one) for one in jobs],
+            jobs=[OpenJob.of(job) for job in jobs],
         )
 
 
@@ -174,62 +163,50 @@ class Plan:
         """The arrays of the statement `admit`, from the seventh parameter on."""
         rows = [
             (
-                one.job_id, one.mention.event_id, one.mention.room_id, one.mention.ghost,
-                one.mention.sender, one.mention.thread_root, one.mention.traceparent,
-                storable(one.mention.prompt), ids.message(one.job_id),
-                None if one.reason is None else one.reason.value,
-                ids.mention_key(one.mention.event_id, one.mention.ghost),
+                job.job_id, job.mention.event_id, job.mention.room_id, job.mention.ghost,
+                job.mention.sender, job.mention.thread_root, job.mention.traceparent,
+                storable(job.mention.prompt), ids.message(job.job_id),
+                None if job.reason is None else job.reason.value,
+                ids.mention_key(job.mention.event_id, job.mention.ghost),
             )
-            for one in self.jobs
+            for job in self.jobs
         ]  # fmt: skip
         return [list(column) for column in zip(*rows, strict=True)]
 
-    def claimed(self, ended: Collection[str]) -> None:
+    def keep_unclaimed(self, ended: Collection[str]) -> None:
         """Turn cancellations into controls for the jobs not in `ended`: they were claimed."""
-        self.controls += [one for one in self.canceled if one.job_id not in ended]
-        self.canceled = [one for one in self.canceled if one.job_id in ended]
+        self.controls += [cancel for cancel in self.canceled if cancel.job_id not in ended]
+        self.canceled = [cancel for cancel in self.canceled if cancel.job_id in ended]
 
     def control_columns(self) -> list[list[Any]]:
         """The arrays of the statement `control`."""
         rows = [
             (
-                one.control_id, one.job_id, one.kind.value, one.source_event, one.sender,
-                one.input_generation, one.fingerprint, one.payload, one.message_id,
+                control.control_id, control.job_id, control.kind.value, control.source_event,
+                control.sender, control.input_generation, control.fingerprint, control.payload,
+                control.message_id,
             )
-            for one in self.controls
+            for control in self.controls
         ]  # fmt: skip
         return [list(column) for column in zip(*rows, strict=True)]
 
 
-def question(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str], bool]:
-    """The parameters of the statement `look`."""
-    mentions = list(_mentions(incoming))
-    refers = any(one.thread_root or one.reply_to or one.direct for one in mentions) or any(
-        isinstance(one, Cancel | Continuation) for one in incoming.classified
-    )
-    rooms = {one.room_id for one in mentions}
-    if refers:
-        rooms |= {
-            one.room_id for one in incoming.classified if isinstance(one, Cancel | Continuation)
-        }
+def build_query(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str], bool]:
+    """The parameters of the statement `read_admission_state`."""
+    items = [item.mention if isinstance(item, Refusal) else item for item in incoming.classified]
+    mentions = [item for item in items if isinstance(item, Mention)]
+    controls = [item for item in items if isinstance(item, Cancel | Continuation)]
     return (
         incoming.txn_id,
-        [ids.mention_key(one.event_id, one.ghost) for one in mentions],
-        [one.event_id for one in mentions],
-        list(rooms),
-        refers,
+        [ids.mention_key(mention.event_id, mention.ghost) for mention in mentions],
+        [mention.event_id for mention in mentions],
+        list({item.room_id for item in mentions} | {item.room_id for item in controls}),
+        bool(controls)
+        or any(item.thread_root or item.reply_to or item.direct for item in mentions),
     )
 
 
-def _mentions(incoming: Incoming) -> Iterable[Mention]:
-    for one in incoming.classified:
-        if isinstance(one, Mention):
-            yield one
-        elif isinstance(one, Refusal):
-            yield one.mention
-
-
-def compare(incoming: Incoming, known: Known) -> Replay | Conflict | None:
+def compare(incoming: Incoming, known: LedgerSnapshot) -> Replay | Conflict | None:
     """Classify the transaction as a replay, a conflict or new (None)."""
     if known.epoch is None:
         return None
@@ -242,7 +219,7 @@ def compare(incoming: Incoming, known: Known) -> Replay | Conflict | None:
     return Replay(exact=False)
 
 
-def redacted_since(incoming: Incoming, known: Known) -> list[str]:
+def redacted_since(incoming: Incoming, known: LedgerSnapshot) -> list[str]:
     """Return the ids of a replay's events that were redacted since the first delivery."""
     return [
         event.event_id
@@ -251,13 +228,15 @@ def redacted_since(incoming: Incoming, known: Known) -> list[str]:
     ]
 
 
-def plan(incoming: Incoming, known: Known, limits: Limits, *, by_power: bool = False) -> Plan:
+def plan(
+    incoming: Incoming, known: LedgerSnapshot, limits: Limits, *, by_power: bool = False
+) -> Plan:
     """Plan each event in order. Earlier events count towards the capacity limits."""
     return _Planner(known, limits, by_power).run(incoming)
 
 
 class _Planner:
-    def __init__(self, known: Known, limits: Limits, by_power: bool) -> None:
+    def __init__(self, known: LedgerSnapshot, limits: Limits, by_power: bool) -> None:
         self._known = known
         self._limits = limits
         self._by_power = by_power
@@ -266,33 +245,33 @@ class _Planner:
         self._plan = Plan()
 
     def run(self, incoming: Incoming) -> Plan:
-        for one in incoming.classified:
-            match one:
+        for item in incoming.classified:
+            match item:
                 case Mention():
-                    self._mention(one, None)
+                    self._plan_mention(item, None)
                 case Refusal():
-                    self._mention(one.mention, Reason(one.reason))
+                    self._plan_mention(item.mention, Reason(item.reason))
                 case Continuation():
                     ghosts = dict.fromkeys(job.ghost for job in self._known.jobs)
-                    self._plan.ignored += not any(self._answer(one.to(key)) for key in ghosts)
+                    self._plan.ignored += not any(self._plan_answer(item.to(key)) for key in ghosts)
                 case RoomNotice():
-                    self._plan.notices.append(one)
+                    self._plan.notices.append(item)
                 case Cancel():
-                    self._cancel(one)
-                case Redaction():
-                    self._redact(one)
+                    self._plan_cancel(item)
+                case Redaction():  # a target in the same transaction is admitted, then denied
+                    self._plan.redacted.append(item.target)
                 case _:
                     self._plan.ignored += 1
         return self._plan
 
-    def _mention(self, mention: Mention, refused: Reason | None) -> None:
+    def _plan_mention(self, mention: Mention, refused: Reason | None) -> None:
         mark = ids.mention_key(mention.event_id, mention.ghost)
         if mark in self._taken or mention.event_id in self._known.processed:
             self._plan.ignored += 1
             return
         self._taken.add(mark)
         # Checked after deduplication: a redelivered prompt must not answer its own job's question.
-        if refused in _MAY_ANSWER and mention.may_answer and self._answer(mention):
+        if refused in _MAY_ANSWER and mention.may_answer and self._plan_answer(mention):
             self._plan.answers.append(mention)
             return
         reason = refused or self._queue.admit(mention.room_id)
@@ -302,7 +281,7 @@ class _Planner:
         if mention.attachments or mention.context_key:
             self._plan.detailed.append(self._plan.jobs[-1])
 
-    def _answer(self, event: Mention) -> bool:
+    def _plan_answer(self, event: Mention) -> bool:
         """Plan the message as the answer to an open question, if it is one."""
         for job in self._known.jobs:
             if job.state is State.AWAITING_INPUT and job.addressed_by(event):
@@ -316,7 +295,7 @@ class _Planner:
         if not control_fits(kind, job.controls, self._limits):
             return False
         # A late "yes" must not approve the next question: the worker refuses an old generation.
-        control = _control(
+        control = _make_control(
             job.job_id, job.input_generation - stale, kind, event, storable(event.text)
         )
         control.attachments = pack_attachments(event.attachments)
@@ -326,14 +305,16 @@ class _Planner:
         self._plan.answered.append(ids.mention_key(event.event_id, job.ghost))
         return True
 
-    def _cancel(self, cancel: Cancel) -> None:
+    def _plan_cancel(self, cancel: Cancel) -> None:
         """Cancel every job of the target: one message can address several agents."""
         done = False
         for new in self._plan.jobs:  # admitted in this transaction
             mention = new.mention
             named = (mention.event_id, mention.sender) == (cancel.target, cancel.sender)
             if named and new.reason is None:
-                self._plan.canceled.append(_control(new.job_id, 0, ControlKind.CANCEL, cancel, ""))
+                self._plan.canceled.append(
+                    _make_control(new.job_id, 0, ControlKind.CANCEL, cancel, "")
+                )
                 done = True
         for job in self._known.jobs:
             named = cancel.target in {job.event_id, job.thread_root} or cancel.target in job.ours
@@ -345,29 +326,20 @@ class _Planner:
             self._plan.notices.append(cancel.otherwise)
 
     def _cancel_job(self, job: OpenJob, cancel: Cancel) -> bool:
-        if job.state is State.PENDING and not job.leased:
-            generation = job.input_generation
-            new = _control(job.job_id, generation, ControlKind.CANCEL, cancel, "")
-            self._plan.canceled.append(new)
-            return True
         kind = ControlKind.CANCEL
+        control = _make_control(job.job_id, job.input_generation, kind, cancel, "")
+        if job.state is State.PENDING and not job.leased:
+            self._plan.canceled.append(control)
+            return True
         if job.state is State.REPLY_PENDING or not control_fits(kind, job.controls, self._limits):
             return False
         job.controls += 1
-        self._plan.controls.append(_control(job.job_id, job.input_generation, kind, cancel, ""))
+        self._plan.controls.append(control)
         return True
 
-    def _redact(self, redaction: Redaction) -> None:
-        """Plan a redaction. A target in the same transaction is admitted, then denied."""
-        self._plan.redacted.append(redaction.target)
 
-
-def _control(
-    job_id: str,
-    input_generation: int,
-    kind: ControlKind,
-    event: Mention | Cancel,
-    text: str,
+def _make_control(
+    job_id: str, input_generation: int, kind: ControlKind, event: Mention | Cancel, text: str
 ) -> NewControl:
     control_id = ids.control(job_id, kind, event.event_id, 0)
     answer = kind is ControlKind.CONTINUATION

@@ -16,7 +16,7 @@ from mautrix.api import HTTPAPI
 from mautrix.errors import MatrixConnectionError, MatrixRequestError
 from yarl import URL
 
-ANSWER_MAX_BYTES: Final = 32 * 1024 * 1024
+RESPONSE_MAX_BYTES: Final = 32 * 1024 * 1024
 RETRY_AFTER_DEFAULT_MS: Final = 1_000
 RETRY_AFTER_MAX_MS: Final = 10 * 60 * 1_000
 
@@ -36,7 +36,7 @@ class HomeserverError(MatrixRequestError):
         self.message = ""  # mautrix reads it
 
 
-class BadAnswerError(MatrixConnectionError):
+class BadResponseError(MatrixConnectionError):
     """A response that is too long or is not a JSON object."""
 
 
@@ -78,8 +78,8 @@ class Api(HTTPAPI):
                 url, params=transport.identity, headers=headers
             ) as response:
                 await _raise_for_status(response)
-                return await _bounded(response, max_bytes)
-        except BadAnswerError:
+                return await _read_limited(response, max_bytes)
+        except BadResponseError:
             raise HomeserverError(413, "M_TOO_LARGE", 0, "") from None
         except ClientError as error:
             raise MatrixConnectionError(type(error).__name__) from error
@@ -113,16 +113,16 @@ class _Transport:
             method, url, params=query, allow_redirects=False, **options
         ) as response:
             await _raise_for_status(response)
-            body = _object(await _bounded(response, ANSWER_MAX_BYTES))
+            body = _parse_object(await _read_limited(response, RESPONSE_MAX_BYTES))
         if body is None:
-            raise BadAnswerError("not a JSON object")
+            raise BadResponseError("not a JSON object")
         yield _Response(response.status, body)
 
 
 async def _raise_for_status(response: ClientResponse) -> None:
     if 200 <= response.status < 300:
         return
-    fields = _object(await _bounded(response, ANSWER_MAX_BYTES)) or {}
+    fields = _parse_object(await _read_limited(response, RESPONSE_MAX_BYTES)) or {}
     errcode, said = fields.get("errcode"), fields.get("error")
     raise HomeserverError(
         response.status,
@@ -132,17 +132,17 @@ async def _raise_for_status(response: ClientResponse) -> None:
     )
 
 
-async def _bounded(response: ClientResponse, max_bytes: int) -> bytes:
+async def _read_limited(response: ClientResponse, max_bytes: int) -> bytes:
     parts, size = [], 0
     async for part in response.content.iter_any():
         size += len(part)
         if size > max_bytes:
-            raise BadAnswerError("too long")
+            raise BadResponseError("too long")
         parts.append(part)
     return b"".join(parts)
 
 
-def _object(raw: bytes) -> dict[str, Any] | None:
+def _parse_object(raw: bytes) -> dict[str, Any] | None:
     try:
         answer = json.loads(raw)
     except (ValueError, RecursionError):
@@ -159,8 +159,4 @@ def _retry_after_ms(fields: dict[str, Any], header: str | None) -> int:
     if isinstance(in_body, int | float) and not isinstance(in_body, bool):
         value = in_body
     # NaN fails this comparison and gets the default too.
-    return int(value) if 0 < value <= RETRY_AFTER_MAX_MS else _outside(value)
-
-
-def _outside(value: float) -> int:
-    return RETRY_AFTER_MAX_MS if value > RETRY_AFTER_MAX_MS else RETRY_AFTER_DEFAULT_MS
+    return int(min(value, RETRY_AFTER_MAX_MS)) if value > 0 else RETRY_AFTER_DEFAULT_MS

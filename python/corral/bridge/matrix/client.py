@@ -109,15 +109,13 @@ class MatrixRooms:
     def __init__(self, options: Options) -> None:
         self.options = options
         self._session: aiohttp.ClientSession | None = None
-        self._api: Api | None = None
         self._clients: dict[tuple[str, bool], ClientAPI] = {}
-        self._made: set[str] = set()
-        self._making = {ghost: asyncio.Lock() for ghost in options.ghosts}
+        self._prepared: set[str] = set()
+        self._prepare_locks = {ghost: asyncio.Lock() for ghost in options.ghosts}
 
     async def __aenter__(self) -> "MatrixRooms":
         timeout = aiohttp.ClientTimeout(total=self.options.timeout_s, connect=CONNECT_TIMEOUT_S)
         self._session = aiohttp.ClientSession(timeout=timeout)
-        self._api = Api(self.options.homeserver, self.options.as_token, self._session)
         self._clients.clear()
         return self
 
@@ -138,9 +136,8 @@ class MatrixRooms:
         marked: Any = {**content, OUR_ID: txn_id}
 
         async def request(client: ClientAPI) -> Sent:
-            return Sent(
-                _string(await client.send_message_event(RoomID(room_id), kind, marked, txn_id))
-            )
+            event_id = await client.send_message_event(RoomID(room_id), kind, marked, txn_id)
+            return Sent(_as_str(event_id))
 
         response = await self._call(ghost, request)
         if response != Forbidden("m_forbidden"):
@@ -159,18 +156,17 @@ class MatrixRooms:
     async def redact(self, ghost: str, room_id: str, txn_id: str, event_id: str) -> PostResult:
         async def request(client: ClientAPI) -> Sent:
             path = Path.v3.rooms[room_id].redact[event_id][txn_id]
-            return Sent(
-                _string(as_dict(await client.api.request(Method.PUT, path)).get("event_id"))
-            )
+            response = as_dict(await client.api.request(Method.PUT, path))
+            return Sent(_as_str(response.get("event_id")))
 
         return await self._call(ghost, request)
 
     async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostResult:
-        content = RoomPinnedEventsStateEventContent(pinned=[EventID(one) for one in event_ids])
+        content = RoomPinnedEventsStateEventContent(pinned=list(map(EventID, event_ids)))
 
         async def request(client: ClientAPI) -> Sent:
             kind = EventType.ROOM_PINNED_EVENTS
-            return Sent(_string(await client.send_state_event(RoomID(room_id), kind, content)))
+            return Sent(_as_str(await client.send_state_event(RoomID(room_id), kind, content)))
 
         return await self._call(ghost, request)
 
@@ -194,7 +190,7 @@ class MatrixRooms:
 
         async def request(client: ClientAPI) -> Uploaded:
             # mautrix treats an empty body as a missing one.
-            return Uploaded(_string(await client.upload_media(data or b"\n", media_type, name)))
+            return Uploaded(_as_str(await client.upload_media(data or b"\n", media_type, name)))
 
         return await self._call(ghost, request)
 
@@ -256,8 +252,8 @@ class MatrixRooms:
         return None if members == Forbidden("m_unrecognized") else members
 
     async def member_events(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
-        found = await self._get(ghost, Path.v3.rooms[room_id].members)
-        return _chunk(found) if isinstance(found, dict) else found
+        response = await self._get(ghost, Path.v3.rooms[room_id].members)
+        return _chunk(response) if isinstance(response, dict) else response
 
     # ------------------------------------------------------------ room state
 
@@ -265,20 +261,21 @@ class MatrixRooms:
         self, ghost: str, room_id: str, kind: str, key: str = ""
     ) -> dict[str, Any] | Problem:
         """Return a state event's content; empty if the room has no such event."""
-        found = await self._get(ghost, Path.v3.rooms[room_id].state[kind][key])
-        return {} if found in (Forbidden("m_not_found"), Forbidden("m_unrecognized")) else found
+        response = await self._get(ghost, Path.v3.rooms[room_id].state[kind][key])
+        missing = Forbidden("m_not_found"), Forbidden("m_unrecognized")
+        return {} if response in missing else response
 
     async def pins(self, ghost: str, room_id: str) -> PinsResult:
-        found = await self.state(ghost, room_id, "m.room.pinned_events")
-        if not isinstance(found, dict):
-            return found
-        return Pins(tuple(one for one in as_list(found.get("pinned")) if isinstance(one, str)))
+        response = await self.state(ghost, room_id, "m.room.pinned_events")
+        if not isinstance(response, dict):
+            return response
+        return Pins(tuple(pin for pin in as_list(response.get("pinned")) if isinstance(pin, str)))
 
     async def power_level(self, room_id: str, user: str) -> int | None:
         for ghost in self.options.ghosts:
             levels = await self.state(ghost, room_id, "m.room.power_levels")
             if isinstance(levels, dict):
-                return await self._level(ghost, room_id, levels, user)
+                return await self._read_level(ghost, room_id, levels, user)
         return None
 
     async def may_speak(self, ghost: str, room_id: str) -> bool | Problem:
@@ -287,11 +284,11 @@ class MatrixRooms:
         if not isinstance(levels, dict):
             return levels
         needed = as_dict(levels, "events").get("m.room.message", levels.get("events_default"))
-        return await self._level(ghost, room_id, levels, self.user_id(ghost)) >= (
+        return await self._read_level(ghost, room_id, levels, self.user_id(ghost)) >= (
             as_int(needed) or 0
         )
 
-    async def _level(self, ghost: str, room_id: str, levels: dict[str, Any], user: str) -> int:
+    async def _read_level(self, ghost: str, room_id: str, levels: dict[str, Any], user: str) -> int:
         listed = as_int(as_dict(levels, "users").get(user))
         if listed is not None:
             return listed
@@ -332,10 +329,7 @@ class MatrixRooms:
             if not isinstance(page, dict):
                 return page
             for event in _chunk(page):
-                if (
-                    event.get("sender") == sender
-                    and as_dict(event, "content").get(OUR_ID) == our_id
-                ):
+                if (event.get("sender"), as_dict(event, "content").get(OUR_ID)) == (sender, our_id):
                     return Found(str(event.get("event_id")))
             end = page.get("end")
             # An empty page is not the end: filtered events count towards the limit.
@@ -346,19 +340,19 @@ class MatrixRooms:
 
     async def invitations(self, ghost: str) -> Sequence[tuple[str, str]] | Problem:
         """Return the ghost's pending invitations as (room, inviter)."""
-        found = await self._sync(ghost, None, sync.ONLY_INVITES)
-        if not isinstance(found, dict):
-            return found
-        return sync.of("", found, self.user_id(ghost)).invitations
+        response = await self._sync(ghost, None, sync.ONLY_INVITES)
+        if not isinstance(response, dict):
+            return response
+        return sync.parse_response("", response, self.user_id(ghost)).invitations
 
     async def look(self, ghost: str, since: str | None) -> sync.News | Problem:
         """Return what is new since a sync position; without one, each room's latest events."""
-        found = await self._sync(ghost, since, sync.ONLY_MESSAGES)
-        if not isinstance(found, dict):
-            return found
-        if not isinstance(position := found.get("next_batch"), str):
+        response = await self._sync(ghost, since, sync.ONLY_MESSAGES)
+        if not isinstance(response, dict):
+            return response
+        if not isinstance(position := response.get("next_batch"), str):
             return Unreachable("no_answer")
-        return sync.of(position, found, self.user_id(ghost))
+        return sync.parse_response(position, response, self.user_id(ghost))
 
     async def _sync(self, ghost: str, since: str | None, only: str) -> dict[str, Any] | Problem:
         # Synapse caches an initial sync for two minutes. A varying timeout bypasses the cache.
@@ -373,34 +367,34 @@ class MatrixRooms:
         """Ask the homeserver to call the bridge, which also flushes its backed-off queue."""
         path = Path.v1.appservice[self.options.appservice_id].ping
         try:
-            response = await self._api_of().request(Method.POST, path, {"transaction_id": txn_id})
+            response = await self._make_api().request(Method.POST, path, {"transaction_id": txn_id})
         except _ERRORS as error:
             flushing = isinstance(error, HomeserverError) and error.said.startswith(_FLUSHING)
-            return Pinged(0) if flushing else _problem(error)
+            return Pinged(0) if flushing else _map_error(error)
         return Pinged(as_int(as_dict(response).get("duration_ms")) or 0)
 
     async def whoami(self) -> str | Problem:
         """Return the user id of the appservice token."""
         try:
-            return _string((await ClientAPI(api=self._api_of()).whoami()).user_id)
+            return _as_str((await ClientAPI(api=self._make_api()).whoami()).user_id)
         except _ERRORS as error:
-            return _problem(error)
+            return _map_error(error)
 
     async def prepare(self, ghost: str) -> Problem | None:
         """Create the ghost's account and device if they are missing."""
-        if ghost in self._made:
+        if ghost in self._prepared:
             return None
-        if ghost not in self._making:  # a job of an agent that was removed from the settings
+        if ghost not in self._prepare_locks:  # a job of an agent that was removed from the settings
             return Forbidden("ghost_unknown")
-        async with self._making[ghost]:
+        async with self._prepare_locks[ghost]:
             try:
-                if ghost not in self._made:
+                if ghost not in self._prepared:
                     await self._register(ghost)
                     await self._create_device(ghost)
                     await self._set_name(ghost)
             except _ERRORS as error:
-                return _problem(error)
-            self._made.add(ghost)
+                return _map_error(error)
+            self._prepared.add(ghost)
         return None
 
     async def set_avatar(self, ghost: str) -> Problem | None:
@@ -410,10 +404,8 @@ class MatrixRooms:
             return None
 
         async def request(client: ClientAPI) -> None:
-            current = as_dict(await self._get(ghost, Path.v3.profile[client.mxid])).get(
-                "avatar_url"
-            )
-            uri = avatar
+            profile = as_dict(await self._get(ghost, Path.v3.profile[client.mxid]))
+            current, uri = profile.get("avatar_url"), avatar
             if not MXC_URI.fullmatch(avatar):
                 data = await asyncio.to_thread(pathlib.Path(avatar).read_bytes)
                 if await self.download(ghost, str(current), len(data)) == data:
@@ -435,7 +427,7 @@ class MatrixRooms:
             "inhibit_login": True,
         }
         try:
-            await self._api_of().request(Method.POST, Path.v3.register, account)
+            await self._make_api().request(Method.POST, Path.v3.register, account)
             _log.info("ghost registered", ghost=ghost)
         except HomeserverError as error:
             if error.errcode != "M_USER_IN_USE":
@@ -458,7 +450,7 @@ class MatrixRooms:
             "initial_device_display_name": "bridge",
         }
         # The access token is discarded: the appservice token serves all ghosts.
-        await self._api_of().request(Method.POST, Path.v3.login, login)
+        await self._make_api().request(Method.POST, Path.v3.login, login)
 
     async def _set_name(self, ghost: str) -> None:
         try:
@@ -480,8 +472,8 @@ class MatrixRooms:
             return await request(self._client(ghost))
         except _ERRORS as error:
             if isinstance(error, HomeserverError) and error.errcode == "M_UNKNOWN_DEVICE":
-                self._made.discard(ghost)  # the next call creates it again
-            return _problem(error)
+                self._prepared.discard(ghost)  # the next call creates it again
+            return _map_error(error)
 
     async def _get(
         self, ghost: str, path: PathBuilder, query: Mapping[str, str] | None = None
@@ -494,19 +486,16 @@ class MatrixRooms:
         return await self._call(ghost, request)
 
     def _client(self, ghost: str, *, device: bool = True) -> ClientAPI:
-        if self._session is None:
-            raise RuntimeError("MatrixRooms is not entered as a context manager")
         if (ghost, device) not in self._clients:
             user = self.user_id(ghost)
             identity = {"user_id": user, "device_id": DEVICE_ID} if device else {"user_id": user}
-            api = Api(self.options.homeserver, self.options.as_token, self._session, identity)
-            self._clients[ghost, device] = ClientAPI(UserID(user), api=api)
+            self._clients[ghost, device] = ClientAPI(UserID(user), api=self._make_api(**identity))
         return self._clients[ghost, device]
 
-    def _api_of(self) -> Api:
-        if self._api is None:
+    def _make_api(self, **identity: str) -> Api:
+        if self._session is None:
             raise RuntimeError("MatrixRooms is not entered as a context manager")
-        return self._api
+        return Api(self.options.homeserver, self.options.as_token, self._session, identity)
 
 
 async def _download(client: ClientAPI, uri: str, max_bytes: int) -> bytes:
@@ -514,12 +503,12 @@ async def _download(client: ClientAPI, uri: str, max_bytes: int) -> bytes:
     try:
         return await api.download(uri, max_bytes, authenticated=True)
     except HomeserverError as error:
-        if getattr(_problem(error), "code", "") not in UNSUPPORTED:
+        if getattr(_map_error(error), "code", "") not in UNSUPPORTED:
             raise
     return await api.download(uri, max_bytes, authenticated=False)  # before Matrix 1.11
 
 
-def _problem(error: Exception) -> Problem:
+def _map_error(error: Exception) -> Problem:
     """Map an exception to the port's result types."""
     if not isinstance(error, HomeserverError):
         return Unreachable("timeout" if isinstance(error, TimeoutError) else "no_answer")
@@ -540,7 +529,7 @@ def _chunk(page: Mapping[str, Any]) -> list[dict[str, Any]]:
     return [event for event in as_list(page.get("chunk")) if isinstance(event, dict)]
 
 
-def _string(value: object) -> str:
+def _as_str(value: object) -> str:
     if not isinstance(value, str):
         raise MatrixResponseError("an id in the response is not a string")
     return value

@@ -42,13 +42,13 @@ class AgentProfile:
     description: str | None = None
 
 
-def fixed(kind: str, agent: AgentProfile) -> str | None:
+def format_fixed(kind: str, agent: AgentProfile) -> str | None:
     """Return the text of a notice that depends only on the agent; None if the kind has no text."""
     text = _TEXTS.get(kind)
     return text and text.format(name=agent.name, handle=agent.user_id.partition(":")[0])
 
 
-def agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
+def format_agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
     """List agents, each given with whether it is in the room."""
     lines = [
         f"- **{agent.name}** (`{agent.user_id}`{'' if present else ', not in this room'})"
@@ -58,7 +58,7 @@ def agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
     return "\n".join(["Agents you can use:", *lines])
 
 
-def status(jobs: Sequence[Mapping[str, Any]]) -> str:
+def format_status(jobs: Sequence[Mapping[str, Any]]) -> str:
     lines = [
         f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: "
         f"{_STATES.get(job['state'], 'working')} ({job['age_s']:.0f} s old)"

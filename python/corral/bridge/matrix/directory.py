@@ -100,12 +100,13 @@ class RoomDirectory:
                 return Room(known=False)
             if isinstance(joined, frozenset):
                 ghosts = tuple(key for user, key in self._ghosts.items() if user in joined)
-                return await self._details(room_id, Room(ghosts, len(joined))) if ghosts else Room()
+                room = Room(ghosts, len(joined))
+                return await self._read_details(room_id, room) if ghosts else Room()
             if not isinstance(joined, Forbidden):
                 return joined
         return Room()
 
-    async def _details(self, room_id: str, room: Room) -> Room | Problem:
+    async def _read_details(self, room_id: str, room: Room) -> Room | Problem:
         ghost = room.ghosts[0]
         encryption = await self._client.state(ghost, room_id, "m.room.encryption")
         if not isinstance(encryption, dict):

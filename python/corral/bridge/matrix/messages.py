@@ -100,8 +100,8 @@ class RoomContents:
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
         first, *rest = _shown_parts(text, failed=failed)
         return [
-            _notifying(_said(first, our_id) | _html(first) | _replying(place), place),
-            *self._further(place, rest, our_id),
+            _notify(_m_notice(first, our_id) | _html(first) | _reply_to(place), place),
+            *self._further_parts(place, rest, our_id),
         ]
 
     def edit(
@@ -109,18 +109,18 @@ class RoomContents:
     ) -> Sequence[Content]:
         first, *rest = _shown_parts(text, failed=failed)
         return [
-            _notifying(_edited(first, primary, our_id), place),
-            *self._further(place, rest, our_id),
+            _notify(_edit_content(first, primary, our_id), place),
+            *self._further_parts(place, rest, our_id),
         ]
 
     def notice(self, place: Place, reason: str, *, our_id: str) -> Content:
-        return _notifying(_said(_text_of(reason), our_id) | _replying(place), place)
+        return _notify(_m_notice(_text_of(reason), our_id) | _reply_to(place), place)
 
     def edit_notice(self, place: Place, primary: str, reason: str, *, our_id: str) -> Content:
-        return _notifying(_edited(_text_of(reason), primary, our_id), place)
+        return _notify(_edit_content(_text_of(reason), primary, our_id), place)
 
     def placeholder(self, place: Place, *, our_id: str) -> Content:
-        return _said(PLACEHOLDER, our_id) | _replying(place)
+        return _m_notice(PLACEHOLDER, our_id) | _reply_to(place)
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
         shown = _only_part(text, room_for=HOW_TO_ANSWER)
@@ -133,11 +133,11 @@ class RoomContents:
             "is_falling_back": True,
             "m.in_reply_to": {"event_id": place.reply_to},
         }
-        return _notifying(_said(shown, our_id) | _html(shown) | {"m.relates_to": relation}, place)
+        return _notify(_m_notice(shown, our_id) | _html(shown) | {"m.relates_to": relation}, place)
 
     def fits(self, artifact: Artifact) -> bool:
         room = 4 * NAME_MAX_CHARS + len(SHORTENED) + 16
-        return _size(storable(artifact.text or "")) <= PART_MAX_BYTES - room
+        return _json_size(storable(artifact.text or "")) <= PART_MAX_BYTES - room
 
     def artifact(
         self, place: Place, artifact: Artifact, uri: str | None, *, our_id: str
@@ -145,30 +145,18 @@ class RoomContents:
         name = storable(artifact.name or artifact.artifact_id)[:NAME_MAX_CHARS] or "artifact"
         if uri is None:
             shown = artifact.url if artifact.text is None else artifact.text
-            return _said(_only_part(f"{name}:\n{shown or ''}"), our_id) | _replying(place)
+            return _m_notice(_only_part(f"{name}:\n{shown or ''}"), our_id) | _reply_to(place)
         picture = artifact.media_type.startswith("image/")
-        info: dict[str, Any] = {"mimetype": storable(artifact.media_type)[:NAME_MAX_CHARS]}
-        size = (
-            artifact.data
-            if artifact.data is not None
-            else (artifact.text or "").encode("utf-8", "replace")
-        )
-        info["size"] = len(size)
-        return (
-            _said(name, our_id)
-            | _replying(place)
-            | {
-                "msgtype": "m.image" if picture else "m.file",
-                "filename": name,
-                "url": uri,
-                "info": info,
-            }
-        )
+        text = (artifact.text or "").encode("utf-8", "replace")
+        size = len(text if artifact.data is None else artifact.data)
+        info = {"mimetype": storable(artifact.media_type)[:NAME_MAX_CHARS], "size": size}
+        file = {"msgtype": "m.image" if picture else "m.file", "filename": name, "url": uri}
+        return _m_notice(name, our_id) | _reply_to(place) | file | {"info": info}
 
     @staticmethod
-    def _further(place: Place, parts: Sequence[str], our_id: str) -> list[Content]:
+    def _further_parts(place: Place, parts: Sequence[str], our_id: str) -> list[Content]:
         return [
-            _said(part, part_id(our_id, number)) | _html(part) | _replying(place)
+            _m_notice(part, part_id(our_id, number)) | _html(part) | _reply_to(place)
             for number, part in enumerate(parts, start=1)
         ]
 
@@ -176,7 +164,7 @@ class RoomContents:
 def room_notice(text: str, place: Place | None, *, our_id: str) -> Content:
     """A welcome or the reply to a command."""
     shown = _only_part(text)
-    return _said(shown, our_id) | _html(shown) | (_replying(place) if place else {})
+    return _m_notice(shown, our_id) | _html(shown) | (_reply_to(place) if place else {})
 
 
 def waiting_sign(event_id: str) -> Content:
@@ -197,7 +185,7 @@ def standalone(content: Content) -> Content:
 # ---- content helpers ------------------------------------------------------------------------
 
 
-def _said(body: str, our_id: str) -> dict[str, Any]:
+def _m_notice(body: str, our_id: str) -> dict[str, Any]:
     return {
         "msgtype": "m.notice",
         "body": body,
@@ -207,7 +195,7 @@ def _said(body: str, our_id: str) -> dict[str, Any]:
     }
 
 
-def _replying(place: Place) -> dict[str, Any]:
+def _reply_to(place: Place) -> dict[str, Any]:
     relation: dict[str, Any] = {"m.in_reply_to": {"event_id": place.reply_to}}
     if place.thread_root is not None:
         relation |= {
@@ -218,25 +206,25 @@ def _replying(place: Place) -> dict[str, Any]:
     return {"m.relates_to": relation}
 
 
-def _edited(body: str, primary: str, our_id: str) -> dict[str, Any]:
+def _edit_content(body: str, primary: str, our_id: str) -> dict[str, Any]:
     html = _html(body)
     new = {"msgtype": "m.notice", "body": body, "m.mentions": {}, AUTOMATED: True} | html
     # Clients that do not apply edits show the outer body.
-    fallback = _said(f"* {body}", our_id) | html
-    if 2 * (_size(body) + _size(html.get("formatted_body", ""))) > TEXTS_MAX_BYTES:
-        fallback = _said(f"* {body[:FALLBACK_CHARS]} …", our_id)
+    fallback = _m_notice(f"* {body}", our_id) | html
+    if 2 * (_json_size(body) + _json_size(html.get("formatted_body", ""))) > TEXTS_MAX_BYTES:
+        fallback = _m_notice(f"* {body[:FALLBACK_CHARS]} …", our_id)
     relation = {"rel_type": "m.replace", "event_id": primary}
     return fallback | {"m.new_content": new, "m.relates_to": relation}
 
 
 def _html(text: str) -> dict[str, str]:
     html = markdown.to_html(text)
-    if html is None or _size(text) + _size(html) > TEXTS_MAX_BYTES:
+    if html is None or _json_size(text) + _json_size(html) > TEXTS_MAX_BYTES:
         return {}
     return {"format": "org.matrix.custom.html", "formatted_body": html}
 
 
-def _notifying(content: dict[str, Any], place: Place) -> dict[str, Any]:
+def _notify(content: dict[str, Any], place: Place) -> dict[str, Any]:
     if place.notify is None:
         return content
     mention = {"m.mentions": {"user_ids": [place.notify]}}
@@ -250,15 +238,12 @@ def _without_room_ping(content: dict[str, Any]) -> dict[str, Any]:
     if content["msgtype"] != "m.text" or not _ROOM_PING.search(content["body"]):
         return content
     defused = content | {"body": _ROOM_PING.sub("@\N{WORD JOINER}", content["body"])}
-    grown = _size(defused["body"]) - _size(content["body"])
+    grown = _json_size(defused["body"]) - _json_size(content["body"])
     return defused if grown < FALLBACK_CHARS else content | {"msgtype": "m.notice"}
 
 
 def _text_of(reason: str) -> str:
-    try:
-        return NOTICES[Reason(reason)]
-    except ValueError:
-        return NOTICES[Reason.RETRIES_EXHAUSTED]
+    return NOTICES[Reason(reason) if reason in NOTICES else Reason.RETRIES_EXHAUSTED]
 
 
 # ---- cutting --------------------------------------------------------------------------------
@@ -286,16 +271,16 @@ def _next_part(text: str, limit: int) -> tuple[str, str]:
     """Return a part that fits an event together with its HTML, and the remaining text."""
     while True:
         part, rest = _cut_markdown(text, limit)
-        if limit <= _PART_MIN_BYTES or _size(part) <= _PART_MIN_BYTES:
+        if limit <= _PART_MIN_BYTES or _json_size(part) <= _PART_MIN_BYTES:
             return part, rest
-        if _size(part) + _size(markdown.to_html(part) or "") <= TEXTS_MAX_BYTES:
+        if _json_size(part) + _json_size(markdown.to_html(part) or "") <= TEXTS_MAX_BYTES:
             return part, rest
         limit = limit * 2 // 3
 
 
 def _cut_markdown(text: str, limit: int) -> tuple[str, str]:
     """Cut before a code block if possible. Otherwise close its fence and reopen it in the rest."""
-    if len(text) <= limit and _size(text) <= limit:
+    if len(text) <= limit and _json_size(text) <= limit:
         return text, ""
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     fenced = "```" in text[:limit] or "~~~" in text[:limit]
@@ -310,7 +295,7 @@ def _cut_markdown(text: str, limit: int) -> tuple[str, str]:
 
 def _cut_at(text: str, limit: int) -> int:
     """Return where to cut: after a paragraph, line or word if there is one in the second half."""
-    end = _fitting(text, limit)
+    end = _fitting_length(text, limit)
     for mark in ("\n\n", "\n", " "):
         at = text.rfind(mark, end // 2, end)
         if at > 0:
@@ -322,7 +307,7 @@ def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
     """Split into parts of at most `part_max_bytes` as JSON, preferably after a line or word."""
     parts = []
     rest = text
-    while _size(rest) > part_max_bytes:
+    while _json_size(rest) > part_max_bytes:
         end = _cut_at(rest, part_max_bytes)
         parts.append(rest[:end].rstrip())
         rest = rest[end:].lstrip("\n")
@@ -331,18 +316,18 @@ def split(text: str, part_max_bytes: int = PART_MAX_BYTES) -> list[str]:
     return [part for part in parts if part] or [""]
 
 
-def _fitting(text: str, limit: int) -> int:
+def _fitting_length(text: str, limit: int) -> int:
     """Return the length of the longest prefix that fits, at least 1."""
     low, high = 1, min(len(text), limit)
     while low < high:
         middle = (low + high + 1) // 2
-        if _size(text[:middle]) <= limit:
+        if _json_size(text[:middle]) <= limit:
             low = middle
         else:
             high = middle - 1
     return low
 
 
-def _size(text: str) -> int:
+def _json_size(text: str) -> int:
     """Return the text's size in bytes as JSON, where control characters are escaped."""
     return len(json.dumps(text, ensure_ascii=False).encode("utf-8", "replace")) - 2

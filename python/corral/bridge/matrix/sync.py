@@ -27,7 +27,7 @@ class News:
     invitations: Sequence[tuple[str, str]]
 
 
-def of(position: str, answer: Mapping[str, Any], user_id: str) -> News:
+def parse_response(position: str, answer: Mapping[str, Any], user_id: str) -> News:
     """Parse the sync response of the ghost `user_id`, skipping anything malformed."""
     events: list[dict[str, Any]] = []
     for room_id, room in as_dict(answer.get("rooms"), "join").items():
@@ -35,7 +35,7 @@ def of(position: str, answer: Mapping[str, Any], user_id: str) -> News:
             as_list(as_dict(room, "timeline").get("events")), room_id, user_id
         )
     invited = as_dict(answer.get("rooms"), "invite").items()
-    return News(position, events, [(room_id, _inviter(one, user_id)) for room_id, one in invited])
+    return News(position, events, [(room_id, _inviter(room, user_id)) for room_id, room in invited])
 
 
 def since_invitation(timeline: list[Any], room_id: str, user_id: str) -> list[dict[str, Any]]:

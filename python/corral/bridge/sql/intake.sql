@@ -1,5 +1,5 @@
--- Admission of a transaction. Each admission increments a counter from the value that `look` saw.
--- If another admission came in between, nothing is written and the caller looks again.
+-- Admission of a transaction. Each admission increments a counter from the value that `read_admission_state` saw.
+-- If another admission came in between, nothing is written and the caller reads again.
 
 -- name: begin
 BEGIN;
@@ -10,7 +10,7 @@ COMMIT;
 -- name: rollback
 ROLLBACK;
 
--- name: look
+-- name: read_admission_state
 -- $1 transaction id, $2 digests of mentions, $3 event ids, $4 rooms, $5 whether to return open jobs
 SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
        (SELECT array_agg(mention) FROM bridge_seen WHERE mention = ANY ($2::bytea[])) AS seen,
@@ -30,7 +30,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                'job_id', job_id, 'event_id', event_id, 'sender', sender,
                'room_id', coalesce(moved_to, room_id),
                'ghost', ghost, 'state', state, 'thread_root', thread_root,
-               'leased', lease_owner IS NOT NULL, 'attempts', attempts,
+               'leased', lease_owner IS NOT NULL,
                'input_generation', input_generation,
                'ours', (SELECT array_agg(event_id) FROM bridge_delegation_controls AS c
                          WHERE c.job_id = d.job_id AND c.event_id IS NOT NULL)
@@ -105,7 +105,7 @@ WITH turn AS (
 SELECT id, pg_notify('bridge_work', '') FROM txn;
 
 -- name: new_transaction
--- A condition for `record` and `admit` when they run without `look`.
+-- A condition for `record` and `admit` when they run without `read_admission_state`.
 NOT EXISTS (SELECT FROM bridge_appservice_transactions WHERE txn_id = $2::text);
 
 -- name: new_mentions
@@ -118,7 +118,7 @@ AND NOT EXISTS (SELECT FROM bridge_processed_events WHERE event_id = ANY ($8::te
 INSERT INTO bridge_seen SELECT unnest($1::bytea[]) ON CONFLICT DO NOTHING;
 
 -- name: still_asking
--- Lock the jobs that get an answer. One that stopped waiting since `look` is not returned.
+-- Lock the jobs that get an answer. One that stopped waiting since `read_admission_state` is not returned.
 SELECT job_id FROM bridge_delegations
  WHERE job_id = ANY ($1::text[]) AND state = 'awaiting_input' FOR UPDATE;
 
@@ -150,7 +150,7 @@ SELECT count(*), count(pg_notify('bridge_work', job_id)) FROM due;
 
 -- name: cancel_queued
 -- Cancel unclaimed jobs at once; a worker posts the notice. $1 jobs, $2 who cancelled each. A job
--- that is not returned was claimed since `look`, and gets a cancel control instead.
+-- that is not returned was claimed since `read_admission_state`, and gets a cancel control instead.
 UPDATE bridge_delegations AS d
    SET state = 'reply_pending', intended = 'denied', reason = 'canceled', prompt = NULL,
        canceled_by = asked.by, generation = generation + 1,

@@ -173,7 +173,7 @@ class BridgeStack:
             server_name=SERVER_NAME,
             port=self.facts["synapse_port"],
             database=database,
-            registrations=[registration.document(registration.of(self.settings))],
+            registrations=[registration.build_document(registration.from_settings(self.settings))],
         )
 
     # ------------------------------------------------------------ processes

@@ -42,7 +42,8 @@ async def test_a_kill_loses_nothing_and_repeats_nothing(bridge, alice, direct, k
     await bridge.settled(await alice.say(direct, body, **(file if starts else {})))
     await alice.sync(0)
     assert point in bridge.killed.kills()
-    assert [reply in shown(one)["body"] for one in alice.messages(direct, ECHO)[1:]] == [True]
+    [_welcome, answer] = alice.messages(direct, ECHO)
+    assert reply in shown(answer)["body"]
     assert [one.files for one in bridge.received] == [[("a.txt", "text/plain", b"x")]] * starts
 
 

@@ -61,7 +61,9 @@ async def test_typing_receipt_waiting_sign_and_status(bridge, alice, direct):
     relation = {"rel_type": "m.annotation", "event_id": queued, "key": WAITING_SIGN}
     [sign] = await alice.until(
         lambda: [
-            one for one in events("m.reaction") if one["content"].get("m.relates_to") == relation
+            event
+            for event in events("m.reaction")
+            if event["content"].get("m.relates_to") == relation
         ],
         "the sign",
     )
@@ -116,6 +118,7 @@ async def test_cancel_needs_no_target(alice, direct):
     await alice.sees(direct, ECHO, NOTICES["task_canceled"])
 
 
+@pytest.mark.quick
 async def test_nobody_else_can_cancel_a_request(alice, bob, group):
     asked = await alice.say(group, "@echo slow 999 mine")
     await bob.say(group, "!cancel", reply_to=asked)
@@ -172,7 +175,7 @@ async def test_partial_output_is_replaced_by_a_long_answer_with_whole_fences(bri
     task.text = "```py\n" + "print(1 < 2)\n" * 3_000 + "```\nThe end."
     bridge.finish()
     await alice.sees(direct, ECHO, "The end.")
-    parts = [shown(one) for one in alice.messages(direct, ECHO) if "print" in shown(one)["body"]]
+    parts = [part for part in map(shown, alice.messages(direct, ECHO)) if "print" in part["body"]]
     assert len(parts) > 1
     assert all(part["body"].count("```") == 2 for part in parts)
     assert sum(part["formatted_body"].count("print(1 &lt; 2)") for part in parts) == 3_000

@@ -252,7 +252,7 @@ async def test_the_ledger_keeps_no_digest_of_decrypted_text(stack, alice):
         said = await alice.say(room, "yes")
     assert await stack.outcome(said) == "admitted"
     await alice.sync(0)
-    [guess] = events.digests(
+    [guess] = events.digest_events(
         [one | {"room_id": room} for one in alice.messages(room, alice.user_id)]
     )
     query = "SELECT string_agg(t::text, '') FROM bridge_appservice_transactions AS t"

@@ -64,7 +64,7 @@ async def test_what_another_admits_meanwhile_is_seen(
 async def test_whoever_is_always_outrun_says_so_and_writes_nothing(
     admission: LedgerAdmission, sql: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("corral.bridge.ledger.admission.TURNS_MAX", 1)
+    monkeypatch.setattr("corral.bridge.ledger.admission.CONFLICTS_MAX", 1)
     async with sql.transaction():
         await another_admits(sql, "$b")
         ours = asyncio.create_task(admission.admit(incoming("1", mention("a"))))

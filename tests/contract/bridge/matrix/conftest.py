@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.bridge.appservice.registration import document
+from corral.bridge.appservice.registration import build_document
 from corral.bridge.domain import Limits
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
@@ -18,8 +18,6 @@ from corral.local.servers.synapse import Options, Synapse, find_python
 from tests.harness import postgres
 from tests.harness.bridge.homeserver import (
     Endpoint,
-    Ledgered,
-    Recording,
     client_options,
     ready_to_start,
     registration,
@@ -39,7 +37,7 @@ def appservice_port() -> int:
 
 @pytest.fixture
 def endpoint(appservice_port: int) -> Endpoint:
-    return Endpoint(Recording(), appservice_port)
+    return Endpoint(port=appservice_port)
 
 
 @pytest.fixture(scope="session")
@@ -56,30 +54,29 @@ async def target(ledger_server: PostgresServer, seed: int) -> Target:
 
 @pytest.fixture
 async def ledger(target: Target, endpoint: Endpoint) -> AsyncIterator[LedgerAdmission]:
-    """The real one takes what `endpoint` gets, by the events' identity where ids conflict."""
+    """Admits what `endpoint` receives, with `txn_conflict = epoch`."""
     admission = LedgerAdmission(target, Limits(), epochs=True)
-    endpoint.admission = Ledgered(ledger=admission)
+    endpoint.admission.ledger = admission
     yield admission
     await admission.close()
 
 
 @pytest.fixture(scope="session")
-def one_homeserver(
+def shared_homeserver(
     tmp_path_factory: pytest.TempPathFactory, synapse_python: Path, appservice_port: int
 ) -> Iterator[Synapse]:
-    """On SQLite, for all tests: each has a person and rooms of its own. What earlier tests said
-    may be delivered in a later one, so each looks only at its own rooms."""
-    options = Options(registrations=[document(registration(appservice_port))])
+    """Shared, on SQLite. It may deliver events of earlier tests, so check only your own rooms."""
+    options = Options(registrations=[build_document(registration(appservice_port))])
     with Synapse(tmp_path_factory.mktemp("synapse"), options, synapse_python) as running:
         yield running
 
 
 @pytest.fixture
-def homeserver(one_homeserver: Synapse) -> Synapse:
-    """It runs, whatever an earlier test did to it."""
-    if not one_homeserver.running:
-        one_homeserver.start()
-    return one_homeserver
+def homeserver(shared_homeserver: Synapse) -> Synapse:
+    """Restarted if an earlier test stopped it."""
+    if not shared_homeserver.running:
+        shared_homeserver.start()
+    return shared_homeserver
 
 
 @pytest.fixture
@@ -91,13 +88,13 @@ async def alice(homeserver: Synapse, seed: int) -> AsyncIterator[Person]:
 
 @pytest.fixture
 async def rooms(homeserver: Synapse, endpoint: Endpoint) -> AsyncIterator[MatrixRooms]:
-    async with MatrixRooms(client_options(homeserver, endpoint.port)) as made:
-        yield made
+    async with MatrixRooms(client_options(homeserver, endpoint.port)) as client:
+        yield client
 
 
 @pytest.fixture
 async def room_id(alice: Person, rooms: MatrixRooms) -> str:
     """A room of alice's, with the ghost of `scout` in it."""
-    made = await alice.create_room("tests", invite=[rooms.user_id("scout")])
-    assert await rooms.join("scout", made) == Joined()
-    return made
+    room_id = await alice.create_room("tests", invite=[rooms.user_id("scout")])
+    assert await rooms.join("scout", room_id) == Joined()
+    return room_id

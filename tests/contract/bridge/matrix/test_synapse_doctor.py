@@ -40,7 +40,7 @@ async def agent() -> AsyncIterator[str]:
 
 
 @pytest.fixture
-def given(homeserver: Synapse, endpoint: Endpoint, target: Target, agent: str) -> dict[str, Any]:
+def settings(homeserver: Synapse, endpoint: Endpoint, target: Target, agent: str) -> dict[str, Any]:
     """Settings with which nothing is wrong, while the endpoint and a worker are there."""
     ours = registration(endpoint.port)
     return {
@@ -66,47 +66,49 @@ async def worker(target: Target) -> AsyncIterator[Session]:
     await asyncio.wait({running})
 
 
-async def found(given: dict[str, Any], *rooms: str, **more: Any) -> set[str]:
-    findings = await examine(load(BridgeSettings, **{**given, **more}), rooms)
-    return {one.code for one in findings if one.level is not Level.OK}
+async def problems(settings: dict[str, Any], *rooms: str, **more: Any) -> set[str]:
+    findings = await examine(load(BridgeSettings, **{**settings, **more}), rooms)
+    return {finding.code for finding in findings if finding.level is not Level.OK}
 
 
 @pytest.mark.usefixtures("worker")
-async def test_of_the_homeserver_and_its_rooms(
-    given: dict[str, Any], endpoint: Endpoint, alice: Person, room_id: str, agent: str
+async def test_homeserver_and_room_faults(
+    settings: dict[str, Any], endpoint: Endpoint, alice: Person, room_id: str, agent: str
 ) -> None:
-    assert await found(given) == {"bridge_unreachable"}
+    assert await problems(settings) == {"bridge_unreachable"}
     endpoint.hs_token = "another"
     async with endpoint.serving():
-        assert await found(given) == {"hs_token_wrong"}
-    endpoint.hs_token = given["hs_token"]
+        assert await problems(settings) == {"hs_token_wrong"}
+    endpoint.hs_token = settings["hs_token"]
     async with endpoint.serving():
-        assert await found(given, as_token="x" * 20) == {"as_token_wrong"}
-        assert await found(given, homeserver_url="http://127.0.0.1:9") == {"homeserver_unreachable"}
-        assert await found(given, sender_localpart="someone") == {"registration_differs"}
-        assert await found(given, appservice_id="other") == {"registration_differs"}
-        foreign = {**given["agents"], "third": {"url": agent, "localpart": "not-registered"}}
-        assert await found(given, agents=foreign) == {"ghost_not_ours"}
+        assert await problems(settings, as_token="x" * 20) == {"as_token_wrong"}
+        assert await problems(settings, homeserver_url="http://127.0.0.1:9") == {
+            "homeserver_unreachable"
+        }
+        assert await problems(settings, sender_localpart="someone") == {"registration_differs"}
+        assert await problems(settings, appservice_id="other") == {"registration_differs"}
+        foreign = {**settings["agents"], "third": {"url": agent, "localpart": "not-registered"}}
+        assert await problems(settings, agents=foreign) == {"ghost_not_ours"}
         elsewhere = await alice.create_room()
-        assert await found(given, elsewhere) == {"ghost_not_in_room"}
+        assert await problems(settings, elsewhere) == {"ghost_not_in_room"}
         # In this room there is one of the two.
-        assert await found(given, room_id) == {"ghost_not_in_room"}
-        only = {"scout": given["agents"]["scout"]}
-        assert await found(given, room_id, agents=only) == set()
+        assert await problems(settings, room_id) == {"ghost_not_in_room"}
+        only = {"scout": settings["agents"]["scout"]}
+        assert await problems(settings, room_id, agents=only) == set()
         levels = await alice.state(room_id, "m.room.power_levels")
         path = f"/rooms/{room_id}/state/m.room.power_levels/"
         await alice.call("PUT", path, levels | {"events_default": 50})
-        assert await found(given, room_id, agents=only) == {"ghost_may_not_speak"}
-        wrong_version = {"scout": {**given["agents"]["scout"], "protocol": "0.3"}}
-        assert await found(given, agents=wrong_version)
+        assert await problems(settings, room_id, agents=only) == {"ghost_may_not_speak"}
+        wrong_version = {"scout": {**settings["agents"]["scout"], "protocol": "0.3"}}
+        assert await problems(settings, agents=wrong_version)
         gone = {"scout": {"url": "http://127.0.0.1:9/"}}
-        assert await found(given, agents=gone) == {"a2a_connect"}
-        assert await found(given) == set()
+        assert await problems(settings, agents=gone) == {"a2a_connect"}
+        assert await problems(settings) == set()
 
 
 @pytest.mark.usefixtures("worker")
 async def test_a_bridge_that_takes_a_backlog_is_not_called_unreachable(
-    given: dict[str, Any],
+    settings: dict[str, Any],
     homeserver: Synapse,
     endpoint: Endpoint,
     ledger: LedgerAdmission,
@@ -117,53 +119,57 @@ async def test_a_bridge_that_takes_a_backlog_is_not_called_unreachable(
     held = endpoint.admission = Holding(ledger=ledger)
     async with endpoint.serving():
         try:
-            await asyncio.wait_for(held.came_in.wait(), TIMEOUT_S)
-            assert await found(given) == set()
+            await asyncio.wait_for(held.arrived.wait(), TIMEOUT_S)
+            assert await problems(settings) == set()
         finally:
             held.go.set()
 
 
-async def test_of_the_ledger(
-    given: dict[str, Any], endpoint: Endpoint, target: Target, ledger_server: PostgresServer
+async def test_ledger_faults(
+    settings: dict[str, Any], endpoint: Endpoint, target: Target, ledger_server: PostgresServer
 ) -> None:
     admission = LedgerAdmission(target, Limits())
     async with endpoint.serving():
-        assert await found(given) == {"worker_dead"}
+        assert await problems(settings) == {"worker_dead"}
         session = Session(target, lambda _: None)
         running = asyncio.create_task(session.run())
         await asyncio.wait_for(session.alive.wait(), TIMEOUT_S)
-        assert await found(given) == set()
+        assert await problems(settings) == set()
 
         await admission.admit(incoming("1", mention("a", room="!nowhere", ghost="scout")))
         full = {"global_queue_capacity": 1, "room_queue_capacity": 1}
-        assert await found(given, **full) == {"queue_full", "ghost_not_in_room"}
-        async with connection(target) as made:
-            await made.execute("UPDATE bridge_delegations SET due_at = due_at - interval '5 min'")
-        assert await found(given) == {"jobs_waiting", "ghost_not_in_room"}
-        async with connection(target) as made:
-            await made.execute("TRUNCATE bridge_delegations CASCADE")
+        assert await problems(settings, **full) == {"queue_full", "ghost_not_in_room"}
+        async with connection(target) as database:
+            await database.execute(
+                "UPDATE bridge_delegations SET due_at = due_at - interval '5 min'"
+            )
+        assert await problems(settings) == {"jobs_waiting", "ghost_not_in_room"}
+        async with connection(target) as database:
+            await database.execute("TRUNCATE bridge_delegations CASCADE")
 
         other = incoming("1", mention("b", room="!nowhere", ghost="scout"))
         assert await admission.admit(other) == Conflict()
-        assert await found(given) == {"txn_id_wedge"}
+        assert await problems(settings) == {"txn_id_wedge"}
         await admission.admit(incoming("2"))
-        assert await found(given) == set()
+        assert await problems(settings) == set()
 
         name = target.dsn.split("/")[3].partition("?")[0]
-        async with connection(Target(ledger_server.dsn())) as made:
-            await made.execute(f'ALTER DATABASE "{name}" SET default_transaction_read_only = on')
-        assert await found(given) == {"database_read_only"}
-        async with connection(Target(ledger_server.dsn())) as made:
-            await made.execute(f'ALTER DATABASE "{name}" RESET default_transaction_read_only')
-        assert await found(given, database=ledger_server.dsn("template1")) == {"schema_wrong"}
-        gone = ledger_server.dsn("nobody_made_it")
-        assert await found(given, database=gone) == {"database_unreachable"}
+        async with connection(Target(ledger_server.dsn())) as database:
+            await database.execute(
+                f'ALTER DATABASE "{name}" SET default_transaction_read_only = on'
+            )
+        assert await problems(settings) == {"database_read_only"}
+        async with connection(Target(ledger_server.dsn())) as database:
+            await database.execute(f'ALTER DATABASE "{name}" RESET default_transaction_read_only')
+        assert await problems(settings, database=ledger_server.dsn("template1")) == {"schema_wrong"}
+        gone = ledger_server.dsn("missing")
+        assert await problems(settings, database=gone) == {"database_unreachable"}
 
         running.cancel()
         await asyncio.wait({running})
 
         async def dead() -> bool:
-            return await found(given) == {"worker_dead"}
+            return await problems(settings) == {"worker_dead"}
 
         await wait.until_async(dead, TIMEOUT_S, "the end of the session")
     await admission.close()

@@ -73,7 +73,7 @@ def work(synapse_python: Path) -> Iterator[Path]:
     assert "everything is kept" in told
 
 
-def said(work: Path, arguments: str) -> list[str]:
+def run_say(work: Path, arguments: str) -> list[str]:
     done = subprocess.run(
         command("say", *shlex.split(arguments)),
         cwd=work,
@@ -87,22 +87,22 @@ def said(work: Path, arguments: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def lasting(lines: list[str]) -> list[str]:
+def without_progress(lines: list[str]) -> list[str]:
     """Without how far it is, which depends on how fast the machine is."""
     return [line for line in lines if not re.fullmatch(r"thread: \d+ % done", line)]
 
 
 @pytest.mark.parametrize(("arguments", "shown"), examples())
 def test_the_tutorial_shows_what_happens(work: Path, arguments: str, shown: list[str]) -> None:
-    lines = said(work, arguments)
+    lines = run_say(work, arguments)
     told = [line for line in lines if line and not line.startswith("(")]
-    assert lasting(told) == lasting(shown)
+    assert without_progress(told) == without_progress(shown)
     if arguments.startswith('"slow 5'):
-        assert 1 <= len(told) - len(lasting(told)) <= 3
+        assert 1 <= len(told) - len(without_progress(told)) <= 3
 
 
 @pytest.mark.parametrize("victim", ["bridge", "postgres", "synapse"])
-def test_whatever_is_killed_in_the_middle_it_is_answered_once(work: Path, victim: str) -> None:
+def test_one_answer_after_a_kill(work: Path, victim: str) -> None:
     base = work / ".corral" / "bridge"
     asking = subprocess.Popen(
         command("say", f"slow 4 {victim} survived"),
@@ -116,18 +116,18 @@ def test_whatever_is_killed_in_the_middle_it_is_answered_once(work: Path, victim
     starts = (base / "agent-starts.log").read_text().splitlines()
     os.kill(int((base / "pids" / victim).read_text()), signal.SIGKILL)
     rest, _ = asking.communicate(timeout=TIMEOUT_S)
-    assert lasting(rest.splitlines()) == [f"edit: {victim} survived"]
+    assert without_progress(rest.splitlines()) == [f"edit: {victim} survived"]
     assert (base / "agent-starts.log").read_text().splitlines() == starts
     assert len(set(starts)) == len(starts)
 
 
-async def test_what_was_said_is_nowhere_but_in_the_room(work: Path) -> None:
+async def test_no_content_remains_in_rows_logs_or_metrics(work: Path) -> None:
     """In no terminal row, no log and no metric; what a database keeps on its disk is another
     matter, and documented."""
     base = work / ".corral" / "bridge"
     word = f"quagmire{os.getpid()}"
     for arguments in (f'"{word} please"', f'"fail {word}"', f'"ask {word}?" --answer {word}'):
-        assert word in " ".join(said(work, arguments))
+        assert word in " ".join(run_say(work, arguments))
     made = await asyncpg.connect((base / "database").read_text())
     try:
 
@@ -151,7 +151,7 @@ async def test_what_was_said_is_nowhere_but_in_the_room(work: Path) -> None:
     assert [text for text in (*rows, metrics, log) if word in text] == []
 
 
-def test_doctor_finds_nothing_wrong_and_then_what_is(work: Path) -> None:
+def test_doctor_passes_and_finds_an_unreachable_homeserver(work: Path) -> None:
     base = work / ".corral" / "bridge"
     lines = re.findall(r"^export (\w+)=(.*)$", (base / "env").read_text(), re.MULTILINE)
     environment = os.environ | {name: shlex.split(value)[0] for name, value in lines}
@@ -167,7 +167,7 @@ def test_doctor_finds_nothing_wrong_and_then_what_is(work: Path) -> None:
         )
         checks = json.loads(done.stdout)["checks"]
         return done.returncode, {
-            one["code"]: one["check"] for one in checks if one["level"] != "ok"
+            check["code"]: check["check"] for check in checks if check["level"] != "ok"
         }
 
     assert examined() == (0, {})

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.bridge.appservice.registration import document
+from corral.bridge.appservice.registration import build_document
 from corral.bridge.ids import Stage, matrix_txn
 from corral.bridge.matrix.client import DEVICE_ID, MatrixRooms, Pinged
 from corral.bridge.matrix.messages import RoomContents
@@ -28,7 +28,6 @@ from corral.local.servers.matrix_client import Event, Person
 from corral.local.servers.synapse import Options, Synapse
 from tests.harness.bridge.homeserver import (
     Endpoint,
-    Recording,
     client_options,
     held_back,
     registration,
@@ -46,19 +45,19 @@ async def bodies(person: Person, room_id: str) -> list[str]:
     ]
 
 
-def said(text: str) -> dict[str, object]:
+def notice(text: str) -> dict[str, object]:
     return {"msgtype": "m.notice", "body": text}
 
 
 async def test_one_id_makes_one_event_also_after_the_homeserver_restarted(
     rooms: MatrixRooms, room_id: str, alice: Person, homeserver: Synapse
 ) -> None:
-    first = await rooms.send("scout", room_id, "txn", MESSAGE, said("once"))
+    first = await rooms.send("scout", room_id, "txn", MESSAGE, notice("once"))
     assert isinstance(first, Sent)
-    assert await rooms.send("scout", room_id, "txn", MESSAGE, said("once")) == first
+    assert await rooms.send("scout", room_id, "txn", MESSAGE, notice("once")) == first
     homeserver.kill()
     homeserver.start()
-    assert await rooms.send("scout", room_id, "txn", MESSAGE, said("once")) == first
+    assert await rooms.send("scout", room_id, "txn", MESSAGE, notice("once")) == first
     assert await bodies(alice, room_id) == ["once"]
 
 
@@ -68,26 +67,26 @@ async def test_two_ghosts_never_share_an_id(
     await alice.invite(room_id, rooms.user_id("clerk"))
     sent = [
         await rooms.send(
-            ghost, room_id, matrix_txn(Stage.PRIMARY, 0, "job", ghost), MESSAGE, said(ghost)
+            ghost, room_id, matrix_txn(Stage.PRIMARY, 0, "job", ghost), MESSAGE, notice(ghost)
         )
         for ghost in ("scout", "clerk")
     ]
     assert all(isinstance(one, Sent) for one in sent)
     assert await bodies(alice, room_id) == ["scout", "clerk"]
     # What the ids are for: one id for both would lose the second message here.
-    await rooms.send("scout", room_id, "same", MESSAGE, said("one"))
-    await rooms.send("clerk", room_id, "same", MESSAGE, said("two"))
+    await rooms.send("scout", room_id, "same", MESSAGE, notice("one"))
+    await rooms.send("clerk", room_id, "same", MESSAGE, notice("two"))
     assert await bodies(alice, room_id) == ["scout", "clerk", "one"]
 
 
 async def test_an_earlier_event_of_ours_is_found_by_its_id(
     rooms: MatrixRooms, room_id: str, alice: Person, homeserver: Synapse, endpoint: Endpoint
 ) -> None:
-    sent = await rooms.send("scout", room_id, "job-1", MESSAGE, said("x"))
+    sent = await rooms.send("scout", room_id, "job-1", MESSAGE, notice("x"))
     assert isinstance(sent, Sent)
     for number in range(7):
         await alice.say(room_id, str(number))
-    await alice.send(room_id, said("an imitation") | {"corral.id": "job-2"})
+    await alice.send(room_id, notice("an imitation") | {"corral.id": "job-2"})
     options = client_options(homeserver, endpoint.port, find_page_events=3)
     async with MatrixRooms(options) as few:
         assert await few.find("scout", room_id, "job-1") == Found(sent.event_id)
@@ -98,17 +97,17 @@ async def test_a_ghost_that_is_not_in_the_room_joins_and_speaks(
     rooms: MatrixRooms, alice: Person
 ) -> None:
     invited = await alice.create_room(invite=[rooms.user_id("scout")])
-    assert isinstance(await rooms.send("scout", invited, "1", MESSAGE, said("here")), Sent)
+    assert isinstance(await rooms.send("scout", invited, "1", MESSAGE, notice("here")), Sent)
     closed = await alice.create_room()
-    refused = await rooms.send("scout", closed, "1", MESSAGE, said("here"))
+    refused = await rooms.send("scout", closed, "1", MESSAGE, notice("here"))
     assert refused == Forbidden("m_forbidden")
     assert await rooms.join("scout", "!nowhere:corral.test") in (
         Forbidden("m_unknown"), Forbidden("m_not_found"), Forbidden("m_forbidden")
     )  # fmt: skip
 
 
-async def test_what_is_too_large_is_said_to_be(rooms: MatrixRooms, room_id: str) -> None:
-    assert await rooms.send("scout", room_id, "1", MESSAGE, said("x" * 70_000)) == TooLarge()
+async def test_an_oversized_event_is_too_large(rooms: MatrixRooms, room_id: str) -> None:
+    assert await rooms.send("scout", room_id, "1", MESSAGE, notice("x" * 70_000)) == TooLarge()
 
 
 @pytest.mark.parametrize("character", ["x", "é", "\U0001f43a", "\x01", '"', "\0", "\ud800"])
@@ -125,9 +124,9 @@ async def test_a_long_answer_is_split_into_events_that_fit(
         assert isinstance(sent, Sent)
 
 
-async def test_a_429_says_how_long(tmp_path: Path, synapse_python: Path) -> None:
+async def test_a_429_carries_its_delay(tmp_path: Path, synapse_python: Path) -> None:
     slow = {"rc_message": {"per_second": 0.1, "burst_count": 1}}
-    limited = document(registration(1)) | {"rate_limited": True}
+    limited = build_document(registration(1)) | {"rate_limited": True}
     options = Options(registrations=[limited], settings=slow)
     with Synapse(tmp_path / "slow", options, synapse_python) as server:
         async with (
@@ -138,10 +137,10 @@ async def test_a_429_says_how_long(tmp_path: Path, synapse_python: Path) -> None
             room_id = await alice.create_room(invite=[rooms.user_id("scout")])
             assert await rooms.join("scout", room_id) == Joined()
             answers = [
-                await rooms.send("scout", room_id, str(number), MESSAGE, said("x"))
+                await rooms.send("scout", room_id, str(number), MESSAGE, notice("x"))
                 for number in range(4)
             ]
-    refused = [one for one in answers if isinstance(one, Limited)]
+    refused = [answer for answer in answers if isinstance(answer, Limited)]
     assert refused
     assert all(0 < one.retry_after_ms <= 10_000 for one in refused)
 
@@ -180,12 +179,12 @@ async def test_a_wrong_token_and_a_dead_homeserver_are_told_apart(
 ) -> None:
     options = client_options(homeserver, endpoint.port)
     async with MatrixRooms(replace(options, as_token="x" * 20)) as rooms:
-        answer = await rooms.send("scout", room_id, "1", MESSAGE, said("x"))
+        answer = await rooms.send("scout", room_id, "1", MESSAGE, notice("x"))
         assert answer == AuthFailed("m_unknown_token")
         assert await rooms.ping("t") == AuthFailed("m_unknown_token")
     homeserver.stop()
     async with MatrixRooms(options) as rooms:
-        assert await rooms.send("scout", room_id, "1", MESSAGE, said("x")) == Unreachable(
+        assert await rooms.send("scout", room_id, "1", MESSAGE, notice("x")) == Unreachable(
             "no_answer"
         )
 
@@ -193,16 +192,16 @@ async def test_a_wrong_token_and_a_dead_homeserver_are_told_apart(
 async def test_each_ghost_has_one_device_whatever_the_number_of_starts(
     rooms: MatrixRooms, homeserver: Synapse, endpoint: Endpoint, room_id: str
 ) -> None:
-    assert isinstance(await rooms.send("scout", room_id, "1", MESSAGE, said("x")), Sent)
+    assert isinstance(await rooms.send("scout", room_id, "1", MESSAGE, notice("x")), Sent)
     async with MatrixRooms(client_options(homeserver, endpoint.port)) as again:
         assert await again.prepare("scout") is None
     async with Person(homeserver.url, "ghost", token=registration(1).as_token) as ghost:
         query = {"user_id": rooms.user_id("scout")}
         devices = (await ghost.call("GET", "/devices", query=query))["devices"]
-    assert [one["device_id"] for one in devices] == [DEVICE_ID]
+    assert [device["device_id"] for device in devices] == [DEVICE_ID]
 
 
-async def test_invitations_that_nobody_heard_of_are_listed(
+async def test_pending_invitations_are_listed(
     rooms: MatrixRooms, alice: Person, homeserver: Synapse
 ) -> None:
     async def known() -> bool:
@@ -220,9 +219,9 @@ async def test_a_ping_flushes_what_a_homeserver_holds_back(
     tmp_path: Path, synapse_python: Path
 ) -> None:
     """The pause is Synapse's longest from the start: nothing but the ping can end it in time."""
-    endpoint = Endpoint(Recording())  # not the fixture, to which the shared homeserver delivers
+    endpoint = Endpoint()  # not the fixture, to which the shared homeserver delivers
     options = Options(
-        registrations=[document(registration(endpoint.port))],
+        registrations=[build_document(registration(endpoint.port))],
         retry_first_ms=LONGEST_PAUSE_MS,
         retry_max_ms=LONGEST_PAUSE_MS,
     )
@@ -246,14 +245,11 @@ async def test_a_ping_flushes_what_a_homeserver_holds_back(
             async with endpoint.serving():
                 assert isinstance(await rooms.ping("at-start"), Pinged)
 
-                def come() -> bool:
-                    return bool(endpoint.admission.mentions)
-
-                await wait.until_true(come, TIMEOUT_S, "the backlog")
-    assert [one.event_id for one in endpoint.admission.mentions] == [said_id]
+                await wait.until_true(lambda: endpoint.admission.mentions, TIMEOUT_S, "the backlog")
+    assert [mention.event_id for mention in endpoint.admission.mentions] == [said_id]
 
 
-async def test_a_conversation_looks_as_it_should(
+async def test_edits_and_threads_are_bundled(
     rooms: MatrixRooms, room_id: str, alice: Person
 ) -> None:
     asked = await alice.say(room_id, "look", mention=[rooms.user_id("scout")])

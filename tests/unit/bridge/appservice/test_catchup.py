@@ -20,8 +20,8 @@ def event(name: str, *, age: object = 0, sender: str = "@ada:x") -> dict[str, An
 
 
 @dataclass
-class Played:
-    """Gives the answers in turn, and then nothing new; keeps what it was asked."""
+class StubHomeserver:
+    """Returns `answers` in turn, then empty syncs, and records its calls."""
 
     answers: list[News | Problem] = field(default_factory=list)
     since: list[str | None] = field(default_factory=list)
@@ -41,30 +41,30 @@ class Played:
         return len(missed)
 
 
-def catching(played: Played, ghosts: Sequence[str] = ("scout",)) -> CatchUp:
+def make_catch_up(host: StubHomeserver, ghosts: Sequence[str] = ("scout",)) -> CatchUp:
     options = Options(1.0, AGE_MAX_S, frozenset([OWN]))
-    return CatchUp(played, ghosts, options, admit=played.admit, invited=played.invited.extend)
+    return CatchUp(host, ghosts, options, admit=host.admit, invited=host.invited.extend)
 
 
-async def test_what_no_transaction_brings_by_the_next_look_is_admitted_once() -> None:
-    played = Played([News("p1", [event("$lost"), event("$late")], [])])
-    found = catching(played)
-    assert await found.look()
-    assert played.admitted == []
-    found.heard([event("$late")])
+async def test_an_event_undelivered_by_the_next_sync_is_admitted_once() -> None:
+    host = StubHomeserver([News("p1", [event("$lost"), event("$late")], [])])
+    catch_up = make_catch_up(host)
+    assert await catch_up.sync_once()
+    assert host.admitted == []
+    catch_up.record_delivered([event("$late")])
     for _ in range(3):
-        assert await found.look()
-    assert played.admitted == [["$lost"]]
-    assert played.since == [None, "p1", "p2", "p3"]
+        assert await catch_up.sync_once()
+    assert host.admitted == [["$lost"]]
+    assert host.since == [None, "p1", "p2", "p3"]
 
 
-async def test_what_a_transaction_brought_before_is_not_looked_at() -> None:
-    played = Played([News("p1", [event("$known")], [])])
-    found = catching(played)
-    found.heard([event("$known"), "malformed", {"event_id": 7}])
-    assert await found.look()
-    assert await found.look()
-    assert played.admitted == []
+async def test_delivered_events_are_skipped() -> None:
+    host = StubHomeserver([News("p1", [event("$known")], [])])
+    catch_up = make_catch_up(host)
+    catch_up.record_delivered([event("$known"), "malformed", {"event_id": 7}])
+    assert await catch_up.sync_once()
+    assert await catch_up.sync_once()
+    assert host.admitted == []
 
 
 async def test_echoes_old_events_and_those_of_unknown_age_are_left_alone() -> None:
@@ -77,52 +77,52 @@ async def test_echoes_old_events_and_those_of_unknown_age_are_left_alone() -> No
         {"sender": "@ada:x"},
         {**event("$x"), "event_id": 5},
     ]
-    played = Played([News("p1", [*strange, event("$limit", age=limit_ms)], [])])
-    found = catching(played)
-    assert await found.look()
-    assert await found.look()
-    assert played.admitted == [["$limit"]]
+    host = StubHomeserver([News("p1", [*strange, event("$limit", age=limit_ms)], [])])
+    catch_up = make_catch_up(host)
+    assert await catch_up.sync_once()
+    assert await catch_up.sync_once()
+    assert host.admitted == [["$limit"]]
 
 
-async def test_while_the_homeserver_is_away_nothing_is_forgotten() -> None:
-    played = Played([News("p1", [event("$lost")], []), Unreachable("no_answer")])
-    found = catching(played)
-    assert await found.look()
-    assert not await found.look()
-    assert played.admitted == []
-    assert await found.look()
-    assert played.admitted == [["$lost"]]
-    assert played.since == [None, "p1", "p1"]
+async def test_a_homeserver_outage_loses_nothing() -> None:
+    host = StubHomeserver([News("p1", [event("$lost")], []), Unreachable("no_answer")])
+    catch_up = make_catch_up(host)
+    assert await catch_up.sync_once()
+    assert not await catch_up.sync_once()
+    assert host.admitted == []
+    assert await catch_up.sync_once()
+    assert host.admitted == [["$lost"]]
+    assert host.since == [None, "p1", "p1"]
 
 
-async def test_while_the_ledger_is_away_nothing_is_forgotten() -> None:
-    played = Played([News("p1", [event("$lost")], [])], faults=1)
-    found = catching(played)
-    assert await found.look()
-    assert not await found.look()
-    assert await found.look()
-    assert played.admitted == [["$lost"]]
+async def test_a_ledger_outage_loses_nothing() -> None:
+    host = StubHomeserver([News("p1", [event("$lost")], [])], faults=1)
+    catch_up = make_catch_up(host)
+    assert await catch_up.sync_once()
+    assert not await catch_up.sync_once()
+    assert await catch_up.sync_once()
+    assert host.admitted == [["$lost"]]
 
 
 async def test_a_position_that_the_homeserver_refuses_is_given_up() -> None:
-    played = Played([News("p1", [], []), Forbidden("m_unknown_pos")])
-    found = catching(played)
-    assert await found.look()
-    assert not await found.look()
-    assert await found.look()
-    assert played.since == [None, "p1", None]
+    host = StubHomeserver([News("p1", [], []), Forbidden("m_unknown_pos")])
+    catch_up = make_catch_up(host)
+    assert await catch_up.sync_once()
+    assert not await catch_up.sync_once()
+    assert await catch_up.sync_once()
+    assert host.since == [None, "p1", None]
 
 
-async def test_much_is_admitted_in_parts() -> None:
+async def test_events_are_admitted_in_batches() -> None:
     many = [event(f"${number}") for number in range(AT_ONCE_MAX + 1)]
-    played = Played([News("p1", many, [])])
-    found = catching(played)
-    assert await found.look()
-    assert await found.look()
-    assert [len(one) for one in played.admitted] == [AT_ONCE_MAX, 1]
+    host = StubHomeserver([News("p1", many, [])])
+    catch_up = make_catch_up(host)
+    assert await catch_up.sync_once()
+    assert await catch_up.sync_once()
+    assert [len(one) for one in host.admitted] == [AT_ONCE_MAX, 1]
 
 
 async def test_invitations_are_passed_on() -> None:
-    played = Played([News("p1", [], [("!room", "@ada:x")])])
-    assert await catching(played).look()
-    assert played.invited == [Invite("", "!room", "@ada:x", "scout")]
+    host = StubHomeserver([News("p1", [], [("!room", "@ada:x")])])
+    assert await make_catch_up(host).sync_once()
+    assert host.invited == [Invite("", "!room", "@ada:x", "scout")]

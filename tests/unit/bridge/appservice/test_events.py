@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from corral.bridge.appservice.events import Invite, classify, digests, invites
+from corral.bridge.appservice.events import Invite, classify, digest_events, extract_invites
 from corral.bridge.incoming import (
     Cancel,
     Classified,
@@ -32,24 +32,26 @@ from tests.unit.bridge.sample_events import (
 )
 
 
-def only(one: Any) -> Classified:
-    [found] = classify([one], USERS)
-    return found
+def classify_one(one: Any) -> Classified:
+    [result] = classify([one], USERS)
+    return result
 
 
 def reason(one: Any) -> str:
-    found = only(one)
-    assert isinstance(found, Ignored)
-    return found.reason
+    result = classify_one(one)
+    assert isinstance(result, Ignored)
+    return result.reason
 
 
 def mentioned(content: Any) -> list[tuple[str, str]]:
     """Ghost and text of every mention."""
-    found = classify([event(content)], USERS)
-    return [(one.ghost, one.text) for one in found if isinstance(one, Mention)]
+    result = classify([event(content)], USERS)
+    return [(one.ghost, one.text) for one in result if isinstance(one, Mention)]
 
 
-def test_what_strangers_say_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_events_of_unlisted_senders_and_rooms_are_not_parsed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Whatever it is, but for a redaction; and in a room that is not ours, whoever says it."""
     monkeypatch.setattr("corral.bridge.appservice.mentions.find", None)
     policy = Policy(Rate(0, 1), Rate(0, 1), senders=AllowList((ALICE,)), rooms=AllowList((ROOM,)))
@@ -64,8 +66,8 @@ def test_what_strangers_say_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) ->
         ("sender", "@eve:far.test", "sender_not_on_list"),
         ("room_id", "!else", "room_not_on_list"),
     ):
-        found = classify([{**one, field: value} for one in said], USERS, policy.unwelcome)
-        assert [one.reason for one in found if isinstance(one, Ignored)] == [reason] * len(said)
+        result = classify([{**one, field: value} for one in said], USERS, policy.unwelcome)
+        assert [one.reason for one in result if isinstance(one, Ignored)] == [reason] * len(said)
     taken = event({"redacts": "$a"}, kind="m.room.redaction", sender="@mod:far.test")
     assert isinstance(classify([taken], USERS, policy.unwelcome)[0], Redaction)
 
@@ -75,7 +77,7 @@ def test_what_strangers_say_is_not_looked_at(monkeypatch: pytest.MonkeyPatch) ->
 
 def test_a_mention_says_who_asks_whom_for_what() -> None:
     content = text("@scout: look", mention=[SCOUT])
-    assert only(event(content)) == Mention("$event1", ROOM, ALICE, "scout", "look", 0)
+    assert classify_one(event(content)) == Mention("$event1", ROOM, ALICE, "scout", "look", 0)
 
 
 def test_each_mentioned_ghost_gets_one_in_the_order_of_mention() -> None:
@@ -193,21 +195,21 @@ def test_the_name_of_a_file_is_no_mention_but_its_caption_may_be() -> None:
 
 
 def test_a_mention_knows_its_thread_and_what_it_replies_to() -> None:
-    found = only(event(text("look", mention=[SCOUT], **in_thread("$root", "$last"))))
-    assert isinstance(found, Mention)
-    assert (found.thread_root, found.reply_to) == ("$root", None)
-    found = only(event(text("look", mention=[SCOUT], **reply("$x"))))
-    assert isinstance(found, Mention)
-    assert (found.thread_root, found.reply_to) == (None, "$x")
+    result = classify_one(event(text("look", mention=[SCOUT], **in_thread("$root", "$last"))))
+    assert isinstance(result, Mention)
+    assert (result.thread_root, result.reply_to) == ("$root", None)
+    result = classify_one(event(text("look", mention=[SCOUT], **reply("$x"))))
+    assert isinstance(result, Mention)
+    assert (result.thread_root, result.reply_to) == (None, "$x")
 
 
 def test_a_traceparent_travels_along_if_it_is_one() -> None:
     good = f"00-{'a' * 32}-{'b' * 16}-01"
     for given_, kept in ((good, good), ("00-zz", None), (7, None)):
         content = text("look", mention=[SCOUT]) | {"corral.traceparent": given_}
-        found = only(event(content))
-        assert isinstance(found, Mention)
-        assert found.traceparent == kept
+        result = classify_one(event(content))
+        assert isinstance(result, Mention)
+        assert result.traceparent == kept
 
 
 # ---- what never starts work -----------------------------------------------------------------
@@ -268,25 +270,25 @@ def test_a_malformed_event_is_classified_and_the_next_one_too(broken: Any) -> No
     assert (second.event_id, second.position) == ("$event2", 1)
 
 
-def test_text_that_no_database_takes_is_replaced() -> None:
+def test_unstorable_characters_are_replaced() -> None:
     [(_, asked)] = mentioned(text("a\0b \ud83d c \U0001f43a", mention=[SCOUT]))
     assert asked == "a\ufffdb \ufffd c \U0001f43a"
     assert asked.encode()
 
 
-def test_nesting_beyond_reason_is_malformed() -> None:
+def test_deep_nesting_is_malformed() -> None:
     deep: Any = "x"
     for _ in range(100_000):
         deep = [deep]
     assert reason(event({"msgtype": "m.text", "body": deep})) == "malformed"
-    assert digests([event({"body": deep})])[0].digest
+    assert digest_events([event({"body": deep})])[0].digest
 
 
 def test_room_ids_are_opaque() -> None:
     for room_id in ("!plain", "!with:server.test", "!12-!:@"):
-        found = only(event(text("look", mention=[SCOUT]), room_id=room_id))
-        assert isinstance(found, Mention)
-        assert found.room_id == room_id
+        result = classify_one(event(text("look", mention=[SCOUT]), room_id=room_id))
+        assert isinstance(result, Mention)
+        assert result.room_id == room_id
 
 
 # ---- controls -------------------------------------------------------------------------------
@@ -295,8 +297,8 @@ def test_room_ids_are_opaque() -> None:
 @pytest.mark.parametrize("key", ["\u274c", "\u274c\ufe0f"])
 def test_the_cross_cancels(key: str) -> None:
     relation = {"rel_type": "m.annotation", "event_id": "$ours", "key": key}
-    found = only(event({"m.relates_to": relation}, kind="m.reaction"))
-    assert found == Cancel("$event1", ROOM, ALICE, "$ours", 0)
+    result = classify_one(event({"m.relates_to": relation}, kind="m.reaction"))
+    assert result == Cancel("$event1", ROOM, ALICE, "$ours", 0)
 
 
 def test_another_reaction_does_nothing() -> None:
@@ -306,18 +308,18 @@ def test_another_reaction_does_nothing() -> None:
 
 
 def test_cancel_as_a_reply_or_in_a_thread() -> None:
-    assert only(event(text("!cancel", **reply("$ours")))) == Cancel(
+    assert classify_one(event(text("!cancel", **reply("$ours")))) == Cancel(
         "$event1", ROOM, ALICE, "$ours", 0
     )
     # Clients mention whom they reply to: that is no new question.
     word = text("@scout !Cancel ", mention=[SCOUT], **reply("$ours"))
-    assert only(event(word)) == Cancel("$event1", ROOM, ALICE, "$ours", 0)
+    assert classify_one(event(word)) == Cancel("$event1", ROOM, ALICE, "$ours", 0)
     threaded = text("!cancel", mention=[], **in_thread("$root", "$last"))
-    assert only(event(threaded)) == Cancel("$event1", ROOM, ALICE, "$root", 0)
+    assert classify_one(event(threaded)) == Cancel("$event1", ROOM, ALICE, "$root", 0)
     exact = text("!cancel", mention=[], **in_thread("$root", "$ours", fallback=False))
-    assert only(event(exact)) == Cancel("$event1", ROOM, ALICE, "$ours", 0)
+    assert classify_one(event(exact)) == Cancel("$event1", ROOM, ALICE, "$ours", 0)
     quoted = text(f"> <{SCOUT}> working\n\n!cancel", **reply("$ours"))
-    assert isinstance(only(event(quoted)), Cancel)
+    assert isinstance(classify_one(event(quoted)), Cancel)
 
 
 def test_cancel_without_a_target_is_only_a_word() -> None:
@@ -325,47 +327,50 @@ def test_cancel_without_a_target_is_only_a_word() -> None:
 
 
 def test_a_message_in_a_thread_without_a_mention_continues_it() -> None:
-    found = only(event(text(" blue ", **in_thread("$root", "$last"))))
-    assert found == Continuation("$event1", ROOM, ALICE, "$root", "blue", 0)
+    result = classify_one(event(text(" blue ", **in_thread("$root", "$last"))))
+    assert result == Continuation("$event1", ROOM, ALICE, "$root", "blue", 0)
 
 
 @pytest.mark.parametrize("place", ["content", "event"])
 def test_a_redaction_names_its_target_in_either_place(place: str) -> None:
     content = {"redacts": "$x"} if place == "content" else {}
     more: dict[str, Any] = {} if place == "content" else {"redacts": "$x"}
-    found = only(event(content, kind="m.room.redaction", **more))
-    assert found == Redaction("$event1", ROOM, ALICE, "$x", 0)
+    result = classify_one(event(content, kind="m.room.redaction", **more))
+    assert result == Redaction("$event1", ROOM, ALICE, "$x", 0)
 
 
 def test_an_invite_of_a_ghost_is_seen() -> None:
     def member(state_key: str, membership: str) -> Any:
         return event({"membership": membership}, kind="m.room.member", state_key=state_key)
 
-    found = invites(
+    result = extract_invites(
         [member(SCOUT, "invite"), member(SCOUT, "join"), member(ALICE, "invite"), 7], USERS
     )
-    assert found == [Invite("$event1", ROOM, ALICE, "scout")]
+    assert result == [Invite("$event1", ROOM, ALICE, "scout")]
 
 
 # ---- digests --------------------------------------------------------------------------------
 
 
-def test_what_a_homeserver_writes_anew_is_not_in_the_digest() -> None:
+def test_the_digest_omits_age_and_timestamp() -> None:
     first = event(text("x"))
     again = {**event(text("x")), "unsigned": {"age": 999, "x": 1}, "age": 7, "origin_server_ts": 2}
-    assert digests([first]) == digests([dict(reversed(again.items()))])
+    assert digest_events([first]) == digest_events([dict(reversed(again.items()))])
 
 
 @pytest.mark.parametrize("field", ["event_id", "room_id", "sender", "type", "state_key", "content"])
 def test_each_field_of_identity_is_in_the_digest(field: str) -> None:
     first = event(text("x"), state_key="s")
     other = first | {field: {"body": "y"} if field == "content" else "$other"}
-    assert digests([first])[0].digest != digests([other])[0].digest
+    assert digest_events([first])[0].digest != digest_events([other])[0].digest
 
 
 def test_a_redacted_form_is_known_as_one() -> None:
-    assert [one.redacted for one in digests([event(text("x")), event({})])] == [False, True]
-    assert digests([event(text("x"), unsigned={"redacted_because": {}})])[0].redacted
+    assert [digest.redacted for digest in digest_events([event(text("x")), event({})])] == [
+        False,
+        True,
+    ]
+    assert digest_events([event(text("x"), unsigned={"redacted_because": {}})])[0].redacted
 
 
 # ---- for all events -------------------------------------------------------------------------
@@ -407,18 +412,18 @@ EVENTS = JSON | st.builds(
 
 
 @given(st.lists(EVENTS, max_size=4))
-def test_whatever_comes_is_classified_in_order_and_can_be_stored(events: list[Any]) -> None:
-    found = classify(events, USERS)
-    positions = [one.position for one in found if not isinstance(one, Refusal)]
+def test_any_json_is_classified_in_order_and_storable(events: list[Any]) -> None:
+    result = classify(events, USERS)
+    positions = [one.position for one in result if not isinstance(one, Refusal)]
     assert positions == sorted(positions)
     assert set(positions) == set(range(len(events)))
-    for one in found:
+    for one in result:
         for name in one.__slots__:
             value = getattr(one, name)
             if isinstance(value, str):
                 assert "\0" not in value
                 assert value.encode()
-    marks = digests(events)
+    marks = digest_events(events)
     assert [len(mark.digest) for mark in marks] == [32] * len(events)
-    assert digests(json.loads(json.dumps(events))) == marks
-    invites(events, USERS)
+    assert digest_events(json.loads(json.dumps(events))) == marks
+    extract_invites(events, USERS)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import pytest
 
 from corral.bridge.appservice.events import Invite
-from corral.bridge.appservice.invites import AT_ONCE, Joining
+from corral.bridge.appservice.invites import CONCURRENCY, InviteHandler
 from corral.bridge.limits import AllowList, Policy, Rate
 from corral.bridge.ports import AuthFailed, Forbidden, Joined, JoinResult, Limited, Unreachable
 from corral.local.servers import wait
@@ -33,7 +33,7 @@ class Host:
         self.at_once += 1
         self.most_at_once = max(self.most_at_once, self.at_once)
         try:
-            if self.at_once == AT_ONCE:
+            if self.at_once == CONCURRENCY:
                 self.all_at_once.set()
             if room_id in self.slow:
                 await asyncio.Event().wait()
@@ -57,8 +57,8 @@ def host() -> Host:
 
 
 async def joins(host: Host, policy: Policy, *heard: Invite, expect: list[tuple[str, str]]) -> None:
-    joining = Joining(host, policy, {"scout": "scout"})
-    joining.heard(heard)
+    joining = InviteHandler(host, policy, {"scout": "scout"})
+    joining.enqueue(heard)
     running = asyncio.create_task(joining.run())
     await wait.until_true(lambda: len(host.joined) >= len(expect), TIMEOUT_S, "the joins")
     running.cancel()
@@ -70,13 +70,13 @@ def invite(room_id: str, sender: str = "@a:x") -> Invite:
     return Invite("$e", room_id, sender, "scout")
 
 
-async def test_what_is_heard_and_what_was_missed_is_answered(host: Host) -> None:
+async def test_new_and_pending_invitations_are_accepted(host: Host) -> None:
     host.missed = [Unreachable("no_answer"), [("!missed", "@a:x")]]
     expected = [("scout", "!heard"), ("scout", "!missed")]
     await joins(host, Policy(FREE, FREE), invite("!heard"), expect=expected)
 
 
-async def test_trouble_is_tried_again_and_a_refusal_is_not(host: Host) -> None:
+async def test_errors_are_retried_but_not_a_refusal(host: Host) -> None:
     host.answers = [Unreachable("x"), Limited(1), AuthFailed("x"), Joined()]
     await joins(host, Policy(FREE, FREE), invite("!one"), expect=[("scout", "!one")])
     assert host.asked == 4
@@ -87,7 +87,7 @@ async def test_trouble_is_tried_again_and_a_refusal_is_not(host: Host) -> None:
     assert host.asked == 6
 
 
-async def test_strangers_invitations_are_left_alone(host: Host) -> None:
+async def test_an_unauthorised_invitation_is_not_accepted(host: Host) -> None:
     policy = Policy(FREE, FREE, inviters=AllowList(("@a:x",)))
     heard = (invite("!bad", "@b:x"), invite("!good"))
     await joins(host, policy, *heard, expect=[("scout", "!good")])
@@ -101,15 +101,15 @@ async def test_slow_rooms_and_faults_hold_up_no_other(host: Host) -> None:
     assert host.asked == len(expected) + 2  # the slow one once, the faulty one twice
 
 
-async def test_so_many_are_asked_at_once_and_no_more(host: Host) -> None:
-    rooms = [f"!{n}" for n in range(3 * AT_ONCE)]
+async def test_concurrent_joins_are_limited(host: Host) -> None:
+    rooms = [f"!{n}" for n in range(3 * CONCURRENCY)]
     host.slow = set(rooms)
-    joining = Joining(host, Policy(FREE, FREE), {"scout": "scout"})
-    joining.heard([invite(room) for room in rooms])
+    joining = InviteHandler(host, Policy(FREE, FREE), {"scout": "scout"})
+    joining.enqueue([invite(room) for room in rooms])
     running = asyncio.create_task(joining.run())
     await asyncio.wait_for(host.all_at_once.wait(), TIMEOUT_S)
     for _ in range(100):
         await asyncio.sleep(0)
-    assert host.most_at_once == AT_ONCE
+    assert host.most_at_once == CONCURRENCY
     running.cancel()
     await asyncio.wait({running})

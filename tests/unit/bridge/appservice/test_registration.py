@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge.appservice.registration import Registration, document, text
+from corral.bridge.appservice.registration import Registration, build_document, serialise
 from corral.core.errors import ConfigError
 from tests.unit.loaded import modules_after
 
@@ -22,7 +22,7 @@ GOOD = Registration(
 
 
 def claimed(user: str) -> bool:
-    users = document(GOOD)["namespaces"]["users"]
+    users = build_document(GOOD)["namespaces"]["users"]
     return any(re.match(one["regex"], user) for one in users)
 
 
@@ -37,19 +37,19 @@ def test_our_users_are_claimed(user: str) -> None:
     "user",
     ["@scouting:corral.test", "@clerkx2:corral.test", "@scout:corral.tests", "@scout:corralxtest"],
 )
-def test_nobody_else_is(user: str) -> None:
+def test_other_users_are_not_claimed(user: str) -> None:
     assert not claimed(user)
 
 
 def test_all_are_exclusive_and_unlimited_and_nothing_ephemeral_is_wanted() -> None:
-    made = document(GOOD)
+    made = build_document(GOOD)
     assert all(one["exclusive"] for one in made["namespaces"]["users"])
     assert made["rate_limited"] is False
     assert made["receive_ephemeral"] is False
 
 
 def test_the_text_is_the_document() -> None:
-    assert json.loads(text(GOOD)) == document(GOOD)
+    assert json.loads(serialise(GOOD)) == build_document(GOOD)
 
 
 @pytest.mark.parametrize(
@@ -63,9 +63,9 @@ def test_the_text_is_the_document() -> None:
         ({"hs_token": "a" * 32}, "are the same"),
     ],
 )
-def test_what_would_not_work_is_refused(wrong: dict[str, object], said: str) -> None:
+def test_an_invalid_registration_is_rejected(wrong: dict[str, object], said: str) -> None:
     with pytest.raises(ConfigError, match=said):
-        document(replace(GOOD, **wrong))  # type: ignore[arg-type]
+        build_document(replace(GOOD, **wrong))  # type: ignore[arg-type]
 
 
 def test_no_token_is_shown() -> None:
@@ -85,7 +85,7 @@ def test_the_program_alone_loads_nothing_slow() -> None:
     assert not modules_after(CLI) & {"pydantic", "structlog", "asyncio", "aiohttp", "asyncpg"}
 
 
-def test_who_asks_for_the_registration_does_not_wait_for_the_service_to_load() -> None:
+def test_the_registration_command_does_not_import_the_service() -> None:
     environ = {
         "BRIDGE_HOMESERVER_URL": "http://127.0.0.1:8008",
         "BRIDGE_SERVER_NAME": GOOD.server_name,

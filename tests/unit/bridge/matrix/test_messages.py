@@ -64,10 +64,10 @@ def test_every_reason_has_a_text_of_its_own() -> None:
 @given(ANY_TEXT, st.sampled_from([1, 500, 3_000]))
 @example("\\u0000", 1)
 @example("\0", 1)
-def test_whatever_an_agent_says_fits_and_can_be_sent(text: str, times: int) -> None:
+def test_any_reply_fits_its_events(text: str, times: int) -> None:
     for content in everything(text * times):
         assert size(content) < EVENT_MAX_BYTES - 8_000
-        assert not any("\0" in one for one in strings(content))
+        assert not any("\0" in string for string in strings(content))
 
 
 @given(ANY_TEXT, st.integers(1, 400), st.integers(12, 200))
@@ -90,7 +90,7 @@ def test_an_answer_at_the_limit_is_one_event_and_one_byte_more_two() -> None:
     assert [part[OUR_ID] for part in parts] == ["i", "i.1"] == [part_id("i", 0), part_id("i", 1)]
 
 
-def test_beyond_all_parts_the_last_one_says_so() -> None:
+def test_a_reply_past_the_part_limit_is_marked_as_shortened() -> None:
     parts = SAY.answer(PLACE, "x" * PART_MAX_BYTES * PARTS_MAX, failed=False, our_id="i")
     assert len(parts) == PARTS_MAX
     assert parts[-1]["body"] != SHORTENED
@@ -99,7 +99,7 @@ def test_beyond_all_parts_the_last_one_says_so() -> None:
     assert parts[-1]["body"] == SHORTENED
 
 
-def test_nothing_of_ours_mentions_anybody_or_is_taken_for_a_message_of_a_person() -> None:
+def test_contents_are_automated_and_mention_nobody() -> None:
     for content in everything("@scout look", THREAD):
         assert content["m.mentions"] == {}
         assert content[OUR_ID].startswith("i")
@@ -107,7 +107,7 @@ def test_nothing_of_ours_mentions_anybody_or_is_taken_for_a_message_of_a_person(
         assert content["org.matrix.msc1767.automated"] is True
 
 
-def test_the_same_is_said_the_same_way() -> None:
+def test_contents_are_deterministic() -> None:
     assert everything("x" * 70_000, THREAD) == everything("x" * 70_000, THREAD)
 
 
@@ -136,7 +136,7 @@ def test_a_failure_is_shown_as_one_and_an_empty_answer_says_something() -> None:
     assert empty["body"] == NOTICES[Reason.ANSWERED]
 
 
-def test_an_unknown_reason_is_told_in_general_words() -> None:
+def test_an_unknown_reason_gets_a_generic_notice() -> None:
     assert SAY.notice(PLACE, "from a later version", our_id="i")["body"]
 
 
