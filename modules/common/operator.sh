@@ -48,7 +48,8 @@ for secret in "${SECRETS[@]}"; do
   options+=("--property=LoadCredential=$secret")
 done
 if [ -n "$NAMESPACE" ] && [ "$1" = doctor ]; then
-  options+=("--property=NetworkNamespacePath=$NAMESPACE")
+  # Since systemd 254 this implies PrivateMounts=yes, which hides the service's credentials.
+  options+=("--property=NetworkNamespacePath=$NAMESPACE" --property=PrivateMounts=no)
 fi
 # No standard input: systemd would hand the terminal to the service's user. Dollar signs are
 # doubled, because systemd expands them and Matrix ids start with one.

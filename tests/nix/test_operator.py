@@ -92,7 +92,9 @@ def test_the_gateways_looks_where_redis_is() -> None:
 @only_root
 def test_doctor_looks_in_the_namespace(tmp_path: Path) -> None:
     inside = "--property=NetworkNamespacePath=/run/netns/n"
-    assert inside in run(tmp_path, "doctor", namespace="/run/netns/n").stdout
+    arguments = run(tmp_path, "doctor", namespace="/run/netns/n").stdout
+    assert inside in arguments
+    assert "--property=PrivateMounts=no" in arguments
     assert inside not in run(tmp_path, "jobs", namespace="/run/netns/n").stdout
     assert "NetworkNamespacePath" not in run(tmp_path, "doctor").stdout
     gone = run(tmp_path, "doctor", status=225, namespace="/run/netns/n")
