@@ -2,18 +2,17 @@
 # tests/vm on machines of the NixOS test driver.
 {
   pkgs,
-  examples,
   module,
-  host,
+  hosts,
 }:
 let
   inherit (pkgs) lib;
 
   # The evaluation is the check; to build whole systems would take hours.
   evaluated =
-    name: example:
+    name: host:
     pkgs.writeText "example-${name}" (
-      builtins.unsafeDiscardStringContext (host example).config.system.build.toplevel.drvPath
+      builtins.unsafeDiscardStringContext host.config.system.build.toplevel.drvPath
     );
 
   prefixed = prefix: lib.mapAttrs' (name: lib.nameValuePair "${prefix}-${name}");
@@ -29,5 +28,5 @@ in
   docs = pkgs.corral-docs;
   inherit (pkgs) a2a-bridge corral-gateway tamq;
 }
-// prefixed "example" (builtins.mapAttrs evaluated examples)
+// prefixed "example" (builtins.mapAttrs evaluated hosts)
 // prefixed "vm" (import ./vm-checks.nix { inherit pkgs module; })

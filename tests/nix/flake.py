@@ -41,11 +41,15 @@ def copy(target: Path) -> None:
 
 def run(folder: Path, root: Path, *arguments: str, command: str = "flake") -> str:
     """`nix flake …`, or another command, in `folder`, its store below `root`. Raises NixError."""
+    return execute(folder, root, command, *arguments).stdout
+
+
+def execute(folder: Path, root: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
     program = shutil.which("nix")
     if program is None:
         raise NixMissingError(MISSING)
     done = subprocess.run(
-        [program, *_OPTIONS, "--store", str(root), command, *arguments],
+        [program, *_OPTIONS, "--store", str(root), *arguments],
         cwd=folder,
         env={"PATH": os.environ.get("PATH", os.defpath), "HOME": str(root)},
         capture_output=True,
@@ -55,7 +59,7 @@ def run(folder: Path, root: Path, *arguments: str, command: str = "flake") -> st
     )
     if done.returncode != 0:
         raise NixError(done.stderr)
-    return done.stdout
+    return done
 
 
 def check(folder: Path, root: Path, nixpkgs: Path = SHIM) -> None:

@@ -98,6 +98,20 @@ def test_scenarios_use_the_exported_module_with_read_only_packages(checkout, tmp
         flake.run(checkout, tmp_path, wanted, *flake.WITH_SHIM, command="eval")
 
 
+@pytest.mark.full
+def test_each_host_is_evaluated_once(checkout, tmp_path):
+    """With the real nixpkgs, each evaluation takes hundreds of megabytes."""
+    (checkout / "tests/vm/scenarios").mkdir()
+    for name in ("one", "two", "three"):
+        (checkout / f"tests/vm/scenarios/{name}.py").write_text("machine.start()\n")
+    traced = 'warnings = builtins.trace "a host" [ ];'
+    edit("examples/agents-only.nix", "  system.state", f"{traced} system.state")(checkout)
+    edit("tests/vm/hosts/standard.nix", "  system.state", f"{traced} system.state")(checkout)
+    arguments = ("check", "--no-build", "path:.", *flake.WITH_SHIM)
+    log = flake.execute(checkout, tmp_path, "flake", *arguments).stderr
+    assert log.count("a host") in (2, 4)  # older versions of Nix check both systems
+
+
 def test_a_folder_of_hosts_is_several_machines(checkout: Path, tmp_path: Path) -> None:
     scenarios = checkout / "tests" / "vm" / "scenarios"
     scenarios.mkdir(parents=True, exist_ok=True)

@@ -39,20 +39,31 @@ let
       { machine = host; }
     else
       lib.mapAttrs' node (builtins.readDir host);
-  only = builtins.filter builtins.pathExists [ (folder + "/nixos.nix") ];
 
-  scenario =
-    name:
-    pkgs.testers.runNixOSTest {
-      name = "corral-${name}";
+  # Scenarios on the same host share its evaluation, which takes hundreds of megabytes.
+  evaluatedNodes = lib.genAttrs (map (name: baseNameOf (hostOf name)) names) (
+    file:
+    (pkgs.testers.runNixOSTest {
+      name = "corral-host";
       nodes = builtins.mapAttrs (_: host: {
         imports = [
           module
           host
-        ]
-        ++ only;
-      }) (nodesOf (hostOf name));
-      testScript = builtins.readFile (scripts + "/${name}.py");
+          (folder + "/nixos.nix")
+        ];
+      }) (nodesOf (folder + "/hosts/${file}"));
+      testScript = "";
+    }).config.nodes
+  );
+
+  scenario =
+    name:
+    pkgs.testers.runNixOSTest {
+      options.nodes = lib.mkOption { apply = _: evaluatedNodes.${baseNameOf (hostOf name)}; };
+      config = {
+        name = "corral-${name}";
+        testScript = builtins.readFile (scripts + "/${name}.py");
+      };
     };
 in
 lib.genAttrs names scenario

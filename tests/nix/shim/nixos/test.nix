@@ -11,13 +11,20 @@ let
       {
         options = {
           name = lib.mkOption { type = lib.types.str; };
-          nodes = lib.mkOption { type = lib.types.lazyAttrsOf lib.types.deferredModule; };
+          nodes = lib.mkOption {
+            type = lib.types.lazyAttrsOf nodeType;
+            default = { };
+          };
           testScript = lib.mkOption { type = lib.types.either lib.types.str lib.types.raw; };
         };
       }
     ];
   };
   inherit (evaluated) config;
+  nodeType = lib.mkOptionType {
+    name = "node";
+    merge = path: definitions: (machine (lib.last path) (lib.head definitions).value).config;
+  };
   machine =
     name: module:
     import ./eval-config.nix { inherit lib; } {
@@ -33,9 +40,11 @@ let
         }
       ];
     };
-  nodes = builtins.mapAttrs machine config.nodes;
 in
 pkgs.runCommand "vm-test-run-${config.name}" {
-  nodes = lib.mapAttrsToList (_: node: node.config.system.build.toplevel) nodes;
+  nodes = lib.mapAttrsToList (_: node: node.system.build.toplevel) config.nodes;
   inherit (config) testScript;
 } "exit 1\n"
+// {
+  inherit config;
+}
