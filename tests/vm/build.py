@@ -1,6 +1,8 @@
 """Image build steps: run a program, and create a Python environment for the VM."""
 
 import os
+import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -8,7 +10,8 @@ from pathlib import Path
 
 from tests.vm.debian import VmError
 
-STEP_TIMEOUT_S = 600
+COMPILE = ("-I", "-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash")
+STEP_TIMEOUT_S = 1800
 OUTPUT_SHOWN_LINES = 30
 
 
@@ -23,34 +26,37 @@ def step(argv: Sequence[str | Path], *, stdin: str = "", env: dict[str, str] | N
     return done.stdout
 
 
-def environment(tree: Path, prefix: str, requirements: Path, unused: Sequence[str] = ()) -> str:
-    """Makes an environment by hand: its interpreter is the machine's, not this one's.
+def python_version(tree: Path) -> str:
+    """The guest's Python version, such as 3.13."""
+    return (tree / "usr/bin/python3").readlink().name.removeprefix("python")
 
-    pip runs with the interpreter that the environment names, which here is this machine's of the
-    same release; they must be alike. `unused` are folders of packages, as patterns, that are left
-    out. Returns the version.
+
+def make_environment(
+    tree: Path, prefix: str, requirements: Path, unused: Sequence[str] = ()
+) -> None:
+    """Install wheels for the guest's interpreter, using the host's pip and its configuration.
+
+    `unused` holds patterns of package folders to leave out.
     """
-    place = tree / prefix
-    ask = ["/usr/bin/python3", "-c", "import platform; print(platform.python_version())"]
-    ours, theirs = step(ask).strip(), step(["chroot", str(tree), *ask]).strip()
-    if ours != theirs:
-        raise VmError(f"/usr/bin/python3 is {ours} here, but {theirs} in this Debian release")
-    (place / "bin").mkdir(parents=True)
-    (place / "bin/python").symlink_to("/usr/bin/python3")
-    minor = ".".join(theirs.split(".")[:2])
-    packages = place / "lib" / f"python{minor}" / "site-packages"
-    packages.mkdir(parents=True)
-    (place / "pyvenv.cfg").write_text(f"home = /usr/bin\nversion = {theirs}\n", encoding="ascii")
-    pip = [sys.executable, "-m", "pip", "--python", str(place / "bin/python")]
-    install = ["install", "--quiet", "--no-input", "--disable-pip-version-check", "--no-compile"]
-    hashed = ["--require-hashes", "--only-binary", ":all:", "-r", str(requirements)]
-    step([*pip, *install, *hashed], env=os.environ | {"PIP_USER": "0"})
-    for script in (place / "bin").iterdir():
-        if script.name != "python":
-            script.unlink()
-    left_out = [folder for pattern in unused for folder in packages.glob(pattern)]
-    step(["rm", "-rf", *left_out])
-    # The services cannot write there, so they would compile everything anew at each start.
-    compiled = ["-m", "compileall", "-q", "-j", "0", "--invalidation-mode", "unchecked-hash"]
-    step(["/usr/bin/python3", "-I", *compiled, "-s", tree, "-p", "/", place / "lib"])
-    return theirs
+    venv, version = tree / prefix, python_version(tree)
+    (venv / "bin").mkdir(parents=True)
+    (venv / "bin/python").symlink_to("/usr/bin/python3")
+    (venv / "pyvenv.cfg").write_text("home = /usr/bin\n", encoding="ascii")
+    packages = venv / f"lib/python{version}/site-packages"
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--no-input", "--no-compile"]
+    pip += ["--disable-pip-version-check", "--python-version", version, "--target", str(packages)]
+    pip += ["--no-deps", "--require-hashes", "--only-binary", ":all:", "-r", str(requirements)]
+    step(pip, env=os.environ | {"PIP_USER": "0"})
+    step(["rm", "-rf", *(path for pattern in ("bin", *unused) for path in packages.glob(pattern))])
+    # The services cannot write there, so they would compile everything at each start.
+    step(["chroot", tree, "/usr/bin/python3", *COMPILE, f"/{prefix}/lib"])
+
+
+def copy_interpreter(tree: Path, target: Path) -> None:
+    """Copy the guest's Python and its libraries, so that any user can compile a payload."""
+    version = python_version(tree)
+    shutil.copytree(tree / f"usr/lib/python{version}", target / f"lib/python{version}", True)
+    (target / "bin").mkdir()
+    shutil.copy(tree / f"usr/bin/python{version}", target / "bin/python")
+    for library in re.findall(r"/\S+", step(["chroot", tree, "ldd", "/usr/bin/python3"])):
+        shutil.copy(tree / "usr/lib/x86_64-linux-gnu" / Path(library).name, target / "lib")

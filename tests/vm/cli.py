@@ -145,7 +145,7 @@ def _converse(machines: dict[str, Machine], terminal: int) -> None:
         if line.strip() in machines:
             machine = machines[line.strip()]
             continue
-        status, out = machine.execute(REMEMBER.format(line=shlex.quote(line.strip())))
+        status, out = machine.debug(REMEMBER.format(line=shlex.quote(line.strip())))
         sys.stdout.write(out)
         if status:
             say(f"(exit status {status})")

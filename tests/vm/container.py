@@ -25,6 +25,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from corral.local.servers.tether import tethered
+from tests.vm.declared import DEBUG_PATH
 from tests.vm.network import ports
 from tests.vm.power import Power
 from tests.vm.qemu import Hardware
@@ -40,7 +41,7 @@ ROOTS = {
     "HOME": "/root",
     "USER": "root",
     "LANG": "C.UTF-8",
-    "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    "PATH": DEBUG_PATH,
 }
 SWITCH = "ip link add hub type bridge; ip link set hub up; echo up; exec sleep infinity"
 
@@ -92,7 +93,7 @@ class Container(Power):
         super().__init__(folder / "container.err")
         self.console: Terminal = Terminal()
         self._serial = Terminal()
-        self._groups = control_groups()
+        self._cgroup = create_cgroup()
         self._port = f"port{hardware.port.number}" if hardware.port else ""
         image = hardware.image
         self._net = ["nsenter", f"--net={hardware.port.hub}"] if hardware.port else []
@@ -102,7 +103,7 @@ class Container(Power):
         argv += [str(folder), name, self.console.path, self._serial.path, self._port]
         with self._errors.open("ab") as errors:
             self.process = subprocess.Popen(
-                tethered([*argv, *map(str, self._groups)]),
+                tethered([*argv, str(self._cgroup)]),
                 stdin=subprocess.DEVNULL,
                 stdout=errors,
                 stderr=errors,
@@ -154,8 +155,7 @@ class Container(Power):
             self._threads = []
             self.console.close()
             self._serial.close()
-            for group in self._groups:
-                _remove(group)
+            _remove(self._cgroup)
 
     def _watch(self) -> None:
         self.process.wait()
@@ -202,17 +202,13 @@ def _children(pid: int) -> list[int]:
     return [int(child) for child in text.split()]
 
 
-def control_groups() -> list[Path]:
-    """New ones for a machine, in each hierarchy that systemd needs; those left over are removed."""
-    tops = [GROUPS / "systemd", GROUPS / "unified"] if (GROUPS / "systemd").is_dir() else [GROUPS]
-    for old in (old for top in tops for old in top.glob(f"{GROUP}*")):
+def create_cgroup() -> Path:
+    """Create a cgroup for a container, and remove those of dead drivers."""
+    top = GROUPS / "unified" if (GROUPS / "unified").is_dir() else GROUPS
+    for old in top.glob(f"{GROUP}*"):
         if not Path("/proc", old.name.split("-")[2]).exists():
             _remove(old)
-    first = Path(tempfile.mkdtemp(prefix=f"{GROUP}{os.getpid()}-", dir=tops[0]))
-    groups = [top / first.name for top in tops]  # systemd wants the same name in each
-    for group in groups[1:]:
-        group.mkdir()
-    return groups
+    return Path(tempfile.mkdtemp(prefix=f"{GROUP}{os.getpid()}-", dir=top))
 
 
 def _remove(group: Path) -> None:

@@ -2,23 +2,24 @@
 # Boots a machine as a container; run by container.py, as root, in mount and process namespaces of
 # its own, which end with this script.
 #
-#   container.sh IMAGE PAYLOAD SKIP FOLDER NAME CONSOLE SERIAL PORT GROUP…
+#   container.sh IMAGE PAYLOAD SKIP FOLDER NAME CONSOLE SERIAL PORT CGROUP
 #
 # IMAGE     the root file system; only read: what is written goes to a disk in FOLDER, of DISK_SIZE,
 #           which the machine can fill without harm to this computer
 # PAYLOAD   the initial file system of a machine; SKIP bytes of it are the kernel's matter
 # CONSOLE, SERIAL   terminals that the machine has as hvc0 and ttyS0
 # PORT      its end of the cable in this network namespace, or nothing: the machine has eth1 then
-# GROUP     control groups for it, one in each hierarchy
+# CGROUP    its cgroup in the unified hierarchy
 set -euo pipefail
 umask 022 # the machine's root folder gets its mode from here
 PATH=$PATH:/usr/sbin:/sbin
 
 DISK_SIZE=1G
 
-image=$1 payload=$2 skip=$3 folder=$4 name=$5 console=$6 serial=$7 port=$8
-shift 8
-for group in "$@"; do echo 0 >"$group/cgroup.procs"; done
+image=$1 payload=$2 skip=$3 folder=$4 name=$5 console=$6 serial=$7 port=$8 cgroup=$9
+echo 0 >"$cgroup/cgroup.procs"
+# The guest's systemd needs cgroup v2, which a host with both versions mounts elsewhere.
+[ -e /sys/fs/cgroup/cgroup.procs ] || mount --bind /sys/fs/cgroup/unified /sys/fs/cgroup
 
 cd "$folder"
 mkdir -p image disk root

@@ -1,4 +1,4 @@
-"""The Debian release and package sources for the VM image, taken from the host.
+"""The Debian release of the VM image, and its package sources.
 
 No mirror address is hard-coded: they come from the host's apt configuration.
 """
@@ -10,6 +10,7 @@ from pathlib import Path
 
 from corral.core.errors import CorralError
 
+GUEST_RELEASE = "trixie"  # Debian 13: systemd 257, Redis 8.0
 TOOLS = {
     "qemu-system-x86_64": "qemu-system-x86",
     "qemu-img": "qemu-utils",
@@ -18,7 +19,6 @@ TOOLS = {
     "busybox": "busybox-static",
     "lz4": "lz4",
     "zstd": "zstd",
-    "/usr/bin/python3": "python3",
 }
 SBIN = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 
@@ -55,7 +55,7 @@ def program(name: str) -> str | None:
 
 
 def release() -> Release:
-    """This machine's. VmError when it is not Debian or has no package lists."""
+    """The guest's release, on the host's mirrors. Raises VmError if the host is not Debian."""
     fields = dict(
         line.split("=", 1)
         for line in Path("/etc/os-release").read_text(encoding="utf-8").splitlines()
@@ -70,12 +70,12 @@ def release() -> Release:
     sources = _sources(name)
     if not sources:
         raise VmError("apt knows no Debian packages", hint="as root: apt-get update")
-    return Release(name, sources)
+    return Release(GUEST_RELEASE, sources)
 
 
-def _sources(name: str) -> tuple[str, ...]:
-    """The release itself and its updates; it does not matter whether lists were fetched yet."""
-    wanted = {name, f"{name}-updates", f"{name}-security"}
+def _sources(host_release: str) -> tuple[str, ...]:
+    """The guest's suites, on the mirrors that serve the host's. Needs no package lists."""
+    suites = {host_release + kind: GUEST_RELEASE + kind for kind in ("", "-updates", "-security")}
     form = "$(CREATED_BY)\t$(RELEASE)\t$(COMPONENT)\t$(REPO_URI)"
     asked = subprocess.run(
         ["apt-get", "indextargets", "--no-release-info", "--format", form],
@@ -87,9 +87,9 @@ def _sources(name: str) -> tuple[str, ...]:
     return tuple(
         sorted(
             {
-                f"deb {uri} {suite} {component}"
+                f"deb {uri} {suites[suite]} {component}"
                 for created_by, suite, component, uri in rows
-                if created_by == "Packages" and suite in wanted and component == "main"
+                if created_by == "Packages" and suite in suites and component == "main"
             }
         )
     )

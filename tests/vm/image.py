@@ -5,19 +5,19 @@ in the initramfs. A change to any input produces a new image. The cache is outsi
 all checkouts share it.
 """
 
-import contextlib
-import fcntl
 import hashlib
 import json
+import lzma
 import os
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from tests.vm import debian, servers
-from tests.vm.build import environment, step
+from tests.vm.build import copy_interpreter, make_environment, python_version, step
+from tests.vm.cache import locked, used
 from tests.vm.cpio import Archive
 from tests.vm.debian import Release, VmError
 from tests.vm.kernel import unpack
@@ -30,7 +30,6 @@ PREFIX = "opt/corral"  # where the services' Python environment is, in the machi
 DISK_BYTES = 2 * 1024**3
 INODES = 100_000
 BUILT = "image.json"  # written last
-UNUSED_MAX_S = 7 * 24 * 3600
 # Where root's images are: only root can build one, and every user runs machines of it.
 SHARED = Path("/var/cache/corral/vm")
 # What a disk, a console and a network card of the machine need before the root is mounted.
@@ -43,7 +42,7 @@ class Image:
     """A built image. `accounts` has its passwd, group and shadow, which a payload extends."""
 
     folder: Path
-    python: str  # the version of the machine's interpreter, such as 3.11.2
+    python: str  # the version of the machine's interpreter, such as 3.13
 
     @property
     def disk(self) -> Path:
@@ -60,6 +59,13 @@ class Image:
     @property
     def accounts(self) -> Path:
         return self.folder / "accounts"
+
+    @property
+    def interpreter(self) -> list[str]:
+        """The command that runs the guest's Python on this host."""
+        libraries = self.folder / "python/lib"
+        loader = [str(libraries / "ld-linux-x86-64.so.2"), "--library-path", str(libraries)]
+        return [*loader, str(self.folder / "python/bin/python")]
 
 
 def cache_folder() -> Path:
@@ -90,13 +96,12 @@ def image(say: SAY, *, rebuild: bool = False) -> Image:
     folder.parent.mkdir(parents=True, exist_ok=True)
     if os.geteuid() != 0 and not rebuild and (SHARED / name / BUILT).exists():
         return _read(SHARED / name)
-    with _locked(folder.with_suffix(".lock"), say):
+    with locked(folder.with_suffix(".lock")):
         if rebuild:
             shutil.rmtree(folder, ignore_errors=True)
         if not (folder / BUILT).exists():
             _build(folder, release, say)
-            _forget_unused(folder)
-    os.utime(folder)
+    used(folder)
     return _read(folder)
 
 
@@ -127,7 +132,9 @@ def _build(folder: Path, release: Release, say: SAY) -> None:
     say(f"building the image of the test machine (Debian {release.name}) …")
     _install_packages(tree, release)
     say(f"  packages after {time.monotonic() - began:.0f} s")
-    python = environment(tree, PREFIX, REQUIREMENTS)
+    python = python_version(tree)
+    copy_interpreter(tree, work / "python")
+    make_environment(tree, PREFIX, REQUIREMENTS)
     servers.install(tree)
     say(f"  servers after {time.monotonic() - began:.0f} s")
     _configure(tree)
@@ -160,9 +167,11 @@ def _configure(tree: Path) -> None:
         link = system / unit
         link.unlink(missing_ok=True)
         link.symlink_to("/dev/null")
-    for wanted in ("redis-server", "redis", "remote-fs", "nftables", "systemd-networkd"):
+    for wanted in ("nginx", "redis-server", "redis", "remote-fs", "nftables", "systemd-networkd"):
         for link in system.glob(f"*.wants/{wanted}.*"):
             link.unlink()
+    # A host may define a unit of this name itself.
+    (tree / "usr/lib/systemd/system/nginx.service").unlink()
     _put(tree / "etc/systemd/system.conf.d/corral-vm.conf", "system.conf")
     _put(tree / "etc/systemd/journald.conf.d/corral-vm.conf", "journald.conf")
     _put(tree / "usr/local/lib/corral-vm/backdoor", "backdoor", mode=0o755)
@@ -201,9 +210,10 @@ def _initrd(modules: Path) -> bytes:
     archive.link("bin/sh", "busybox")
     archive.file("init", (GUEST / "init").read_bytes(), mode=0o755)
     order = _load_order((modules / "modules.dep").read_text(encoding="ascii"))
-    archive.file("lib/modules/order", "".join(f"{Path(m).name}\n" for m in order).encode())
+    archive.file("lib/modules/order", "".join(f"{Path(m).stem}\n" for m in order).encode())
     for module in order:
-        archive.file(f"lib/modules/{Path(module).name}", (modules / module).read_bytes())
+        packed = (modules / module).read_bytes()
+        archive.file(f"lib/modules/{Path(module).stem}", lzma.decompress(packed))
     return archive.pack()
 
 
@@ -229,25 +239,3 @@ def _make_disk(tree: Path, disk: Path) -> None:
     quick = "lazy_itable_init=1,nodiscard,root_owner=0:0"
     argv = [debian.program("mke2fs") or "mke2fs", "-q", "-F", "-t", "ext4", "-O", features]
     step([*argv, "-J", "size=8", "-E", quick, "-N", str(INODES), "-m", "0", "-d", tree, disk])
-
-
-# ---- the cache ------------------------------------------------------------------------------
-
-
-@contextlib.contextmanager
-def _locked(file: Path, say: SAY) -> Iterator[None]:
-    with file.open("a") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            say("another run is building the image: waiting for it …")
-            fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
-
-
-def _forget_unused(current: Path) -> None:
-    """Removes images that no run has used for a week."""
-    for folder in current.parent.glob("image-*"):
-        unused = folder.is_dir() and time.time() - folder.stat().st_mtime > UNUSED_MAX_S
-        if unused and folder != current:
-            shutil.rmtree(folder, ignore_errors=True)

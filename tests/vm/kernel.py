@@ -11,7 +11,7 @@ SETUP_SECTS_AT = 0x1F1
 PAYLOAD_AT = 0x248
 SECTOR_BYTES = 512
 DEFAULT_SETUP_SECTS = 4
-LENGTH_BYTES = 4  # of the kernel, after what is packed: one of the tools takes it for data
+LENGTH_BYTES = 4  # of the kernel, after what is packed: zstd and lz4 take it for data
 
 
 def unpack(image: bytes) -> bytes:
@@ -33,7 +33,7 @@ def _decompress(packed: bytes) -> bytes:
     if packed.startswith(b"BZh"):
         return bz2.BZ2Decompressor().decompress(packed)
     if packed.startswith(b"\x28\xb5\x2f\xfd"):
-        return _piped(["zstd", "-dcq"], packed)
+        return _piped(["zstd", "-dcq"], packed[:-LENGTH_BYTES])
     if packed.startswith(b"\x02\x21\x4c\x18"):
         return _piped(["lz4", "-dcq"], packed[:-LENGTH_BYTES])
     raise ValueError(f"the kernel image is packed in an unknown way: {packed[:6].hex()}")

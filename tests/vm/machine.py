@@ -16,6 +16,7 @@ from pathlib import Path
 from corral.local.servers.wait import sparing_pause_s
 from tests.vm.accel import Accel
 from tests.vm.container import Container
+from tests.vm.declared import DEBUG_PATH, find_debian_paths
 from tests.vm.power import Power
 from tests.vm.qemu import END_TIMEOUT_S, Hardware, Qemu
 from tests.vm.settled import Settled
@@ -24,6 +25,7 @@ from tests.vm.shell import MachineError, Shell
 BOOT_TIMEOUT_S = 300.0
 TIMEOUT_S = 900
 SHOWN_MAX_CHARS = 160
+NOT_FOUND = 127  # the exit status of env, timeout or setpriv for a missing program
 
 Say = Callable[[str], None]
 
@@ -137,8 +139,24 @@ class Machine:
     # ---- commands ---------------------------------------------------------------------------
 
     def execute(self, command: str, *, timeout: int | None = TIMEOUT_S) -> tuple[int, str]:
-        """Runs a command as root with `set -euo pipefail`; exit status and standard output."""
-        return self._connected().run(command, TIMEOUT_S if timeout is None else timeout)
+        """Run a command as root with `set -euo pipefail`. Return its exit status and output.
+
+        Raises MachineError if it uses a program or a path that the host would lack on NixOS.
+        """
+        if paths := find_debian_paths(command):
+            raise MachineError(f"`{command}` uses {paths[0]}, which does not exist on NixOS")
+        shell = self._connected()
+        status, output = shell.run(command, TIMEOUT_S if timeout is None else timeout)
+        if shell.undeclared or status == NOT_FOUND:
+            raise MachineError(
+                f"`{command}` calls an undeclared program {' '.join(shell.undeclared)}".strip(),
+                hint="add its package to the host's environment.systemPackages",
+            )
+        return status, output
+
+    def debug(self, command: str, timeout: int = TIMEOUT_S) -> tuple[int, str]:
+        """Like `execute`, with all of Debian's programs. Scenarios cannot use it on NixOS."""
+        return self._connected().run(f"PATH={DEBUG_PATH}; {command}", timeout)
 
     def succeed(self, *commands: str, timeout: int | None = None) -> str:
         """The commands' output. MachineError when one fails."""

@@ -1,5 +1,5 @@
 # What a scenario's machine has on NixOS beside its host: the programs that scenarios call. On the
-# Debian machine of `./corral vm` tests/vm/payload.py and guest/packages do this.
+# Debian machine of `./corral vm` tests/vm/payload.py does this.
 { config, pkgs, ... }:
 let
   inherit (pkgs) python3;
@@ -16,22 +16,13 @@ let
   ]);
 
   corral-vm = pkgs.writeShellScriptBin "corral-vm" ''
-    # A unit of systemd-run has nothing but systemd on its PATH.
-    export PATH=/run/current-system/sw/bin:$PATH
     export CORRAL_VM_PYTHON=${environment}/bin/python
     exec ${pkgs.bash}/bin/bash ${./programs/corral-vm.sh} "$@"
   '';
 in
 {
-  environment.systemPackages = [
-    corral-vm
-    config.services.redis.package
-    pkgs.iproute2
-    pkgs.netcat
-    pkgs.tmux
-    pkgs.util-linux
-    python3
-  ];
+  imports = [ ./tools.nix ];
+  environment.systemPackages = [ corral-vm ];
 
   # A scenario fills the disk, and reads in the journal what came of it.
   environment.etc."systemd/journald.conf.d/volatile.conf".text = ''

@@ -6,15 +6,16 @@ of specific units, users or files: they all come from `tests.nix.render`.
 
 import hashlib
 import shutil
-import subprocess
 import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict, Field
 
+from tests.vm.build import COMPILE, step
 from tests.vm.cache import locked, used
 from tests.vm.cpio import Archive
+from tests.vm.declared import SYSTEM_PROFILE, core_programs
 from tests.vm.image import HERE, PREFIX, ROOT, Image
 from tests.vm.network import UNIT, Port
 
@@ -114,9 +115,10 @@ def _add_host(archive: Archive, host: Host, ids: Ids) -> None:
         _add_file(archive, f"{TOP}{path.lstrip('/')}", file, ids)
     for path, link in host.links.items():
         archive.link(f"{TOP}{path.lstrip('/')}", link)
-    for name, link in host.commands.items():
-        archive.link(f"{TOP}usr/local/bin/{name}", link)
-    tmpfiles = "".join(f"{line}\n" for line in host.tmpfiles)
+    for name, link in (core_programs() | host.commands).items():
+        archive.link(f"{TOP}{SYSTEM_PROFILE}/sw/bin/{name}", link)
+    current_system = f"L /run/current-system - - - - /{SYSTEM_PROFILE}"
+    tmpfiles = "".join(f"{line}\n" for line in (current_system, *host.tmpfiles))
     archive.file(f"{TOP}etc/tmpfiles.d/00-nixos.conf", tmpfiles.encode())
     sysctl = "".join(f"{key} = {value}\n" for key, value in host.sysctl.items())
     archive.file(f"{TOP}etc/sysctl.d/60-nixos.conf", sysctl.encode())
@@ -193,18 +195,17 @@ def _numbers(lines: list[str], wanted: dict[str, int | None]) -> dict[str, int]:
 
 
 def _add_code(archive: Archive, image: Image, cache: Path) -> None:
-    minor = ".".join(image.python.split(".")[:2])
-    packages = f"{PREFIX}/lib/python{minor}/site-packages"
-    code = compiled(ROOT / "python" / "corral", f"/{packages}/corral", cache)
+    packages = f"{PREFIX}/lib/python{image.python}/site-packages"
+    code = compiled(image, ROOT / "python" / "corral", f"/{packages}/corral", cache)
     _add_tree(archive, code, f"{TOP}{packages}/corral")
-    programs = compiled(HERE / "programs", f"/{packages}/tests/vm/programs", cache)
+    programs = compiled(image, HERE / "programs", f"/{packages}/tests/vm/programs", cache)
     _add_tree(archive, programs, f"{TOP}{packages}/tests/vm/programs")
     project = tomllib.loads((ROOT / "python" / "pyproject.toml").read_text(encoding="utf-8"))
     for name, entry in project["project"]["scripts"].items():
         module, _, function = entry.partition(":")
         text = WRAPPER.format(prefix=PREFIX, module=module, function=function)
         archive.file(f"{TOP}{PREFIX}/bin/{name}", text.encode(), 0o755)
-    archive.file(f"{TOP}usr/local/bin/corral-vm", CORRAL_VM.read_bytes(), 0o755)
+    archive.file(f"{TOP}{SYSTEM_PROFILE}/sw/bin/corral-vm", CORRAL_VM.read_bytes(), 0o755)
 
 
 def _add_tree(archive: Archive, folder: Path, target: str) -> None:
@@ -213,7 +214,7 @@ def _add_tree(archive: Archive, folder: Path, target: str) -> None:
             archive.file(f"{target}/{file.relative_to(folder)}", file.read_bytes())
 
 
-def compiled(source: Path, place: str, cache: Path) -> Path:
+def compiled(image: Image, source: Path, place: str, cache: Path) -> Path:
     """A copy of a package, compiled for the machine, where it will be at `place`.
 
     The services cannot write beside their code, and emulation is slow: compiling at each start
@@ -236,9 +237,7 @@ def compiled(source: Path, place: str, cache: Path) -> Path:
                 copy = work / file.relative_to(source)
                 copy.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copyfile(file, copy)
-            argv = ["/usr/bin/python3", "-I", "-m", "compileall", "-q", "-s", str(work)]
-            argv += ["--invalidation-mode", "unchecked-hash", "-p", place, str(work)]
-            subprocess.run(argv, check=True)
+            step([*image.interpreter, *COMPILE, "-s", work, "-p", place, work])
             work.rename(folder)
         used(folder)
     return folder

@@ -44,5 +44,5 @@ def sample_host() -> Host:
         sysctl={"vm.overcommit_memory": "1"},
         files={"/nix/store/0-sample/bin/hello": File(text="#!/bin/sh\necho hello\n", mode="0555")},
         links={"/nix/store/0-sample/bin/date": "/usr/bin/date"},
-        commands={"hello": "/nix/store/0-sample/bin/hello"},
+        commands={"hello": "/nix/store/0-sample/bin/hello", "ip": "/usr/sbin/ip"},
     )

@@ -130,7 +130,8 @@ def own(file: Path) -> Scenario:
 @functools.cache
 def rendered(file: Path) -> Host:
     """The host of a Nix file, as text: units, users, files."""
-    argv = [sys.executable, "-P", "-m", "tests.nix.render", str(file), "--with", str(SERVERS)]
+    argv = [sys.executable, "-P", "-m", "tests.nix.render", str(file)]
+    argv += ["--with", str(SERVERS), "--with", str(HERE / "tools.nix")]
     done = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, check=True)
     return Host.model_validate_json(done.stdout)
 
@@ -343,6 +344,6 @@ def _ask(machine: Machine, kept: Path) -> None:
         answer = "the machine did not answer\n"
         if machine.booted:
             with contextlib.suppress(CorralError, OSError, ValueError):
-                status, answer = machine.execute(f"({command}) 2>&1", timeout=COLLECT_TIMEOUT_S)
+                status, answer = machine.debug(f"({command}) 2>&1", COLLECT_TIMEOUT_S)
                 answer += f"(exit status {status})\n" if status else ""
         (kept / name).write_text(answer, encoding="utf-8")

@@ -6,7 +6,7 @@ PostgreSQL is Debian's. Synapse is the pinned wheel, because not every Debian re
 import shutil
 from pathlib import Path
 
-from tests.vm.build import environment, step
+from tests.vm.build import make_environment, step
 from tests.vm.debian import VmError
 
 REQUIREMENTS = Path(__file__).resolve().parents[2] / "python" / "requirements" / "synapse.txt"
@@ -35,7 +35,7 @@ shared_buffers = 16MB
 def install(tree: Path) -> None:
     """Puts both into the root folder of the machine, in which Debian's packages are."""
     _postgres(tree)
-    environment(tree, SYNAPSE, REQUIREMENTS, UNUSED)
+    make_environment(tree, SYNAPSE, REQUIREMENTS, UNUSED)
     program = tree / SYNAPSE / "bin/synapse_homeserver"
     program.write_text(PROGRAM, encoding="ascii")
     program.chmod(0o755)

@@ -10,6 +10,7 @@ import time
 from typing import Protocol
 
 from corral.core.errors import CorralError
+from tests.vm.declared import CALLS
 
 GREETING = b"Spawning backdoor root shell..."
 ANSWER_GRACE_S = 60.0
@@ -38,6 +39,7 @@ class Shell:
     def __init__(self, connection: Console) -> None:
         self._connection = connection
         self._rest = b""
+        self.undeclared: list[str] = []  # programs that the last command did not find on PATH
 
     def wait_for_greeting(self, timeout_s: float) -> None:
         deadline = time.monotonic() + timeout_s
@@ -52,9 +54,9 @@ class Shell:
         deadline = time.monotonic() + timeout_s + ANSWER_GRACE_S
         self._send(line)
         output = base64.b64decode(self._line(deadline, command))
-        self._send("echo ${PIPESTATUS[0]}\n")
-        status = int(self._line(deadline, command))
-        return status, output.decode("utf-8", "replace")
+        self._send(f"echo ${{PIPESTATUS[0]}} $(<{CALLS}); : >{CALLS}\n")
+        status, *self.undeclared = self._line(deadline, command).decode().split()
+        return int(status), output.decode("utf-8", "replace")
 
     def send(self, line: str) -> None:
         """A line whose answer is not awaited, such as `poweroff`."""

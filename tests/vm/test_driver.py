@@ -39,6 +39,26 @@ def test_expectations_that_do_not_hold_are_told(sample: Machine) -> None:
         sample.fail("echo yes")
 
 
+@pytest.mark.parametrize(
+    ("command", "reason"),
+    [
+        ("nft list ruleset", "undeclared program nft"),
+        ("bash -c 'openssl version' || true", "undeclared program openssl"),
+        ("timeout 5 nft list ruleset", "undeclared program"),
+        ("/usr/sbin/nft list ruleset", "/usr/sbin/nft, which does not exist on NixOS"),
+        ("tar -c --directory=/usr/share/doc .", "/usr/share/doc, which does not exist on NixOS"),
+    ],
+)
+def test_what_nixos_would_lack_is_refused(sample: Machine, command: str, reason: str) -> None:
+    sample.succeed("/usr/bin/env /bin/sh -c hello; ls /var/lib /run/current-system/sw/bin")
+    with pytest.raises(MachineError, match=reason):
+        sample.fail(command)
+
+
+def test_a_transient_unit_finds_no_programs(sample: Machine) -> None:
+    assert "not found" in sample.succeed("systemd-run -qP sh -c 'ls || true' 2>&1 </dev/null")
+
+
 def test_waiting_has_a_bound(sample: Machine) -> None:
     sample.succeed("rm -f /run/tries")
     sample.wait_until_succeeds("echo >>/run/tries; test $(wc -l </run/tries) -ge 3")
@@ -65,7 +85,6 @@ def test_the_host_is_in_the_machine(sample: Machine) -> None:
     )
     assert sample.succeed("hello") == "hello\n"
     assert "adm" in sample.succeed("id -nG sample")
-    assert "cowboy" in sample.succeed("/opt/corral/bin/cowboy --version")
     sample.wait_for_file("/nix/store/0-sample/bin/date")
 
 

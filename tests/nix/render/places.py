@@ -13,7 +13,7 @@ _OURS = sorted(tomllib.loads(_PROJECT.read_text(encoding="utf-8"))["project"]["s
 
 # Where Debian's programs are that are not in /usr/bin.
 _SBIN = frozenset(
-    {"ip", "nft", "nologin", "useradd", "usermod", "sysctl", "iptables", "runuser", "tc", "bridge"}
+    "bridge ip iptables nft nginx nologin poweroff runuser sysctl tc useradd usermod".split()  # noqa: SIM905
 )
 
 _PROGRAMS = {
@@ -37,22 +37,30 @@ _PROGRAMS = {
     "getent": "getent",
     "gnugrep": "egrep fgrep grep",
     "gnused": "sed",
+    "gnutar": "tar",
+    "gzip": "gunzip gzip zcat",
     "iproute2": "bridge ip ss tc",
     "iptables": "iptables",
     "iputils": "ping",
     "jq": "jq",
+    "netcat": "nc",
     "nftables": "nft",
+    "nginx": "nginx",
     "openssl": "openssl",
     "procps": "kill pgrep pkill ps sysctl",
     "python3": "python3",
     "redis": "redis-cli redis-server",
     "shadow": "nologin useradd usermod",
-    "systemd": "busctl journalctl systemctl systemd-analyze systemd-notify systemd-run",
+    "sqlite": "sqlite3",
+    "systemd": (
+        "busctl journalctl poweroff systemctl systemd-analyze systemd-cat systemd-notify"
+        " systemd-run systemd-tmpfiles"
+    ),
     "tinyproxy": "tinyproxy",
     "tmux": "tmux",
     "util-linux": (
-        "findmnt flock getopt ionice ipcs logger lsblk lscpu lsns mcookie mount mountpoint namei"
-        " nsenter prlimit rev runuser setpriv setsid taskset umount unshare"
+        "fallocate findmnt flock getopt ionice ipcmk ipcs logger lsblk lscpu lsns mcookie mount"
+        " mountpoint namei nsenter prlimit rev runuser setpriv setsid taskset umount unshare"
     ),
     "valkey": "valkey-cli valkey-server",
 }

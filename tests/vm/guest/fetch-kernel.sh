@@ -12,6 +12,6 @@ dpkg-deb -x "$package"_*.deb unpacked
 rm -f -- "$package"_*.deb
 mv -- "unpacked/boot/vmlinuz-${package#linux-image-}" vmlinuz
 mkdir -p "$root/usr/lib/modules"
-mv -- "unpacked/lib/modules/${package#linux-image-}" "$root/usr/lib/modules/"
+mv -- "unpacked/usr/lib/modules/${package#linux-image-}" "$root/usr/lib/modules/"
 rm -r -- unpacked
 chroot "$root" depmod "${package#linux-image-}"

@@ -43,11 +43,7 @@
   systemd.services.echo-agent = {
     description = "An A2A agent that does what it is told";
     wantedBy = [ "multi-user.target" ];
-    # Where the two kinds of machine have the scenarios' programs.
-    path = [
-      "/run/current-system/sw"
-      "/usr/local"
-    ];
+    path = [ "/run/current-system/sw" ];
     script = ''
       exec corral-vm agent /var/lib/echo-agent/calls.jsonl \
         --port 8123 --idempotent 86400 --token-file "$CREDENTIALS_DIRECTORY/token"

@@ -70,7 +70,7 @@ in
     };
   };
 
-  environment.systemPackages = [ pkgs.curl ];
+  environment.systemPackages = [ pkgs.nftables ];
   networking.hostName = "machine";
   system.stateVersion = "26.05";
 }

@@ -39,7 +39,6 @@
     '';
   };
 
-  environment.systemPackages = [ pkgs.curl ];
   networking.hostName = "machine";
   system.stateVersion = "26.05";
 }

@@ -88,10 +88,7 @@ in
   ];
 
   # What the scenario itself runs.
-  environment.systemPackages = [
-    pkgs.nftables
-    pkgs.python3
-  ];
+  environment.systemPackages = [ pkgs.nftables ];
   networking.hostName = "machine";
   system.stateVersion = "26.05";
 }

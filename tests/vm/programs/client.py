@@ -38,6 +38,7 @@ class Order:
     count: int
     seconds: float
     plain: bool
+    allow_notice: bool
     work: float | None
     patience: float
 
@@ -76,6 +77,7 @@ def run(order: Order) -> int:
 async def _run(order: Order) -> int:
     ANSWERED.unlink(missing_ok=True)
     board = DurableBoard.load()
+    earlier = len(board.sent)
     wanted = [name for name in order.sources.split(",") if name] or sorted(
         place.sources(order.agent)
     )
@@ -96,6 +98,12 @@ async def _run(order: Order) -> int:
         for reader in readers:
             reader.stop()
         await asyncio.gather(*tasks)
+    if order.plain and not order.allow_notice:
+        completed = {(s.source, s.in_reply_to) for s in board.seen.values() if s.slot == "reply"}
+        for sent in board.sent[earlier:]:
+            if (sent.source, sent.entry_id) not in completed:
+                sys.stdout.write(f"{sent.source} {sent.entry_id} did not get the agent's reply\n")
+                return 1
     ANSWERED.touch()
     sys.stdout.write(f"{len(board.sent)} sent, {len(board.seen)} answers\n")
     return 0

@@ -9,6 +9,7 @@
 #   reply AGENT ID       prints the outbox entry for that id as JSON, or fails if there is none
 set -euo pipefail
 
+export PATH=/run/current-system/sw/bin # a unit of systemd-run has no PATH
 python=${CORRAL_VM_PYTHON:-/opt/corral/bin/python}
 record=/var/lib/corral-vm/record
 

@@ -57,6 +57,8 @@ def parser() -> argparse.ArgumentParser:
     mention.add_argument("--words", default="echo", help="what the agent is told to do")
     mention.add_argument("--work", type=float, help="seconds that the demo's agent works on each")
     mention.add_argument("--no-wait", action="store_true")
+    for workload in (client, mention):
+        workload.add_argument("--allow-notice", action="store_true", help="in place of a reply")
     mention.add_argument("--patience", type=float, default=600.0, help="seconds until it gives up")
     say = commands.add_parser("say")
     say.add_argument("text")

@@ -16,7 +16,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from corral.local.agents.scripted import prompt_for
-from corral.local.checker.mentions import collect_replies
+from corral.local.checker.evidence import sha
+from corral.local.checker.mentions import DIGEST_CHARS, collect_replies
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import TROUBLE, MatrixError, Person, unless_down
 from tests.vm.programs import place, record, room_judge
@@ -34,7 +35,8 @@ T = TypeVar("T")
 class Order:
     """What to send, within how many seconds; `words` is what the agent is told to do.
 
-    `work`: the agent is the demo's, and works that many seconds on each.
+    `work`: the agent is the demo's, and works that many seconds on each. `allow_notice`: these
+    mentions may end with a notice instead of the agent's reply.
     """
 
     seed: int
@@ -44,6 +46,7 @@ class Order:
     words: str
     work: float | None
     no_wait: bool
+    allow_notice: bool
     patience: float
 
     def text(self, said: str) -> str:
@@ -51,9 +54,15 @@ class Order:
             return f"{self.words} {said}"
         return prompt_for(said.encode(), work_s=self.work).decode()
 
+    def expected_word(self, said: str) -> str | None:
+        """A word that only the agent's reply to this mention has; None if a notice may end it."""
+        if self.allow_notice:
+            return None
+        return said if self.work is None else sha(self.text(said).encode())[:DIGEST_CHARS]
+
 
 def run(order: Order) -> int:
-    """0 when each has its end, an answer or a notice (or nobody waits); 1 when patience ended."""
+    """Return 0 once every mention so far has its reply or an allowed notice, or with `no_wait`."""
     ANSWERED.unlink(missing_ok=True)
     return asyncio.run(_run(order))
 
@@ -68,9 +77,14 @@ async def _run(order: Order) -> int:
         if order.no_wait:
             return 0
         try:
-            ended = partial(_all_ended, person, ghost)
-            await wait.until_async(ended, order.patience, "the answers", sparing=True)
+            poll = partial(_final_texts, person, ghost)
+            texts = await wait.until_async(poll, order.patience, "the answers", sparing=True)
         except wait.WaitTimeoutError:
+            return 1
+    for fact in record.lines(MENTIONED):
+        text = texts[fact["event_id"]]
+        if fact["expected"] and fact["expected"] not in text.split():
+            print(f"{fact['words']} did not get the agent's reply: {text}")  # noqa: T201
             return 1
     ANSWERED.touch()
     return 0
@@ -118,16 +132,20 @@ async def _send(person: Person, ghost: str, rooms: list[str], order: Order) -> N
 
         event_id = await _insist(put, "the homeserver to take a mention")
         fact = {"event_id": event_id, "room_id": room_id, "words": words, "text": said}
-        record.append(MENTIONED, fact)
+        record.append(MENTIONED, fact | {"expected": order.expected_word(words)})
 
 
-async def _all_ended(person: Person, ghost: str) -> bool:
+async def _final_texts(person: Person, ghost: str) -> dict[str, str]:
+    """Map each mention's event id to its final reply. Empty until every mention has one."""
     with suppress(*TROUBLE, MatrixError):
-        said = await history(person)
-        told = [one for events in said.values() for one in collect_replies(events, {"": ghost})]
-        ended = {one.reply_to for one in told if one.final}
-        return ended >= {fact["event_id"] for fact in record.lines(MENTIONED)}
-    return False
+        rooms = await history(person)
+        replies = [
+            reply for events in rooms.values() for reply in collect_replies(events, {"": ghost})
+        ]
+        texts = {reply.reply_to: reply.text for reply in replies if reply.final}
+        if texts.keys() >= {fact["event_id"] for fact in record.lines(MENTIONED)}:
+            return texts
+    return {}
 
 
 async def history(person: Person) -> dict[str, list[dict[str, Any]]]:

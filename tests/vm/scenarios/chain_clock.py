@@ -20,7 +20,7 @@ with subtest("everything is up"):
 
 for number, jump in enumerate(JUMPS, start=1):
     with subtest(f"the clock jumps by {jump} while an agent works, and while one waits"):
-        machine.succeed(f"corral-vm mention --count 2 --work {WORK_S} --no-wait")
+        machine.succeed(f"corral-vm mention --count 2 --work {WORK_S} --no-wait --allow-notice")
         begun = f"test $(grep -c '\"start\"' {EFFECTS}) = {3 * number - 1}"
         machine.wait_until_succeeds(begun)
         machine.succeed(f"date -s '{jump}'")

@@ -30,7 +30,7 @@ with subtest("everything is up"):
 
 with subtest("the runner is killed while an agent works: told, and not begun again"):
     machine.succeed(f"mkdir -p {RECORD}; touch {RECORD}/mentioned.jsonl")
-    machine.succeed("corral-vm mention --work 120 --no-wait")
+    machine.succeed("corral-vm mention --work 120 --no-wait --allow-notice")
     machine.wait_until_succeeds(f"grep -q '\"start\"' {EFFECTS}")
     machine.succeed("corral-vm kill cowboy-runner-scout")
     machine.succeed("corral-vm mention --count 0", timeout=900)
@@ -38,7 +38,7 @@ with subtest("the runner is killed while an agent works: told, and not begun aga
 
 with subtest("kills while mentions flow"):
     flow = f"--seed {SEED} --count {MENTIONS} --seconds {SENT_WITHIN_S} --rooms {ROOMS} --work 0.5"
-    machine.succeed(f"systemd-run --unit=client corral-vm mention {flow}")
+    machine.succeed(f"systemd-run --unit=client corral-vm mention {flow} --allow-notice")
     victims = [*([one] for one in ALL * 2), ALL]
     rng.shuffle(victims)
     for number, units in enumerate(victims, start=1):
@@ -68,5 +68,6 @@ with subtest("all is green again"):
     machine.succeed("systemctl start cowboy-runner-scout cowboy-scout")
     machine.wait_until_succeeds("test $(systemctl is-system-running) = running", timeout=300)
     machine.wait_until_succeeds("corral doctor --timeout 200", timeout=300)
+    machine.succeed("corral-vm mention --work 0.1")
 
 machine.shutdown()

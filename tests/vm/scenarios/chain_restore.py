@@ -60,7 +60,7 @@ with subtest("everything is up, and mentions are answered"):
 
 with subtest("a backup, while one mention is worked on, and one waits behind it"):
     machine.succeed(f"systemd-run --quiet --setenv=PATH bash -c {shlex.quote(HOLD)}")
-    machine.succeed(f"corral-vm mention --count 2 --work {WORK_S} --no-wait")
+    machine.succeed(f"corral-vm mention --count 2 --work {WORK_S} --no-wait --allow-notice")
     machine.wait_until_succeeds(f"ps -o stat= -p $(pgrep -o {RUN}) | grep ^T")
     made = said(f"corral backup {KEPT}")
     before = effects("start")

@@ -30,6 +30,7 @@ ASKS = {
 }
 REFUSED = (" 401 ", " 403 ")
 MENTIONS = 12
+ANSWERED = "/var/lib/corral-vm/record/answered"
 
 
 def kept(path: str) -> str:
@@ -58,14 +59,15 @@ with subtest("everything is up"):
 with subtest("each secret is replaced, one after the other, while mentions flow"):
     machine.succeed(f"umask 077; mkdir {BEFORE}; cp {' '.join(SECRETS)} {BEFORE}")
     flow = f"--count {MENTIONS} --seconds 40 --rooms 2 --work 0.5"
-    machine.succeed(f"systemd-run --unit=client corral-vm mention {flow}")
+    machine.succeed(f"rm {ANSWERED}; systemd-run --unit=client corral-vm mention {flow}")
     for path, unit in SECRETS.items():
         machine.succeed(f"rm {path}")
         if unit:
             machine.succeed(f"systemctl restart {unit}", timeout=300)
         machine.wait_until_succeeds(f"test -s {path}")
         machine.fail(f"cmp -s {path} {kept(path)}")
-    machine.wait_for_file("/var/lib/corral-vm/record/answered", timeout=600)
+    machine.wait_for_file(ANSWERED, timeout=600)
+    machine.succeed("corral-vm mention --work 0.1")
 
 with subtest("what was before is refused, and what is now is not"):
     for user, name in (("agent-scout", "redis-agent-scout"), ("operator", "redis-operator")):
@@ -84,6 +86,6 @@ with subtest("all is well, and each mention has one end"):
     status, said = machine.execute("corral-vm chain")
     summary = json.loads(said)["summary"]
     assert status == 0, said
-    assert summary["asked"] == summary["answered"] + summary["notices"] == 1 + MENTIONS, said
+    assert summary["asked"] == summary["answered"] == 2 + MENTIONS, said
 
 machine.shutdown()

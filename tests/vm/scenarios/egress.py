@@ -44,7 +44,7 @@ def assert_key_is_added() -> None:
 
 def add_network(name: str, prefix: str) -> None:
     """Create a namespace at PREFIX.2 with a web server, whose gateway is this host."""
-    server = "python3 -m http.server --directory /usr/share/doc"
+    server = "python3 -m http.server --directory /var/lib"
     machine.succeed(
         f"ip netns add {name}",
         f"ip link add {name} type veth peer name uplink netns {name}",
@@ -77,6 +77,10 @@ with subtest("an agent reaches its allowed names and no other"):
 
 with subtest("the kernel would kill a run before its runner"):
     assert run("a", "cat /proc/self/oom_score_adj") == "500"
+
+with subtest("another agent cannot see a run's shared memory"):
+    assert run("a", "touch /dev/shm/mine; chmod 644 /dev/shm/mine; ls /dev/shm") == "mine"
+    assert run("b", "ls /dev/shm; echo none") == "none"
 
 with subtest("another agent cannot use that allowance"):
     proxy, base_url = run("a", "echo $HTTPS_PROXY $OPENAI_BASE_URL").split()

@@ -22,7 +22,8 @@ with subtest("an A2A message is answered"):
     assert "TASK_STATE_COMPLETED" in response, response
 
 with subtest("the operator's commands work"):
-    machine.succeed("cowboy send scout try --content hello")
+    entry = json.loads(machine.succeed("cowboy send scout try --content hello --json"))["entry_id"]
+    machine.wait_until_succeeds(f"cowboy explain scout {entry} --source try | grep ': answered'")
     machine.succeed("corral doctor --timeout 200")
     machine.succeed("corral backup /var/manual-backup")
 

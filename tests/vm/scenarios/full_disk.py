@@ -27,7 +27,7 @@ with subtest("full: Redis refuses or ends, and says so"):
     machine.succeed(f"rm {RECORD}/answered")
     before = sent()
     work = f"corral-vm client --seed 2 --sources echo --plain --count {MESSAGES} --seconds 4"
-    machine.succeed(f"systemd-run --unit=client {work} --patience 600")
+    machine.succeed(f"systemd-run --unit=client {work} --allow-notice --patience 600")
     full = "MISCONF|No space left on device|disk is full|Short write"
     machine.wait_until_succeeds(f"journalctl --no-pager -u redis-cowboy | grep -E '{full}'")
     assert sent() < before + MESSAGES

@@ -83,7 +83,7 @@ with subtest("a secret that is replaced takes effect by itself, and the old one 
     assert machine.get_unit_property("redis-cowboy.service", "MainPID") != before
     said = machine.succeed(f"REDISCLI_AUTH=given-to-the-operator {REDIS} ping 2>&1 || true")
     assert "WRONGPASS" in said, said
-    machine.succeed("cowboy send scout a2a --content again")
-    machine.wait_until_succeeds(f"test $({OUTBOX} | grep -c in_reply_to) = 2")
+    entry = machine.succeed("corral-vm send scout again").strip()
+    assert "user=scout" in machine.wait_until_succeeds(f"corral-vm reply scout {entry}")
 
 machine.shutdown()
