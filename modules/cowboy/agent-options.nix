@@ -89,6 +89,15 @@ in
           at the limit gets a notice. `null` removes the limit.
         '';
       };
+      sharedMemoryMax = mkOption {
+        type = types.nullOr (types.strMatching "[1-9][0-9]*[MGT]|([1-9][0-9]?|100)%");
+        default = null;
+        example = "1G";
+        description = ''
+          Size of the agent's private `/dev/shm`. Its files count against `memoryMax`, and are
+          deleted when the runner stops. Unset: a quarter of `memoryMax`, or of the host's memory.
+        '';
+      };
       cpuQuota = mkOption {
         type = types.nullOr (types.strMatching "[1-9][0-9]*%");
         default = null;

@@ -17,6 +17,7 @@
     InaccessiblePaths = [ "-/nix/var/nix/daemon-socket" ];
     LimitCORE = 0;
     OOMPolicy = "continue";
+    PrivateIPC = true;
     PrivateTmp = true;
     ProtectProc = "invisible";
     ProtectSystem = "full";

@@ -79,6 +79,26 @@ let
     };
   };
 
+  # Files in /dev/shm count against the memory limit until they are deleted, so by default they may
+  # fill only a quarter of it.
+  sharedMemorySize =
+    { memoryMax, sharedMemoryMax, ... }:
+    let
+      parts = builtins.match "([0-9.]+)(.)" (if memoryMax == null then "100%" else memoryMax);
+      quarter = builtins.fromJSON (lib.head parts) / 4.0;
+      kibibytes = {
+        M = 1024;
+        G = 1024 * 1024;
+        T = 1024 * 1024 * 1024;
+      };
+    in
+    if sharedMemoryMax != null then
+      sharedMemoryMax
+    else if lib.last parts == "%" then
+      "${toString (builtins.ceil quarter)}%"
+    else
+      "${toString (builtins.ceil (quarter * kibibytes.${lib.last parts}))}K";
+
   common = import ../common/unit.nix;
 
   daemon =
@@ -152,6 +172,9 @@ let
             LoadCredential = lib.mapAttrsToList (name: file: "${name}:${file}") options.credentials;
             StateDirectory = "cowboy-agents/${agent}";
             StateDirectoryMode = "0700";
+            TemporaryFileSystem = [
+              "/dev/shm:mode=1777,nosuid,size=${sharedMemorySize options.resources}"
+            ];
             WorkingDirectory = derived.agentHome agent;
           };
         }

@@ -1,4 +1,5 @@
 # An agent with small resource limits, which runs its prompt as a shell script.
+{ pkgs, ... }:
 {
   services.cowboy = {
     enable = true;
@@ -7,6 +8,7 @@
         kind = "exec";
         command = [ "bash" ];
       };
+      path = [ pkgs.util-linux ];
       resources = {
         memoryMax = "200M";
         cpuQuota = "90%";

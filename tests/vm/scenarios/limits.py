@@ -32,4 +32,15 @@ for limit, script in (
         assert run("echo fine").strip() == "fine"
         assert machine.get_unit_property(RUNNER, "NRestarts") == "0"
 
+with subtest("shared memory is private, and a run that fills it leaves room for the next"):
+    output = run(
+        "head -c 190M /dev/zero 2>&1 >/dev/shm/left; ipcmk -M 1M; stat -c %s /dev/shm/left"
+    )
+    assert "No space left on device" in output, output
+    assert output.split()[-1] == str(50 * 1024 * 1024), output
+    assert machine.succeed("ls -A /dev/shm; tail -n +2 /proc/sysvipc/shm") == ""
+    assert run("dd if=/dev/zero of=/dev/null bs=40M count=1; echo fine").strip() == "fine"
+    machine.succeed(f"systemctl restart {RUNNER}")
+    assert run("ls -A /dev/shm; tail -n +2 /proc/sysvipc/shm; echo empty").strip() == "empty"
+
 machine.shutdown()
