@@ -1,25 +1,25 @@
-# The site of the documentation; `./corral docs` builds it. Where its pages come from, and their
-# order, says hooks.py. Nothing in it is fetched while somebody reads.
+# The manual as an offline site. `./corral docs` builds it.
 site_name: Corral
-docs_dir: static
+docs_dir: ..
+site_dir: ../../reports/site
+exclude_docs: |
+  /site/*
+  !/site/static/
 hooks: [hooks.py]
-watch: [.., ../../README.md, ../../CHANGELOG.md]
 use_directory_urls: false
 strict: true
 
 validation:
-  nav: {omitted_files: warn, not_found: warn, absolute_links: warn}
   links: {not_found: warn, anchors: warn, absolute_links: warn, unrecognized_links: warn}
 
 theme:
   name: material
   font: false
   icon: {logo: material/gate}
-  favicon: mark.svg
+  favicon: site/static/mark.svg
   features:
     - content.code.copy
     - navigation.indexes
-    - navigation.prune
     - navigation.tabs
     - navigation.top
     - search.highlight
@@ -27,7 +27,7 @@ theme:
     - toc.follow
   palette:
     - media: "(prefers-color-scheme)"
-      toggle: {icon: material/brightness-auto, name: Light or dark as the system has it}
+      toggle: {icon: material/brightness-auto, name: System theme}
     - media: "(prefers-color-scheme: light)"
       scheme: default
       primary: teal
@@ -41,9 +41,11 @@ theme:
 
 plugins: [search, offline]
 markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
   - toc: {permalink: true, toc_depth: 3}
 
-extra_css: [site.css]
+extra_css: [site/static/site.css]
 extra:
   generator: false
-  polyfills: [iframe-worker.js]
+  polyfills: [site/static/iframe-worker.js]
