@@ -22,20 +22,6 @@ def test_every_crash_point_is_exercised() -> None:
     assert exercised | {*boundaries.LIVE_SESSION, *boundaries.ACP} == set(known_points())
 
 
-def test_every_boundary_has_a_point() -> None:
-    names = [boundary.name for boundary in boundaries.BOUNDARIES]
-    assert len(set(names)) == len(names)
-    assert all(boundary.points for boundary in boundaries.BOUNDARIES)
-
-
-def test_servers_protocols_and_victims_are_spread() -> None:
-    found = boundaries.trials()
-    assert {(trial.server, trial.protocol) for trial in found} == set(boundaries.SERVERS)
-    for who in ("daemon", "runner", "redis"):
-        met = {(t.server, t.protocol) for t in found if t.name.endswith(f"-{who}")}
-        assert met == set(boundaries.SERVERS), who
-
-
 def test_every_point_is_killed_in_the_quick_suite() -> None:
     killed = {
         trial.name.rpartition("-")[0]

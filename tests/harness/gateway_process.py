@@ -1,7 +1,7 @@
 """The gateway as a separate process, serving one agent of a topology to one client."""
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -33,7 +33,10 @@ class GatewayProcess(ArmedProcess):
             "GATEWAY_AGENTS": json.dumps({agent: {"password_file": password, "source": SOURCE}}),
             "GATEWAY_CLIENTS": json.dumps({"ann": str(self.token)}),
         }
-        super().__init__(folder, "gateway", "tests.crash.armed_gateway", environ=environ)
+        super().__init__(folder, "gateway", "tests.harness.armed", ["run"], environ)
+
+    def words(self, hits: Path, arms: Sequence[str]) -> list[str]:
+        return super().words(hits, ["--program", "gateway", *arms])
 
     @asynccontextmanager
     async def client(self) -> AsyncIterator[HttpAgents]:

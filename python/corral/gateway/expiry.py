@@ -22,6 +22,8 @@ ANSWERS_KEPT_S: Final = 86_400.0  # by then the outbox entries are trimmed
 BATCH: Final = 200
 
 SQL: Final = load_sql("corral.gateway", "sql/upkeep.sql")
+_CLEAR: Final = ("delete_attachments", "clear_messages", "clear_task")
+_DELETE: Final = ("forget_late", "delete_attachments", "forget_messages", "forget_task")
 UNANSWERED: Final = "The agent did not reply in time. A later reply will not be shown."
 UNASKED: Final = "The question was not answered in time."
 DENIED: Final = "No answer in time, so the request was denied."
@@ -54,8 +56,8 @@ def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> Done:
     """Time out and purge at most `BATCH` rows of each kind."""
     return Done(
         ended=_deny(conn, now_ms) + _end(conn, limits, now_ms),
-        cleared=_clear(conn, _before(now_ms, limits.content_kept_s)),
-        forgotten=_forget(conn, _before(now_ms, limits.retention_s)),
+        cleared=_purge(conn, "to_clear", _CLEAR, _before(now_ms, limits.content_kept_s)),
+        forgotten=_purge(conn, "to_forget", _DELETE, _before(now_ms, limits.retention_s)),
         answers=conn.execute(
             SQL["forget_answers"],
             {"before_ms": _before(now_ms, ANSWERS_KEPT_S), "count": BATCH},
@@ -94,17 +96,10 @@ def mark_read(conn: sqlite3.Connection, task_id: str, now_ms: int) -> None:
     conn.execute(SQL["mark_read"], {"task_id": task_id, "now_ms": now_ms})
 
 
-def _clear(conn: sqlite3.Connection, before_ms: int) -> int:
+def _purge(conn: sqlite3.Connection, query: str, steps: tuple[str, ...], before_ms: int) -> int:
+    """Run the statements `steps` for each task that `query` selects. Return their number."""
     values = {"before_ms": before_ms, "count": BATCH}
-    rows = [{"task": row[0]} for row in conn.execute(SQL["to_clear"], values).fetchall()]
-    for name in ("delete_attachments", "clear_messages", "clear_task"):
-        conn.executemany(SQL[name], rows)
-    return len(rows)
-
-
-def _forget(conn: sqlite3.Connection, before_ms: int) -> int:
-    values = {"before_ms": before_ms, "count": BATCH}
-    rows = [{"task": row[0]} for row in conn.execute(SQL["to_forget"], values).fetchall()]
-    for name in ("forget_late", "delete_attachments", "forget_messages", "forget_task"):
+    rows = [{"task": row[0]} for row in conn.execute(SQL[query], values).fetchall()]
+    for name in steps:
         conn.executemany(SQL[name], rows)
     return len(rows)

@@ -29,10 +29,6 @@ def _set_event() -> asyncio.Event:
     return event
 
 
-def _ignore_result(_value: object, _error: BaseException | None) -> None:
-    """Callback for a write that nobody awaits."""
-
-
 class Gateway:
     """`async with Gateway(path) as gateway`. Belongs to one event loop.
 
@@ -91,7 +87,7 @@ class Gateway:
             now_ms = self.clock.wall_ms()
             with contextlib.suppress(StorageError):
                 self._writer.ask(
-                    lambda conn: expiry.mark_read(conn, task.task_id, now_ms), _ignore_result
+                    lambda conn: expiry.mark_read(conn, task.task_id, now_ms), lambda *_: None
                 )
 
     async def page(self, caller: Caller, wanted: Wanted) -> Page:
@@ -100,13 +96,11 @@ class Gateway:
     async def rested(self, caller: Caller, task_id: str) -> Task:
         """Wait until the task finishes or asks a question, for at most `wait_max_s`."""
         task = await self.get(caller, task_id)
-        try:
+        with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self.limits.wait_max_s):
                 async with contextlib.aclosing(self.follow(caller, task_id)) as tasks:
                     async for task in tasks:  # noqa: B007  the last one counts
                         pass
-        except TimeoutError:
-            pass
         return task
 
     async def follow(

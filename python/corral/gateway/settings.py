@@ -1,5 +1,6 @@
 """Settings of the gateway, read from `GATEWAY_*` variables (see `corral.core.settings`)."""
 
+from dataclasses import fields
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -146,16 +147,7 @@ class GatewaySettings(RedisSettings):
 
     @property
     def limits(self) -> Limits:
-        return Limits(
-            body_max_bytes=self.body_max_bytes,
-            open_tasks_max=self.open_tasks_max,
-            tasks_max=self.tasks_max,
-            task_timeout_s=self.task_timeout_s,
-            input_timeout_s=self.input_timeout_s,
-            content_kept_s=self.content_kept_s,
-            retention_s=self.retention_s,
-            attachments_max_bytes=self.attachments_max_bytes,
-        )
+        return Limits(**self.model_dump(include={field.name for field in fields(Limits)}))
 
     @property
     def http_limits(self) -> HttpLimits:

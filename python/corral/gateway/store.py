@@ -182,7 +182,7 @@ def take(conn: sqlite3.Connection, agent: str, count: int) -> list[Delivery]:
 
 def _delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
     found = row_of(conn, row["task_id"])
-    task = _task(conn, found)
+    task = _made(found, _all(conn, "messages", _history_of(found)))
     newest = domain.entry_key(task.client, _newest(conn, found)["message_id"])
     own = row["message_id"]
     attached = _one(conn, "attachments", {"task": found["id"], "role": "user", "message_id": own})
@@ -217,10 +217,9 @@ def _newest(conn: sqlite3.Connection, row: sqlite3.Row) -> sqlite3.Row:
 
 def published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None:
     """Record that a delivery is in the inbox. `GuardError` if that was already recorded."""
-    gone = conn.execute(_SQL["delete_delivery"], {"delivery": delivery.key}).rowcount
-    if gone != 1:
-        raise GuardError("the delivery no longer exists", ids=_ids_of(delivery.task))
     row = row_of(conn, delivery.task.task_id)
+    if conn.execute(_SQL["delete_delivery"], {"delivery": delivery.key}).rowcount != 1:
+        raise GuardError("the delivery no longer exists", ids=_ids(row))
     if delivery.kind == "message" and row["state"] == State.SUBMITTED:
         _move(conn, row, State.WORKING, "", now_ms)
 
@@ -353,8 +352,8 @@ def _one(conn: sqlite3.Connection, name: str, values: Mapping[str, Any]) -> sqli
 
 
 def _own(conn: sqlite3.Connection, caller: Caller, task_id: str) -> sqlite3.Row:
-    row = _one(conn, "task", {"task_id": task_id})
-    if row is None or (row["client"], row["agent"]) != (caller.client, caller.agent):
+    row = row_of(conn, task_id)
+    if (row["client"], row["agent"]) != (caller.client, caller.agent):
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})
     return row
 
@@ -376,10 +375,6 @@ def _move(conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_
         raise GuardError(f"the task was not {row['state']} any more", ids=_ids(row))
 
 
-def _task(conn: sqlite3.Connection, row: sqlite3.Row) -> Task:
-    return _made(row, _all(conn, "messages", _history_of(row)))
-
-
 def _made(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
     return Task(
         task_id=row["task_id"],
@@ -391,7 +386,7 @@ def _made(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         text=row["text"],
         created_at_ms=row["created_at_ms"],
         changed_at_ms=row["changed_at_ms"],
-        messages=tuple(Message(**_fields(one)) for one in messages if not row["cleared"]),
+        messages=tuple(Message(**message) for message in messages if not row["cleared"]),
         read=row["read_at_ms"] is not None,
         channel=row["channel"],
         partial=row["partial"],
@@ -399,13 +394,5 @@ def _made(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
     )
 
 
-def _fields(row: sqlite3.Row) -> Mapping[str, Any]:
-    return {key: row[key] for key in row.keys()}  # noqa: SIM118  a row iterates over its values
-
-
 def _ids(row: sqlite3.Row) -> dict[str, str]:
     return {"task_id": row["task_id"], "agent": row["agent"]}
-
-
-def _ids_of(task: Task) -> dict[str, str]:
-    return {"task_id": task.task_id, "agent": task.agent}

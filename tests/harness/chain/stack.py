@@ -28,8 +28,7 @@ from corral.local.stack.operator_env import leave_only, operator_variables
 from corral.local.stack.topology import passable_base
 from tests.harness.armed import read_hits
 from tests.harness.chain import agent
-from tests.harness.warm import Warm
-from tests.harness.zygote import PRELOADED, Zygote
+from tests.harness.fork_server import ALL_MODULES, ForkServer
 
 AGENT: Final = "scout"
 PATIENCE_S: Final = 120.0
@@ -39,10 +38,6 @@ VERBS: Final = {
     DAEMON: ("cowboy", "run", AGENT),
     RUNNER: ("cowboy", "runner", AGENT),
 }
-FORKED: Final = (
-    *PRELOADED, "corral.bridge.main", "corral.bridge.service", "corral.gateway.main",
-    "corral.gateway.daemon",
-)  # fmt: skip
 # Keep retrying while a process is down, and resume quickly when it returns.
 SETTINGS: Final[Mapping[str, Any]] = {
     "attempts_max": 100,
@@ -141,11 +136,9 @@ class ChainStack:
 
     async def _enter(self) -> None:
         self._closing.callback(shutil.rmtree, self.base, ignore_errors=True)
-        warm = self._closing.enter_context(Warm(self.base / "warm"))
-        forks = Zygote(FORKED)
+        forks = ForkServer(ALL_MODULES)
         self._closing.callback(forks.close)
-        forks.attach()
-        self._closing.callback(forks.detach)
+        commands = forks.write_commands(self.base / "commands")
         for one in (self.bridge.supervisor, self.deployment.supervisor):
             one.spawner = forks.spawn
         await self._closing.enter_async_context(self.bridge)
@@ -165,7 +158,7 @@ class ChainStack:
         await self.bridge.joined(self.person, self.room_id, ghost)
         self.environment = {
             **os.environ,
-            "PATH": f"{warm.commands}{os.pathsep}{os.environ['PATH']}",
+            "PATH": f"{commands}{os.pathsep}{os.environ['PATH']}",
             **self.bridge.environment(),
             **self.front.variables(),
             **operator_variables(self.deployment),

@@ -26,8 +26,8 @@ from corral.local.stack.topology import Rendered, SourcesEdit
 from corral.local.stack.workload import send_all
 from tests.contract.proxy import Cut, Proxy
 from tests.harness.armed import read_hits
+from tests.harness.fork_server import shared_server
 from tests.harness.inbound.operator import Operator
-from tests.harness.zygote import zygote
 
 QUIET_TIMEOUT_S = 25.0
 HIT_TIMEOUT_S = 20.0
@@ -79,7 +79,7 @@ class Trial:
     blockbuster: bool = False
     rendered: Rendered | None = None
     quiet_timeout_s: float = QUIET_TIMEOUT_S
-    forked: bool = True  # fork services from a zygote instead of starting them cold
+    forked: bool = True  # fork services from a fork server instead of starting them cold
     keep_in: Path | None = None  # where a failed trial keeps its folder
     drawn: bool = False  # include the data for the HTML report in the result
 
@@ -241,10 +241,7 @@ async def run_trial(trial: Trial) -> Result:
     async with Deployment(options) as deployment, AsyncExitStack() as stack:
         run = Run(trial, deployment)
         if trial.forked:
-            forks = zygote()
-            forks.attach()
-            stack.callback(forks.detach)
-            deployment.supervisor.spawner = forks.spawn
+            deployment.supervisor.spawner = shared_server().spawn
         if trial.cuts:
             proxy = Proxy(deployment.topology.redis_socket, deployment.base / PROXY_SOCKET)
             run.proxy = await stack.enter_async_context(proxy)

@@ -3,6 +3,8 @@
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import asdict
 from typing import Any
 
 from corral import __version__
@@ -10,7 +12,7 @@ from corral.core import logs
 from corral.core.errors import CorralError, UsageError
 from corral.cowboy.daemon.metrics import Gauges
 from corral.cowboy.daemon.state import DaemonState
-from corral.cowboy.domain import TERMINAL, State, parse_turn_id, unpack_id
+from corral.cowboy.domain import METADATA_FIELDS, TERMINAL, State, parse_turn_id, unpack_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.session import Blocked, Session
 from corral.cowboy.streams.connection import RedisFault, fault_of
@@ -112,15 +114,10 @@ class Operations:
         return counts
 
     async def _notes(self, engine: Engine) -> list[dict[str, object]]:
-        if not engine.loaded.is_set() or not engine.ledger.source_id:
-            return []
-        try:
-            notes = await engine.shared.writer.submit(engine.read_notes)
-        except CorralError:
-            return []
-        return [
-            {"at_ms": n.at_ms, "kind": n.kind, "entry": n.entry, "detail": n.detail} for n in notes
-        ]
+        if engine.loaded.is_set() and engine.ledger.source_id:
+            with suppress(CorralError):
+                return list(map(asdict, await engine.shared.writer.submit(engine.read_notes)))
+        return []
 
     def _poll_age_s(self, session: Session) -> float | None:
         if session.last_poll_s is None:
@@ -200,16 +197,7 @@ class Operations:
     async def turn(self, request: Request) -> dict[str, object]:
         """Describe one turn, open or closed."""
         engine, turn_id = self.engine_of(request)
-        _, _, incarnation, entry = parse_turn_id(turn_id)
-        open_turn = engine.machine.book.by_id.get(turn_id)
-        if open_turn is not None:
-            return {"turn": describe(open_turn)}
-        rows = await engine.shared.writer.submit(
-            lambda conn: engine.read_turn(conn, incarnation, entry)
-        )
-        if rows is None:
-            raise UsageError(f"no turn {turn_id}", hint="ended turns are purged after retention_h")
-        return {"turn": describe(rows)}
+        return {"turn": describe(await engine.find_turn(turn_id))}
 
     async def release(self, request: Request) -> dict[str, object]:
         """Release a held turn, to resume in its channel."""
@@ -330,14 +318,11 @@ def describe(turn: Turn) -> dict[str, object]:
         "terminal_at_ms": turn.terminal_at_ms,
         "outcome": turn.outcome,
         "detail": turn.detail,
-        "outbox_id": turn.outbox_id.decode() if turn.outbox_id else None,
-        "dead_id": turn.dead_id.decode() if turn.dead_id else None,
-        "channel": turn.channel.decode(errors="replace") if turn.channel else None,
-        "sender": turn.sender.decode(errors="replace") if turn.sender else None,
-        "message_id": turn.message_id.decode(errors="replace") if turn.message_id else None,
         "released": turn.release,
         "parked": turn.parked,
         "slot": turn.slot,
-        "thread": turn.thread.decode(errors="replace") if turn.thread else None,
-        "traceparent": turn.traceparent.decode(errors="replace") if turn.traceparent else None,
+        **{
+            name: (getattr(turn, name) or b"").decode(errors="replace") or None
+            for name in ("outbox_id", "dead_id", *METADATA_FIELDS)
+        },
     }

@@ -45,6 +45,10 @@ class Inquiry:
             "resubmitted": self.resubmitted,
         }
 
+    async def _open_reader(self) -> SqliteReader:
+        await asyncio.to_thread(importlib.import_module, "aiosqlite")  # reads files
+        return SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent))
+
     # ------------------------------------------------------------ find
 
     async def find(self, request: Request) -> dict[str, object]:
@@ -64,8 +68,7 @@ class Inquiry:
             engine, _ = self._operations.engine_of({"turn_id": text})
             source = engine.name
         engines = [e for e in self._daemon.engines.values() if source in (None, e.name)]
-        await asyncio.to_thread(importlib.import_module, "aiosqlite")  # reads files
-        async with SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent)) as reader:
+        async with await self._open_reader() as reader:
             found = [await self._of(reader, engine, by, text) for engine in engines]
         return {"by": by, "sources": found}
 
@@ -97,15 +100,12 @@ class Inquiry:
             "incarnation": engine.intake.incarnation,
             **engine.intake.describe(),
             "turns": [await _with_output(reader, turn) for turn in turns_of(rows)],
-            "notes": [
-                {"at_ms": n["at_ms"], "kind": n["kind"], "detail": n["detail"]} for n in notes
-            ],
+            "notes": [dict(note) for note in notes],
         }
 
     async def integrity(self, _request: Request) -> dict[str, object]:
         """Run SQLite's integrity check. The result is `ok` or the first problem found."""
-        await asyncio.to_thread(importlib.import_module, "aiosqlite")
-        async with SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent)) as reader:
+        async with await self._open_reader() as reader:
             (row,) = await reader.fetch(SQL["integrity"])
         return {"integrity": str(row[0])}
 
@@ -117,9 +117,8 @@ class Inquiry:
         since_ms = request.get("since_ms")
         if not isinstance(since_ms, int):
             raise UsageError("since_ms must be a number")
-        await asyncio.to_thread(importlib.import_module, "aiosqlite")
         found: dict[str, object] = {}
-        async with SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent)) as reader:
+        async with await self._open_reader() as reader:
             for name in self._daemon.engines:
                 rows = await reader.fetch(SQL["anomalies_since"], (name, since_ms))
                 failed = await reader.fetch(SQL["start_failures_since"], (name, since_ms))
@@ -134,8 +133,7 @@ class Inquiry:
             raise UsageError(f"'source' must be a source, 'entries' at most {ENTRIES_MAX} ids")
         if not all(isinstance(one, str) and kind_of(one) == "entry" for one in entries):
             raise UsageError("'entries' must be ids of entries")
-        await asyncio.to_thread(importlib.import_module, "aiosqlite")
-        async with SqliteReader(self._daemon.settings.ledger_path(self._daemon.agent)) as reader:
+        async with await self._open_reader() as reader:
             known = {one for one in entries if await _is_known(reader, engine, one)}
         return {"source": engine.name, "unknown": [one for one in entries if one not in known]}
 
@@ -154,16 +152,15 @@ class Inquiry:
         )
         clock = self._daemon.clock
         until_s = clock.mono_s() + CANCEL_WAIT_S
-        turn = engine.machine.book.by_id.get(turn_id)
-        while turn is not None and turn.state is State.DISPATCHED and clock.mono_s() < until_s:
+        turn = await engine.find_turn(turn_id)
+        while turn.state is State.DISPATCHED and clock.mono_s() < until_s:
             await clock.sleep(CANCEL_LOOK_S)
-            turn = engine.machine.book.by_id.get(turn_id)
-        shown: Any = (await self._operations.turn({"turn_id": turn_id}))["turn"]
+            turn = await engine.find_turn(turn_id)
         return {
             "turn_id": turn_id,
-            "cancelled": shown["outcome"] == "cancelled",
-            "state": shown["state"],
-            "outcome": shown["outcome"],
+            "cancelled": turn.outcome == "cancelled",
+            "state": turn.state,
+            "outcome": turn.outcome,
         }
 
     async def resubmitted(self, request: Request) -> dict[str, object]:

@@ -16,8 +16,7 @@ from corral.cowboy import crashpoints
 from corral.cowboy.config import TamqRunner
 from corral.cowboy.daemon.control_handlers import Operations
 from corral.cowboy.daemon.state import LedgerState
-from corral.cowboy.domain import REPLY_OUTCOMES, Outcome, State, parse_turn_id
-from corral.cowboy.engine.engine import Engine
+from corral.cowboy.domain import REPLY_OUTCOMES, Outcome, State
 from corral.cowboy.turn import Turn
 
 MARK_HEX: Final = 16
@@ -53,7 +52,7 @@ class Replying:
         outcome, body = _answer(request, runner.reply_max_bytes)
         mark = f"reply {hex_id('cowboy/reply/1', turn_id, outcome, body, length=MARK_HEX)}"
         machine = engine.machine
-        known = machine.book.by_id.get(turn_id) or await self._ended(engine, turn_id)
+        known = await engine.find_turn(turn_id)
         if known.detail == mark and known.state not in (State.DISPATCHED, State.INTERRUPTED):
             return {"turn_id": turn_id, "repeated": True, "state": known.state}
         crashpoint(crashpoints.ANSWER)
@@ -67,15 +66,6 @@ class Replying:
         await engine.command(answer)
         _log.info("answered", turn_id=turn_id, outcome=outcome, reply_bytes=len(body))
         return {"turn_id": turn_id, "repeated": False, "state": State.REPLYING}
-
-    async def _ended(self, engine: Engine, turn_id: str) -> Turn:
-        _, _, incarnation, entry = parse_turn_id(turn_id)
-        turn = await engine.shared.writer.submit(
-            lambda conn: engine.read_turn(conn, incarnation, entry)
-        )
-        if turn is None:
-            raise UsageError(f"no turn {turn_id}", hint="ended turns are purged after retention_h")
-        return turn
 
 
 def _answer(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]:

@@ -78,11 +78,8 @@ class Daemon:
         """Serve until SIGTERM or SIGINT. Stopping is always safe: open turns resume at startup."""
         lock = await asyncio.to_thread(only_one, self.settings.lock_path(self.agent))
         try:
-            await self.writer.open()
-            try:
+            async with self.writer:
                 await self._serve()
-            finally:
-                await self.writer.close()
         finally:
             os.close(lock)
 

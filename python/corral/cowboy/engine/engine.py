@@ -17,7 +17,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, StorageError, UnavailableError, UsageError
 from corral.cowboy import crashpoints
 from corral.cowboy.config import EchoRunner, SourceConfig
-from corral.cowboy.domain import ZERO_ID, State, after, before
+from corral.cowboy.domain import ZERO_ID, State, after, before, parse_turn_id
 from corral.cowboy.engine.intake import Intake
 from corral.cowboy.engine.machine import Machine
 from corral.cowboy.engine.outgoing import Outgoing
@@ -300,10 +300,10 @@ class Engine:
         gone = self.ledger.purge(position, self._purge_row, upto, cutoff)
         past_end = upto >= self.ledger.last_row()
         self._purge_row = 0 if past_end else upto
-        if not gone:
-            self._purge_at_ms = now_ms + PURGE_INTERVAL_MS * (60 if past_end else 1)
         if gone:
             self.machine.batch.count("purged", gone)
+        else:
+            self._purge_at_ms = now_ms + PURGE_INTERVAL_MS * (60 if past_end else 1)
 
     def _follow_up(self, tick: Tick) -> None:
         """Perform the tick's side effects. Runs in the event loop, after the commit."""
@@ -398,6 +398,16 @@ class Engine:
         """Read a turn that is no longer in memory from the ledger."""
         self.ledger.use(conn)
         return self.ledger.by_entries(incarnation, [entry]).get(entry)
+
+    async def find_turn(self, turn_id: str) -> Turn:
+        """Return an open or closed turn. Raises `UsageError` if there is none."""
+        _, _, epoch, entry = parse_turn_id(turn_id)
+        turn = self.machine.book.by_id.get(turn_id) or await self.shared.writer.submit(
+            lambda conn: self.read_turn(conn, epoch, entry)
+        )
+        if turn is None:
+            raise UsageError(f"no turn {turn_id}", hint="ended turns are purged after retention_h")
+        return turn
 
     def held_turn(self, turn: Turn | None) -> Turn:
         """Return the turn if it is held, as release and abandon require. Otherwise raise."""

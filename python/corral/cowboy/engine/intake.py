@@ -14,6 +14,8 @@ from corral.cowboy.domain import (
     Outcome,
     Parsed,
     State,
+    kind_of,
+    pack_id,
     parse,
     parse_turn_id,
     turn_id,
@@ -52,14 +54,12 @@ class Intake:
     def offer(self, entries: Sequence[Entry], lookup: Lookup) -> None:
         """Ingest entries in order. A known entry is never started again."""
         book = self.machine.book
-        known: Mapping[bytes, Turn] = {}
         old = [
             item.entry
             for item in entries
             if item.entry <= self.last_taken and (self.incarnation, item.entry) not in book.by_entry
         ]
-        if old:
-            known = lookup.by_entries(self.incarnation, old)
+        known = lookup.by_entries(self.incarnation, old)
         for item in entries:
             entry = item.entry
             turn = (
@@ -341,19 +341,12 @@ class Intake:
 
     def _as_entry(self, cancels: bytes, incarnation: int) -> tuple[int, bytes] | None:
         """Return the stream epoch and packed id of an entry id, or of this source's turn id."""
-        try:
-            text = cancels.decode()
-            if text.count(".") == 3:
-                agent, source, named, entry = parse_turn_id(text)
-                ours = (agent, source) == (self.machine.agent, self.machine.source)
-                return (named, entry) if ours and 0 < named <= self.incarnation else None
-            ms, _, seq = text.partition("-")
-            if not (ms.isascii() and ms.isdigit() and seq.isascii() and seq.isdigit()):
-                return None
-            packed = int(ms).to_bytes(8, "big") + int(seq).to_bytes(8, "big")
-        except (UnicodeDecodeError, ValueError, OverflowError):
-            return None
-        return incarnation, packed
+        text = cancels.decode(errors="replace")
+        if (kind := kind_of(text)) != "turn":
+            return (incarnation, pack_id(cancels)) if kind == "entry" else None
+        agent, source, epoch, entry = parse_turn_id(text)
+        ours = (agent, source) == (self.machine.agent, self.machine.source)
+        return (epoch, entry) if ours and 0 < epoch <= self.incarnation else None
 
     def describe(self) -> dict[str, str]:
         """Return the position for `status`, with ids in Redis' text format."""

@@ -3,7 +3,7 @@
 No I/O. After a failed commit this state is rebuilt from the ledger, so it needs no undo.
 """
 
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass, field
 
 from corral.cowboy.domain import Ack, Kind, State
@@ -140,9 +140,7 @@ class Book:
 
     def enqueue(self, turn: Turn, *, front: bool = False) -> None:
         lane = turn.lane
-        queue = self.queues.get(lane)
-        if queue is None:
-            queue = self.queues[lane] = deque()
+        queue = self.queues.setdefault(lane, deque())
         if front:
             queue.appendleft(turn)
         else:
@@ -270,13 +268,8 @@ class Book:
 
     def states(self) -> dict[str, int]:
         """Count open turns by state. Parked turns count as `received`."""
-        counts: dict[str, int] = {}
-        for turn in list(self.open.values()):
-            counts[turn.state] = counts.get(turn.state, 0) + 1
-        parked = sum(self.parked.values())
-        if parked:
-            counts[State.RECEIVED] = counts.get(State.RECEIVED, 0) + parked
-        return counts
+        counts: Counter[str] = Counter(turn.state for turn in list(self.open.values()))
+        return dict(counts + Counter({State.RECEIVED: sum(self.parked.values())}))
 
     def oldest_unanswered(self) -> Turn | None:
         """Return the oldest open message turn without a confirmed reply."""

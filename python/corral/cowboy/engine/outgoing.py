@@ -8,7 +8,7 @@ from typing import Protocol
 
 from corral.core import logs
 from corral.cowboy import attachments
-from corral.cowboy.domain import NOTICES, Ack, Slot, State, unpack_id
+from corral.cowboy.domain import METADATA_FIELDS, NOTICES, Ack, Slot, State, unpack_id
 from corral.cowboy.engine.machine import Machine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import SETTLE_MAX, Effect, Settled, Settlement
@@ -50,16 +50,9 @@ class Packet:
 def binding(turn: Turn) -> list[bytes | str]:
     """Return the producer's routing fields, unchanged."""
     strings: list[bytes | str] = []
-    if turn.sender is not None:
-        strings += ("sender", turn.sender)
-    if turn.channel is not None:
-        strings += ("channel", turn.channel)
-    if turn.thread is not None:
-        strings += ("thread", turn.thread)
-    if turn.message_id is not None:
-        strings += ("message_id", turn.message_id)
-    if turn.traceparent is not None:
-        strings += ("traceparent", turn.traceparent)
+    for name in METADATA_FIELDS:
+        if (value := getattr(turn, name)) is not None:
+            strings += (name, value)
     return strings
 
 
@@ -178,16 +171,12 @@ class Outgoing:
                 self.wake.set()
             return
         packet = self._packet()
-        for entry in book.loose:
+        for entry, owner in (*book.loose.items(), *((t.entry, t) for t in book.acks.values())):
             if not packet.room:
                 packet = self._packet()
             packet.work.acks.append(unpack_id(entry))
-            packet.room -= 1
-        for turn in book.acks.values():
-            if not packet.room:
-                packet = self._packet()
-            packet.work.acks.append(turn.entry_text.encode())
-            packet.acks.append(turn)
+            if owner is not None:
+                packet.acks.append(owner)
             packet.room -= 1
         for turn in book.effects.values():
             if packet.room < 2:
@@ -253,8 +242,7 @@ class Outgoing:
         self.answered(packet, Settled(fault, effects))
 
     def log_note(self, kind: str, entry: bytes | None, detail: str) -> None:
-        log = getattr(_log, NOTE_LEVELS.get(kind, "warning"))
-        log(
+        getattr(_log, NOTE_LEVELS.get(kind, "warning"))(
             f"entry_{kind}" if entry else kind,
             source=self._engine.name,
             entry=unpack_id(entry).decode() if entry else None,

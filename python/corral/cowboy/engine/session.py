@@ -3,6 +3,7 @@
 import asyncio
 import sqlite3
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 from corral.core import logs
@@ -85,11 +86,7 @@ class Session:
                 # A task group that fails during cancellation raises only its failure.
                 raise asyncio.CancelledError
             self._retry.clear()
-            try:
-                async with asyncio.timeout(pause or backoff.next_s()):
-                    await self._retry.wait()
-            except TimeoutError:
-                pass
+            await _wait_for(self._retry, pause or backoff.next_s())
 
     def _down(self, state: str, group: BaseExceptionGroup[CorralError]) -> None:
         error: BaseException = group
@@ -317,17 +314,12 @@ class Session:
         engine = self._engine
         limit = engine.config.read_count
         await self._ticked()
-        room = min(limit, engine.capacity())
-        if room > 0:
-            return room
-        engine.taken.clear()
-        try:
-            async with asyncio.timeout(1.0):
-                while engine.capacity() <= 0:
-                    await engine.taken.wait()
-                    engine.taken.clear()
-        except TimeoutError:
-            pass
+        if engine.capacity() <= 0:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(1.0):
+                    while engine.capacity() <= 0:
+                        engine.taken.clear()
+                        await engine.taken.wait()
         return max(min(limit, engine.capacity()), 0)
 
     async def _drain(self, reader: Reader) -> bytes:
@@ -363,11 +355,7 @@ class Session:
                 if trimmer.urgent:
                     await trimmer.trim()
             await trimmer.trim()
-            try:
-                async with asyncio.timeout(self._engine.config.trim_interval_ms / 1000):
-                    await out.wake.wait()
-            except TimeoutError:
-                pass
+            await _wait_for(out.wake, self._engine.config.trim_interval_ms / 1000)
 
     async def _settle(self, settler: Settler) -> None:
         out = self._engine.out
@@ -419,6 +407,12 @@ class Session:
         if out.fetches and out.fetches[0][0] == lane:
             out.fetches.popleft()
         self._engine.fetched(lane, contents)
+
+
+async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
 
 
 def _blocked(source: str, found: Attachment, uuid: str) -> Blocked:

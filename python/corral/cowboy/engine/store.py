@@ -126,15 +126,12 @@ class SourceLedger:
         return dict(self.conn.execute(SQL["parked_counts"], (self.source_id,)).fetchall())
 
     def parked(self, lane: bytes, limit: int) -> list[Turn]:
-        found = self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit))
-        return turns_of(found)
+        return turns_of(self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit)))
 
     def parked_elsewhere(self, incarnation: int) -> list[Turn]:
         """Parked turns of earlier stream epochs, whose content was lost with the stream."""
-        found = self.conn.execute(
-            SQL["parked_of_other_incarnations"], (self.source_id, incarnation)
-        )
-        return [turn_of(row) for row in found]
+        key = (self.source_id, incarnation)
+        return turns_of(self.conn.execute(SQL["parked_of_other_epochs"], key))
 
     def tallies(self) -> dict[str, int]:
         return dict(self.conn.execute(SQL["read_tallies"], (self.source_id,)).fetchall())
@@ -155,14 +152,11 @@ class SourceLedger:
         return self._rows.next(self.conn)
 
     def by_entries(self, incarnation: int, entries: Sequence[bytes]) -> Mapping[bytes, Turn]:
-        found: dict[bytes, Turn] = {}
-        for entry in entries:
-            row = self.conn.execute(
-                SQL["by_entry"], (self.source_id, incarnation, entry)
-            ).fetchone()
-            if row is not None:
-                found[entry] = turn_of(row)
-        return found
+        return {
+            entry: turn_of(row)
+            for entry in entries
+            for row in self.conn.execute(SQL["by_entry"], (self.source_id, incarnation, entry))
+        }
 
     def by_message(self, message_id: bytes, before_row: int) -> Turn | None:
         """The newest message turn below a row number that carries this producer's id."""

@@ -22,12 +22,11 @@ WHERE id = ? AND incarnation = ?;
 -- name: last_row
 SELECT coalesce(max(id), 0) FROM turns;
 
--- The columns of a turn, in the order in which `store` binds and reads them.
 -- name: insert_turn
 INSERT INTO turns (
-  id, source_id, turn_id, incarnation, entry, kind, received_at_ms, state, intent, generation, ack,
-  closed, ack_attempts, attempt, starts, started_at_ms, release, parked, identity, cancels, sender,
-  channel, thread, message_id, traceparent, outcome, slot, detail, dead_copy, effect,
+  id, source_id, turn_id, incarnation, entry, kind, received_at_ms, identity, cancels, sender,
+  channel, thread, message_id, traceparent, state, intent, generation, ack, closed, ack_attempts,
+  attempt, starts, started_at_ms, release, parked, outcome, slot, detail, dead_copy, effect,
   effect_attempts, outbox_id, dead_id, terminal_at_ms, body, content)
 VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?,
         ?, ?, ?, ?, ?);
@@ -78,7 +77,7 @@ WHERE source_id = ? AND parked = 1 GROUP BY 1;
 SELECT * FROM turns WHERE source_id = ? AND parked = 1 AND coalesce(channel, x'') = ?
 ORDER BY entry LIMIT ?;
 
--- name: parked_of_other_incarnations
+-- name: parked_of_other_epochs
 SELECT * FROM turns WHERE source_id = ? AND parked = 1 AND incarnation <> ?
 ORDER BY entry;
 

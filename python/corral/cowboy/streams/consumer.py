@@ -7,6 +7,7 @@ dead connection have no effect.
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.resources import files
 from itertools import chain
@@ -108,14 +109,10 @@ def entries_of(reply: Reply) -> list[Entry]:
 
 def flat_entries(reply: Sequence[Any]) -> list[Entry]:
     """Entries from `[[id, [field, value, …] or nil], …]`."""
-    found: list[Entry] = []
-    for item in reply:
-        pairs = item[1]
-        if pairs is None:
-            found.append(Entry(pack_id(item[0]), None))
-        else:
-            found.append(Entry(pack_id(item[0]), dict(zip(pairs[::2], pairs[1::2], strict=True))))
-    return found
+    return [
+        Entry(pack_id(key), None if flat is None else dict(zip(flat[::2], flat[1::2], strict=True)))
+        for key, flat, *_ in reply
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +137,21 @@ class Connector(Protocol):
     def __call__(self, timeout_s: float) -> Wire: ...
 
 
+class _Scripts:
+    """Runs Lua scripts on one connection, loading each when the server does not have it."""
+
+    def __init__(self, wire: Wire) -> None:
+        self._wire = wire
+        self._shas: dict[str, bytes] = {}
+
+    async def run(self, name: str, keys: Sequence[str], *args: Any) -> Reply:
+        if name in self._shas:
+            with suppress(ScriptGone):
+                return await self._wire.call("EVALSHA", self._shas[name], len(keys), *keys, *args)
+        self._shas[name] = await self._wire.call("SCRIPT", "LOAD", SCRIPTS[name])
+        return await self._wire.call("EVALSHA", self._shas[name], len(keys), *keys, *args)
+
+
 class Reader:
     """The connection that reads the inbox; it may block."""
 
@@ -147,7 +159,7 @@ class Reader:
         self._wire = wire
         self._config = config
         self._fence = fence
-        self._sha = b""
+        self._scripts = _Scripts(wire)
         self.cursor = b"0-0"
         self.full = False  # at the last poll, Redis had reached maxmemory
 
@@ -165,15 +177,7 @@ class Reader:
         config = self._config
         args = (self._fence, config.group, config.consumer, config.reclaim_idle_ms, self.cursor,
                 CLAIM_COUNT if claim else 0, count)  # fmt: skip
-        if not self._sha:
-            self._sha = await self._wire.call("SCRIPT", "LOAD", SCRIPTS["poll"])
-        try:
-            reply = await self._wire.call(
-                "EVALSHA", self._sha, 2, config.fence_key, config.stream, *args
-            )
-        except ScriptGone:
-            self._sha = b""
-            return await self.poll(count, claim=claim)
+        reply = await self._scripts.run("poll", (config.fence_key, config.stream), *args)
         if reply[0] == b"fenced":
             raise Fenced("another connection has taken over this source")
         if reply[0] == b"gone":
@@ -210,25 +214,19 @@ class Settler:
     def __init__(self, wire: Wire, config: SourceConfig) -> None:
         self._wire = wire
         self._config = config
-        self._shas: dict[str, bytes] = {}
+        self._scripts = _Scripts(wire)
         self._fence = b""
 
     async def attach(self, uuid: str, sequence: int, *, take_over: bool) -> Attachment:
-        """Load the scripts, read the ledger key, acquire a fence, and create the group if needed.
+        """Read the ledger key, acquire a fence, and create the group if needed.
 
         If the source belongs to another ledger or a newer copy of this one, the fence is empty and
         nothing changes, unless `take_over` is set.
         """
         config = self._config
-        names = ("attach", "claim", "oldest", "settle")
-        loads = [("SCRIPT", "LOAD", SCRIPTS[name]) for name in names]
-        for name, reply in zip(names, await self._wire.pipeline(loads), strict=True):
-            if isinstance(reply, RedisFault):
-                raise reply
-            self._shas[name] = reply
         begin = time.time_ns() // 1000
         keys = (config.fence_key, config.ledger_key)
-        reply = await self._script("attach", keys, begin, uuid, sequence, int(take_over))
+        reply = await self._scripts.run("attach", keys, begin, uuid, sequence, int(take_over))
         self._fence = reply[0]
         owner, seen, incarnation = (part.decode() for part in reply[1:4])
         gone = await self._ensure_group() if self._fence else False
@@ -277,7 +275,7 @@ class Settler:
         args = [self._fence, expected, uuid, sequence, incarnation]
         if last_outbox is not None:
             args.append(unpack_id(last_outbox))
-        answer = await self._script("claim", keys, *args)
+        answer = await self._scripts.run("claim", keys, *args)
         if answer == b"fenced":
             raise Fenced("another connection has taken over this source")
         if answer != b"ok":
@@ -298,7 +296,7 @@ class Settler:
         for effect in work.effects:
             args += ("d" if effect.dead else "o", effect.own_ack, len(effect.strings))
             args += effect.strings
-        reply = await self._script("settle", keys, *args)
+        reply = await self._scripts.run("settle", keys, *args)
         if reply[0] == b"fenced":
             raise Fenced("another connection has taken over this source")
         if reply[0] == b"ledger":
@@ -345,7 +343,7 @@ class Settler:
     async def oldest(self, upto: bytes, count: int, max_bytes: int) -> tuple[int, list[bytes]]:
         """Return the total size and the packed ids of the oldest inbox entries."""
         keys = (self._config.stream,)
-        size, ids = await self._script("oldest", keys, unpack_id(upto), count, max_bytes)
+        size, ids = await self._scripts.run("oldest", keys, unpack_id(upto), count, max_bytes)
         return size, [pack_id(item) for item in ids]
 
     async def has_room(self, size_bytes: int) -> bool:
@@ -361,13 +359,6 @@ class Settler:
         return int(
             await self._wire.call("XTRIM", self._config.stream, "MINID", unpack_id(keep_from))
         )
-
-    async def _script(self, name: str, keys: Sequence[str], *args: Any) -> Reply:
-        try:
-            return await self._wire.call("EVALSHA", self._shas[name], len(keys), *keys, *args)
-        except ScriptGone:
-            self._shas[name] = await self._wire.call("SCRIPT", "LOAD", SCRIPTS[name])
-            return await self._wire.call("EVALSHA", self._shas[name], len(keys), *keys, *args)
 
 
 def _id(item: Reply) -> bytes | RedisFault:

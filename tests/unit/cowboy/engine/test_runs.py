@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy.domain import NOTICES, Outcome, Slot, State
-from corral.cowboy.engine.machine import NO_ROOM_RETRY_MS
+from corral.cowboy.engine.machine import NO_ROOM, NO_ROOM_RETRY_MS
 from corral.cowboy.runner.protocol import RunOutcome, RunPhase, RunResult
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.world import World
@@ -130,10 +130,7 @@ def test_the_runner_refuses_a_turn() -> None:
     assert world.answers(entry) == [(Outcome.START_FAILED, told)]
 
 
-NO_ROOM = ["runs_max", "results_held_max", "system_refused: EAGAIN", "other_attempt_not_over"]
-
-
-@pytest.mark.parametrize("reason", NO_ROOM)
+@pytest.mark.parametrize("reason", [f"{reason}: for now" for reason in NO_ROOM])
 @pytest.mark.parametrize("between", ["nothing", "crash", "reconnection"])
 def test_a_runner_without_room_is_asked_again(reason: str, between: str) -> None:
     world = World()

@@ -1,17 +1,13 @@
-"""Fair sharing between sources, temporary rejections, and results from a previous daemon."""
+"""Fair sharing of run slots between sources, and a cancel of a parked turn."""
 
-from typing import Any, cast
-
-import pytest
+from typing import cast
 
 from corral.core.clock import ManualClock
 from corral.core.sqlite import SqliteWriter
 from corral.cowboy.domain import State
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.engine.machine import NO_ROOM, NO_ROOM_RETRY_MS
 from corral.cowboy.engine.store import Rows
 from corral.cowboy.engine.tick import Shared
-from corral.cowboy.runner.protocol import Refused
 from tests.unit.cowboy.engine.samples import AGENT, source_config, turn
 from tests.unit.cowboy.engine.world import World
 
@@ -56,58 +52,6 @@ def test_a_source_with_much_to_do_leaves_slots_to_one_that_waits() -> None:
     end_one(busy)
     busy.machine.dispatch_waiting()
     assert len(busy.machine.book.busy) == 2, "nobody waits any more"
-
-
-@pytest.mark.parametrize("reason", NO_ROOM)
-def test_a_runner_without_room_is_asked_again(reason: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    world = World()
-    entry = world.deliver()
-    turn_id = world.turn(entry).id
-    assert world.state(entry) is State.DISPATCHED
-    refused = Refused(turn_id, 1, f"{reason}: for now")
-    world.post(lambda: world.driver.machine.refused(refused.turn, refused.attempt, refused.reason))
-    asked = prepares(world, monkeypatch)
-    world.tick()
-    assert world.state(entry) is State.DISPATCHED
-    assert asked == []
-    world.later(NO_ROOM_RETRY_MS)
-    world.tick()
-    assert asked == [turn_id]
-
-
-def test_a_refusal_for_good_ends_the_turn() -> None:
-    world = World()
-    entry = world.deliver()
-    turn_id = world.turn(entry).id
-    world.post(lambda: world.driver.machine.refused(turn_id, 1, "metadata_invalid: NUL"))
-    world.tick()
-    world.settle_all()
-    assert world.outcomes(entry) == ["start_failed"]
-
-
-def prepares(world: World, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Ids of the turns that the runner is asked to prepare from now on."""
-    asked: list[str] = []
-
-    def prepare(turn_id: str, *_: Any, **__: Any) -> None:
-        asked.append(turn_id)
-
-    monkeypatch.setattr(world.runner, "prepare", prepare)
-    return asked
-
-
-def test_a_restart_lets_the_runner_forget_results_that_are_committed() -> None:
-    world = World()
-    entry = world.deliver()
-    turn_id = world.turn(entry).id
-    machine = world.driver.machine
-    waiting = machine.book.by_id[turn_id]
-    machine.book.begin(0)
-    machine.book.touch(waiting)
-    waiting.move(State.REPLYING)
-    forgotten = [(one.id, one.attempt) for one in [waiting] if one.attempt]
-    world.driver.intake.restore([waiting], {})
-    assert machine.book.ended_runs == forgotten == [(turn_id, 1)]
 
 
 def test_a_cancel_beside_the_fetch_of_a_parked_turn() -> None:

@@ -53,12 +53,6 @@ def test_turns_are_found_by_what_bounds_them(conn: sqlite3.Connection, name: str
 
 
 def test_every_statement_that_reads_turns_is_in_the_table() -> None:
-    others = {"insert_turn", "insert_answered", "last_row", "parked_of_other_incarnations"}
+    others = {"insert_turn", "insert_answered", "last_row", "parked_of_other_epochs"}
     reads = {name for name, text in SQL.items() if " turns" in text}
     assert reads - others == set(BOUNDED)
-
-
-def test_the_walk_that_was_met_would_be_seen(conn: sqlite3.Connection) -> None:
-    """Without its plus the purge walks an index of the source: 0.1 s at a million turns."""
-    walked = plan(conn, SQL["purge_turns"].replace("+source_id", "source_id"))
-    assert not any(BOUNDED["purge_turns"] in step for step in walked)

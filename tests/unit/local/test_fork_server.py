@@ -1,0 +1,21 @@
+"""A forked process gets its environment and log, and its exit status is reported."""
+
+import asyncio
+import contextlib
+import subprocess
+import sys
+
+from corral.local.stack.topology import base_environment
+from tests.harness.fork_server import LAUNCHER, ForkServer
+
+
+async def test_a_service_and_a_command_report_their_status_and_output(tmp_path):
+    environment = base_environment() | {"COWBOY_CONFIG_DIR": str(tmp_path / "here")}
+    with contextlib.closing(ForkServer()) as server:
+        argv = [sys.executable, "-m", LAUNCHER, "--", "run", "scout"]
+        child = await server.spawn(argv, environment, tmp_path, tmp_path / "log")
+        assert await child.wait() == 78
+        assert str(tmp_path / "here") in (tmp_path / "log").read_text()
+        command = [server.write_commands(tmp_path / "bin") / "cowboy", "no-such-command"]
+        result = await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)
+        assert (result.returncode, b"no-such-command" in result.stderr) == (64, True)
