@@ -77,7 +77,7 @@ class Daemon:
         )
         try:
             async with listening(server, listener), asyncio.TaskGroup() as group:
-                parts = [*(one.run() for one in self._carriers), self._upkeep(), self._watchdog()]
+                parts = [*(carrier.run() for carrier in self._carriers), self._upkeep(), self._watchdog()]
                 if settings.metrics_dir is not None:
                     parts.append(self._metrics())
                 tasks = [group.create_task(part) for part in parts]
@@ -99,9 +99,9 @@ class Daemon:
     def trouble(self) -> dict[str, str]:
         """Return error codes of failing relays, keyed by `AGENT.publish` or `AGENT.read`."""
         return {
-            f"{one.agent}.{leg}": word
-            for one in self._carriers
-            for leg, word in one.trouble.items()
+            f"{carrier.agent}.{leg}": word
+            for carrier in self._carriers
+            for leg, word in carrier.trouble.items()
             if word
         }
 

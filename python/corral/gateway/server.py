@@ -225,7 +225,7 @@ class Server:
         )
         page = Page((), "", 0) if listing.impossible else await self._gateway.page(caller, wanted)
         for task in page.tasks:
-            if listing.artifacts or all(one.attachments == b"" for one in task.messages):
+            if listing.artifacts or all(message.attachments == b"" for message in task.messages):
                 self._gateway.handed_out(task)
         return {
             "tasks": [

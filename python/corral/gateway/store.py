@@ -326,7 +326,7 @@ async def page(reader: SqliteReader, caller: Caller, wanted: Wanted) -> Page:
 
 async def _load(reader: SqliteReader, row: sqlite3.Row, *, attachments: bool) -> Task:
     task = _made(row, await reader.fetch(_SQL["messages"], _history_of(row)))
-    if not attachments or all(one.attachments == b"" for one in task.messages):
+    if not attachments or all(message.attachments == b"" for message in task.messages):
         return task
     status_id = domain.status_id(task.task_id, task.generation)
     key = {"task": row["id"], "role": "agent", "message_id": status_id}

@@ -43,9 +43,9 @@ async def shown(reader: SqliteReader, any_id: str, now_ms: int) -> list[Row]:
 async def _whole(reader: SqliteReader, row: sqlite3.Row, now_ms: int) -> Row:
     key = {"task": row["id"]}
     messages = [dict(one) for one in await reader.fetch(SQL["shown_messages"], key)]
-    for one in messages:
-        if one["role"] == "user":
-            one["entry_key"] = domain.entry_key(row["client"], one["message_id"])
+    for message in messages:
+        if message["role"] == "user":
+            message["entry_key"] = domain.entry_key(row["client"], message["message_id"])
     return {
         **_plain(row, now_ms),
         "messages": messages,

@@ -75,7 +75,7 @@ def _complete_source(
         # While completing an option's value, click has not parsed the arguments yet.
         agent = context.params.get("agent")
         agents = [str(agent)] if agent else settings.agents()
-        names = {name for each in agents for name in settings.load_sources(each).sources}
+        names = {name for agent in agents for name in settings.load_sources(agent).sources}
     except CorralError:
         return []
     return [CompletionItem(name) for name in sorted(names) if name.startswith(start)]

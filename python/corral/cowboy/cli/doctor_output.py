@@ -20,8 +20,8 @@ def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
         "agent": agent,
         "healthy": is_green(findings),
         "checks": [
-            {"check": one.check, "result": one.result, "text": one.text, "fix": one.fix or None}
-            for one in findings
+            {"check": finding.check, "result": finding.result, "text": finding.text, "fix": finding.fix or None}
+            for finding in findings
         ],
     }
 
@@ -37,13 +37,13 @@ def text(agent: str, findings: Sequence[Finding], *, show_all: bool) -> str:
     if counts[Result.UNKNOWN]:
         parts.append(f"{counts[Result.UNKNOWN]} could not run")
     lines = [f"agent {agent}: {', '.join(parts)}"]
-    for one in findings:
-        if one.result in GREEN and not show_all:
+    for finding in findings:
+        if finding.result in GREEN and not show_all:
             continue
-        mark = _MARKS[one.result]
-        lines.append(f"{mark} {one.check}: {tables.printable(one.text)}")
-        if one.fix and one.result not in GREEN:
-            lines.append(f"        fix: {tables.printable(one.fix)}")
+        mark = _MARKS[finding.result]
+        lines.append(f"{mark} {finding.check}: {tables.printable(finding.text)}")
+        if finding.fix and finding.result not in GREEN:
+            lines.append(f"        fix: {tables.printable(finding.fix)}")
     return "\n".join(lines)
 
 

@@ -131,11 +131,11 @@ class Inquiry:
         engine = self._daemon.engines.get(str(name))
         if engine is None or not isinstance(entries, list) or len(entries) > ENTRIES_MAX:
             raise UsageError(f"'source' must be a source, 'entries' at most {ENTRIES_MAX} ids")
-        if not all(isinstance(one, str) and kind_of(one) == "entry" for one in entries):
+        if not all(isinstance(entry, str) and kind_of(entry) == "entry" for entry in entries):
             raise UsageError("'entries' must be ids of entries")
         async with await self._open_reader() as reader:
-            known = {one for one in entries if await _is_known(reader, engine, one)}
-        return {"source": engine.name, "unknown": [one for one in entries if one not in known]}
+            known = {entry for entry in entries if await _is_known(reader, engine, entry)}
+        return {"source": engine.name, "unknown": [entry for entry in entries if entry not in known]}
 
     # ------------------------------------------------------------ actions
 

@@ -37,7 +37,7 @@ async def gather(
     readers = groups_of(outbox_groups)
     reader = readers.get(OUTBOX_GROUP)
     answers, searched_all = await _answers(wire, source, entry, reader)
-    if outbox_id is not None and all(one.outbox_id != outbox_id for one in answers):
+    if outbox_id is not None and all(answer.outbox_id != outbox_id for answer in answers):
         (page,) = await wire.pipeline([("XRANGE", source.outbox, outbox_id, outbox_id)])
         if found_there := _fields(page):
             answers.append(await _queued(wire, source, outbox_id, found_there, reader))
