@@ -49,7 +49,7 @@ def from_json(items: object) -> list[Attachment]:
     if not isinstance(items, list) or len(items) > COUNT_MAX:
         raise AttachmentError(f"attachments: expected a list of at most {COUNT_MAX} items")
     try:
-        return [_attachment(item) for item in items]
+        return [_parse_item(item) for item in items]
     except AttachmentError:
         raise
     except (ValueError, RecursionError) as error:
@@ -58,21 +58,23 @@ def from_json(items: object) -> list[Attachment]:
 
 def encode(attachments: Iterable[Attachment]) -> bytes:
     """Serialise attachments for the field; empty when there are none."""
-    items = b",".join(map(_item, attachments))
+    items = b",".join(map(_encode_item, attachments))
     return b"[%s]" % items if items else b""
 
 
-def _attachment(item: object) -> Attachment:
+def _parse_item(item: object) -> Attachment:
     if not isinstance(item, dict) or len(item.keys() & {"base64", "data", "url"}) != 1:
         raise AttachmentError("attachments: each item needs exactly one of base64, data and url")
-    labels = [_text(item.get(key) or "", key, LABEL_MAX_CHARS) for key in ("name", "media_type")]
+    labels = [
+        _check_text(item.get(key) or "", key, LABEL_MAX_CHARS) for key in ("name", "media_type")
+    ]
     if "data" in item:
         _check_depth(item["data"])
         text = json.dumps(item["data"], ensure_ascii=False, allow_nan=False, separators=(",", ":"))
         return Attachment("data", text.encode(), *labels)
     if "url" in item:
-        return Attachment("url", _text(item["url"], "url", URL_MAX_CHARS).encode(), *labels)
-    encoded = _text(item["base64"], "base64", FIELD_MAX_BYTES)
+        return Attachment("url", _check_text(item["url"], "url", URL_MAX_CHARS).encode(), *labels)
+    encoded = _check_text(item["base64"], "base64", FIELD_MAX_BYTES)
     return Attachment("base64", base64.b64decode(encoded, validate=True), *labels)
 
 
@@ -81,21 +83,21 @@ def _check_depth(data: object) -> None:
     for _ in range(DATA_MAX_DEPTH):
         level = [
             child
-            for one in level
-            if isinstance(one, list | dict)
-            for child in (one.values() if isinstance(one, dict) else one)
+            for parent in level
+            if isinstance(parent, list | dict)
+            for child in (parent.values() if isinstance(parent, dict) else parent)
         ]
     if level:
         raise AttachmentError(f"attachments: data is nested more than {DATA_MAX_DEPTH} levels deep")
 
 
-def _text(value: object, key: str, max_chars: int) -> str:
+def _check_text(value: object, key: str, max_chars: int) -> str:
     if not isinstance(value, str) or len(value) > max_chars:
         raise AttachmentError(f"attachments: {key} must be text of at most {max_chars} characters")
     return value
 
 
-def _item(attachment: Attachment) -> bytes:
+def _encode_item(attachment: Attachment) -> bytes:
     labels = {"name": attachment.name, "media_type": attachment.media_type}
     members = {key: json.dumps(value).encode() for key, value in labels.items() if value}
     match attachment.kind:

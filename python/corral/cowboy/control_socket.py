@@ -100,7 +100,7 @@ class ControlServer:
         listener, self._inode = await asyncio.to_thread(_listen, self._path, mode)
         # The limit excludes the newline.
         self._server = await asyncio.start_unix_server(
-            self._connected, sock=listener, limit=self._frame_max_bytes - 1
+            self._on_connect, sock=listener, limit=self._frame_max_bytes - 1
         )
 
     async def stop(self) -> None:
@@ -118,7 +118,7 @@ class ControlServer:
         self._server = None
         await asyncio.to_thread(sockets.unlink_own, self._path, self._inode)
 
-    def _connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    def _on_connect(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.get_running_loop().create_task(self._serve(reader, writer))
         self._connections.add(task)
         task.add_done_callback(self._connections.discard)
@@ -127,10 +127,10 @@ class ControlServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             try:
-                self._admit(writer)
-                frame = await self._answer(await self._read(reader))
+                self._check_peer(writer)
+                frame = await self._dispatch(await self._read_request(reader))
             except CorralError as error:
-                frame = _refusal(error)
+                frame = _error_response(error)
             async with asyncio.timeout(self._read_timeout_s):
                 writer.write(frame)
                 await writer.drain()
@@ -141,7 +141,7 @@ class ControlServer:
         finally:
             writer.transport.abort()
 
-    async def _answer(self, request: Request) -> bytes:
+    async def _dispatch(self, request: Request) -> bytes:
         if task := asyncio.current_task():
             self._busy.add(task)
         op = request.get("op")
@@ -164,7 +164,7 @@ class ControlServer:
             )
         return frame
 
-    def _admit(self, writer: asyncio.StreamWriter) -> None:
+    def _check_peer(self, writer: asyncio.StreamWriter) -> None:
         uid = sockets.credentials(writer.get_extra_info("socket")).uid
         if uid != self._also and not peer_allowed(uid, os.getuid()):
             self._log.warning("control peer denied", uid=uid)
@@ -176,7 +176,7 @@ class ControlServer:
                 f"more than {self._connections_max} commands at once", hint="try again"
             )
 
-    async def _read(self, reader: asyncio.StreamReader) -> dict[str, object]:
+    async def _read_request(self, reader: asyncio.StreamReader) -> dict[str, object]:
         try:
             async with asyncio.timeout(self._read_timeout_s):
                 line = await reader.readuntil(b"\n")
@@ -245,10 +245,10 @@ def _not_connected(error: OSError, path: Path) -> UnavailableError:
 def _read_line(connection: socket.socket, deadline: float) -> bytes:
     data = bytearray()
     while not data.endswith(b"\n"):
-        left = deadline - time.monotonic()
-        if left <= 0:
+        remaining_s = deadline - time.monotonic()
+        if remaining_s <= 0:
             raise TimeoutError
-        connection.settimeout(left)
+        connection.settimeout(remaining_s)
         chunk = connection.recv(65_536)
         if not chunk or len(data) > FRAME_MAX_BYTES:
             raise FrameError("incomplete line")
@@ -266,7 +266,7 @@ def _json_object(line: bytes) -> dict[str, object]:
     return value
 
 
-def _refusal(error: CorralError) -> bytes:
+def _error_response(error: CorralError) -> bytes:
     fields = {**error.as_dict(), "exit_code": 70 if error.code == "internal" else error.exit_code}
     return _encode({"ok": False, "error": fields})
 

@@ -172,13 +172,13 @@ def unpack_id(packed: bytes) -> bytes:
     return b"%d-%d" % _PACKED.unpack(packed)
 
 
-def before(packed: bytes) -> bytes:
+def previous_id(packed: bytes) -> bytes:
     """The largest id below this one; the zero id stays."""
     value = int.from_bytes(packed, "big")
     return max(value - 1, 0).to_bytes(16, "big")
 
 
-def after(packed: bytes) -> bytes:
+def next_id(packed: bytes) -> bytes:
     """The smallest id above this one."""
     value = int.from_bytes(packed, "big")
     return min(value + 1, (1 << 128) - 1).to_bytes(16, "big")
@@ -223,7 +223,7 @@ class Parsed(_ParsedFields):
     approval: bytes | None = None  # id of the permission request that this message answers
 
 
-def _metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:
+def _check_metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:
     """Return a routing field and whether it is valid: text, without NUL, within the limit."""
     if len(value) > limit:
         return None, False
@@ -248,13 +248,13 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
     for name in _METADATA_KEYS:
         value = get(name)
         if value is not None:
-            value, fine = _metadata(value, limits.metadata_max_bytes)
+            value, fine = _check_metadata(value, limits.metadata_max_bytes)
             acceptable = acceptable and fine
         kept.append(value)
     sender, channel, thread, message_id, traceparent = kept
     cancels = get(b"cancels")
     if cancels is not None:
-        cancels, fine = _metadata(cancels, limits.metadata_max_bytes)
+        cancels, fine = _check_metadata(cancels, limits.metadata_max_bytes)
         acceptable = acceptable and fine
     kind_text = get(b"kind", b"message")
     refusal: Outcome | None = None
@@ -270,8 +270,8 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
         refusal = Outcome.CONTENT_TOO_LARGE
     identity = None
     if message_id:  # an empty id counts as none, or equal messages would be duplicates
-        said = (kind_text, content, sender or b"", channel or b"", thread or b"", cancels or b"")
-        identity = message_key(message_id) + digest("cowboy/message/1", *said)[:16]
+        parts = (kind_text, content, sender or b"", channel or b"", thread or b"", cancels or b"")
+        identity = message_key(message_id) + digest("cowboy/message/1", *parts)[:16]
     parsed = Parsed(
         kind,
         content if refusal is None and content.strip() else None,
@@ -294,10 +294,10 @@ def _with_extras(parsed: Parsed, fields: Mapping[bytes, bytes], limits: Limits) 
     attached, approval = fields.get(_ATTACHMENTS_KEY, b""), fields.get(_APPROVAL_KEY, b"")
     content, refusal = fields.get(b"content", b""), parsed.refusal
     if parsed.identity is not None and (attached or approval):
-        said = digest("cowboy/message-extras/1", parsed.identity, attached, approval)
-        parsed = parsed._replace(identity=parsed.identity[:16] + said[:16])
+        extras_digest = digest("cowboy/message-extras/1", parsed.identity, attached, approval)
+        parsed = parsed._replace(identity=parsed.identity[:16] + extras_digest[:16])
     limit = limits.attachments_max_bytes
-    if not _metadata(approval, limits.metadata_max_bytes)[1]:
+    if not _check_metadata(approval, limits.metadata_max_bytes)[1]:
         refusal = Outcome.METADATA_INVALID
     elif attached != b"[]" and not attachments.fits(attached, content, limit):
         refusal = Outcome.CONTENT_TOO_LARGE if limit else Outcome.ATTACHMENTS_INVALID
@@ -324,8 +324,8 @@ def turn_id(agent: str, source: str, incarnation: int, entry: bytes) -> str:
 
 def parse_turn_id(text: str) -> tuple[str, str, int, bytes]:
     """Return the agent, source, stream epoch and packed entry id. Raises ValueError."""
-    agent, source, incarnation, entry = text.split(".")
-    return agent, source, int(incarnation), pack_id(entry.encode())
+    agent, source, epoch, entry = text.split(".")
+    return agent, source, int(epoch), pack_id(entry.encode())
 
 
 def session_id(agent: str, source: str, channel: bytes) -> str:
@@ -333,7 +333,7 @@ def session_id(agent: str, source: str, channel: bytes) -> str:
     return hex_id("cowboy/session/1", agent, source, channel)
 
 
-def kind_of(text: str) -> str:
+def classify_id(text: str) -> str:
     """Classify an id by its form: `entry`, `turn`, or a producer's `message` id."""
     try:
         if re.fullmatch("[0-9]{1,20}-[0-9]{1,20}", text):

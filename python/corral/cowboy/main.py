@@ -24,8 +24,8 @@ from corral.cowboy.cli.common import (
     EntryGroup,
     Output,
     agent_argument,
-    asked,
     json_option,
+    request_daemon,
     settings_of_host,
     source_argument,
 )
@@ -162,7 +162,7 @@ def send(
     try:
         entry_id = asyncio.run(admin.send(endpoint, config, message))
     except KeyboardInterrupt:
-        raise admin.uncertain(message.message_id) from None
+        raise admin.uncertain_send_error(message.message_id) from None
     fields = {"entry_id": entry_id, "message_id": message.message_id, "stream": config.stream}
     output.show(fields, f"entry {entry_id}, message {message.message_id}")
 
@@ -224,7 +224,7 @@ def status(output: Output, agent: str | None) -> int:
 
     settings = settings_of_host()
     names = [agent] if agent else settings.agents()
-    reports = [report.of_agent(settings, name) for name in names]
+    reports = [report.collect_status(settings, name) for name in names]
     healthy = bool(reports) and all(one["healthy"] for one in reports)
     text = "\n\n".join(tables.agent_status(one) for one in reports)
     output.show(
@@ -253,7 +253,7 @@ def adopt(output: Output, agent: str, yes: bool) -> None:
             raise UsageError("adopt needs --yes when it is not run interactively", hint=ADOPTION)
         click.echo(ADOPTION)
         click.confirm(f"Adopt the present ledger for {agent}?", abort=True)
-    answer = asked(agent, {"op": "adopt"}, COMMAND_TIMEOUT_S)
+    answer = request_daemon(agent, {"op": "adopt"}, COMMAND_TIMEOUT_S)
     adopted, states = answer.get("adopted") or [], answer.get("states") or {}
     lines = [f"adopted {source}: now {states.get(source, 'unknown')}" for source in adopted]
     output.show(answer, "\n".join(lines) or f"nothing to adopt: no source of {agent} is blocked")
@@ -272,7 +272,7 @@ def backup(output: Output, agent: str) -> None:
     Example:
       cowboy backup scout
     """
-    answer = asked(agent, {"op": "backup"}, BACKUP_TIMEOUT_S)
+    answer = request_daemon(agent, {"op": "backup"}, BACKUP_TIMEOUT_S)
     output.show(answer, str(answer.get("path", "done")))
 
 

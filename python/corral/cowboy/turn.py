@@ -1,4 +1,4 @@
-"""A turn as held in memory and in the ledger. Only `Turn.move` changes its state."""
+"""A turn as held in memory and in the ledger. Only `Turn.transition` changes its state."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot
 
 # Precomputed: formatting an enum member costs more than the rest of the key.
 _SLOT_PARTS: Mapping[Slot | None, str] = {slot: f":{slot}:" for slot in (None, *Slot)}
-ANSWER_LANE_SUFFIX = b"\0"  # no channel contains NUL
+ANSWER_KEY_SUFFIX = b"\0"  # no channel contains NUL
 
 
 class TransitionError(CorralError):
@@ -25,7 +25,7 @@ class Turn:
 
     row: int
     id: str
-    incarnation: int
+    incarnation: int  # the stream epoch
     entry: bytes
     kind: Kind
     received_at_ms: int
@@ -63,13 +63,13 @@ class Turn:
     reply_fields: Mapping[str, bytes] | None = None  # added to the reply's outbox entry
 
     @property
-    def lane(self) -> bytes:
+    def channel_key(self) -> bytes:
         """The turn's queue: its channel. Entries without a channel share one queue.
 
         Answers to permission requests have a second queue, because the first waits for them.
         """
         if self.approval is not None:
-            return (self.channel or b"") + ANSWER_LANE_SUFFIX
+            return (self.channel or b"") + ANSWER_KEY_SUFFIX
         return self.channel or b""
 
     @property
@@ -82,7 +82,7 @@ class Turn:
         return self.ack is Ack.ACKED and self.state in TERMINAL
 
     @property
-    def effect_field(self) -> str:
+    def deduplication_key(self) -> str:
         """The deduplication key of the turn's current outbox entry."""
         return f"{self.id}{_SLOT_PARTS[self.slot]}{self.effect}"
 
@@ -91,7 +91,7 @@ class Turn:
         """The entry id in Redis' text format, which is the last part of the turn id."""
         return self.id[self.id.rindex(".") + 1 :]
 
-    def move(self, to: State) -> None:
+    def transition(self, to: State) -> None:
         """Change state. Raises `TransitionError` if the state table forbids the transition."""
         if to not in TRANSITIONS[self.state]:
             raise TransitionError(

@@ -11,8 +11,8 @@ from corral.core.errors import StorageError, UnavailableError
 from corral.core.notify import Notifier
 from corral.core.redis import ClusterError
 from corral.gateway import tokens
-from corral.gateway.metrics import Figures
-from corral.gateway.relay import Carrier
+from corral.gateway.metrics import GatewayMetrics
+from corral.gateway.relay import Relay
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.settings import GatewaySettings
@@ -38,7 +38,7 @@ async def run(settings: GatewaySettings) -> None:
         await asyncio.to_thread(_lock, settings, held)
         async with Gateway(settings.database, limits=settings.limits) as gateway:
             figures = await asyncio.to_thread(
-                Figures, list(settings.agents), list(clients), settings.limits
+                GatewayMetrics, list(settings.agents), list(clients), settings.limits
             )
             await Daemon(settings, gateway, clients, figures).serve(stop)
 
@@ -51,14 +51,14 @@ class Daemon:
         settings: GatewaySettings,
         gateway: Gateway,
         clients: dict[str, str],
-        figures: Figures,
+        figures: GatewayMetrics,
     ) -> None:
         self._settings = settings
         self._gateway = gateway
         self._clients = clients
         self._notifier = Notifier.from_environment()
         self._figures = figures
-        self._carriers = [Carrier(gateway, settings.stream(agent)) for agent in settings.agents]
+        self._carriers = [Relay(gateway, settings.stream(agent)) for agent in settings.agents]
 
     async def serve(self, stop: asyncio.Event) -> None:
         settings = self._settings
@@ -67,22 +67,26 @@ class Daemon:
         )
         server = Server(
             self._gateway,
-            agents={name: one.description for name, one in settings.agents.items()},
+            agents={name: entry.description for name, entry in settings.agents.items()},
             clients=self._clients,
             base_url=settings.base_url,
-            trouble=self.trouble,
+            trouble=self.relay_errors,
             figures=self._figures,
             profiles={name: settings.profile(name) for name in settings.agents},
             http_limits=settings.http_limits,
         )
         try:
             async with listening(server, listener), asyncio.TaskGroup() as group:
-                parts = [*(carrier.run() for carrier in self._carriers), self._upkeep(), self._watchdog()]
+                parts = [
+                    *(carrier.run() for carrier in self._carriers),
+                    self._expire_forever(),
+                    self._ping_watchdog(),
+                ]
                 if settings.metrics_dir is not None:
-                    parts.append(self._metrics())
+                    parts.append(self._write_metrics())
                 tasks = [group.create_task(part) for part in parts]
-                told = f"{len(settings.agents)} agents, {len(self._clients)} clients"
-                self._notifier.ready(told)
+                status = f"{len(settings.agents)} agents, {len(self._clients)} clients"
+                self._notifier.ready(status)
                 _log.info("serving", socket=str(settings.socket), agents=len(settings.agents))
                 await stop.wait()
                 self._notifier.stopping()
@@ -96,38 +100,38 @@ class Daemon:
         finally:
             await asyncio.to_thread(sockets.unlink_own, settings.socket, inode)
 
-    def trouble(self) -> dict[str, str]:
+    def relay_errors(self) -> dict[str, str]:
         """Return error codes of failing relays, keyed by `AGENT.publish` or `AGENT.read`."""
         return {
-            f"{carrier.agent}.{leg}": word
+            f"{carrier.agent}.{role}": code
             for carrier in self._carriers
-            for leg, word in carrier.trouble.items()
-            if word
+            for role, code in carrier.trouble.items()
+            if code
         }
 
-    async def _upkeep(self) -> NoReturn:
+    async def _expire_forever(self) -> NoReturn:
         while True:
             try:
                 done = await self._gateway.sweep()
             except StorageError as error:
                 _log.warning("could not expire tasks; retrying", code=error.code)
             else:
-                self._figures.swept(done)
+                self._figures.count_sweep(done)
                 if done.ended:
                     _log.info("tasks timed out", tasks=len(done.ended))
             await asyncio.sleep(SWEEP_EVERY_S)
 
-    async def _watchdog(self) -> NoReturn:
+    async def _ping_watchdog(self) -> NoReturn:
         interval_s = self._notifier.watchdog_interval_s or 3600.0
         while True:
             self._notifier.watchdog()
             await asyncio.sleep(interval_s)
 
-    async def _metrics(self) -> NoReturn:
+    async def _write_metrics(self) -> NoReturn:
         folder = self._settings.metrics_dir
         while True:
             try:
-                now = await self._gateway.standing()
+                now = await self._gateway.count_tasks()
                 self._figures.update(
                     now,
                     self._carriers,

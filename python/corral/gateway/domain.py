@@ -215,12 +215,12 @@ _OUTCOMES: Final[Mapping[str, State | None]] = {
 }
 
 
-def state_of(outcome: str) -> State | None:
+def state_for_outcome(outcome: str) -> State | None:
     """Map an outbox outcome to a task state, or to None if the task is unaffected."""
     return _OUTCOMES.get(outcome, State.FAILED)
 
 
-def may(state: State, target: State) -> bool:
+def can_transition(state: State, target: State) -> bool:
     return target in TRANSITIONS[state]
 
 
@@ -231,4 +231,4 @@ def accepts(state: State, reported: State) -> bool:
     """
     if state is State.INPUT_REQUIRED:
         return reported is State.CANCELED
-    return may(state, reported) or state is reported is State.WORKING
+    return can_transition(state, reported) or state is reported is State.WORKING

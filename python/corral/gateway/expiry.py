@@ -30,7 +30,7 @@ DENIED: Final = "No answer in time, so the request was denied."
 
 
 @dataclass(frozen=True, slots=True)
-class Done:
+class SweepResult:
     """The result of a sweep: ids of timed-out tasks, and counts of purged rows."""
 
     ended: tuple[str, ...] = ()
@@ -38,8 +38,8 @@ class Done:
     forgotten: int = 0
     answers: int = 0
 
-    def __add__(self, other: "Done") -> "Done":
-        return Done(
+    def __add__(self, other: "SweepResult") -> "SweepResult":
+        return SweepResult(
             self.ended + other.ended,
             self.cleared + other.cleared,
             self.forgotten + other.forgotten,
@@ -52,42 +52,42 @@ class Done:
         return max(len(self.ended), self.cleared, self.forgotten, self.answers) >= BATCH
 
 
-def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> Done:
+def sweep(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> SweepResult:
     """Time out and purge at most `BATCH` rows of each kind."""
-    return Done(
-        ended=_deny(conn, now_ms) + _end(conn, limits, now_ms),
-        cleared=_purge(conn, "to_clear", _CLEAR, _before(now_ms, limits.content_kept_s)),
-        forgotten=_purge(conn, "to_forget", _DELETE, _before(now_ms, limits.retention_s)),
+    return SweepResult(
+        ended=_fail_expired_approvals(conn, now_ms) + _time_out_tasks(conn, limits, now_ms),
+        cleared=_purge(conn, "to_clear", _CLEAR, _cutoff_ms(now_ms, limits.content_kept_s)),
+        forgotten=_purge(conn, "to_forget", _DELETE, _cutoff_ms(now_ms, limits.retention_s)),
         answers=conn.execute(
             SQL["forget_answers"],
-            {"before_ms": _before(now_ms, ANSWERS_KEPT_S), "count": BATCH},
+            {"before_ms": _cutoff_ms(now_ms, ANSWERS_KEPT_S), "count": BATCH},
         ).rowcount,
     )
 
 
-def _before(now_ms: int, seconds: float) -> int:
+def _cutoff_ms(now_ms: int, seconds: float) -> int:
     return now_ms - round(seconds * 1000)
 
 
-def _deny(conn: sqlite3.Connection, now_ms: int) -> tuple[str, ...]:
+def _fail_expired_approvals(conn: sqlite3.Connection, now_ms: int) -> tuple[str, ...]:
     rows = conn.execute(SQL["expired_approvals"], {"now_ms": now_ms, "count": BATCH}).fetchall()
     for (task_id,) in rows:
-        store.end(conn, store.row_of(conn, task_id), State.FAILED, DENIED, now_ms)
+        store.end_task(conn, store.task_row(conn, task_id), State.FAILED, DENIED, now_ms)
     return tuple(row[0] for row in rows)
 
 
-def _end(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> tuple[str, ...]:
+def _time_out_tasks(conn: sqlite3.Connection, limits: Limits, now_ms: int) -> tuple[str, ...]:
     values = {
-        "task_before_ms": _before(now_ms, limits.task_timeout_s),
-        "input_before_ms": _before(now_ms, limits.input_timeout_s),
+        "task_before_ms": _cutoff_ms(now_ms, limits.task_timeout_s),
+        "input_before_ms": _cutoff_ms(now_ms, limits.input_timeout_s),
         "count": BATCH,
     }
     overdue = [row[0] for row in conn.execute(SQL["overdue"], values).fetchall()]
     for task_id in overdue:
-        row = store.row_of(conn, task_id)
-        asked = row["state"] == State.INPUT_REQUIRED
-        state, text = (State.CANCELED, UNASKED) if asked else (State.FAILED, UNANSWERED)
-        store.end(conn, row, state, text, now_ms)
+        row = store.task_row(conn, task_id)
+        is_question = row["state"] == State.INPUT_REQUIRED
+        state, text = (State.CANCELED, UNASKED) if is_question else (State.FAILED, UNANSWERED)
+        store.end_task(conn, row, state, text, now_ms)
     return tuple(overdue)
 
 

@@ -127,14 +127,14 @@ def tasks(output: Output, any_id: str | None, every: bool, limit: int) -> None:
     async def ask() -> list[task_queries.Row]:
         async with SqliteReader(path) as reader:
             if any_id is not None:
-                return await task_queries.shown(reader, any_id, wall_ms())
-            return await task_queries.listed(reader, every=every, count=limit, now_ms=wall_ms())
+                return await task_queries.find_tasks(reader, any_id, wall_ms())
+            return await task_queries.list_tasks(reader, every=every, count=limit, now_ms=wall_ms())
 
     rows = asyncio.run(ask())
     if any_id is None:
-        lines = [task_queries.line(row) for row in rows] or ["no tasks"]
+        lines = [task_queries.format_task(row) for row in rows] or ["no tasks"]
     else:
-        lines = [text for row in rows for text in task_queries.explained(row)]
+        lines = [text for row in rows for text in task_queries.explain_task(row)]
     output.show({"tasks": rows}, "\n".join(lines))
 
 

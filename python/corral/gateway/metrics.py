@@ -40,7 +40,7 @@ NO_METHOD: Final = "none"  # the method label of unparsable calls
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class TaskCounts:
     """Task and delivery counts. Times are Unix milliseconds, or 0 for none."""
 
     tasks: dict[tuple[str, str, State], int]
@@ -52,7 +52,7 @@ class Standing:
         return sum(count for (_, whose, _), count in self.tasks.items() if whose == client)
 
 
-async def standing(reader: SqliteReader) -> Standing:
+async def count_tasks(reader: SqliteReader) -> TaskCounts:
     """Count open tasks and deliveries, and estimate the total without scanning finished tasks."""
     tasks: dict[tuple[str, str, State], int] = {}
     oldest: dict[str, int] = {}
@@ -64,12 +64,12 @@ async def standing(reader: SqliteReader) -> Standing:
         row["agent"]: (row["deliveries"], row["oldest_ms"])
         for row in await reader.fetch(expiry.SQL["gauge_deliveries"], {})
     }
-    [known] = await reader.fetch(expiry.SQL["count_all"], {})
-    return Standing(tasks, oldest, deliveries, known["tasks"])
+    [total] = await reader.fetch(expiry.SQL["count_all"], {})
+    return TaskCounts(tasks, oldest, deliveries, total["tasks"])
 
 
 class RelayStatus(Protocol):
-    """The part of `relay.Carrier` that the metrics read."""
+    """The part of `relay.Relay` that the metrics read."""
 
     trouble: dict[str, str]
 
@@ -77,7 +77,7 @@ class RelayStatus(Protocol):
     def agent(self) -> str: ...
 
 
-class Figures:
+class GatewayMetrics:
     """One gateway's metrics. The constructor reads files, so run it outside the event loop."""
 
     def __init__(self, agents: Sequence[str], clients: Sequence[str], limits: Limits) -> None:
@@ -93,20 +93,20 @@ class Figures:
         for method in Method:
             self._counters["calls"].labels(method.value, "ok")
 
-    def called(self, method: str, result: str) -> None:
-        known = method if method in set(Method) else NO_METHOD
-        self._counters["calls"].labels(known, result).inc()
+    def count_call(self, method: str, result: str) -> None:
+        label = method if method in set(Method) else NO_METHOD
+        self._counters["calls"].labels(label, result).inc()
 
-    def unauthorized(self) -> None:
+    def count_unauthorized(self) -> None:
         self._counters["unauthorized"].inc()
 
-    def swept(self, done: expiry.Done) -> None:
+    def count_sweep(self, done: expiry.SweepResult) -> None:
         self._counters["overdue"].inc(len(done.ended))
         self._counters["cleared"].inc(done.cleared)
         self._counters["forgotten"].inc(done.forgotten)
 
     def update(
-        self, now: Standing, carriers: Sequence[RelayStatus], *, wal_bytes: int, now_ms: int
+        self, now: TaskCounts, carriers: Sequence[RelayStatus], *, wal_bytes: int, now_ms: int
     ) -> None:
         def age(at_ms: int) -> float:
             return max(0.0, (now_ms - at_ms) / 1000) if at_ms else 0.0
@@ -124,8 +124,8 @@ class Figures:
         for client in self._clients:
             gauges["open_tasks"].labels(client).set(now.open_of(client))
         for carrier in carriers:
-            for leg, trouble in carrier.trouble.items():
-                gauges["leg_works"].labels(carrier.agent, leg).set(0 if trouble else 1)
+            for role, error in carrier.trouble.items():
+                gauges["leg_works"].labels(carrier.agent, role).set(0 if error else 1)
         gauges["open_tasks_max"].set(self._limits.open_tasks_max)
         gauges["known_tasks"].set(now.known)
         gauges["tasks_max"].set(self._limits.tasks_max)

@@ -85,15 +85,15 @@ async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "re
     return await corral.core.redis.connect(login, timeout_s)
 
 
-async def ask(client: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
+async def run_command(client: "redis.asyncio.Redis", *words: str | bytes | int) -> Any:
     """Run one command and return its response."""
     run = cast(Callable[..., Awaitable[Any]], client.execute_command)
     reply = await run(*words)
-    obey()
+    reraise_cancellation()
     return reply
 
 
-def obey() -> None:
+def reraise_cancellation() -> None:
     """Raise a pending cancellation, which redis-py may swallow while it connects."""
     task = asyncio.current_task()
     if task is not None and task.cancelling():

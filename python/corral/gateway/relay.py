@@ -24,7 +24,7 @@ from corral.core.errors import CorralError, UnavailableError
 from corral.core.redis import ClusterError, ReplicaAck
 from corral.gateway import attachments, crashpoints, domain
 from corral.gateway.domain import Answer, Delivery, State
-from corral.gateway.redis_connection import Stream, ask, connect, obey
+from corral.gateway.redis_connection import Stream, connect, reraise_cancellation, run_command
 from corral.gateway.service import Gateway
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ CONSUMER: Final = "gateway"
 BATCH: Final = 64
 READ_BATCH: Final = 4  # each entry may carry 8 MiB of attachments
 BLOCK_MS: Final = 5_000  # below the connection's response timeout
-LEGS: Final = ("publish", "read")
+ROLES: Final = ("publish", "read")
 
 _log = logs.get(__name__)
 
@@ -46,22 +46,22 @@ class FencedError(UnavailableError):
     code = "fenced"
 
 
-def _script(name: str) -> str:
+def _load_script(name: str) -> str:
     return importlib.resources.files("corral.gateway").joinpath("lua", f"{name}.lua").read_text()
 
 
-ADD: Final = _script("add")
-FENCE: Final = _script("fence")
+ADD: Final = _load_script("add")
+FENCE: Final = _load_script("fence")
 
 
-class Carrier:
+class Relay:
     """The publisher and reader of one agent. `trouble` holds the current error code of each."""
 
     def __init__(self, gateway: Gateway, stream: Stream) -> None:
         self._gateway = gateway
         self._stream = stream
-        self.trouble: dict[str, str] = dict.fromkeys(LEGS, "not_connected")
-        self._backoff = {leg: Backoff(0.1, 10.0) for leg in LEGS}
+        self.trouble: dict[str, str] = dict.fromkeys(ROLES, "not_connected")
+        self._backoff = {role: Backoff(0.1, 10.0) for role in ROLES}
 
     @property
     def agent(self) -> str:
@@ -70,27 +70,27 @@ class Carrier:
     async def run(self) -> NoReturn:
         """Run until cancelled. Only `ClusterError` and unexpected errors are raised."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._forever("publish", self._publish))
-            group.create_task(self._forever("read", self._read))
+            group.create_task(self._run_with_retry("publish", self._publish))
+            group.create_task(self._run_with_retry("read", self._read))
         raise AssertionError("the publisher and the reader never return")
 
-    async def _forever(
-        self, leg: str, work: Callable[["redis.asyncio.Redis"], Awaitable[NoReturn]]
+    async def _run_with_retry(
+        self, role: str, work: Callable[["redis.asyncio.Redis"], Awaitable[NoReturn]]
     ) -> NoReturn:
         while True:
-            obey()
+            reraise_cancellation()
             client: redis.asyncio.Redis | None = None
             try:
                 client = await self._connect()
-                obey()
+                reraise_cancellation()
                 await work(client)
             except ClusterError:
                 raise
             except (RedisError, OSError, CorralError) as error:
-                pause_s = self._backoff[leg].next_s()
-                self.trouble[leg] = getattr(error, "code", type(error).__name__)
+                pause_s = self._backoff[role].next_s()
+                self.trouble[role] = getattr(error, "code", type(error).__name__)
                 _log.warning(
-                    "Redis request failed; retrying", leg=leg, agent=self._stream.agent,
+                    "Redis request failed; retrying", leg=role, agent=self._stream.agent,
                     kind=type(error).__name__, pause_s=round(pause_s, 2),
                 )  # fmt: skip
                 await asyncio.sleep(pause_s)
@@ -101,54 +101,56 @@ class Carrier:
     async def _connect(self) -> "redis.asyncio.Redis":
         return await connect(self._stream)
 
-    def _succeeded(self, leg: str) -> None:
+    def _record_success(self, role: str) -> None:
         """Only completed work resets the backoff: a full Redis still accepts connections."""
-        self.trouble[leg] = ""
-        self._backoff[leg].reset()
+        self.trouble[role] = ""
+        self._backoff[role].reset()
 
     async def _publish(self, client: "redis.asyncio.Redis") -> NoReturn:
         agent = self._stream.agent
         inbox = Inbox(client, self._stream)
-        await inbox.attach(await self._gateway.unrecorded(agent))
+        await inbox.attach(await self._gateway.unrecorded_keys(agent))
         while True:
-            while taken := await self._gateway.take(agent, BATCH):
-                for one in taken:
-                    await inbox.add(one)
+            while taken := await self._gateway.take_deliveries(agent, BATCH):
+                for delivery in taken:
+                    await inbox.add(delivery)
                     crashpoint(crashpoints.ADDED)
-                    await self._gateway.published(one)
-                    inbox.recorded(one.entry_key)
-                    self._succeeded("publish")
-            await inbox.tidy()
-            self._succeeded("publish")
-            await self._gateway.work(agent)
+                    await self._gateway.mark_published(delivery)
+                    inbox.schedule_key_deletion(delivery.entry_key)
+                    self._record_success("publish")
+            await inbox.delete_scheduled_keys()
+            self._record_success("publish")
+            await self._gateway.wait_for_delivery(agent)
 
     async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
         """Create the group only if it is missing: a full Redis refuses XGROUP CREATE."""
         start = "0"  # pending entries first
         while True:
-            entries = await self._entries(client, start)
+            entries = await self._read_entries(client, start)
             if not entries:
                 self.trouble["read"] = ""
                 if start == ">":
-                    self._succeeded("read")
+                    self._record_success("read")
                 start = ">"
                 continue
             for outbox_id, fields in entries:
                 crashpoint(crashpoints.READ)
-                answer = answer_of(self._stream.agent, outbox_id, fields)
+                answer = parse_outbox_entry(self._stream.agent, outbox_id, fields)
                 if answer is not None:
-                    await self._gateway.answered(answer)
+                    await self._gateway.apply_answer(answer)
             ids = [outbox_id for outbox_id, _ in entries]
-            await ask(client, "XACK", self._stream.outbox, GROUP, *ids)
-            await ask(client, "XTRIM", self._stream.outbox, "MINID", "=", ids[-1])
-            self._succeeded("read")
+            await run_command(client, "XACK", self._stream.outbox, GROUP, *ids)
+            await run_command(client, "XTRIM", self._stream.outbox, "MINID", "=", ids[-1])
+            self._record_success("read")
 
-    async def _entries(
+    async def _read_entries(
         self, client: "redis.asyncio.Redis", start: str
     ) -> list[tuple[bytes, Mapping[bytes, bytes]]]:
         words = ("GROUP", GROUP, CONSUMER, "COUNT", READ_BATCH, "BLOCK", BLOCK_MS)
         try:
-            reply = await ask(client, "XREADGROUP", *words, "STREAMS", self._stream.outbox, start)
+            reply = await run_command(
+                client, "XREADGROUP", *words, "STREAMS", self._stream.outbox, start
+            )
         except ResponseError as error:
             if not str(error).startswith("NOGROUP"):
                 raise
@@ -157,13 +159,13 @@ class Carrier:
         streams = reply.values() if isinstance(reply, dict) else [one for _, one in reply or ()]
         return [
             (outbox_id, fields or {})  # an entry that was deleted has no fields
-            for found in streams
-            for outbox_id, fields in _flat(found)
+            for entries in streams
+            for outbox_id, fields in _unwrap_entries(entries)
         ]
 
     async def _make_group(self, client: "redis.asyncio.Redis") -> None:
         try:
-            await ask(client, "XGROUP CREATE", self._stream.outbox, GROUP, "0", "MKSTREAM")
+            await run_command(client, "XGROUP CREATE", self._stream.outbox, GROUP, "0", "MKSTREAM")
         except ResponseError as error:
             if not str(error).startswith("BUSYGROUP"):
                 raise
@@ -183,13 +185,13 @@ class Inbox:
     async def attach(self, unrecorded: frozenset[str]) -> None:
         """Fence off older connections and delete deduplication keys not in `unrecorded`."""
         sent = self._stream.sent
-        self._add = _text(await ask(self._client, "SCRIPT LOAD", ADD))
-        fence = _text(await ask(self._client, "SCRIPT LOAD", FENCE))
-        self._fence = await ask(self._client, "EVALSHA", fence, 1, sent, wall_ms())
-        markers = {_text(field) for field in await ask(self._client, "HKEYS", sent)}
+        self._add = _text(await run_command(self._client, "SCRIPT LOAD", ADD))
+        fence = _text(await run_command(self._client, "SCRIPT LOAD", FENCE))
+        self._fence = await run_command(self._client, "EVALSHA", fence, 1, sent, wall_ms())
+        markers = {_text(field) for field in await run_command(self._client, "HKEYS", sent)}
         stale = sorted(markers - unrecorded - {"fence"})
         for first in range(0, len(stale), BATCH):
-            await ask(self._client, "HDEL", sent, *stale[first : first + BATCH])
+            await run_command(self._client, "HDEL", sent, *stale[first : first + BATCH])
 
     async def add(self, one: Delivery) -> str:
         """Add an entry at most once and return its id. Raises `FencedError`.
@@ -197,12 +199,12 @@ class Inbox:
         The message of an already finished task is not added; the id is then empty.
         """
         gone = self._recorded[:BATCH]
-        over = one.kind == "message" and one.task.state in domain.ENDED
-        verb = "look" if over else "add"
+        finished = one.kind == "message" and one.task.state in domain.ENDED
+        verb = "look" if finished else "add"
         words: list[str | bytes | int] = [self._fence, verb, len(gone), *gone, one.entry_key]
-        words += fields_of(one)
+        words += inbox_fields(one)
         try:
-            reply = await ask(
+            reply = await run_command(
                 self._client, "EVALSHA", self._add, 2, self._stream.inbox, self._stream.sent, *words
             )
         except NoScriptError as error:
@@ -218,18 +220,18 @@ class Inbox:
         del self._recorded[: len(gone)]
         return _text(reply[1])
 
-    def recorded(self, marker: str) -> None:
+    def schedule_key_deletion(self, marker: str) -> None:
         """Schedule a recorded entry's deduplication key for deletion."""
         self._recorded.append(marker)
 
-    async def tidy(self) -> None:
-        """Delete the deduplication keys scheduled by `recorded`."""
+    async def delete_scheduled_keys(self) -> None:
+        """Delete the deduplication keys of recorded entries."""
         while gone := self._recorded[:BATCH]:
-            await ask(self._client, "HDEL", self._stream.sent, *gone)
+            await run_command(self._client, "HDEL", self._stream.sent, *gone)
             del self._recorded[: len(gone)]
 
 
-def fields_of(delivery: Delivery) -> list[str]:
+def inbox_fields(delivery: Delivery) -> list[str]:
     """Build an inbox entry as alternating field names and values."""
     task = delivery.task
     fields = {
@@ -252,13 +254,15 @@ def fields_of(delivery: Delivery) -> list[str]:
     return [word for pair in fields.items() for word in pair]
 
 
-def answer_of(agent: str, outbox_id: bytes, fields: Mapping[bytes, bytes]) -> Answer | None:
+def parse_outbox_entry(
+    agent: str, outbox_id: bytes, fields: Mapping[bytes, bytes]
+) -> Answer | None:
     """Parse an outbox entry. Return None if it does not affect a task."""
 
     def text(name: bytes) -> str:
         return fields.get(name, b"").decode(errors="replace")
 
-    state = domain.state_of(text(b"outcome"))
+    state = domain.state_for_outcome(text(b"outcome"))
     if state is None or not fields:
         return None
     answer = Answer(
@@ -284,7 +288,7 @@ def _text(reply: bytes | str) -> str:
     return reply.decode() if isinstance(reply, bytes) else reply
 
 
-def _flat(found: Any) -> list[Any]:
+def _unwrap_entries(entries: Any) -> list[Any]:
     """The entries of a stream; in RESP3 the library wraps them in one more list."""
-    wrapped = bool(found) and isinstance(found[0], list)
-    return list(found[0] if wrapped else found)
+    wrapped = bool(entries) and isinstance(entries[0], list)
+    return list(entries[0] if wrapped else entries)

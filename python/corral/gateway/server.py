@@ -29,9 +29,9 @@ from corral.gateway.errors import (
     ParseError,
     UnsupportedOperationError,
 )
-from corral.gateway.metrics import NO_METHOD, Figures
+from corral.gateway.metrics import NO_METHOD, GatewayMetrics
 from corral.gateway.service import Gateway
-from corral.gateway.store import Caller, Page, Wanted
+from corral.gateway.store import Caller, Page, TaskFilter
 from corral.gateway.wire import Call, Method
 
 CARD_PATH: Final = ".well-known/agent-card.json"
@@ -60,13 +60,13 @@ class Server:
         clients: Mapping[str, str],
         base_url: str = "http://localhost",
         trouble: Callable[[], Mapping[str, str]] = dict,
-        figures: Figures | None = None,
+        figures: GatewayMetrics | None = None,
         profiles: Mapping[str, card.Profile] | None = None,
         http_limits: HttpLimits | None = None,
     ) -> None:
         self._gateway = gateway
         self._agents = dict(agents)
-        self._clients = {name: _hashed(token.encode()) for name, token in clients.items()}
+        self._clients = {name: _sha256(token.encode()) for name, token in clients.items()}
         self._base_url = base_url.rstrip("/")
         self._trouble = trouble
         self._figures = figures
@@ -88,7 +88,7 @@ class Server:
 
     async def _probe(self, request: web.Request) -> web.StreamResponse:
         """Test the database for `doctor`. It writes to disk, so it needs a client's token."""
-        if self._client(request.headers.get("Authorization", "")) is None:
+        if self._authenticate(request.headers.get("Authorization", "")) is None:
             return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
         try:
             await self._gateway.probe()
@@ -116,59 +116,63 @@ class Server:
         )
         strict = _version(request).startswith("1.")
         body = json.dumps(card.without_old_fields(document) if strict else document)
-        tag = _hashed(body.encode()).hex()[:32]
+        tag = _sha256(body.encode()).hex()[:32]
         headers = {
             "Cache-Control": f"max-age={CARD_MAX_AGE_S}",
             "ETag": f'"{tag}"',
             "Last-Modified": self._started,
             "Vary": wire.VERSION_HEADER,
         }
-        if any(one.value in {tag, "*"} for one in request.if_none_match or ()):
+        if any(etag.value in {tag, "*"} for etag in request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
         return web.json_response(text=body, headers=headers)
 
     async def _rpc(self, request: web.Request) -> web.StreamResponse:
         agent = request.match_info["agent"]
-        client = self._client(request.headers.get("Authorization", ""))
+        client = self._authenticate(request.headers.get("Authorization", ""))
         if client is None:
             if self._figures is not None:
-                self._figures.unauthorized()
+                self._figures.count_unauthorized()
             return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
         if agent not in self._agents:
             return web.Response(status=404)
         caller = Caller(client, agent)
-        given: wire.Envelope | None = None
+        envelope: wire.Envelope | None = None
         method = NO_METHOD
         try:
             async with self._bodies.read(request) as body:
-                given = self._envelope(request, body)
-                call = self._call(request, given, len(body))
+                envelope = self._parse_envelope(request, body)
+                call = self._parse_call(request, envelope, len(body))
                 method = call.method.value
                 if call.send is not None:
-                    task_id = (await self._gateway.send(caller, _send_of(request, call))).task_id
+                    task_id = (
+                        await self._gateway.send(caller, _message_from_request(request, call))
+                    ).task_id
                     call = replace(call, send=None, task_id=task_id)
             # The response may take minutes, so release the upload first.
             del body
-            given.params.clear()
+            envelope.params.clear()
             response = await self._respond(request, caller, call)
         except BodyError as error:
-            self._called(method, error.code)
+            self._count_call(method, error.code)
             return web.Response(status=error.status, text=error.message)
         except GatewayError as error:
-            self._called(method, error.code)
-            return _refused(given, error)
+            self._count_call(method, error.code)
+            return _error_response(envelope, error)
         except CorralError as error:
-            self._called(method, error.code)
+            self._count_call(method, error.code)
             _log.error("request failed", code=error.code, client=client, agent=agent)
-            return _refused(given, GatewayError("storage error; retry with the same message id"))
-        self._called(method, "ok")
+            return _error_response(
+                envelope, GatewayError("storage error; retry with the same message id")
+            )
+        self._count_call(method, "ok")
         return response
 
-    def _called(self, method: str, result: str) -> None:
+    def _count_call(self, method: str, result: str) -> None:
         if self._figures is not None:
-            self._figures.called(method, result)
+            self._figures.count_call(method, result)
 
-    def _envelope(self, request: web.Request, body: bytes) -> wire.Envelope:
+    def _parse_envelope(self, request: web.Request, body: bytes) -> wire.Envelope:
         if len(body) > self._gateway.limits.body_max_bytes:
             # The allowance for attachments must not admit millions of JSON values: they cost more.
             self._check_size(2 * sum(body.count(mark) for mark in b",[{"))
@@ -180,8 +184,8 @@ class Server:
                 raise  # the last two are the defaults of HTTP tools, and state no format
             raise ContentTypeError("the body must be JSON (application/json)") from None
 
-    def _call(self, request: web.Request, given: wire.Envelope, size: int) -> Call:
-        call = wire.read(given, _version(request), self._gateway.limits)
+    def _parse_call(self, request: web.Request, envelope: wire.Envelope, size: int) -> Call:
+        call = wire.read(envelope, _version(request), self._gateway.limits)
         send = call.send
         self._check_size(len(send.text.encode()) if send and send.attachments else size)
         return call
@@ -194,28 +198,30 @@ class Server:
         self, request: web.Request, caller: Caller, call: Call
     ) -> web.StreamResponse:
         if call.method in {Method.STREAM, Method.SUBSCRIBE}:
-            return await self._stream(request, caller, call)
+            return await self._respond_streaming(request, caller, call)
         if call.method is Method.SEND and call.wait:
-            return await self._wait(request, caller, call)
-        return web.json_response(await self._result(caller, call), headers=_activated(request))
+            return await self._respond_blocking(request, caller, call)
+        return web.json_response(
+            await self._result(caller, call), headers=_extension_headers(request)
+        )
 
     async def _result(self, caller: Caller, call: Call) -> dict[str, Any]:
         match call.method:
             case Method.LIST if call.listing is not None:
                 return wire.result(call.request_id, await self._list(caller, call.listing))
             case Method.SEND if call.wait:
-                task = await self._gateway.rested(caller, call.task_id)
+                task = await self._gateway.wait_until_resting(caller, call.task_id)
             case Method.CANCEL:
                 task = await self._gateway.cancel(caller, call.task_id)
             case _:
                 task = await self._gateway.get(caller, call.task_id)
-        self._gateway.handed_out(task)
+        self._gateway.mark_read(task)
         if call.method is Method.SEND:
             return wire.result(call.request_id, wire.sent(task, call))
         return wire.result(call.request_id, wire.shown(task, old=call.old, history=call.history))
 
     async def _list(self, caller: Caller, listing: wire.Listing) -> dict[str, Any]:
-        wanted = Wanted(
+        filters = TaskFilter(
             count=listing.count,
             before=int(listing.token or 0),
             context_id=listing.context_id,
@@ -223,10 +229,10 @@ class Server:
             since_ms=listing.since_ms,
             attachments=listing.artifacts,
         )
-        page = Page((), "", 0) if listing.impossible else await self._gateway.page(caller, wanted)
+        page = Page((), "", 0) if listing.impossible else await self._gateway.page(caller, filters)
         for task in page.tasks:
             if listing.artifacts or all(message.attachments == b"" for message in task.messages):
-                self._gateway.handed_out(task)
+                self._gateway.mark_read(task)
         return {
             "tasks": [
                 wire.shown(task, old=False, history=listing.history, artifacts=listing.artifacts)
@@ -237,9 +243,11 @@ class Server:
             "totalSize": page.total,
         }
 
-    async def _wait(self, request: web.Request, caller: Caller, call: Call) -> web.StreamResponse:
+    async def _respond_blocking(
+        self, request: web.Request, caller: Caller, call: Call
+    ) -> web.StreamResponse:
         """Serve a blocking SendMessage. Its keep-alives are white space before the JSON."""
-        slow = web.StreamResponse(headers=_activated(request))
+        slow = web.StreamResponse(headers=_extension_headers(request))
         slow.content_type = "application/json"
         try:
             async with _keep_alive(request, slow, b"\n"):
@@ -247,13 +255,15 @@ class Server:
         except CorralError as error:
             if not slow.prepared:
                 raise
-            result = _interrupted(call, error)
+            result = _interruption_error(call, error)
         if not slow.prepared:
-            return web.json_response(result, headers=_activated(request))
+            return web.json_response(result, headers=_extension_headers(request))
         await slow.write_eof(json.dumps(result).encode())
         return slow
 
-    async def _stream(self, request: web.Request, caller: Caller, call: Call) -> web.StreamResponse:
+    async def _respond_streaming(
+        self, request: web.Request, caller: Caller, call: Call
+    ) -> web.StreamResponse:
         """Send server-sent events until the task finishes or asks a question."""
         if call.method is Method.SUBSCRIBE:
             state = (await self._gateway.get(caller, call.task_id)).state
@@ -264,45 +274,45 @@ class Server:
                 "Content-Type": "text/event-stream",
                 "Cache-Control": "no-store",
                 "X-Accel-Buffering": "no",
-                **_activated(request),
+                **_extension_headers(request),
             }
         )
         await response.prepare(request)
         try:
             async with _keep_alive(request, response, b": keep-alive\n\n"):
-                await self._events(response, caller, call)
+                await self._send_events(response, caller, call)
         except CorralError as error:
-            await _event(response, _interrupted(call, error))
+            await _send_event(response, _interruption_error(call, error))
         await response.write_eof()
         return response
 
-    async def _events(self, response: web.StreamResponse, caller: Caller, call: Call) -> None:
+    async def _send_events(self, response: web.StreamResponse, caller: Caller, call: Call) -> None:
         past_question = call.method is Method.SUBSCRIBE and not call.old
         changes = self._gateway.follow(caller, call.task_id, past_question)
         async with contextlib.aclosing(changes) as tasks:
             before: Task | None = None
             async for task in tasks:
                 for event in wire.events(before, task, call):
-                    await _event(response, wire.result(call.request_id, event))
-                self._gateway.handed_out(task)
+                    await _send_event(response, wire.result(call.request_id, event))
+                self._gateway.mark_read(task)
                 before = task
 
-    def _client(self, authorization: str) -> str | None:
+    def _authenticate(self, authorization: str) -> str | None:
         """Return the token's client. Comparing every hash keeps the timing constant."""
         scheme, _, token = authorization.partition(" ")
-        given = _hashed(token.strip().encode("utf-8", "surrogateescape"))
-        found = None
-        for name, wanted in self._clients.items():
-            if hmac.compare_digest(given, wanted):
-                found = name
-        return found if scheme.lower() == "bearer" else None
+        digest = _sha256(token.strip().encode("utf-8", "surrogateescape"))
+        client = None
+        for name, expected in self._clients.items():
+            if hmac.compare_digest(digest, expected):
+                client = name
+        return client if scheme.lower() == "bearer" else None
 
 
 def _version(request: web.Request) -> str:
     return request.headers.get(wire.VERSION_HEADER) or request.query.get(wire.VERSION_HEADER, "")
 
 
-def _hashed(token: bytes) -> bytes:
+def _sha256(token: bytes) -> bytes:
     return hashlib.sha256(token).digest()
 
 
@@ -330,33 +340,33 @@ async def _keep_alive(
         writer.cancel()
 
 
-def _interrupted(call: Call, error: CorralError) -> dict[str, Any]:
+def _interruption_error(call: Call, error: CorralError) -> dict[str, Any]:
     _log.error("response interrupted", code=error.code, task_id=call.task_id)
     return wire.error(call.request_id, GatewayError("could not read the task; retry the request"))
 
 
-async def _event(response: web.StreamResponse, value: dict[str, Any]) -> None:
+async def _send_event(response: web.StreamResponse, value: dict[str, Any]) -> None:
     await response.write(f"data: {json.dumps(value)}\n\n".encode())
 
 
-def _refused(given: wire.Envelope | None, error: GatewayError) -> web.Response:
+def _error_response(envelope: wire.Envelope | None, error: GatewayError) -> web.Response:
     """Build an error response: JSON, or a server-sent event if the client expects one."""
-    body = json.dumps(wire.error(given.request_id if given else None, error))
-    if given is not None and given.wants_events:
+    body = json.dumps(wire.error(envelope.request_id if envelope else None, error))
+    if envelope is not None and envelope.wants_events:
         return web.Response(text=f"data: {body}\n\n", content_type="text/event-stream")
     return web.Response(text=body, content_type="application/json")
 
 
-def _activated(request: web.Request) -> dict[str, str]:
+def _extension_headers(request: web.Request) -> dict[str, str]:
     """Build the header that confirms the idempotency extension, if the client requested it."""
     for name in EXTENSION_HEADERS:
         named = ",".join(request.headers.getall(name, ())).split(",")
-        if card.IDEMPOTENT_URI in {one.strip() for one in named}:
+        if card.IDEMPOTENT_URI in {uri.strip() for uri in named}:
             return {name: card.IDEMPOTENT_URI}
     return {}
 
 
-def _send_of(request: web.Request, call: Call) -> Send:
+def _message_from_request(request: web.Request, call: Call) -> Send:
     """Add the user and trace context from the request headers to the message."""
     if call.send is None:
         raise InvalidRequestError("there is no message")

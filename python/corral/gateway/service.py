@@ -16,8 +16,8 @@ from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteReader
 from corral.gateway import crashpoints, domain, expiry, store
 from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
-from corral.gateway.metrics import Standing, standing
-from corral.gateway.store import Caller, Page, Wanted
+from corral.gateway.metrics import TaskCounts, count_tasks
+from corral.gateway.store import Caller, Page, TaskFilter
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class Gateway:
         return await self.get(caller, task_id)
 
     async def get(self, caller: Caller, task_id: str) -> Task:
-        return await store.look(self._reader, caller, task_id)
+        return await store.get_task(self._reader, caller, task_id)
 
     async def cancel(self, caller: Caller, task_id: str) -> Task:
         now_ms = self.clock.wall_ms()
@@ -81,7 +81,7 @@ class Gateway:
         )
         return await self.get(caller, task_id)
 
-    def handed_out(self, task: Task) -> None:
+    def mark_read(self, task: Task) -> None:
         """Note that the client received `task`. For a result, this starts `content_kept_s`."""
         if task.state in domain.ENDED and not task.read:
             now_ms = self.clock.wall_ms()
@@ -90,10 +90,10 @@ class Gateway:
                     lambda conn: expiry.mark_read(conn, task.task_id, now_ms), lambda *_: None
                 )
 
-    async def page(self, caller: Caller, wanted: Wanted) -> Page:
-        return await store.page(self._reader, caller, wanted)
+    async def page(self, caller: Caller, wanted: TaskFilter) -> Page:
+        return await store.list_tasks(self._reader, caller, wanted)
 
-    async def rested(self, caller: Caller, task_id: str) -> Task:
+    async def wait_until_resting(self, caller: Caller, task_id: str) -> Task:
         """Wait until the task finishes or asks a question, for at most `wait_max_s`."""
         task = await self.get(caller, task_id)
         with contextlib.suppress(TimeoutError):
@@ -132,24 +132,24 @@ class Gateway:
 
     # ---- the agent's side ----------------------------------------------------------------
 
-    async def work(self, agent: str) -> None:
+    async def wait_for_delivery(self, agent: str) -> None:
         """Wait until there may be a delivery for the agent."""
         await self._work[agent].wait()
         self._work[agent].clear()
 
-    async def take(self, agent: str, count: int) -> Sequence[Delivery]:
-        """Return the next deliveries in order. Each is returned again until it is `published`."""
-        return await self._writer.submit(lambda conn: store.take(conn, agent, count))
+    async def take_deliveries(self, agent: str, count: int) -> Sequence[Delivery]:
+        """Return the next deliveries in order. Each is returned again until it is marked as published."""
+        return await self._writer.submit(lambda conn: store.take_deliveries(conn, agent, count))
 
-    async def unrecorded(self, agent: str) -> frozenset[str]:
-        """Return the entry keys of deliveries that were taken but are not yet `published`."""
-        return await self._writer.submit(lambda conn: store.unrecorded(conn, agent))
+    async def unrecorded_keys(self, agent: str) -> frozenset[str]:
+        """Return the entry keys of deliveries that were taken but are not yet marked as published."""
+        return await self._writer.submit(lambda conn: store.unrecorded_keys(conn, agent))
 
-    async def published(self, delivery: Delivery) -> None:
+    async def mark_published(self, delivery: Delivery) -> None:
         """Record that a delivery is in the agent's inbox."""
         now_ms = self.clock.wall_ms()
         await self._commit(
-            lambda conn: store.published(conn, delivery, now_ms),
+            lambda conn: store.mark_published(conn, delivery, now_ms),
             crashpoints.PUBLISHED,
             delivery.task.task_id,
         )
@@ -163,37 +163,39 @@ class Gateway:
             task_id,
         )
 
-    async def answered(self, answer: Answer) -> bool:
+    async def apply_answer(self, answer: Answer) -> bool:
         """Apply an outbox entry. Return whether it changed the task."""
         now_ms = self.clock.wall_ms()
         clean = replace(
             answer, text=domain.storable(answer.text), partial=domain.storable(answer.partial)
         )
         return await self._commit(
-            lambda conn: store.answered(conn, clean, now_ms), crashpoints.SETTLED, answer.task_id
+            lambda conn: store.apply_answer(conn, clean, now_ms),
+            crashpoints.SETTLED,
+            answer.task_id,
         )
 
     # ---- expiry and metrics --------------------------------------------------------------
 
-    async def sweep(self) -> expiry.Done:
+    async def sweep(self) -> expiry.SweepResult:
         """Time out overdue tasks and purge expired ones."""
-        whole = expiry.Done()
+        total = expiry.SweepResult()
         while True:
             done = await self._writer.submit(
                 lambda conn: expiry.sweep(conn, self.limits, self.clock.wall_ms())
             )
             crashpoint(crashpoints.SWEPT)
             for task_id in done.ended:
-                self._changed(task_id)
-            whole += done
+                self._notify_change(task_id)
+            total += done
             if not done.more:
-                return whole
+                return total
 
     async def probe(self) -> None:
         await store.probe(self._writer, self._reader)
 
-    async def standing(self) -> Standing:
-        return await standing(self._reader)
+    async def count_tasks(self) -> TaskCounts:
+        return await count_tasks(self._reader)
 
     def wal_bytes(self) -> int:
         return self._writer.wal_bytes()
@@ -208,15 +210,15 @@ class Gateway:
         Both steps complete even if the caller is cancelled.
         """
 
-        async def whole() -> T:
+        async def commit_and_notify() -> T:
             answer = await self._writer.submit(write)
             crashpoint(point)
-            self._changed(task_id if task_id is not None else str(answer))
+            self._notify_change(task_id if task_id is not None else str(answer))
             return answer
 
-        return await asyncio.shield(whole())
+        return await asyncio.shield(commit_and_notify())
 
-    def _changed(self, task_id: str) -> None:
+    def _notify_change(self, task_id: str) -> None:
         for work in self._work.values():
             work.set()
         for watcher in self._watchers.get(task_id, ()):

@@ -157,7 +157,9 @@ class GatewaySettings(RedisSettings):
         """Collect the settings that appear in an agent's card."""
         entry = self.agents[agent]
         # A2A requires at least one tag.
-        skills = [skill.model_dump() | {"tags": skill.tags or (skill.id,)} for skill in entry.skills]
+        skills = [
+            skill.model_dump() | {"tags": skill.tags or (skill.id,)} for skill in entry.skills
+        ]
         if self.attachments_max_bytes:
             return Profile(skills, entry.turn_timeout_s)
         return Profile(skills, entry.turn_timeout_s, input_modes=("text/plain",))

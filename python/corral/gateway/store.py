@@ -55,7 +55,7 @@ class Page:
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class TaskFilter:
     """Filters for a task listing. `before` is the previous page's token, as a number."""
 
     count: int
@@ -83,31 +83,31 @@ def send(
     """
     fingerprint = domain.fingerprint(caller.agent, message)
     key = {"client": caller.client, "message_id": message.message_id}
-    known = _one(conn, "message_of", key)
-    if known is not None:
-        if bytes(known["fingerprint"]) != fingerprint:
+    stored = _fetch_one(conn, "message_of", key)
+    if stored is not None:
+        if bytes(stored["fingerprint"]) != fingerprint:
             raise MessageConflictError("the message id was used for another message", ids=dict(key))
-        return str(known["task_id"])
+        return str(stored["task_id"])
     if message.task_id is not None:
-        row = _continue(conn, caller, message, now_ms)
+        row = _answer_question(conn, caller, message, now_ms)
     else:
-        row = _begin(conn, caller, message, limits, now_ms)
+        row = _create_task(conn, caller, message, limits, now_ms)
     values = key | {
         "task": row["id"], "role": "user", "fingerprint": fingerprint, "text": message.text,
         "user": message.user, "traceparent": message.traceparent, "approval": row["approval"],
         "now_ms": now_ms,
     }  # fmt: skip
-    made = _insert_message(conn, values, message.attachments)
-    delivery = {"task": row["id"], "kind": "message", "message": made}
+    message_row = _insert_message(conn, values, message.attachments)
+    delivery = {"task": row["id"], "kind": "message", "message": message_row}
     conn.execute(_SQL["insert_delivery"], delivery)
     return str(row["task_id"])
 
 
-def _begin(
+def _create_task(
     conn: sqlite3.Connection, caller: Caller, message: Send, limits: Limits, now_ms: int
 ) -> sqlite3.Row:
-    open_tasks = _all(conn, "count_open", {"client": caller.client})[0]["open"]
-    if _all(conn, "is_full", {"tasks_max": limits.tasks_max})[0]["full"]:
+    open_tasks = _fetch_all(conn, "count_open", {"client": caller.client})[0]["open"]
+    if _fetch_all(conn, "is_full", {"tasks_max": limits.tasks_max})[0]["full"]:
         raise TasksFullError(
             f"stored task limit reached ({limits.tasks_max}, GATEWAY_TASKS_MAX)",
             hint="retry after old tasks have expired",
@@ -117,20 +117,22 @@ def _begin(
             f"open task limit reached ({limits.open_tasks_max}, GATEWAY_OPEN_TASKS_MAX)",
             hint="retry after a task has finished",
         )
-    made = domain.task_id(caller.client, message.message_id)
+    task_id = domain.task_id(caller.client, message.message_id)
     named = message.context_id or domain.context_id(caller.client, message.message_id)
     values = {
-        "task_id": made, "agent": caller.agent, "client": caller.client, "context_id": named,
+        "task_id": task_id, "agent": caller.agent, "client": caller.client, "context_id": named,
         "now_ms": now_ms,
     }  # fmt: skip
-    unscoped = _one(conn, "unscoped_channel", values) is not None
+    unscoped = _fetch_one(conn, "unscoped_channel", values) is not None
     values["channel"] = named if unscoped else domain.channel(caller.client, named)
     conn.execute(_SQL["insert_task"], values)
-    return row_of(conn, made)
+    return task_row(conn, task_id)
 
 
-def _continue(conn: sqlite3.Connection, caller: Caller, message: Send, now_ms: int) -> sqlite3.Row:
-    row = _own(conn, caller, message.task_id or "")
+def _answer_question(
+    conn: sqlite3.Connection, caller: Caller, message: Send, now_ms: int
+) -> sqlite3.Row:
+    row = _own_task_row(conn, caller, message.task_id or "")
     if message.context_id not in {None, row["context_id"]}:
         raise InvalidParamsError("the task belongs to another context", ids=_ids(row))
     if row["state"] != State.INPUT_REQUIRED:
@@ -138,25 +140,27 @@ def _continue(conn: sqlite3.Connection, caller: Caller, message: Send, now_ms: i
     replaced = message.in_reply_to not in {"", domain.status_id(row["task_id"], row["generation"])}
     if replaced or (row["expires_at_ms"] is not None and row["expires_at_ms"] <= now_ms):
         raise QuestionExpiredError("that question is no longer open", ids=_ids(row))
-    if row["approval"] and message.user != _newest(conn, row)["user"]:
+    if row["approval"] and message.user != _newest_message(conn, row)["user"]:
         raise NotTheAskerError("only the user who made the request can answer", ids=_ids(row))
-    _move(conn, row, State.SUBMITTED, "", now_ms)
+    _transition(conn, row, State.SUBMITTED, "", now_ms)
     return row
 
 
 def cancel(conn: sqlite3.Connection, caller: Caller, task_id: str, now_ms: int) -> None:
     """Cancel a task. Raises `TaskNotFoundError` or `TaskNotCancelableError`."""
-    row = _own(conn, caller, task_id)
-    if not domain.may(State(row["state"]), State.CANCELED):
+    row = _own_task_row(conn, caller, task_id)
+    if not domain.can_transition(State(row["state"]), State.CANCELED):
         raise TaskNotCancelableError(f"the task is {row['state']}", ids=_ids(row))
-    end(conn, row, State.CANCELED, "", now_ms)
+    end_task(conn, row, State.CANCELED, "", now_ms)
 
 
-def end(conn: sqlite3.Connection, row: sqlite3.Row, state: State, text: str, now_ms: int) -> None:
+def end_task(
+    conn: sqlite3.Connection, row: sqlite3.Row, state: State, text: str, now_ms: int
+) -> None:
     """Finish a task without the agent: drop unsent messages, and cancel those possibly sent."""
-    _move(conn, row, state, text, now_ms)
+    _transition(conn, row, state, text, now_ms)
     untaken = conn.execute(_SQL["delete_untaken"], {"task": row["id"]}).rowcount
-    messages = _all(conn, "messages", _history_of(row))
+    messages = _fetch_all(conn, "messages", _history_query(row))
     if untaken < len(messages):  # the agent may have received a message
         values = {"task": row["id"], "kind": "cancel", "message": None}
         conn.execute(_SQL["insert_delivery"], values)
@@ -165,27 +169,29 @@ def end(conn: sqlite3.Connection, row: sqlite3.Row, state: State, text: str, now
 # ---- publishing and agent replies -------------------------------------------------------------
 
 
-def take(conn: sqlite3.Connection, agent: str, count: int) -> list[Delivery]:
+def take_deliveries(conn: sqlite3.Connection, agent: str, count: int) -> list[Delivery]:
     """Return the next deliveries in order, and mark them as possibly sent.
 
-    A delivery is returned again until it is `published`, so publishing must be idempotent.
+    A delivery is returned again until it is marked as published, so publishing must be idempotent.
     """
     taken, size = [], 0
-    for row in _all(conn, "deliveries", {"agent": agent, "count": count}):
+    for row in _fetch_all(conn, "deliveries", {"agent": agent, "count": count}):
         conn.execute(_SQL["take_delivery"], {"delivery": row["id"]})
-        taken.append(_delivery(conn, row))
+        taken.append(_load_delivery(conn, row))
         size += len(taken[-1].attachments)
         if size >= domain.ATTACHMENTS_MAX_BYTES:
             break
     return taken
 
 
-def _delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
-    found = row_of(conn, row["task_id"])
-    task = _made(found, _all(conn, "messages", _history_of(found)))
-    newest = domain.entry_key(task.client, _newest(conn, found)["message_id"])
+def _load_delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
+    owner = task_row(conn, row["task_id"])
+    task = _task_from_rows(owner, _fetch_all(conn, "messages", _history_query(owner)))
+    newest = domain.entry_key(task.client, _newest_message(conn, owner)["message_id"])
     own = row["message_id"]
-    attached = _one(conn, "attachments", {"task": found["id"], "role": "user", "message_id": own})
+    attached = _fetch_one(
+        conn, "attachments", {"task": owner["id"], "role": "user", "message_id": own}
+    )
     return Delivery(
         key=row["id"],
         task=task,
@@ -200,31 +206,31 @@ def _delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
     )
 
 
-def unrecorded(conn: sqlite3.Connection, agent: str) -> frozenset[str]:
-    """Return the entry keys of deliveries that were taken but are not yet `published`."""
-    found = _all(conn, "taken", {"agent": agent})
+def unrecorded_keys(conn: sqlite3.Connection, agent: str) -> frozenset[str]:
+    """Return the entry keys of deliveries that were taken but are not yet marked as published."""
+    rows = _fetch_all(conn, "taken", {"agent": agent})
     return frozenset(
         domain.entry_key(row["client"], row["message_id"])
         if row["message_id"]
         else domain.cancel_key(row["task_id"])
-        for row in found
+        for row in rows
     )
 
 
-def _newest(conn: sqlite3.Connection, row: sqlite3.Row) -> sqlite3.Row:
-    return _all(conn, "newest_message", {"task": row["id"]})[0]
+def _newest_message(conn: sqlite3.Connection, row: sqlite3.Row) -> sqlite3.Row:
+    return _fetch_all(conn, "newest_message", {"task": row["id"]})[0]
 
 
-def published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None:
+def mark_published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None:
     """Record that a delivery is in the inbox. `GuardError` if that was already recorded."""
-    row = row_of(conn, delivery.task.task_id)
+    row = task_row(conn, delivery.task.task_id)
     if conn.execute(_SQL["delete_delivery"], {"delivery": delivery.key}).rowcount != 1:
         raise GuardError("the delivery no longer exists", ids=_ids(row))
     if delivery.kind == "message" and row["state"] == State.SUBMITTED:
-        _move(conn, row, State.WORKING, "", now_ms)
+        _transition(conn, row, State.WORKING, "", now_ms)
 
 
-def answered(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
+def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
     """Apply an outbox entry at most once. Return whether it changed the task.
 
     Only an entry for the newest message of one of that agent's tasks has an effect.
@@ -232,10 +238,12 @@ def answered(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
     seen = {"agent": answer.agent, "outbox_id": answer.outbox_id, "now_ms": now_ms}
     if conn.execute(_SQL["insert_answer"], seen).rowcount == 0:
         return False
-    row = _one(conn, "task", {"task_id": answer.task_id})
+    row = _fetch_one(conn, "task", {"task_id": answer.task_id})
     if row is None or row["agent"] != answer.agent:
         return False
-    if answer.entry_key != domain.entry_key(row["client"], _newest(conn, row)["message_id"]):
+    if answer.entry_key != domain.entry_key(
+        row["client"], _newest_message(conn, row)["message_id"]
+    ):
         return False
     return _apply(conn, row, answer, now_ms)
 
@@ -254,7 +262,7 @@ async def probe(writer: SqliteWriter, reader: SqliteReader) -> None:
 
 def settle(conn: sqlite3.Connection, task_id: str, state: State, text: str, now_ms: int) -> bool:
     """Apply the agent's result. Return False if it came too late and was only recorded."""
-    row = row_of(conn, task_id)
+    row = task_row(conn, task_id)
     return _apply(conn, row, Answer(row["agent"], "", "", task_id, state, text), now_ms)
 
 
@@ -265,7 +273,7 @@ def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: i
             values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
             conn.execute(_SQL["insert_late"], values)
         return False
-    _move(conn, row, answer.state, answer.text, now_ms)
+    _transition(conn, row, answer.state, answer.text, now_ms)
     if answer.partial or answer.approval:
         values = {
             "task": row["id"], "partial": answer.partial, "approval": answer.approval,
@@ -295,15 +303,15 @@ def _insert_message(
 # ---- queries --------------------------------------------------------------------------------
 
 
-async def look(reader: SqliteReader, caller: Caller, task_id: str) -> Task:
+async def get_task(reader: SqliteReader, caller: Caller, task_id: str) -> Task:
     """Return a task of this client and agent. Raises `TaskNotFoundError`."""
     rows = await reader.fetch(_SQL["task"], {"task_id": task_id})
     if not rows or (rows[0]["client"], rows[0]["agent"]) != (caller.client, caller.agent):
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})
-    return await _load(reader, rows[0], attachments=True)
+    return await _load_task(reader, rows[0], attachments=True)
 
 
-async def page(reader: SqliteReader, caller: Caller, wanted: Wanted) -> Page:
+async def list_tasks(reader: SqliteReader, caller: Caller, wanted: TaskFilter) -> Page:
     """List this client's tasks for this agent, most recently updated first."""
     values: dict[str, Any] = {
         "client": caller.client, "agent": caller.agent, "context_id": wanted.context_id,
@@ -316,7 +324,7 @@ async def page(reader: SqliteReader, caller: Caller, wanted: Wanted) -> Page:
     total = (await reader.fetch(_SQL["count_tasks"], values))[0]["total"]
     tasks, size, token = [], 0, ""
     for row in rows[: wanted.count]:
-        tasks.append(await _load(reader, row, attachments=wanted.attachments))
+        tasks.append(await _load_task(reader, row, attachments=wanted.attachments))
         token = str(_TOKEN_BASE + row["changed_at_ms"] * _ROW_IDS + row["id"])
         size += len(tasks[-1].attachments)
         if size >= domain.ATTACHMENTS_MAX_BYTES:
@@ -324,49 +332,53 @@ async def page(reader: SqliteReader, caller: Caller, wanted: Wanted) -> Page:
     return Page(tuple(tasks), token if len(rows) > len(tasks) else "", int(total))
 
 
-async def _load(reader: SqliteReader, row: sqlite3.Row, *, attachments: bool) -> Task:
-    task = _made(row, await reader.fetch(_SQL["messages"], _history_of(row)))
+async def _load_task(reader: SqliteReader, row: sqlite3.Row, *, attachments: bool) -> Task:
+    task = _task_from_rows(row, await reader.fetch(_SQL["messages"], _history_query(row)))
     if not attachments or all(message.attachments == b"" for message in task.messages):
         return task
     status_id = domain.status_id(task.task_id, task.generation)
     key = {"task": row["id"], "role": "agent", "message_id": status_id}
-    found = await reader.fetch(_SQL["attachments"], key)
-    return replace(task, attachments=found[0]["items"]) if found else task
+    rows = await reader.fetch(_SQL["attachments"], key)
+    return replace(task, attachments=rows[0]["items"]) if rows else task
 
 
-def _history_of(row: sqlite3.Row) -> dict[str, int]:
+def _history_query(row: sqlite3.Row) -> dict[str, int]:
     return {"task": row["id"], "inline_max_bytes": HISTORY_ATTACHMENTS_MAX_BYTES}
 
 
 # ---- rows -----------------------------------------------------------------------------------
 
 
-def _all(conn: sqlite3.Connection, name: str, values: Mapping[str, Any]) -> list[sqlite3.Row]:
+def _fetch_all(conn: sqlite3.Connection, name: str, values: Mapping[str, Any]) -> list[sqlite3.Row]:
     cursor = conn.cursor()
     cursor.row_factory = sqlite3.Row
     return cursor.execute(_SQL[name], values).fetchall()
 
 
-def _one(conn: sqlite3.Connection, name: str, values: Mapping[str, Any]) -> sqlite3.Row | None:
-    return next(iter(_all(conn, name, values)), None)
+def _fetch_one(
+    conn: sqlite3.Connection, name: str, values: Mapping[str, Any]
+) -> sqlite3.Row | None:
+    return next(iter(_fetch_all(conn, name, values)), None)
 
 
-def _own(conn: sqlite3.Connection, caller: Caller, task_id: str) -> sqlite3.Row:
-    row = row_of(conn, task_id)
+def _own_task_row(conn: sqlite3.Connection, caller: Caller, task_id: str) -> sqlite3.Row:
+    row = task_row(conn, task_id)
     if (row["client"], row["agent"]) != (caller.client, caller.agent):
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})
     return row
 
 
-def row_of(conn: sqlite3.Connection, task_id: str) -> sqlite3.Row:
+def task_row(conn: sqlite3.Connection, task_id: str) -> sqlite3.Row:
     """Return a task's row. Raises `TaskNotFoundError`."""
-    row = _one(conn, "task", {"task_id": task_id})
+    row = _fetch_one(conn, "task", {"task_id": task_id})
     if row is None:
         raise TaskNotFoundError("no such task", ids={"task_id": task_id})
     return row
 
 
-def _move(conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_ms: int) -> None:
+def _transition(
+    conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_ms: int
+) -> None:
     values = {
         "task": row["id"], "from": row["state"], "generation": row["generation"],
         "to": to.value, "text": text, "now_ms": now_ms,
@@ -375,7 +387,7 @@ def _move(conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_
         raise GuardError(f"the task was not {row['state']} any more", ids=_ids(row))
 
 
-def _made(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
+def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
     return Task(
         task_id=row["task_id"],
         agent=row["agent"],

@@ -20,13 +20,13 @@ class NoSuchTaskError(UsageError):
     code = "no_such_task"
 
 
-async def listed(reader: SqliteReader, *, every: bool, count: int, now_ms: int) -> list[Row]:
+async def list_tasks(reader: SqliteReader, *, every: bool, count: int, now_ms: int) -> list[Row]:
     """List tasks, newest first. Finished ones are included only with `every`."""
     rows = await reader.fetch(SQL["newest_tasks"], {"open_only": not every, "count": count})
-    return [_plain(row, now_ms) for row in rows]
+    return [_task_summary(row, now_ms) for row in rows]
 
 
-async def shown(reader: SqliteReader, any_id: str, now_ms: int) -> list[Row]:
+async def find_tasks(reader: SqliteReader, any_id: str, now_ms: int) -> list[Row]:
     """Return the details of the tasks that match a task, message or context id.
 
     Raises `NoSuchTaskError` if none matches.
@@ -37,41 +37,43 @@ async def shown(reader: SqliteReader, any_id: str, now_ms: int) -> list[Row]:
             f"no task has the id {any_id}",
             hint="finished tasks expire; list the stored ones with corral-gateway tasks --all",
         )
-    return [await _whole(reader, row, now_ms) for row in rows]
+    return [await _task_details(reader, row, now_ms) for row in rows]
 
 
-async def _whole(reader: SqliteReader, row: sqlite3.Row, now_ms: int) -> Row:
+async def _task_details(reader: SqliteReader, row: sqlite3.Row, now_ms: int) -> Row:
     key = {"task": row["id"]}
-    messages = [dict(one) for one in await reader.fetch(SQL["shown_messages"], key)]
+    messages = [dict(message) for message in await reader.fetch(SQL["shown_messages"], key)]
     for message in messages:
         if message["role"] == "user":
             message["entry_key"] = domain.entry_key(row["client"], message["message_id"])
     return {
-        **_plain(row, now_ms),
+        **_task_summary(row, now_ms),
         "messages": messages,
-        "deliveries": [dict(one) for one in await reader.fetch(SQL["shown_deliveries"], key)],
-        "late": [dict(one) for one in await reader.fetch(SQL["shown_late"], key)],
+        "deliveries": [
+            dict(delivery) for delivery in await reader.fetch(SQL["shown_deliveries"], key)
+        ],
+        "late": [dict(reply) for reply in await reader.fetch(SQL["shown_late"], key)],
     }
 
 
-def _plain(row: sqlite3.Row, now_ms: int) -> Row:
+def _task_summary(row: sqlite3.Row, now_ms: int) -> Row:
     names = (
         "task_id", "agent", "client", "context_id", "state", "generation", "created_at_ms",
         "changed_at_ms", "read_at_ms",
     )  # fmt: skip
-    found = {name: row[name] for name in names}
-    found["content_kept"] = not row["cleared"]
-    found["age_s"] = max(0.0, (now_ms - row["created_at_ms"]) / 1000)
-    return found
+    summary = {name: row[name] for name in names}
+    summary["content_kept"] = not row["cleared"]
+    summary["age_s"] = max(0.0, (now_ms - row["created_at_ms"]) / 1000)
+    return summary
 
 
-def line(row: Row) -> str:
+def format_task(row: Row) -> str:
     """Format a task as one line."""
     words = (row["task_id"], row["state"], row["agent"], row["client"], f"{row['age_s']:.0f} s")
     return " ".join(words)
 
 
-def explained(row: Row) -> list[str]:
+def explain_task(row: Row) -> list[str]:
     """Describe one task's state and the next place to look."""
     state = State(row["state"])
     lines = [
@@ -79,11 +81,11 @@ def explained(row: Row) -> list[str]:
         f"It is in the context {row['context_id']}, and {row['age_s']:.0f} s old.",
     ]
     lines += [
-        f"Its message {one['message_id']} is the entry {one['entry_key']}."
-        for one in row["messages"]
-        if "entry_key" in one
+        f"Its message {message['message_id']} is the entry {message['entry_key']}."
+        for message in row["messages"]
+        if "entry_key" in message
     ]
-    taken = {one["kind"]: one["taken"] for one in row["deliveries"]}
+    taken = {delivery["kind"]: delivery["taken"] for delivery in row["deliveries"]}
     if "message" in taken:
         lines.append(
             "The message may be in the agent's inbox; Redis has not confirmed it."

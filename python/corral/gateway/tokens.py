@@ -13,18 +13,18 @@ TOKEN_MAX_BYTES: Final = 4_096
 
 def read(files: Mapping[str, Path]) -> dict[str, str]:
     """Return the tokens by client. `ConfigError` if one is invalid or used twice."""
-    found: dict[str, str] = {}
+    tokens: dict[str, str] = {}
     for name, path in files.items():
-        token = one(name, path)
-        if token in found.values():
+        token = read_token(name, path)
+        if token in tokens.values():
             raise ConfigError(
                 f"clients.{name}: another client has the same token", ids={"client": name}
             )
-        found[name] = token
-    return found
+        tokens[name] = token
+    return tokens
 
 
-def one(name: str, path: Path) -> str:
+def read_token(name: str, path: Path) -> str:
     """Read one token. Raises `ConfigError` if the file is unreadable or holds no valid token."""
     try:
         token = read_secret(path, 4 * TOKEN_MAX_BYTES, allow_empty=True)

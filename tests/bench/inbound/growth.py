@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from corral.core.sqlfiles import load_sql
 from corral.core.sqlite import SqliteWriter, migrations
-from corral.cowboy.engine.store import APPLICATION_ID, Rows, SourceLedger, open_ledger
+from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, SourceLedger, open_ledger
 from tests.bench.figures import Run, backlog
 from tests.bench.inbound.contenders import COWBOY
 from tests.bench.inbound.loops import GROUP
@@ -31,9 +31,9 @@ def _grow(conn: sqlite3.Connection, count: int) -> str:
     now_ms = time.time_ns() // 1_000_000
     first_ms = now_ms - AGE_MS - count
     identity = open_ledger(conn, AGENT, now_ms)
-    ledger = SourceLedger(SOURCE, Rows())
-    ledger.use(conn)
-    source = ledger.attach().source_id
+    ledger = SourceLedger(SOURCE, RowCounter())
+    ledger.bind(conn)
+    source = ledger.load_position().source_id
     conn.create_function("unhex_ms", 1, lambda ms: int(ms).to_bytes(8, "big") + bytes(8))
     values = {"count": count, "source": source, "first_ms": first_ms, "now_ms": now_ms}
     conn.execute(SQL["grow"], values)

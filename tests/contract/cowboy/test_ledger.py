@@ -30,10 +30,10 @@ from corral.cowboy.engine.open_turns import Batch
 from corral.cowboy.engine.store import (
     APPLICATION_ID,
     Position,
-    Rows,
+    RowCounter,
     SourceLedger,
     open_ledger,
-    turns_of,
+    turns_from_rows,
 )
 from corral.cowboy.turn import Guard, Turn
 
@@ -59,7 +59,7 @@ class Bench:
     """An open ledger with one source attached."""
 
     writer: SqliteWriter
-    rows: Rows
+    rows: RowCounter
     source: SourceLedger
 
     async def do(
@@ -69,26 +69,26 @@ class Bench:
         ledger = source or self.source
 
         def run(conn: sqlite3.Connection) -> T:
-            ledger.use(conn)
+            ledger.bind(conn)
             return action(ledger)
 
         return await self.writer.submit(run)
 
     async def keep(self, *turns: Turn, source: SourceLedger | None = None) -> None:
-        await self.do(lambda ledger: ledger.write(created(*turns)), source)
+        await self.do(lambda ledger: ledger.write_batch(created(*turns)), source)
 
     async def stored(self) -> dict[int, Turn]:
         def run(conn: sqlite3.Connection) -> list[Turn]:
-            return turns_of(conn.execute("SELECT * FROM turns ORDER BY id").fetchall())
+            return turns_from_rows(conn.execute("SELECT * FROM turns ORDER BY id").fetchall())
 
         return {turn.row: turn for turn in await self.writer.submit(run)}
 
 
-async def attach(writer: SqliteWriter, name: str = "a2a", rows: Rows | None = None) -> Bench:
+async def attach(writer: SqliteWriter, name: str = "a2a", rows: RowCounter | None = None) -> Bench:
     await writer.submit(lambda conn: open_ledger(conn, AGENT, NOW_MS))
-    rows = rows or Rows()
+    rows = rows or RowCounter()
     bench = Bench(writer, rows, SourceLedger(name, rows))
-    await bench.do(lambda ledger: ledger.attach())
+    await bench.do(lambda ledger: ledger.load_position())
     return bench
 
 
@@ -183,7 +183,7 @@ async def test_a_backup_is_the_same_ledger(bench: Bench, tmp_path: Path) -> None
 
 async def test_two_sources_of_one_ledger_do_not_see_each_other(bench: Bench) -> None:
     other = SourceLedger("mail", bench.rows)
-    await bench.do(lambda ledger: ledger.attach(), other)
+    await bench.do(lambda ledger: ledger.load_position(), other)
     same: dict[str, Any] = {"identity": b"i" * 32, "channel": b"red", "entry": entry_id(5)}
     await bench.keep(received(1, **same))
     await bench.keep(received(2, **same), source=other)
@@ -193,7 +193,7 @@ async def test_two_sources_of_one_ledger_do_not_see_each_other(bench: Bench) -> 
         by_entry = await bench.do(lambda ledger: ledger.by_entries(1, [entry_id(5)]), source)
         assert by_entry[entry_id(5)].row == row
     await bench.do(lambda ledger: ledger.raise_sequence(), other)
-    position = await bench.do(lambda ledger: ledger.attach())
+    position = await bench.do(lambda ledger: ledger.load_position())
     assert (position.sequence, position.source_id) == (0, bench.source.source_id)
     assert other.source_id != bench.source.source_id
 
@@ -228,16 +228,16 @@ async def test_a_row_that_is_not_what_the_tick_thought_undoes_the_tick(
     batch = created(received(3))
     batch.changed = {2: good, 1: bad}
     batch.guards = {2: Guard(State.RECEIVED, 0), 1: guard}
-    batch.note("odd", None)
+    batch.note_anomaly("odd", None)
     before = await bench.stored()
     with pytest.raises(GuardError, match="touched 1 rows of 2"):
-        await bench.do(lambda ledger: ledger.write(batch))
+        await bench.do(lambda ledger: ledger.write_batch(batch))
     after = await bench.stored()
     assert {row: as_row(turn) for row, turn in after.items()} == {
         row: as_row(turn) for row, turn in before.items()
     }
-    assert await bench.do(lambda ledger: ledger.tallies()) == {}
-    assert await bench.do(lambda ledger: ledger.notes(9)) == []
+    assert await bench.do(lambda ledger: ledger.read_tallies()) == {}
+    assert await bench.do(lambda ledger: ledger.read_notes(9)) == []
 
 
 async def test_the_end_of_a_turn_is_guarded_too(bench: Bench) -> None:
@@ -245,7 +245,7 @@ async def test_the_end_of_a_turn_is_guarded_too(bench: Bench) -> None:
     for row, generation in ((1, 2), (1, 4), (9, 3)):
         batch = changed(ended(row, generation=5), Guard(State.REPLYING, generation))
         with pytest.raises(GuardError, match="finish_turn touched 0 rows of 1"):
-            await bench.do(lambda ledger, batch=batch: ledger.write(batch))  # type: ignore[misc]
+            await bench.do(lambda ledger, batch=batch: ledger.write_batch(batch))  # type: ignore[misc]
     assert (await bench.stored())[1].state is State.REPLYING
 
 
@@ -254,7 +254,7 @@ async def test_a_failed_tick_takes_no_other_of_its_group_with_it(bench: Bench) -
     bad = changed(received(1, state=State.DISPATCHED), Guard(State.HELD, 0))
     outcomes = await asyncio.gather(
         bench.keep(received(2)),
-        bench.do(lambda ledger: ledger.write(bad)),
+        bench.do(lambda ledger: ledger.write_batch(bad)),
         bench.keep(received(3)),
         return_exceptions=True,
     )
@@ -272,7 +272,7 @@ async def purged(bench: Bench, *turns: Turn, first: int = 0, last: int = 1_000) 
     """Which rows a purge takes, with the watermark at `MARK` in incarnation 2."""
     await bench.keep(*turns)
     position = Position(bench.source.source_id, 2, entry_id(MARK), entry_id(99), 0)
-    count = await bench.do(lambda ledger: ledger.purge(position, first, last, CUTOFF_MS))
+    count = await bench.do(lambda ledger: ledger.purge_expired(position, first, last, CUTOFF_MS))
     gone = {turn.row for turn in turns} - set(await bench.stored())
     assert count == len(gone)
     return gone
@@ -316,7 +316,7 @@ async def test_a_purge_looks_at_a_range_of_rows(bench: Bench) -> None:
 
 async def test_a_purge_of_one_source_leaves_the_others_alone(bench: Bench) -> None:
     other = SourceLedger("mail", bench.rows)
-    await bench.do(lambda ledger: ledger.attach(), other)
+    await bench.do(lambda ledger: ledger.load_position(), other)
     await bench.keep(tombstone(1), source=other)
     assert await purged(bench, tombstone(2)) == {2}
     assert list(await bench.stored()) == [1]
@@ -325,12 +325,12 @@ async def test_a_purge_of_one_source_leaves_the_others_alone(bench: Bench) -> No
 async def test_old_notes_go_with_a_purge_and_tallies_stay(bench: Bench) -> None:
     for at_ms in (CUTOFF_MS - 1, CUTOFF_MS):
         batch = Batch(at_ms)
-        batch.note("empty", None)
-        await bench.do(lambda ledger, batch=batch: ledger.write(batch))  # type: ignore[misc]
+        batch.note_anomaly("empty", None)
+        await bench.do(lambda ledger, batch=batch: ledger.write_batch(batch))  # type: ignore[misc]
     await purged(bench)
-    notes = await bench.do(lambda ledger: ledger.notes(9))
+    notes = await bench.do(lambda ledger: ledger.read_notes(9))
     assert [note.at_ms for note in notes] == [CUTOFF_MS]
-    assert await bench.do(lambda ledger: ledger.tallies()) == {"empty": 2}
+    assert await bench.do(lambda ledger: ledger.read_tallies()) == {"empty": 2}
 
 
 # ---------------------------------------------------------------- what the schema refuses
@@ -359,14 +359,14 @@ async def write_until_killed(path: Path, point: str, nth: int) -> None:
             if row > 1:
                 batch.changed = {row - 1: ended(row - 1, generation=1)}
                 batch.guards = {row - 1: Guard(State.REPLYING, 0)}
-            batch.note("odd", entry_id(row))
+            batch.note_anomaly("odd", entry_id(row))
             await bench.do(tick(batch))
             os.write(1, b"%d\n" % row)
 
 
 def tick(batch: Batch) -> Callable[[SourceLedger], None]:
     def run(ledger: SourceLedger) -> None:
-        ledger.write(batch)
+        ledger.write_batch(batch)
         ledger.raise_sequence()
 
     return run
@@ -392,8 +392,8 @@ async def judge(path: Path, told: list[bytes]) -> None:
         assert [turn.state for turn in rows.values()] == [State.DONE] * (len(rows) - 1) + [
             State.REPLYING
         ] * bool(rows)
-        assert len(await bench.do(lambda ledger: ledger.notes(100_000))) == len(rows)
-        assert (await bench.do(lambda ledger: ledger.attach())).sequence == len(rows)
+        assert len(await bench.do(lambda ledger: ledger.read_notes(100_000))) == len(rows)
+        assert (await bench.do(lambda ledger: ledger.load_position())).sequence == len(rows)
         assert await bench.do(lambda ledger: ledger.next_row()) == len(rows) + 1
 
 

@@ -292,7 +292,7 @@ async def command(house: House) -> None:
     )
     source = house.config("echo")
     await admin.send(endpoint, source, admin.Message(b"hello", "from the operator"))
-    (seen,) = await admin.look(endpoint, [source])
+    (seen,) = await admin.inspect_sources(endpoint, [source])
     assert seen["refused"] == []
 
 

@@ -16,7 +16,13 @@ import pytest
 from corral.core.errors import CorralError
 from corral.cowboy.config import SourceConfig, load_sources
 from corral.cowboy.settings import RedisEndpoint
-from corral.cowboy.streams.admin import LAG_COUNTED_MAX, Message, UncertainSendError, look, send
+from corral.cowboy.streams.admin import (
+    LAG_COUNTED_MAX,
+    Message,
+    UncertainSendError,
+    inspect_sources,
+    send,
+)
 from corral.local.servers.redis import Login, RedisServer, find_server, find_servers
 from corral.local.stack.topology import Topology, load_rendered, private_base
 
@@ -139,7 +145,7 @@ async def test_a_full_server_refuses_and_has_not_added(host: Host) -> None:
 
 
 async def test_what_redis_knows_before_anything_was_sent(host: Host) -> None:
-    (seen,) = await look(host.endpoint("operator"), [host.source()])
+    (seen,) = await inspect_sources(host.endpoint("operator"), [host.source()])
     assert seen == {
         "source": "a2a",
         "inbox": {"length": 0, "lag": 0, "pending": None, "oldest_pending_idle_ms": None},
@@ -158,7 +164,7 @@ async def test_lag_and_pending_are_shown_and_not_the_length_alone(host: Host) ->
     host.admin("XADD", source.outbox, "*", "content", "x")
     host.admin("XREADGROUP", "GROUP", "cowboy", source.consumer, "COUNT", "2", "STREAMS",
                source.stream, ">")  # fmt: skip
-    (seen,) = await look(host.endpoint("operator"), [source])
+    (seen,) = await inspect_sources(host.endpoint("operator"), [source])
     inbox = seen["inbox"]
     assert (inbox["length"], inbox["lag"], inbox["pending"]) == (5, 3, 2)
     assert 0 <= inbox["oldest_pending_idle_ms"] < 60_000
@@ -169,16 +175,16 @@ async def test_lag_where_redis_does_not_say(host: Host) -> None:
     """Before there is a group every entry is unread; after a deletion the rest is counted."""
     source = host.source()
     ids = [host.admin("XADD", source.stream, "*", "content", "x") for _ in range(3)]
-    (seen,) = await look(host.endpoint("operator"), [source])
+    (seen,) = await inspect_sources(host.endpoint("operator"), [source])
     assert (seen["inbox"]["lag"], seen["inbox"]["pending"]) == (3, None)
     host.admin("XGROUP", "CREATE", source.stream, "cowboy", ids[0])
     for _ in range(LAG_COUNTED_MAX - 2):
         host.admin("XADD", source.stream, "*", "content", "x")
     host.admin("XDEL", source.stream, ids[1])
-    (seen,) = await look(host.endpoint("operator"), [source])
+    (seen,) = await inspect_sources(host.endpoint("operator"), [source])
     assert seen["inbox"]["lag"] == LAG_COUNTED_MAX - 1
     host.admin("XADD", source.stream, "*", "content", "x")
-    (seen,) = await look(host.endpoint("operator"), [source])
+    (seen,) = await inspect_sources(host.endpoint("operator"), [source])
     assert seen["inbox"]["lag"] is None
 
 
@@ -188,12 +194,12 @@ async def test_a_lag_that_redis_overstates_is_counted(host: Host) -> None:
     for stream, group, read in ((source.stream, "cowboy", 3), (source.outbox, "source", 4)):
         ids = [host.admin("XADD", stream, "*", "content", "x") for _ in range(5)]
         host.admin("XGROUP", "CREATE", stream, group, ids[read], "ENTRIESREAD", "1")
-    (seen,) = await look(host.endpoint("operator"), [source])
+    (seen,) = await inspect_sources(host.endpoint("operator"), [source])
     assert (seen["inbox"]["lag"], seen["outbox"]["readers"]["source"]["lag"]) == (1, 0)
 
 
 async def test_an_identity_that_may_not_look_is_told_so(host: Host) -> None:
-    (seen,) = await look(host.endpoint("source.scout.a2a"), [host.source()])
+    (seen,) = await inspect_sources(host.endpoint("source.scout.a2a"), [host.source()])
     assert seen["inbox"]["length"] is None
     assert any("permission" in text for text in seen["refused"])
     host.admin("ACL", "LOG", "RESET")

@@ -37,10 +37,10 @@ async def gateway(folder: Path, *, limits: Limits | None = None) -> AsyncIterato
 async def answer(found: Gateway) -> None:
     """Passes each message on, and settles its task by the first word."""
     while True:
-        await found.work("scout")
-        while taken := await found.take("scout", 10):
+        await found.wait_for_delivery("scout")
+        while taken := await found.take_deliveries("scout", 10):
             for one in taken:
-                await found.published(one)
+                await found.mark_published(one)
                 await settle(found, one)
 
 
@@ -48,4 +48,6 @@ async def settle(found: Gateway, one: Delivery) -> None:
     word, _, rest = one.text.partition(" ")
     if one.kind == "message" and word in ENDS:
         key, task_id = one.entry_key, one.task.task_id
-        await found.answered(Answer("scout", key, key, task_id, ENDS[word], rest, one.attachments))
+        await found.apply_answer(
+            Answer("scout", key, key, task_id, ENDS[word], rest, one.attachments)
+        )

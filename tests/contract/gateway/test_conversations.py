@@ -54,16 +54,18 @@ class Ends:
         return await self.call("SendMessage", client=client, user=user, **params)
 
     async def inbox(self):
-        [delivery] = await self.gateway.take("scout", 9)
-        await self.gateway.published(delivery)
-        words = relay.fields_of(delivery)
+        [delivery] = await self.gateway.take_deliveries("scout", 9)
+        await self.gateway.mark_published(delivery)
+        words = relay.inbox_fields(delivery)
         return dict(zip(words[::2], words[1::2], strict=True))
 
     async def outbox(self, entry, outcome, content="", **fields):
         fields |= {name: entry[name] for name in ("thread", "message_id")}
         fields |= {"outcome": outcome, "content": content}
         encoded = {name.encode(): str(value).encode() for name, value in fields.items()}
-        await self.gateway.answered(relay.answer_of("scout", b"%d-0" % next(NUMBERS), encoded))
+        await self.gateway.apply_answer(
+            relay.parse_outbox_entry("scout", b"%d-0" % next(NUMBERS), encoded)
+        )
         return await self.call("GetTask", id=entry["thread"])
 
     async def channel(self, client, context):

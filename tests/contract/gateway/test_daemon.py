@@ -13,7 +13,7 @@ import pytest
 
 from corral.core.settings import load
 from corral.gateway import daemon
-from corral.gateway.relay import Carrier
+from corral.gateway.relay import Relay
 from corral.gateway.settings import GatewaySettings
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until_async
@@ -107,7 +107,7 @@ async def test_stalled_uploads_use_bounded_memory_and_block_nobody(tmp_path):
         await process.communicate()
 
 
-class Broken(Carrier):
+class Broken(Relay):
     """As if nobody had foreseen what its leg meets."""
 
     async def _connect(self) -> NoReturn:
@@ -119,7 +119,7 @@ async def test_fault_of_a_leg_that_nobody_foresaw_ends_all(
 ) -> None:
     for name, value in environment(tmp_path).items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(daemon, "Carrier", Broken)
+    monkeypatch.setattr(daemon, "Relay", Broken)
     with pytest.raises(ExceptionGroup) as found:
         await daemon.run(load(GatewaySettings))
     assert found.group_contains(KeyError)

@@ -10,7 +10,7 @@ from corral.core.clock import ManualClock
 from corral.gateway.domain import DAY_S, Limits, Send, State, Task
 from corral.gateway.errors import TaskNotFoundError, TasksFullError
 from corral.gateway.service import Gateway
-from corral.gateway.store import Caller, Wanted
+from corral.gateway.store import Caller, TaskFilter
 
 ANN = Caller("ann", "scout")
 HOUR_S = 3_600
@@ -29,8 +29,8 @@ async def found(tmp_path: Path, clock: ManualClock) -> AsyncIterator[Gateway]:
 
 
 async def publish(gateway: Gateway) -> None:
-    for one in await gateway.take("scout", 9):
-        await gateway.published(one)
+    for one in await gateway.take_deliveries("scout", 9):
+        await gateway.mark_published(one)
 
 
 async def done(gateway: Gateway, message_id: str = "m-1") -> Task:
@@ -69,7 +69,7 @@ async def test_agent_is_told_of_what_it_has_and_gets_nothing_else(
     for task in (taken, untaken):
         now = await found.get(ANN, task.task_id)
         assert (now.state, "in time" in now.text) == (State.FAILED, True)
-    [told] = await found.take("scout", 9)
+    [told] = await found.take_deliveries("scout", 9)
     assert (told.kind, told.task.task_id) == ("cancel", taken.task_id)
     assert not await found.settle(taken.task_id, State.COMPLETED, "too late")
 
@@ -88,7 +88,7 @@ async def test_question_that_nobody_answers_ends(found: Gateway, clock: ManualCl
 
 async def test_who_waits_is_told_of_the_end(found: Gateway, clock: ManualClock) -> None:
     task = await found.send(ANN, Send("m-1", "work"))
-    waiting = asyncio.create_task(found.rested(ANN, task.task_id))
+    waiting = asyncio.create_task(found.wait_until_resting(ANN, task.task_id))
     await asyncio.sleep(0)
     clock.advance(DAY_S)
     await found.sweep()
@@ -102,10 +102,10 @@ async def test_content_goes_after_it_was_read_and_the_ids_stay(
     found: Gateway, clock: ManualClock, tmp_path: Path
 ) -> None:
     read, unread = await done(found), await done(found, "m-2")
-    found.handed_out(read)
+    found.mark_read(read)
     clock.advance(DAY_S - 1)
     # The time begins with the first reading, and with none it does not begin.
-    found.handed_out(await found.get(ANN, read.task_id))
+    found.mark_read(await found.get(ANN, read.task_id))
     assert (await found.sweep()).cleared == 0
     clock.advance(1)
     assert (await found.sweep()).cleared == 1
@@ -114,7 +114,7 @@ async def test_content_goes_after_it_was_read_and_the_ids_stay(
     assert await found.send(ANN, Send("m-1", "the question")) == now
     assert (await found.get(ANN, unread.task_id)).text == "the answer"
     clock.advance(DAY_S)
-    found.handed_out(unread)
+    found.mark_read(unread)
     await found.sweep()
     clock.advance(DAY_S)
     await found.sweep()
@@ -129,7 +129,7 @@ async def test_open_task_that_was_looked_at_keeps_its_content(
     found: Gateway, clock: ManualClock
 ) -> None:
     task = await found.send(ANN, Send("m-1", "ask"))
-    found.handed_out(task)
+    found.mark_read(task)
     clock.advance(DAY_S - 1)
     assert (await found.sweep()).cleared == 0
     assert (await found.get(ANN, task.task_id)).messages != ()
@@ -144,12 +144,12 @@ async def test_task_is_known_for_its_retention(found: Gateway, clock: ManualCloc
     assert (await found.sweep()).forgotten == 1
     with pytest.raises(TaskNotFoundError):
         await found.get(ANN, task.task_id)
-    assert (await found.page(ANN, Wanted(9))).total == 0
+    assert (await found.page(ANN, TaskFilter(9))).total == 0
 
 
 async def test_task_whose_agent_is_not_told_yet_is_kept(found: Gateway, clock: ManualClock) -> None:
     task = await found.send(ANN, Send("m-1", "work"))
-    await found.take("scout", 1)
+    await found.take_deliveries("scout", 1)
     await found.cancel(ANN, task.task_id)
     clock.advance(found.limits.retention_s)
     assert (await found.sweep()).forgotten == 0

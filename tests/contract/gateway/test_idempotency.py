@@ -47,7 +47,7 @@ async def test_same_message_is_one_task(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         answers = await asyncio.gather(*(found.send(ANN, SAY) for _ in range(20)))
         assert len({one.task_id for one in answers}) == 1
-        done = await found.rested(ANN, answers[0].task_id)
+        done = await found.wait_until_resting(ANN, answers[0].task_id)
         again = await found.send(ANN, SAY)
     assert (again.text, again.generation) == (done.text, done.generation)
     assert count(tmp_path, "tasks") == 1
@@ -71,7 +71,7 @@ async def test_same_id_with_another_message_is_refused(
 
 async def test_message_is_known_after_a_restart(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
-        first = await found.rested(ANN, (await found.send(ANN, SAY)).task_id)
+        first = await found.wait_until_resting(ANN, (await found.send(ANN, SAY)).task_id)
     async with gateway(tmp_path) as found:
         assert await found.send(ANN, SAY) == first
     assert count(tmp_path, "messages WHERE role = 'user'") == 1
@@ -90,13 +90,13 @@ async def test_tasks_of_others_do_not_exist(tmp_path: Path) -> None:
 async def test_question_is_answered_once(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         asked = await found.send(ANN, Send("m-1", "ask how many?"))
-        await found.rested(ANN, asked.task_id)
+        await found.wait_until_resting(ANN, asked.task_id)
         seven = Send("m-2", "say seven", task_id=asked.task_id)
         with pytest.raises(InvalidParamsError):
             await found.send(ANN, replace(seven, context_id="another"))
         assert (await found.send(ANN, seven)).task_id == asked.task_id
         assert (await found.send(ANN, seven)).task_id == asked.task_id
-        done = await found.rested(ANN, asked.task_id)
+        done = await found.wait_until_resting(ANN, asked.task_id)
         assert done.text == "seven"
         with pytest.raises(UnsupportedOperationError):
             await found.send(ANN, Send("m-3", "say eight", task_id=asked.task_id))

@@ -101,6 +101,6 @@ async def test_the_javascript_client_streams_files_between_keep_alives(
             prefix, f"{url}/a2a/scout/", CLIENTS["ann"], stdout=subprocess.PIPE,
         )  # fmt: skip
         assert await process.stdout.readline() == b"task\n"
-        await settle(service, *await service.take("scout", 1))
+        await settle(service, *await service.take_deliveries("scout", 1))
         out, _ = await process.communicate()
     assert (process.returncode, out.split()) == (0, [b"here", b"aGk="])

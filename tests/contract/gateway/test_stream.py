@@ -12,7 +12,7 @@ import pytest
 from corral.core.backoff import Backoff
 from corral.gateway.domain import Send, State, Task
 from corral.gateway.redis_connection import Endpoint, Stream, connect
-from corral.gateway.relay import Carrier, FencedError, Inbox
+from corral.gateway.relay import FencedError, Inbox, Relay
 from corral.gateway.service import Gateway
 from corral.gateway.store import Caller
 from corral.local.servers.wait import until_async, until_true
@@ -42,7 +42,7 @@ def stream(house: House) -> Stream:
 async def carried(house: House, folder: Path) -> AsyncIterator[Gateway]:
     """A gateway with both legs; they end as by a kill: nothing is said goodbye to."""
     async with Gateway(folder / "gateway.db") as gateway:
-        legs = asyncio.create_task(Carrier(gateway, stream(house)).run())
+        legs = asyncio.create_task(Relay(gateway, stream(house)).run())
         try:
             yield gateway
         finally:
@@ -67,7 +67,7 @@ async def house(one_backend: Backend) -> AsyncIterator[House]:
 
 async def rested(gateway: Gateway, task: Task) -> Task:
     async with asyncio.timeout(WAIT_S):
-        return await gateway.rested(ANN, task.task_id)
+        return await gateway.wait_until_resting(ANN, task.task_id)
 
 
 async def test_message_goes_to_the_agent_and_its_answer_comes_back(
@@ -164,7 +164,7 @@ async def test_older_connection_adds_nothing(house: House, tmp_path: Path) -> No
     old, new = await connect(where), await connect(where)
     async with Gateway(tmp_path / "gateway.db") as gateway:
         await gateway.send(ANN, Send("m", "hello"))
-        [one] = await gateway.take(AGENT, 9)
+        [one] = await gateway.take_deliveries(AGENT, 9)
     try:
         first, second = Inbox(old, where), Inbox(new, where)
         await first.attach(frozenset())
@@ -187,7 +187,7 @@ async def test_message_of_a_task_that_ended_meanwhile_starts_nothing(
     await house.slay(REDIS)
     async with Gateway(tmp_path / "gateway.db") as gateway:
         task = await gateway.send(ANN, Send("m", "hello"))
-        await gateway.take(AGENT, 9)
+        await gateway.take_deliveries(AGENT, 9)
         await gateway.cancel(ANN, task.task_id)
     await house.start(REDIS)
     async with carried(house, tmp_path) as gateway:
@@ -204,7 +204,7 @@ def ended(ledger: Path) -> set[tuple[str, str]]:
         return set(conn.execute("SELECT kind, outcome FROM turns"))
 
 
-class Unrecorded(Carrier):
+class Unrecorded(Relay):
     """Stops between the addition to the inbox and its commit."""
 
     def __init__(self, gateway: Gateway, where: Stream) -> None:
@@ -325,7 +325,7 @@ async def test_cancel_reaches_the_agent(house: House, tmp_path: Path) -> None:
         assert (await gateway.get(ANN, task.task_id)).state is State.CANCELED
 
 
-class Deaf(Carrier):
+class Deaf(Relay):
     """Loses a cancellation while it connects, as the client library may."""
 
     connecting = 0

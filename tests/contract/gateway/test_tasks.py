@@ -18,7 +18,7 @@ from corral.gateway.domain import Limits, Send, State, Task
 from corral.gateway.errors import TaskNotCancelableError
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
-from corral.gateway.store import Caller, Wanted
+from corral.gateway.store import Caller, TaskFilter
 from corral.local.servers.wait import until_true
 from tests.contract.gateway.kit import AGENTS, CLIENTS
 
@@ -38,38 +38,38 @@ async def alone(tmp_path: Path) -> AsyncIterator[Gateway]:
 async def test_messages_are_passed_on_in_order_and_once(alone: Gateway) -> None:
     for number in range(5):
         await alone.send(ANN, Send(f"m-{number}", f"{number}"))
-    await alone.work("scout")
-    taken = await alone.take("scout", 3)
+    await alone.wait_for_delivery("scout")
+    taken = await alone.take_deliveries("scout", 3)
     assert [one.text for one in taken] == ["0", "1", "2"]
-    assert [one.text for one in await alone.take("scout", 3)] == [
+    assert [one.text for one in await alone.take_deliveries("scout", 3)] == [
         "0",
         "1",
         "2",
     ]  # not published yet
     for one in taken:
-        await alone.published(one)
+        await alone.mark_published(one)
         assert (await alone.get(ANN, one.task.task_id)).state is State.WORKING
         with pytest.raises(GuardError):
-            await alone.published(one)
-    assert [one.text for one in await alone.take("scout", 9)] == ["3", "4"]
+            await alone.mark_published(one)
+    assert [one.text for one in await alone.take_deliveries("scout", 9)] == ["3", "4"]
 
 
 async def test_cancel_before_it_was_taken_is_not_passed_on(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     assert (await alone.cancel(ANN, task.task_id)).state is State.CANCELED
-    assert await alone.take("scout", 9) == []
+    assert await alone.take_deliveries("scout", 9) == []
 
 
 async def test_cancel_of_what_the_agent_may_have_is_passed_on_after_it(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
-    [message] = await alone.take("scout", 9)
+    [message] = await alone.take_deliveries("scout", 9)
     await alone.cancel(ANN, task.task_id)
-    assert [one.kind for one in await alone.take("scout", 9)] == ["message", "cancel"]
-    await alone.published(message)
+    assert [one.kind for one in await alone.take_deliveries("scout", 9)] == ["message", "cancel"]
+    await alone.mark_published(message)
     assert (await alone.get(ANN, task.task_id)).state is State.CANCELED
-    [cancel] = await alone.take("scout", 9)
-    await alone.published(cancel)
-    assert await alone.take("scout", 9) == []
+    [cancel] = await alone.take_deliveries("scout", 9)
+    await alone.mark_published(cancel)
+    assert await alone.take_deliveries("scout", 9) == []
 
 
 async def test_late_answer_is_recorded_and_not_shown(alone: Gateway) -> None:
@@ -91,7 +91,7 @@ async def test_answer_that_cannot_be_stored(alone: Gateway) -> None:
 
 async def test_everyone_who_waits_is_told(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
-    waiting = [asyncio.create_task(alone.rested(ANN, task.task_id)) for _ in range(5)]
+    waiting = [asyncio.create_task(alone.wait_until_resting(ANN, task.task_id)) for _ in range(5)]
     await asyncio.sleep(0)
     await alone.settle(task.task_id, State.COMPLETED, "done")
     assert {one.text for one in await asyncio.gather(*waiting)} == {"done"}
@@ -100,7 +100,7 @@ async def test_everyone_who_waits_is_told(alone: Gateway) -> None:
 async def test_wait_has_a_limit(tmp_path: Path) -> None:
     async with Gateway(tmp_path / "g.db", limits=Limits(wait_max_s=0.05)) as found:
         task = await found.send(ANN, Send("m", "x"))
-        assert (await found.rested(ANN, task.task_id)).state is State.SUBMITTED
+        assert (await found.wait_until_resting(ANN, task.task_id)).state is State.SUBMITTED
 
 
 async def test_pages(alone: Gateway) -> None:
@@ -108,15 +108,15 @@ async def test_pages(alone: Gateway) -> None:
     await alone.send(ANN, Send("other", "x", context_id="d"))
     await until_true(lambda: alone.clock.wall_ms() > made[4].changed_at_ms, 30, "the clock")
     await alone.settle(made[0].task_id, State.FAILED, "")
-    first = await alone.page(ANN, Wanted(2, context_id="c"))
+    first = await alone.page(ANN, TaskFilter(2, context_id="c"))
     assert [one.task_id for one in first.tasks] == [made[0].task_id, made[4].task_id]
     assert first.total == 5
-    rest = await alone.page(ANN, Wanted(9, before=int(first.next_token), context_id="c"))
+    rest = await alone.page(ANN, TaskFilter(9, before=int(first.next_token), context_id="c"))
     assert [one.task_id for one in rest.tasks] == [made[n].task_id for n in (3, 2, 1)]
     assert rest.next_token == ""
-    failed = await alone.page(ANN, Wanted(9, state=State.FAILED))
+    failed = await alone.page(ANN, TaskFilter(9, state=State.FAILED))
     assert [one.task_id for one in failed.tasks] == [made[0].task_id]
-    assert (await alone.page(Caller("bob", "scout"), Wanted(9))).total == 0
+    assert (await alone.page(Caller("bob", "scout"), TaskFilter(9))).total == 0
 
 
 # ---- the door -------------------------------------------------------------------------------
@@ -266,9 +266,9 @@ async def test_client_that_goes_away_changes_nothing(door: Door) -> None:
     """Its call waits for an end that does not come; the task is there all the same."""
     message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "work"}]}
     waiting = asyncio.create_task(door.post(call("SendMessage", message=message)))
-    await door.gateway.work("scout")
-    while not (taken := await door.gateway.take("scout", 1)):
-        await door.gateway.work("scout")
+    await door.gateway.wait_for_delivery("scout")
+    while not (taken := await door.gateway.take_deliveries("scout", 1)):
+        await door.gateway.wait_for_delivery("scout")
     waiting.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await waiting

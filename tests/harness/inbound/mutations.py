@@ -66,53 +66,53 @@ def _skip_drain() -> None:
 
     async def nothing(self: Any, reader: Any) -> bytes:
         del reader
-        self._engine.offer_done()
+        self._engine.mark_drained()
         return ZERO_ID
 
-    Session._drain = nothing  # type: ignore[method-assign]
+    Session._drain_pending = nothing  # type: ignore[method-assign]
 
 
 def _unknown_never_went() -> None:
-    from corral.cowboy.engine.machine import Machine
+    from corral.cowboy.engine.machine import TurnMachine
     from corral.cowboy.runner.protocol import RunPhase
 
-    run_state = Machine.run_state
+    run_state = TurnMachine.on_run_state
 
     def hopeful(self: Any, turn_id: str, attempt: int, phase: RunPhase, result: Any) -> None:
         certain = RunPhase.NEVER_WENT if phase is RunPhase.UNKNOWN else phase
         run_state(self, turn_id, attempt, certain, result)
 
-    Machine.run_state = hopeful  # type: ignore[method-assign]
+    TurnMachine.on_run_state = hopeful  # type: ignore[method-assign]
 
 
 def _start_again() -> None:
-    from corral.cowboy.engine.machine import Machine
+    from corral.cowboy.engine.machine import TurnMachine
 
     def eager(self: Any, turn: Any) -> None:
-        self.never_went(turn)
+        self.redispatch_unstarted(turn)
 
-    Machine.interrupt = eager  # type: ignore[method-assign]
+    TurnMachine.apply_interrupt_policy = eager  # type: ignore[method-assign]
 
 
 def _forget_notice() -> None:
     from corral.cowboy.domain import Outcome, Slot, State
-    from corral.cowboy.engine.machine import Machine
+    from corral.cowboy.engine.machine import TurnMachine
 
     def silent(self: Any, turn: Any) -> None:
-        self.book.touch(turn)
-        turn.move(State.INTERRUPTED)
-        turn.move(State.REPLYING)
-        self.book.vacate(turn)
+        self.turns.mark_changed(turn)
+        turn.transition(State.INTERRUPTED)
+        turn.transition(State.REPLYING)
+        self.turns.free_channel(turn)
         turn.intent, turn.outcome, turn.slot = State.DONE, Outcome.INTERRUPTED, Slot.NOTICE
-        self.settled(turn, turn.effect_field, None, None, acked=False)
+        self.settled(turn, turn.deduplication_key, None, None, acked=False)
 
-    Machine.interrupt = silent  # type: ignore[method-assign]
+    TurnMachine.apply_interrupt_policy = silent  # type: ignore[method-assign]
 
 
 def _one_lane_each() -> None:
     from corral.cowboy.turn import Turn
 
-    Turn.lane = property(lambda self: bytes(self.entry))  # type: ignore[method-assign,assignment]
+    Turn.channel_key = property(lambda self: bytes(self.entry))  # type: ignore[method-assign,assignment]
 
 
 def _leader_only() -> None:
@@ -152,22 +152,22 @@ def _forget_early() -> None:
 
 
 def _go_before_start_is_committed() -> None:
-    from corral.cowboy.engine.machine import Machine
+    from corral.cowboy.engine.machine import TurnMachine
 
     def hasty(self: Any, turn_id: str, attempt: int) -> None:
-        self.book.orders.go.append((turn_id, attempt))
+        self.turns.orders.go.append((turn_id, attempt))
 
-    Machine.prepared = hasty  # type: ignore[method-assign]
+    TurnMachine.on_prepared = hasty  # type: ignore[method-assign]
 
 
 def _trim_everything_taken() -> None:
-    from corral.cowboy.domain import after
+    from corral.cowboy.domain import next_id
     from corral.cowboy.engine.engine import Engine
 
     def greedy(self: Any) -> bytes:
-        return after(self.intake.last_taken)
+        return next_id(self.intake.last_taken)
 
-    Engine.kept_from = property(greedy)  # type: ignore[assignment]
+    Engine.trim_boundary = property(greedy)  # type: ignore[assignment]
 
 
 def _skip_fence() -> None:
@@ -180,13 +180,13 @@ def _block_the_loop() -> None:
 
     from corral.cowboy.engine.engine import Engine
 
-    follow_up = Engine._follow_up
+    follow_up = Engine._perform_side_effects
 
     def slow(self: Any, tick: Any) -> None:
         Path("/proc/self/status").read_text(encoding="utf-8")
         follow_up(self, tick)
 
-    Engine._follow_up = slow  # type: ignore[method-assign]
+    Engine._perform_side_effects = slow  # type: ignore[method-assign]
 
 
 SOURCES = ("a2a", "chat", "echo")

@@ -47,7 +47,7 @@ def test_every_service_reads_the_same_secret(save, monkeypatch):
     path = save("token", "made-up-0123\n")
     monkeypatch.setenv("SAMPLE_TOKEN_FILE", str(path))
     assert load(Sample).token.get_secret_value() == "made-up-0123"
-    assert tokens.one("bridge", path) == "made-up-0123"
+    assert tokens.read_token("bridge", path) == "made-up-0123"
     assert read_token(path) == b"made-up-0123"
 
 

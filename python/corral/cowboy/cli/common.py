@@ -89,7 +89,9 @@ def turn_argument(command: CommandT) -> CommandT:
 def _complete_turn(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
     request = {"op": "turns", "source": None, "state": None}
     try:
-        found = asked(str(context.params.get("agent")), request, COMPLETION_TIMEOUT_S)["turns"]
+        found = request_daemon(str(context.params.get("agent")), request, COMPLETION_TIMEOUT_S)[
+            "turns"
+        ]
     except CorralError:
         return []
     names = [str(turn["turn_id"]) for turn in found]
@@ -115,7 +117,7 @@ def settings_of_host() -> "CowboySettings":
     return load(CowboySettings)
 
 
-def asked(agent: str, request: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
+def request_daemon(agent: str, request: Mapping[str, Any], timeout_s: float) -> dict[str, Any]:
     from corral.cowboy.control_socket import ask
 
     return ask(settings_of_host().control_socket(agent), request, timeout_s)

@@ -20,7 +20,12 @@ def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
         "agent": agent,
         "healthy": is_green(findings),
         "checks": [
-            {"check": finding.check, "result": finding.result, "text": finding.text, "fix": finding.fix or None}
+            {
+                "check": finding.check,
+                "result": finding.result,
+                "text": finding.text,
+                "fix": finding.fix or None,
+            }
             for finding in findings
         ],
     }

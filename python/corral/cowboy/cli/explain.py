@@ -11,8 +11,8 @@ from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     Output,
     agent_argument,
-    asked,
     json_option,
+    request_daemon,
     settings_of_host,
     source_option,
 )
@@ -131,7 +131,7 @@ _REPEAT = "repeat the same command: duplicates are ignored"
 def _record(agent: str, turn_id: str, entry_id: str, note: str) -> bool:
     request = {"op": "resubmitted", "turn_id": turn_id, "as": entry_id, "note": note}
     try:
-        asked(agent, request, COMMAND_TIMEOUT_S)
+        request_daemon(agent, request, COMMAND_TIMEOUT_S)
     except CorralError:
         return False
     return True

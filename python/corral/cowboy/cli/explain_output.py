@@ -10,16 +10,16 @@ from corral.cowboy.explain.rules import times
 
 def fields(case: Case, *, content: bool) -> dict[str, Any]:
     """Return the case for `--json`: ids, states and times, and the content only on request."""
-    seen, known, told = case.evidence.seen, case.known, case.explanation
+    seen, known, explanation = case.evidence.seen, case.known, case.explanation
     shown: dict[str, Any] = {
         "source": case.source.source,
         "entry": case.entry,
-        "verdict": told.verdict,
-        "sentence": told.sentence,
-        "certain": told.certain,
-        "uncertain": told.uncertain,
-        "do": told.todo,
-        "check": list(told.check),
+        "verdict": explanation.verdict,
+        "sentence": explanation.sentence,
+        "certain": explanation.certain,
+        "uncertain": explanation.uncertain,
+        "do": explanation.todo,
+        "check": list(explanation.check),
         "daemon": known.why_not or None,
         "turn": known.turn,
         "notes": list(known.notes),
@@ -33,7 +33,7 @@ def fields(case: Case, *, content: bool) -> dict[str, Any]:
                 "deliveries": seen.pending.deliveries,
                 "reclaim_idle_ms": case.source.reclaim_idle_ms,
             },
-            "outbox": [_queued(queued) for queued in seen.answers],
+            "outbox": [_queued_fields(queued) for queued in seen.answers],
             "outbox_searched_all": seen.searched_all,
             "dead": list(seen.dead),
             "refused": list(seen.refused),
@@ -41,11 +41,11 @@ def fields(case: Case, *, content: bool) -> dict[str, Any]:
         "resubmitted_as": case.evidence.resubmitted_as,
     }
     if content:
-        shown["content"] = _content(case)
+        shown["content"] = _content_lines(case)
     return shown
 
 
-def _queued(queued: Queued) -> dict[str, str]:
+def _queued_fields(queued: Queued) -> dict[str, str]:
     return {
         "outbox_id": queued.outbox_id,
         "outcome": queued.outcome,
@@ -55,31 +55,35 @@ def _queued(queued: Queued) -> dict[str, str]:
 
 
 def text(case: Case, *, content: bool) -> str:
-    told, known = case.explanation, case.known
+    explanation, known = case.explanation, case.known
     turn = known.turn
     named = f", turn {tables.printable(turn['turn_id'])}" if turn else ""
     rows = [
-        ("redis", _redis(case)),
-        ("ledger", _ledger(case)),
-        ("outbox", _outbox(case)),
+        ("redis", _redis_lines(case)),
+        ("ledger", _ledger_lines(case)),
+        ("outbox", _outbox_lines(case)),
     ]
     if case.evidence.seen.dead:
         rows.append(("dead letter", ", ".join(case.evidence.seen.dead)))
     if case.evidence.resubmitted_as:
         rows.append(("resubmitted", f"as {case.evidence.resubmitted_as}"))
-    if told.check:
-        rows.append(("also check", "; ".join(told.check)))
+    if explanation.check:
+        rows.append(("also check", "; ".join(explanation.check)))
     for stream, tail in (turn or {}).get("output", {}).items():
         rows += ((stream, line) for line in tail.splitlines())
     if content:
-        rows.append(("content", _content(case) or "gone"))
+        rows.append(("content", _content_lines(case) or "gone"))
     lines = [f"  {name.ljust(11)}  {tables.printable(value)}" for name, value in rows]
-    head = f"entry {case.entry} of {case.source.stream}{named}: {told.verdict}"
-    summary = [f"Certain: {told.certain}.", f"Unknown: {told.uncertain}.", f"Next: {told.todo}."]
+    head = f"entry {case.entry} of {case.source.stream}{named}: {explanation.verdict}"
+    summary = [
+        f"Certain: {explanation.certain}.",
+        f"Unknown: {explanation.uncertain}.",
+        f"Next: {explanation.todo}.",
+    ]
     return "\n".join([head, *summary, *lines])
 
 
-def _redis(case: Case) -> str:
+def _redis_lines(case: Case) -> str:
     seen = case.evidence.seen
     if seen.present is None:
         return f"not read: {'; '.join(seen.refused)}"
@@ -94,7 +98,7 @@ def _redis(case: Case) -> str:
     return ", ".join([*parts, *seen.refused])
 
 
-def _ledger(case: Case) -> str:
+def _ledger_lines(case: Case) -> str:
     known = case.known
     if known.why_not:
         return f"not queried: {known.why_not}"
@@ -108,7 +112,7 @@ def _ledger(case: Case) -> str:
     return ", ".join([state, f"received {tables.instant(turn['received_at_ms'])}", *parts])
 
 
-def _outbox(case: Case) -> str:
+def _outbox_lines(case: Case) -> str:
     seen = case.evidence.seen
     if seen.present is None:
         return "not read"
@@ -120,7 +124,7 @@ def _outbox(case: Case) -> str:
     return "; ".join(parts)
 
 
-def _content(case: Case) -> str | None:
+def _content_lines(case: Case) -> str | None:
     for found in (case.evidence.fields, case.evidence.dead):
         if found and b"content" in found:
             return found[b"content"].decode(errors="backslashreplace")

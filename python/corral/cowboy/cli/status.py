@@ -11,7 +11,7 @@ from corral.cowboy.streams.admin_access import is_set_up, operator_endpoint
 STATUS_TIMEOUT_S: Final = 5.0
 
 
-def of_agent(settings: CowboySettings, agent: str) -> dict[str, Any]:
+def collect_status(settings: CowboySettings, agent: str) -> dict[str, Any]:
     """Return one agent's part of `cowboy status --json`.
 
     `sources` and `daemon` come from the daemon, or `error` has its failure. `redis` comes from the
@@ -32,21 +32,21 @@ def of_agent(settings: CowboySettings, agent: str) -> dict[str, Any]:
         answer = ask(settings.control_socket(agent), {"op": "status"}, STATUS_TIMEOUT_S)
     except CorralError as error:
         report["error"] = error.as_dict()
-        return report | _seen_in_redis(settings, agent)
+        return report | _status_from_redis(settings, agent)
     sources = answer.pop("sources", [])
     healthy = answer.pop("healthy", True) is True and bool(sources)
     report["healthy"] = healthy and all(source.get("healthy") is True for source in sources)
     report |= {"sources": sources, "daemon": answer}
     # Without an operator's credential, report only the daemon's status.
-    return report | (_seen_in_redis(settings, agent) if is_set_up(settings) else {})
+    return report | (_status_from_redis(settings, agent) if is_set_up(settings) else {})
 
 
-def _seen_in_redis(settings: CowboySettings, agent: str) -> dict[str, Any]:
+def _status_from_redis(settings: CowboySettings, agent: str) -> dict[str, Any]:
     from corral.cowboy.streams import admin
 
     try:
         endpoint = operator_endpoint(settings)
         sources = settings.load_sources(agent).sources.values()
-        return {"redis": asyncio.run(admin.look(endpoint, sources))}
+        return {"redis": asyncio.run(admin.inspect_sources(endpoint, sources))}
     except CorralError as error:
         return {"redis_error": error.as_dict()}

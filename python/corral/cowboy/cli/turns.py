@@ -7,8 +7,8 @@ from corral.cowboy.cli.common import (
     EXIT_UNHEALTHY,
     Output,
     agent_argument,
-    asked,
     json_option,
+    request_daemon,
     source_option,
     turn_argument,
     turn_id_of,
@@ -42,7 +42,9 @@ def turns_list(
     from corral.core.clock import wall_ms
     from corral.cowboy.cli import tables
 
-    answer = asked(agent, {"op": "turns", "source": source, "state": state}, COMMAND_TIMEOUT_S)
+    answer = request_daemon(
+        agent, {"op": "turns", "source": source, "state": state}, COMMAND_TIMEOUT_S
+    )
     found = answer.get("turns", [])
     shown, more = found[:limit], len(found[limit:]) + answer.get("more", 0)
     text = tables.turns(shown, wall_ms())
@@ -64,7 +66,7 @@ def turns_show(output: Output, agent: str, turn_id: str) -> None:
     from corral.cowboy.cli import tables
 
     request = {"op": "turn", "turn_id": turn_id_of(agent, turn_id)}
-    found = asked(agent, request, COMMAND_TIMEOUT_S).get("turn", {})
+    found = request_daemon(agent, request, COMMAND_TIMEOUT_S).get("turn", {})
     output.show(found, tables.fields(found))
 
 
@@ -78,7 +80,7 @@ def _decision(op: str, done: str, what: str) -> None:
     @click.pass_obj
     def decide(output: Output, agent: str, turn_id: str) -> None:
         request = {"op": op, "turn_id": turn_id_of(agent, turn_id)}
-        answer = asked(agent, request, COMMAND_TIMEOUT_S)
+        answer = request_daemon(agent, request, COMMAND_TIMEOUT_S)
         output.show({"turn_id": turn_id, **answer}, f"{done} {turn_id}")
 
 
@@ -103,7 +105,7 @@ def turns_cancel(output: Output, agent: str, turn_id: str) -> int:
       cowboy turns cancel scout scout.a2a.1.1732935482123-0
     """
     request = {"op": "cancel", "turn_id": turn_id_of(agent, turn_id)}
-    answer = asked(agent, request, COMMAND_TIMEOUT_S)
+    answer = request_daemon(agent, request, COMMAND_TIMEOUT_S)
     if answer.get("cancelled"):
         text = f"cancelled {turn_id}"
     elif answer.get("state") == "dispatched":

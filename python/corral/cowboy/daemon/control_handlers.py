@@ -15,7 +15,7 @@ from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import METADATA_FIELDS, TERMINAL, State, parse_turn_id, unpack_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.session import Blocked, Session
-from corral.cowboy.streams.connection import RedisFault, fault_of
+from corral.cowboy.streams.connection import RedisFault, classify_error_text
 from corral.cowboy.turn import Turn
 
 POLL_AGE_MARGIN_S = 8.0  # added to the longest block; an older poll means a stall
@@ -32,7 +32,7 @@ _log = logs.get("cowboy.operations")
 OPEN_STATES = tuple(state for state in State if state not in TERMINAL)
 
 
-class Operations:
+class ControlHandlers:
     """Handlers of the control socket. All run in the daemon's event loop."""
 
     def __init__(self, daemon: DaemonState) -> None:
@@ -53,7 +53,7 @@ class Operations:
 
     async def status(self, _request: Request) -> dict[str, object]:
         daemon = self._daemon
-        sources = [await self._source(name) for name in daemon.engines]
+        sources = [await self._describe_source(name) for name in daemon.engines]
         runner = daemon.runner
         return {
             "agent": daemon.agent,
@@ -74,13 +74,13 @@ class Operations:
             "sources": sources,
         }
 
-    async def _source(self, name: str) -> dict[str, object]:
+    async def _describe_source(self, name: str) -> dict[str, object]:
         engine, session = self._daemon.engines[name], self._daemon.sessions[name]
-        book = engine.machine.book
+        open_turns = engine.machine.turns
         state, reason = self._health(engine, session)
-        oldest = book.oldest_unanswered()
+        oldest = open_turns.oldest_unanswered()
         now_ms = engine.shared.clock.wall_ms()
-        unacked = sum(turn.ack != "acked" for turn in list(book.open.values()))
+        unacked = sum(turn.ack != "acked" for turn in list(open_turns.open.values()))
         return {
             "source": name,
             "state": state,
@@ -88,32 +88,32 @@ class Operations:
             "reason": reason,
             "error_code": session.fault.code if session.fault else None,
             "last_poll_age_s": self._poll_age_s(session),
-            "turns": self._counts(engine),
-            "open": len(book.open) + sum(book.parked.values()),
-            "parked": sum(book.parked.values()),
-            "unacked": unacked + sum(book.parked.values()),
+            "turns": self._count_turns(engine),
+            "open": len(open_turns.open) + sum(open_turns.parked.values()),
+            "parked": sum(open_turns.parked.values()),
+            "unacked": unacked + sum(open_turns.parked.values()),
             "acknowledged_unanswered": sum(
-                turn.ack == "acked" and not turn.terminal for turn in list(book.open.values())
+                turn.ack == "acked" and not turn.terminal for turn in list(open_turns.open.values())
             ),
             "oldest_unanswered": None
             if oldest is None
             else {"turn_id": oldest.id, "age_s": max(now_ms - oldest.received_at_ms, 0) / 1000},
-            "incarnation": engine.intake.incarnation,
+            "incarnation": engine.intake.stream_epoch,
             "sequence": engine.sequence,
-            **engine.intake.describe(),
+            **engine.intake.describe_position(),
             "counters": dict(engine.tallies),
-            "events": await self._notes(engine),
+            "events": await self._read_notes(engine),
         }
 
-    def _counts(self, engine: Engine) -> dict[str, int]:
+    def _count_turns(self, engine: Engine) -> dict[str, int]:
         """Count turns by state: open ones currently, terminal ones since the ledger was created."""
-        counts = engine.machine.book.states()
+        counts = engine.machine.turns.count_by_state()
         for state in (State.DONE, State.DEAD, State.CANCELLED, State.EMPTY):
             if engine.tallies.get(state):
                 counts[state] = engine.tallies[state]
         return counts
 
-    async def _notes(self, engine: Engine) -> list[dict[str, object]]:
+    async def _read_notes(self, engine: Engine) -> list[dict[str, object]]:
         if engine.loaded.is_set() and engine.ledger.source_id:
             with suppress(CorralError):
                 return list(map(asdict, await engine.shared.writer.submit(engine.read_notes)))
@@ -138,14 +138,14 @@ class Operations:
         if age_s is None or age_s > limit_s:
             return "stalled", f"the last poll is {age_s} s old, expected at most {limit_s:g} s"
         if session.full:
-            return "redis_full", str(fault_of("OOM"))
+            return "redis_full", str(classify_error_text("OOM"))
         return "running", self._why_no_start(engine)
 
     def _why_no_start(self, engine: Engine) -> str:
         runner = self._daemon.runner
         if engine.needs_runner and (runner is None or not runner.connected):
             return "the runner is unreachable: no turn can start"
-        refusals = list(engine.machine.book.refusals.values())
+        refusals = list(engine.machine.turns.refusals.values())
         return f"the runner cannot start a turn and is retrying: {refusals[0]}" if refusals else ""
 
     def summary(self) -> str:
@@ -153,12 +153,12 @@ class Operations:
         parts = []
         for name, engine in self._daemon.engines.items():
             state, _ = self._health(engine, self._daemon.sessions[name])
-            parts.append(f"{name}: {state}, {len(engine.machine.book.open)} open")
+            parts.append(f"{name}: {state}, {len(engine.machine.turns.open)} open")
         return "; ".join(parts)
 
     # ------------------------------------------------------------ turns
 
-    def engine_of(self, request: Request) -> tuple[Engine, str]:
+    def find_engine(self, request: Request) -> tuple[Engine, str]:
         turn_id = request.get("turn_id")
         if not isinstance(turn_id, str):
             raise UsageError("turn_id is missing")
@@ -176,44 +176,44 @@ class Operations:
 
     async def turns(self, request: Request) -> dict[str, object]:
         """List open turns, oldest first. The `source` and `state` filters must be valid names."""
-        for name, known in (("source", self._daemon.engines), ("state", OPEN_STATES)):
+        for name, allowed in (("source", self._daemon.engines), ("state", OPEN_STATES)):
             value = request.get(name)
-            if value is not None and value not in known:
+            if value is not None and value not in allowed:
                 raise UsageError(
-                    f"no {name} {value!r}", hint="there are: " + ", ".join(str(k) for k in known)
+                    f"no {name} {value!r}", hint="there are: " + ", ".join(str(k) for k in allowed)
                 )
-        found: list[Turn] = []
+        turns: list[Turn] = []
         for name, engine in self._daemon.engines.items():
             if request.get("source") in (None, name):
-                found += engine.machine.book.open.values()
-        wanted = request.get("state")
-        found = [turn for turn in found if wanted in (None, turn.state)]
-        found.sort(key=lambda turn: turn.received_at_ms)
+                turns += engine.machine.turns.open.values()
+        state = request.get("state")
+        turns = [turn for turn in turns if state in (None, turn.state)]
+        turns.sort(key=lambda turn: turn.received_at_ms)
         return {
-            "turns": [describe(turn) for turn in found[:TURNS_SHOWN_MAX]],
-            "more": max(len(found) - TURNS_SHOWN_MAX, 0),
+            "turns": [describe_turn(turn) for turn in turns[:TURNS_SHOWN_MAX]],
+            "more": max(len(turns) - TURNS_SHOWN_MAX, 0),
         }
 
     async def turn(self, request: Request) -> dict[str, object]:
         """Describe one turn, open or closed."""
-        engine, turn_id = self.engine_of(request)
-        return {"turn": describe(await engine.find_turn(turn_id))}
+        engine, turn_id = self.find_engine(request)
+        return {"turn": describe_turn(await engine.find_turn(turn_id))}
 
     async def release(self, request: Request) -> dict[str, object]:
         """Release a held turn, to resume in its channel."""
-        engine, turn_id = self.engine_of(request)
+        engine, turn_id = self.find_engine(request)
         machine = engine.machine
-        await engine.command(
-            lambda: machine.release(engine.held_turn(machine.book.by_id.get(turn_id)))
+        await engine.run_command(
+            lambda: machine.release_held(engine.require_held(machine.turns.by_id.get(turn_id)))
         )
         return {"turn_id": turn_id, "released": True}
 
     async def abandon(self, request: Request) -> dict[str, object]:
         """Dead-letter a held turn and notify its sender."""
-        engine, turn_id = self.engine_of(request)
+        engine, turn_id = self.find_engine(request)
         machine = engine.machine
-        await engine.command(
-            lambda: machine.abandon(engine.held_turn(machine.book.by_id.get(turn_id)))
+        await engine.run_command(
+            lambda: machine.abandon_held(engine.require_held(machine.turns.by_id.get(turn_id)))
         )
         return {"turn_id": turn_id, "abandoned": True}
 
@@ -225,12 +225,12 @@ class Operations:
         for name, session in self._daemon.sessions.items():
             if session.state == "blocked":
                 session.adopt = True
-                self._daemon.engines[name].settled.clear()
+                self._daemon.engines[name].started.clear()
                 session.retry_now()
                 adopted.append(name)
         for name in adopted:
             async with asyncio.timeout(10):
-                await self._daemon.engines[name].settled.wait()
+                await self._daemon.engines[name].started.wait()
             _log.warning("adopted", source=name)
         states = {name: self._daemon.sessions[name].state for name in adopted}
         return {"adopted": adopted, "states": states}
@@ -254,7 +254,7 @@ class Operations:
         gauges = await asyncio.to_thread(Gauges) if path is not None else None
         beats = 0
         while True:
-            if await self._writer_answers():
+            if await self._writer_responds():
                 daemon.notifier.watchdog()
             if beats % METRICS_EVERY == 0:
                 daemon.notifier.status(self.summary())
@@ -267,7 +267,7 @@ class Operations:
             beats += 1
             await daemon.clock.sleep(HEARTBEAT_S)
 
-    async def _writer_answers(self) -> bool:
+    async def _writer_responds(self) -> bool:
         """Return False if the writer thread hangs. An error, such as a full disk, is a response."""
         try:
             async with asyncio.timeout(WRITER_ANSWER_S):
@@ -282,14 +282,14 @@ class Operations:
     def figures(self, name: str) -> dict[str, float]:
         """The gauges of one source, by the names in `gauges.SOURCE`."""
         engine, session = self._daemon.engines[name], self._daemon.sessions[name]
-        book = engine.machine.book
-        oldest = book.oldest_unanswered()
+        open_turns = engine.machine.turns
+        oldest = open_turns.oldest_unanswered()
         age_ms = engine.shared.clock.wall_ms() - oldest.received_at_ms if oldest else 0
         poll_age_s = self._poll_age_s(session)
-        turns = list(book.open.values())
+        turns = list(open_turns.open.values())
         return {
-            "open_turns": len(turns) + sum(book.parked.values()),
-            "parked_turns": sum(book.parked.values()),
+            "open_turns": len(turns) + sum(open_turns.parked.values()),
+            "parked_turns": sum(open_turns.parked.values()),
             "unanswered_turns": sum(t.ack == "acked" and not t.terminal for t in turns),
             "oldest_unanswered_seconds": max(age_ms, 0) / 1000,
             "last_poll_age_seconds": -1.0 if poll_age_s is None else poll_age_s,
@@ -299,10 +299,10 @@ class Operations:
 
     def states(self, name: str) -> dict[str, int]:
         """Open turns of one source by state."""
-        return self._daemon.engines[name].machine.book.states()
+        return self._daemon.engines[name].machine.turns.count_by_state()
 
 
-def describe(turn: Turn) -> dict[str, object]:
+def describe_turn(turn: Turn) -> dict[str, object]:
     """Describe a turn, without its content."""
     return {
         "turn_id": turn.id,

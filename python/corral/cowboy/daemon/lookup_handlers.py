@@ -10,28 +10,28 @@ from typing import Any, Final
 
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader, load_sql
-from corral.cowboy.daemon.control_handlers import Operations, describe
+from corral.cowboy.daemon.control_handlers import ControlHandlers, describe_turn
 from corral.cowboy.daemon.state import LedgerState
-from corral.cowboy.domain import State, kind_of, message_key, pack_id, parse_turn_id
+from corral.cowboy.domain import State, classify_id, message_key, pack_id, parse_turn_id
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.engine.store import EXTRAS_SQL, turns_of
+from corral.cowboy.engine.store import EXTRAS_SQL, turns_from_rows
 from corral.cowboy.turn import Turn
 
 SQL = load_sql("corral.cowboy", "sql/inquiry.sql")
-INCARNATIONS_MAX: Final = 100  # stream epochs searched for an entry id
+EPOCHS_MAX: Final = 100  # stream epochs searched for an entry id
 FOUND_MAX: Final = 20  # turns and notes per source in one response
 CANCEL_WAIT_S: Final = 8.0  # for a cancelled turn's run to end
-CANCEL_LOOK_S: Final = 0.05
+CANCEL_POLL_S: Final = 0.05
 ENTRIES_MAX: Final = 200
 NOTE_MAX_CHARS: Final = 500
 
 Request = Mapping[str, Any]
 
 
-class Inquiry:
+class LookupHandlers:
     """The control socket handlers that `Operations` does not provide."""
 
-    def __init__(self, daemon: LedgerState, operations: Operations) -> None:
+    def __init__(self, daemon: LedgerState, operations: ControlHandlers) -> None:
         self._daemon = daemon
         self._operations = operations
 
@@ -61,18 +61,18 @@ class Inquiry:
         if not isinstance(text, str) or not text or not text.isprintable():
             raise UsageError("id must be a non-empty string")
         wanted = request.get("source")
-        by, source = kind_of(text), wanted
+        by, source = classify_id(text), wanted
         if by == "entry" and request.get("answer") is True:
             by = "answer"
         if by == "turn":
-            engine, _ = self._operations.engine_of({"turn_id": text})
+            engine, _ = self._operations.find_engine({"turn_id": text})
             source = engine.name
         engines = [e for e in self._daemon.engines.values() if source in (None, e.name)]
         async with await self._open_reader() as reader:
-            found = [await self._of(reader, engine, by, text) for engine in engines]
-        return {"by": by, "sources": found}
+            sources = [await self._find_in_source(reader, engine, by, text) for engine in engines]
+        return {"by": by, "sources": sources}
 
-    async def _of(
+    async def _find_in_source(
         self, reader: SqliteReader, engine: Engine, by: str, text: str
     ) -> dict[str, object]:
         entry, rows = b"", []
@@ -85,21 +85,21 @@ class Inquiry:
                 SQL["turns_of_answer"], (engine.name, text.encode(), FOUND_MAX)
             )
         else:
-            incarnations = _incarnations(engine)
+            epochs = _stream_epochs(engine)
             if by == "turn":
-                _, _, incarnation, entry = parse_turn_id(text)
-                incarnations = range(incarnation, incarnation - 1, -1)
+                _, _, epoch, entry = parse_turn_id(text)
+                epochs = range(epoch, epoch - 1, -1)
             else:
                 entry = pack_id(text.encode())
-            for number in incarnations:
+            for number in epochs:
                 rows += await reader.fetch(SQL["turns_of_entry"], (engine.name, number, entry))
         notes = await reader.fetch(SQL["notes_of_entry"], (engine.name, entry, FOUND_MAX))
         return {
             "source": engine.name,
             "verified": engine.verified,
-            "incarnation": engine.intake.incarnation,
-            **engine.intake.describe(),
-            "turns": [await _with_output(reader, turn) for turn in turns_of(rows)],
+            "incarnation": engine.intake.stream_epoch,
+            **engine.intake.describe_position(),
+            "turns": [await _with_output(reader, turn) for turn in turns_from_rows(rows)],
             "notes": [dict(note) for note in notes],
         }
 
@@ -117,13 +117,13 @@ class Inquiry:
         since_ms = request.get("since_ms")
         if not isinstance(since_ms, int):
             raise UsageError("since_ms must be a number")
-        found: dict[str, object] = {}
+        sources: dict[str, object] = {}
         async with await self._open_reader() as reader:
             for name in self._daemon.engines:
                 rows = await reader.fetch(SQL["anomalies_since"], (name, since_ms))
                 failed = await reader.fetch(SQL["start_failures_since"], (name, since_ms))
-                found[name] = [dict(row) for row in (*rows, *failed)]
-        return {"sources": found}
+                sources[name] = [dict(row) for row in (*rows, *failed)]
+        return {"sources": sources}
 
     async def unknown(self, request: Request) -> dict[str, object]:
         """Return those of a source's entries that have neither a turn nor a note in the ledger."""
@@ -131,11 +131,14 @@ class Inquiry:
         engine = self._daemon.engines.get(str(name))
         if engine is None or not isinstance(entries, list) or len(entries) > ENTRIES_MAX:
             raise UsageError(f"'source' must be a source, 'entries' at most {ENTRIES_MAX} ids")
-        if not all(isinstance(entry, str) and kind_of(entry) == "entry" for entry in entries):
+        if not all(isinstance(entry, str) and classify_id(entry) == "entry" for entry in entries):
             raise UsageError("'entries' must be ids of entries")
         async with await self._open_reader() as reader:
             known = {entry for entry in entries if await _is_known(reader, engine, entry)}
-        return {"source": engine.name, "unknown": [entry for entry in entries if entry not in known]}
+        return {
+            "source": engine.name,
+            "unknown": [entry for entry in entries if entry not in known],
+        }
 
     # ------------------------------------------------------------ actions
 
@@ -144,17 +147,17 @@ class Inquiry:
 
         `cancelled` is false if the run is still going, or if it finished first.
         """
-        engine, turn_id = self._operations.engine_of(request)
-        _, _, incarnation, entry = parse_turn_id(turn_id)
+        engine, turn_id = self._operations.find_engine(request)
+        _, _, epoch, entry = parse_turn_id(turn_id)
         intake, machine = engine.intake, engine.machine
-        await engine.command(
-            lambda: machine.cancel_by_operator(intake.open_turn(incarnation, entry, engine.ledger))
+        await engine.run_command(
+            lambda: machine.cancel_by_operator(intake.load_turn(epoch, entry, engine.ledger))
         )
         clock = self._daemon.clock
         until_s = clock.mono_s() + CANCEL_WAIT_S
         turn = await engine.find_turn(turn_id)
         while turn.state is State.DISPATCHED and clock.mono_s() < until_s:
-            await clock.sleep(CANCEL_LOOK_S)
+            await clock.sleep(CANCEL_POLL_S)
             turn = await engine.find_turn(turn_id)
         return {
             "turn_id": turn_id,
@@ -165,13 +168,15 @@ class Inquiry:
 
     async def resubmitted(self, request: Request) -> dict[str, object]:
         """Record that a turn was resubmitted as another entry, and why."""
-        engine, turn_id = self._operations.engine_of(request)
+        engine, turn_id = self._operations.find_engine(request)
         _, _, _, entry = parse_turn_id(turn_id)
         new, note = request.get("as"), request.get("note")
-        if not isinstance(new, str) or not kind_of(new) == "entry" or not isinstance(note, str):
+        if not isinstance(new, str) or not classify_id(new) == "entry" or not isinstance(note, str):
             raise UsageError("'as' must be an entry id and 'note' a text")
         detail = f"as {new}: {note[:NOTE_MAX_CHARS]}"
-        await engine.command(lambda: engine.machine.batch.note("resubmitted", entry, detail))
+        await engine.run_command(
+            lambda: engine.machine.batch.note_anomaly("resubmitted", entry, detail)
+        )
         return {"turn_id": turn_id, "as": new}
 
 
@@ -179,17 +184,17 @@ async def _with_output(reader: SqliteReader, turn: Turn) -> dict[str, object]:
     """Describe a turn, with the tails of its output if its run failed."""
     rows = await reader.fetch(EXTRAS_SQL["output_tails"], (turn.row,))
     tails = {row["name"]: row["value"].decode(errors="replace") for row in rows}
-    return describe(turn) | ({"output": tails} if tails else {})
+    return describe_turn(turn) | ({"output": tails} if tails else {})
 
 
-def _incarnations(engine: Engine) -> range:
+def _stream_epochs(engine: Engine) -> range:
     """Return the stream epochs to search, newest first."""
-    return range(engine.intake.incarnation, 0, -1)[:INCARNATIONS_MAX]
+    return range(engine.intake.stream_epoch, 0, -1)[:EPOCHS_MAX]
 
 
 async def _is_known(reader: SqliteReader, engine: Engine, entry_id: str) -> bool:
     entry = pack_id(entry_id.encode())
-    for number in _incarnations(engine):
+    for number in _stream_epochs(engine):
         if await reader.fetch(SQL["turns_of_entry"], (engine.name, number, entry)):
             return True
     notes = await reader.fetch(SQL["notes_of_entry"], (engine.name, entry, FOUND_MAX))

@@ -14,7 +14,7 @@ from corral.core.errors import UsageError
 from corral.core.ids import hex_id
 from corral.cowboy import crashpoints
 from corral.cowboy.config import TamqRunner
-from corral.cowboy.daemon.control_handlers import Operations
+from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.state import LedgerState
 from corral.cowboy.domain import REPLY_OUTCOMES, Outcome, State
 from corral.cowboy.turn import Turn
@@ -30,10 +30,10 @@ class TurnOverError(UsageError):
     code: ClassVar[str] = "turn_not_waiting"
 
 
-class Replying:
+class ReplyHandlers:
     """The handler of `reply.sock`. Runs in the daemon's event loop."""
 
-    def __init__(self, daemon: LedgerState, operations: Operations) -> None:
+    def __init__(self, daemon: LedgerState, operations: ControlHandlers) -> None:
         self._daemon = daemon
         self._operations = operations
 
@@ -42,33 +42,33 @@ class Replying:
 
     async def reply(self, request: Mapping[str, Any]) -> dict[str, object]:
         """Accept a turn's reply. `repeated` is true if the same reply was already accepted."""
-        engine, turn_id = self._operations.engine_of(request)
+        engine, turn_id = self._operations.find_engine(request)
         runner = engine.config.runner
         if not isinstance(runner, TamqRunner):
             raise UsageError(
                 f"turns of {engine.name} are answered by their own program",
                 hint='this command needs a source whose runner is "tamq"',
             )
-        outcome, body = _answer(request, runner.reply_max_bytes)
+        outcome, body = _parse_reply(request, runner.reply_max_bytes)
         mark = f"reply {hex_id('cowboy/reply/1', turn_id, outcome, body, length=MARK_HEX)}"
         machine = engine.machine
-        known = await engine.find_turn(turn_id)
-        if known.detail == mark and known.state not in (State.DISPATCHED, State.INTERRUPTED):
-            return {"turn_id": turn_id, "repeated": True, "state": known.state}
+        stored = await engine.find_turn(turn_id)
+        if stored.detail == mark and stored.state not in (State.DISPATCHED, State.INTERRUPTED):
+            return {"turn_id": turn_id, "repeated": True, "state": stored.state}
         crashpoint(crashpoints.ANSWER)
 
         def answer() -> None:
-            turn = machine.book.by_id.get(turn_id)
+            turn = machine.turns.by_id.get(turn_id)
             if turn is None or turn.state is not State.DISPATCHED:
-                raise _over(turn or known)
-            machine.answered(turn, outcome, body, mark)
+                raise _turn_over_error(turn or stored)
+            machine.record_session_reply(turn, outcome, body, mark)
 
-        await engine.command(answer)
+        await engine.run_command(answer)
         _log.info("answered", turn_id=turn_id, outcome=outcome, reply_bytes=len(body))
         return {"turn_id": turn_id, "repeated": False, "state": State.REPLYING}
 
 
-def _answer(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]:
+def _parse_reply(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]:
     outcome = request.get("outcome", Outcome.COMPLETED)
     if outcome not in REPLY_OUTCOMES:
         raise UsageError(f"outcome is one of {', '.join(sorted(REPLY_OUTCOMES))}")
@@ -85,7 +85,7 @@ def _answer(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]
     return Outcome(outcome), body
 
 
-def _over(turn: Turn) -> TurnOverError:
+def _turn_over_error(turn: Turn) -> TurnOverError:
     if turn.state is State.RECEIVED:
         text, hint = "was not handed to a session yet", "wait for its wake"
     elif turn.state is State.HELD or turn.intent is State.HELD:

@@ -89,9 +89,9 @@ class RunnerClient:
 
     def query(self, turns: Iterable[tuple[str, int]]) -> bool:
         """Query turns. The runner responds with one `RunState` per turn, in order."""
-        asked = list(turns)
+        pending = list(turns)
         step = domain.QUERY_MAX_TURNS
-        chunks = [tuple(asked[at : at + step]) for at in range(0, len(asked), step)]
+        chunks = [tuple(pending[at : at + step]) for at in range(0, len(pending), step)]
         return all(self._send(domain.Query(chunk)) for chunk in chunks) and self.connected
 
     def kill(self, turn: str, attempt: int, reason: str) -> bool:
@@ -107,7 +107,7 @@ class RunnerClient:
     async def _serve_once(self) -> bool:
         """Serve one connection until it is lost. Return whether the handshake succeeded."""
         loop = asyncio.get_running_loop()
-        connection = _Connection(self._welcomed, self._on_event)
+        connection = _Connection(self._on_welcome, self._on_event)
         try:
             await loop.create_unix_connection(lambda: connection, str(self._path))
         except OSError as error:
@@ -122,16 +122,16 @@ class RunnerClient:
             _log.warning("runner_hello_timeout", path=str(self._path), timeout_s=HELLO_TIMEOUT_S)
         finally:
             connection.abort()
-            self._disconnected(connection)
+            self._on_disconnect(connection)
             await connection.lost.wait()
         return connection.runner_id is not None
 
-    def _welcomed(self, connection: "_Connection") -> None:
+    def _on_welcome(self, connection: "_Connection") -> None:
         self._connection = connection
         _log.info("runner_connected", runner=connection.runner_id)
         self._on_connected()
 
-    def _disconnected(self, connection: "_Connection") -> None:
+    def _on_disconnect(self, connection: "_Connection") -> None:
         if self._connection is not connection:
             return
         self._connection = None
@@ -177,7 +177,7 @@ class _Connection(asyncio.Protocol):
             for line in self._frames.feed(data):
                 if not self._open:
                     return
-                self._event(domain.decode_event(line))
+                self._handle_event(domain.decode_event(line))
         except FrameError as error:
             _log.error("runner_frame_invalid", error=str(error))
             self.abort()
@@ -187,7 +187,7 @@ class _Connection(asyncio.Protocol):
         self.answered.set()
         self.lost.set()
 
-    def _event(self, event: domain.Event) -> None:
+    def _handle_event(self, event: domain.Event) -> None:
         match event:
             case Welcome(protocol, runner, _):
                 if protocol != domain.PROTOCOL_VERSION:

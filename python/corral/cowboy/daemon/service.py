@@ -16,16 +16,16 @@ from corral.core.notify import Notifier
 from corral.core.sqlite import SqliteWriter, migrations
 from corral.cowboy import crashpoints
 from corral.cowboy.control_socket import ControlServer
-from corral.cowboy.daemon.control_handlers import Operations
-from corral.cowboy.daemon.lookup_handlers import Inquiry
-from corral.cowboy.daemon.reply_handlers import Replying
+from corral.cowboy.daemon.control_handlers import ControlHandlers
+from corral.cowboy.daemon.lookup_handlers import LookupHandlers
+from corral.cowboy.daemon.reply_handlers import ReplyHandlers
 from corral.cowboy.daemon.runner_client import RunnerClient
 from corral.cowboy.domain import session_id, unpack_id
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.session import Session
-from corral.cowboy.engine.store import APPLICATION_ID, Rows, open_ledger
+from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, open_ledger
 from corral.cowboy.engine.tick import Shared
 from corral.cowboy.runner.protocol import PrepareRequest, RunnerEvent
 from corral.cowboy.settings import CowboySettings, agent_username
@@ -40,7 +40,7 @@ def clock_offset_s() -> float:
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def only_one(path: Path) -> int:
+def lock_agent(path: Path) -> int:
     """Acquire the agent's exclusive daemon lock and return its descriptor. Blocking.
 
     Raises `UnavailableError` if another daemon holds it.
@@ -76,7 +76,7 @@ class Daemon:
 
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT. Stopping is always safe: open turns resume at startup."""
-        lock = await asyncio.to_thread(only_one, self.settings.lock_path(self.agent))
+        lock = await asyncio.to_thread(lock_agent, self.settings.lock_path(self.agent))
         try:
             async with self.writer:
                 await self._serve()
@@ -89,40 +89,40 @@ class Daemon:
         )
         self.uuid = identity.uuid
         shared = Shared(
-            self.agent, identity.uuid, self.writer, Rows(), self.clock,
+            self.agent, identity.uuid, self.writer, RowCounter(), self.clock,
             self.sources.limits.turns_concurrent_max,
-            send=self._send, slot_freed=self._slot_freed,
+            send=self._send_orders, slot_freed=self._slot_freed,
         )  # fmt: skip
         for name, config in self.sources.sources.items():
             engine = self.engines[name] = Engine(shared, name, config)
-            self.sessions[name] = Session(engine, self._wire)
+            self.sessions[name] = Session(engine, self._make_wire)
         self._make_runner(identity.uuid)
-        operations = Operations(self)
-        handlers = operations.table() | Inquiry(self, operations).table()
+        operations = ControlHandlers(self)
+        handlers = operations.table() | LookupHandlers(self, operations).table()
         control = ControlServer(self.settings.control_socket(self.agent), handlers)
-        replies = self._replies(operations)
+        replies = self._make_reply_server(operations)
         stop = asyncio.Event()
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, stop.set)
         async with control, replies or nullcontext():
-            await self._work(operations, stop)
+            await self._run_until_stopped(operations, stop)
 
-    def _replies(self, operations: Operations) -> ControlServer | None:
+    def _make_reply_server(self, operations: ControlHandlers) -> ControlServer | None:
         """Return the server for live sessions' replies, if any source needs it."""
-        if not any(engine.machine.wakes for engine in self.engines.values()):
+        if not any(engine.machine.wakes_session for engine in self.engines.values()):
             return None
         socket = self.settings.reply_socket(self.agent)
-        return ControlServer(socket, Replying(self, operations).table(), also=self.runner_uid)
+        return ControlServer(socket, ReplyHandlers(self, operations).table(), also=self.runner_uid)
 
-    async def _work(self, operations: Operations, stop: asyncio.Event) -> None:
+    async def _run_until_stopped(self, operations: ControlHandlers, stop: asyncio.Event) -> None:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(engine.run()) for engine in self.engines.values()]
             tasks += [group.create_task(session.run()) for session in self.sessions.values()]
             if self.runner is not None:
                 tasks.append(group.create_task(self.runner.run()))
             tasks.append(group.create_task(operations.heartbeat()))
-            tasks.append(group.create_task(self._announce(operations)))
+            tasks.append(group.create_task(self._announce_ready(operations)))
             await stop.wait()
             self.notifier.stopping()
             for task in tasks:
@@ -132,16 +132,16 @@ class Daemon:
         """Return how far the wall clock has been stepped since this daemon started."""
         return round(clock_offset_s() - self.started_at, 1)
 
-    async def _announce(self, operations: Operations) -> None:
+    async def _announce_ready(self, operations: ControlHandlers) -> None:
         """Ready means that each source is running or has reported why it is not."""
         for engine in self.engines.values():
-            await engine.settled.wait()
+            await engine.started.wait()
         # Exempt long-lived startup objects from garbage collection.
         gc.freeze()
         self.notifier.ready(operations.summary())
         _log.info("ready", agent=self.agent, sources=len(self.engines))
 
-    def _wire(self, timeout_s: float) -> Wire:
+    def _make_wire(self, timeout_s: float) -> Wire:
         return Wire.to(self.endpoint, timeout_s)
 
     # ------------------------------------------------------------ the runner
@@ -158,23 +158,23 @@ class Daemon:
         """Route an event to the source in its turn id (`<agent>.<source>.…`)."""
         engine = self.engines.get(event.turn.split(".")[1])
         if engine is not None:
-            engine.runner_event(event)
+            engine.on_runner_event(event)
 
     def _runner_connected(self) -> None:
         for engine in self.engines.values():
             if engine.needs_runner:
-                engine.runner_connected()
+                engine.on_runner_connected()
 
     def _runner_lost(self) -> None:
         for engine in self.engines.values():
             if engine.needs_runner:
-                engine.runner_lost()
+                engine.on_runner_lost()
 
     def _slot_freed(self) -> None:
         for engine in self.engines.values():
-            engine.poke()
+            engine.schedule_tick()
 
-    def _send(self, machine: Machine, orders: Orders) -> None:
+    def _send_orders(self, machine: TurnMachine, orders: Orders) -> None:
         """Send a committed tick's orders. The query after a reconnection recovers lost ones."""
         runner = self.runner
         if runner is None:
@@ -182,7 +182,7 @@ class Daemon:
         if orders.query:
             runner.query(orders.query)
         for turn in orders.prepare:
-            if runner.prepare(self._request(machine, turn)):
+            if runner.prepare(self._build_prepare_request(machine, turn)):
                 crashpoint(crashpoints.PREPARE)
         for turn_id, attempt in orders.go:
             if runner.go(turn_id, attempt):
@@ -194,7 +194,7 @@ class Daemon:
             if runner.forget(turn_id, attempt):
                 crashpoint(crashpoints.FORGET)
 
-    def _request(self, machine: Machine, turn: Turn) -> PrepareRequest:
+    def _build_prepare_request(self, machine: TurnMachine, turn: Turn) -> PrepareRequest:
         started_ms = turn.started_at_ms  # set only when the wake of a live session is repeated
         return PrepareRequest(
             turn.id,

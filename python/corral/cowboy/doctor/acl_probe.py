@@ -15,7 +15,7 @@ from corral.core.errors import CorralError
 from corral.cowboy.config import GROUP, SourceConfig
 from corral.cowboy.doctor.facts import Finding, Result
 from corral.cowboy.settings import CowboySettings, RedisEndpoint, agent_username
-from corral.cowboy.streams.admin import connected, is_absence
+from corral.cowboy.streams.admin import is_absence, open_wire
 from corral.cowboy.streams.admin_access import OPERATOR, operator_endpoint
 from corral.cowboy.streams.connection import RedisFault
 
@@ -123,7 +123,7 @@ def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
 
 async def _try(endpoint: RedisEndpoint, probe: Probe) -> list[str]:
     faults = []
-    async with connected(endpoint) as wire:
+    async with open_wire(endpoint) as wire:
         replies = await wire.pipeline([*probe.allowed, *probe.denied])
     for words, reply in zip([*probe.allowed, *probe.denied], replies, strict=True):
         refused = isinstance(reply, RedisFault) and "NOPERM" in reply.message.upper()

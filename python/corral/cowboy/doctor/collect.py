@@ -20,7 +20,7 @@ from corral.cowboy.doctor.facts import Consumer, DaemonFacts, Examined, RedisFac
 from corral.cowboy.domain import pack_id
 from corral.cowboy.engine.store import APPLICATION_ID
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
-from corral.cowboy.streams.admin import connected, groups_of, is_absence, pairs_of
+from corral.cowboy.streams.admin import groups_of, is_absence, open_wire, pairs_of
 from corral.cowboy.streams.admin_access import (
     configured_namespace,
     info_endpoint,
@@ -137,7 +137,7 @@ async def _anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
     """Whether Redis accepts an unauthenticated client."""
     nobody = replace(endpoint, username="", password=None, protocol=2)
     try:
-        async with connected(nobody) as wire:
+        async with open_wire(nobody) as wire:
             await wire.call("PING")
     except Denied:
         return "refused", ""
@@ -149,7 +149,7 @@ async def _anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
 
 
 async def _look(endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]) -> Looked:
-    async with connected(endpoint) as wire:
+    async with open_wire(endpoint) as wire:
         hello = pairs_of(await wire.call("HELLO"))
         server = _text(hello.get("server")) or "unknown"
         found, marks = {}, {}
@@ -160,7 +160,7 @@ async def _look(endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]) ->
 
 
 async def _info(endpoint: RedisEndpoint) -> dict[str, str]:
-    async with connected(endpoint) as wire:
+    async with open_wire(endpoint) as wire:
         return storage.parse_info(_text(await wire.call("INFO")) or "")
 
 
@@ -263,7 +263,7 @@ async def _passed(
     commands = [("XRANGE", source.stream, "-", delivered, "COUNT", PASSED_MAX)]
     if _packed(delivered) > _packed(taken):
         commands.append(("XRANGE", source.stream, f"({taken}", delivered, "COUNT", PASSED_MAX))
-    async with connected(endpoint) as wire:
+    async with open_wire(endpoint) as wire:
         pages = await wire.pipeline(commands)
     ids: dict[str, None] = {}
     for page in pages:

@@ -27,19 +27,19 @@ from corral.cowboy.domain import (
     Slot,
     State,
 )
-from corral.cowboy.engine.open_turns import Batch, Book, retry_delay_ms
+from corral.cowboy.engine.open_turns import Batch, OpenTurns, retry_delay_ms
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, RunOutcome, RunPhase, RunResult
 from corral.cowboy.turn import Turn
 
 # Temporary reasons for which the runner refuses to start a run.
-NO_ROOM = (
+TRANSIENT_REFUSALS = (
     "system_refused", "runs_max", "results_held_max", "other_attempt_not_over",
     AGENT_BUSY, CHANNEL_BUSY,
 )  # fmt: skip
-NO_ROOM_RETRY_MS = 1_000
+REFUSAL_RETRY_MS = 1_000
 
 
-class Machine:
+class TurnMachine:
     """Applies the state transitions of `domain` to one source's turns."""
 
     def __init__(
@@ -50,11 +50,11 @@ class Machine:
         self.agent = agent
         self.source = source
         self.config = config
-        self.wakes = isinstance(config.runner, TamqRunner)
+        self.wakes_session = isinstance(config.runner, TamqRunner)
         self.asks_permission = isinstance(config.runner, AcpRunner)
-        self.book = Book(repeats=self.wakes)
-        self.instant = isinstance(config.runner, EchoRunner)
-        self.runner_up = self.instant
+        self.turns = OpenTurns(repeats=self.wakes_session)
+        self.echoes = isinstance(config.runner, EchoRunner)
+        self.runner_up = self.echoes
         self.slots_left = slots_left
         self.acks_at_dispatch = config.ack is AckPolicy.DISPATCH
 
@@ -62,19 +62,19 @@ class Machine:
 
     @property
     def batch(self) -> Batch:
-        return self.book.batch
+        return self.turns.batch
 
-    def reply(
+    def queue_reply(
         self, turn: Turn, intent: State, outcome: Outcome, *, body: bytes | None = None,
         detail: str | None = None, dead_copy: bool = False,
     ) -> None:  # fmt: skip
         """Persist a reply or notice. `intent` is the turn's state after the outbox confirms it."""
-        book = self.book
-        book.touch(turn)
+        turns = self.turns
+        turns.mark_changed(turn)
         if turn.state in (State.RECEIVED, State.HELD):
-            book.unqueue(turn)
-        turn.move(State.REPLYING)
-        book.vacate(turn)
+            turns.remove_from_queue(turn)
+        turn.transition(State.REPLYING)
+        turns.free_channel(turn)
         turn.intent = intent
         turn.outcome = outcome
         turn.slot = Slot.REPLY if outcome in REPLY_OUTCOMES else Slot.NOTICE
@@ -86,146 +86,146 @@ class Machine:
         turn.effect_attempts = 0
         turn.outbox_id = None
         turn.release = False
-        book.effects[turn.row] = turn
-        book.batch.points.add(crashpoints.REPLYING)
-        self.want_ack(turn)
+        turns.effects[turn.row] = turn
+        turns.batch.points.add(crashpoints.REPLYING)
+        self.queue_ack(turn)
 
-    def want_ack(self, turn: Turn) -> None:
+    def queue_ack(self, turn: Turn) -> None:
         """Under `ack = dispatch`, queue the acknowledgement of a turn that has left `received`."""
         if self.acks_at_dispatch and turn.ack is Ack.UNACKED and turn.ack_attempts == 0:
             turn.ack_attempts = 1
-            self.book.acks[turn.row] = turn
+            self.turns.acks[turn.row] = turn
 
     def dispatch(self, turn: Turn) -> None:
         """Mark the turn dispatched. The prepare order is sent after the commit."""
-        book = self.book
-        book.touch(turn)
-        turn.move(State.DISPATCHED)
+        turns = self.turns
+        turns.mark_changed(turn)
+        turn.transition(State.DISPATCHED)
         turn.attempt += 1
         turn.started_at_ms = None
         turn.release = False
-        book.occupy(turn)
-        book.orders.prepare.append(turn)
-        book.batch.points.add(crashpoints.DISPATCHED)
-        self.want_ack(turn)
+        turns.occupy_channel(turn)
+        turns.orders.prepare.append(turn)
+        turns.batch.points.add(crashpoints.DISPATCHED)
+        self.queue_ack(turn)
 
     def dispatch_waiting(self) -> None:
         """Dispatch waiting turns, round-robin by channel, while slots are free."""
-        book = self.book
+        turns = self.turns
         # Answers need no slot: they start no process, and every slot may be waiting for one.
-        while self.runner_up and self.asks_permission and (answer := book.next_answer()):
+        while self.runner_up and self.asks_permission and (answer := turns.pop_answer()):
             self.dispatch(answer)
-        while self.runner_up and book.slots_used < min(
+        while self.runner_up and turns.slots_used < min(
             self.config.turns_concurrent_max, self.slots_left()
         ):
-            turn = book.next_waiting()
+            turn = turns.pop_waiting()
             if turn is None:
                 return
             self.dispatch(turn)
 
-    def answer_now(self, turn: Turn) -> None:
+    def reply_with_echo(self, turn: Turn) -> None:
         """Reply for the `echo` runner, in the tick that ingests the message."""
         content = turn.content or b""
         if len(content) > self.config.runner.reply_max_bytes:
-            self.reply(turn, State.DONE, Outcome.REPLY_TOO_LARGE)
+            self.queue_reply(turn, State.DONE, Outcome.REPLY_TOO_LARGE)
             return
-        # An inlined `reply` for a new, unqueued turn. This is the hot path.
-        book = self.book
-        turn.move(State.REPLYING)
+        # An inlined `queue_reply` for a new, unqueued turn. This is the hot path.
+        turns = self.turns
+        turn.transition(State.REPLYING)
         turn.intent, turn.outcome, turn.slot = State.DONE, Outcome.COMPLETED, Slot.REPLY
         turn.body = content
         if turn.attachments is not None:
             self._add_reply_fields(turn, {attachments.FIELD: turn.attachments})
         turn.effect += 1
-        book.effects[turn.row] = turn
-        book.batch.points.add(crashpoints.REPLYING)
+        turns.effects[turn.row] = turn
+        turns.batch.points.add(crashpoints.REPLYING)
         if self.acks_at_dispatch:
             turn.ack_attempts = 1
-            book.acks[turn.row] = turn
+            turns.acks[turn.row] = turn
 
     # ------------------------------------------------------------ the runner's events
 
-    def expects(self, turn_id: str, attempt: int) -> Turn | None:
+    def find_dispatched(self, turn_id: str, attempt: int) -> Turn | None:
         """Return the dispatched turn for a runner event, or None if the event is stale."""
-        turn = self.book.by_id.get(turn_id)
+        turn = self.turns.by_id.get(turn_id)
         if turn is None or turn.state is not State.DISPATCHED or turn.attempt != attempt:
             return None
         return turn
 
-    def prepared(self, turn_id: str, attempt: int) -> None:
+    def on_prepared(self, turn_id: str, attempt: int) -> None:
         """The child waits at its barrier: commit the start, then send `go`."""
-        turn = self.expects(turn_id, attempt)
+        turn = self.find_dispatched(turn_id, attempt)
         if turn is None:
-            self.book.orders.kill.append((turn_id, attempt))
+            self.turns.orders.kill.append((turn_id, attempt))
             return
-        self.book.refusals.pop(turn.row, None)
-        self.book.behind_question.discard(turn.row)
-        if turn.id in self.book.cancels:
-            if self._perhaps_woken(turn):  # only a started run withdraws its wake
-                self.book.orders.go.append((turn_id, attempt))
-            self.book.orders.kill.append((turn_id, attempt))
+        self.turns.refusals.pop(turn.row, None)
+        self.turns.behind_question.discard(turn.row)
+        if turn.id in self.turns.cancels:
+            if self._possibly_woke_session(turn):  # only a started run withdraws its wake
+                self.turns.orders.go.append((turn_id, attempt))
+            self.turns.orders.kill.append((turn_id, attempt))
             return
         if turn.started_at_ms is None:
-            self.book.touch(turn)
+            self.turns.mark_changed(turn)
             turn.started_at_ms = self.batch.now_ms
             turn.starts += 1
-            self.batch.count("starts")
+            self.batch.increment("starts")
             self.batch.points.add(crashpoints.STARTED)
-        self.book.orders.go.append((turn_id, attempt))
+        self.turns.orders.go.append((turn_id, attempt))
 
-    def refused(self, turn_id: str, attempt: int, reason: str) -> None:
+    def on_refused(self, turn_id: str, attempt: int, reason: str) -> None:
         """The runner refused to prepare the turn. Retry if the reason is temporary."""
-        turn = self.expects(turn_id, attempt)
+        turn = self.find_dispatched(turn_id, attempt)
         if turn is None:
             return
-        if reason.startswith(NO_ROOM):
-            if turn.id in self.book.cancels and not self._perhaps_woken(turn):
-                self.cancelled(turn)
+        if reason.startswith(TRANSIENT_REFUSALS):
+            if turn.id in self.turns.cancels and not self._possibly_woke_session(turn):
+                self.finish_cancellation(turn)
             else:
-                at_ms = self.batch.now_ms + NO_ROOM_RETRY_MS
-                self.book.prepare_again.append((at_ms, turn))
+                at_ms = self.batch.now_ms + REFUSAL_RETRY_MS
+                self.turns.prepare_again.append((at_ms, turn))
                 if reason.startswith("system_refused"):
-                    self.book.refusals[turn.row] = reason
+                    self.turns.refusals[turn.row] = reason
                 if reason == CHANNEL_BUSY:
-                    self.book.behind_question.add(turn.row)
+                    self.turns.behind_question.add(turn.row)
                 else:
-                    self.book.behind_question.discard(turn.row)
+                    self.turns.behind_question.discard(turn.row)
             return
-        if self._perhaps_woken(turn):
-            self.interrupt(turn)
+        if self._possibly_woke_session(turn):
+            self.apply_interrupt_policy(turn)
             return
-        self.reply(turn, State.DONE, Outcome.START_FAILED, detail=reason[:200])
-        self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
+        self.queue_reply(turn, State.DONE, Outcome.START_FAILED, detail=reason[:200])
+        self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)
 
-    def finished(self, turn_id: str, attempt: int, result: RunResult) -> None:
+    def on_finished(self, turn_id: str, attempt: int, result: RunResult) -> None:
         """A run and its children have exited. The runner may drop the result after the commit."""
-        self.book.orders.forget.append((turn_id, attempt))
-        turn = self.expects(turn_id, attempt)
+        self.turns.orders.forget.append((turn_id, attempt))
+        turn = self.find_dispatched(turn_id, attempt)
         if turn is None:
             return
-        cancelled = turn.id in self.book.cancels
+        cancelled = turn.id in self.turns.cancels
         if result.outcome == "killed":
             if not result.went:
-                self.never_went(turn)
+                self.redispatch_unstarted(turn)
             elif cancelled:
-                self.cancelled(turn)
+                self.finish_cancellation(turn)
             else:
-                self.interrupt(turn)
+                self.apply_interrupt_policy(turn)
             return
         if result.outcome == RunOutcome.SESSION_ENDED:
-            self.interrupt(turn)
+            self.apply_interrupt_policy(turn)
             return
         if cancelled and result.approval:  # the agent has only paused, so the cancel is in time
-            self.book.orders.kill.append((turn_id, attempt))
-            self.cancelled(turn)
+            self.turns.orders.kill.append((turn_id, attempt))
+            self.finish_cancellation(turn)
             return
         self._record_result(turn, result)
-        self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
+        self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)
 
     def _record_result(self, turn: Turn, result: RunResult) -> None:
         outcome = Outcome.REPLY_BLANK if result.blank else Outcome(result.outcome)
         body = result.reply if outcome in REPLY_OUTCOMES else None
-        self.reply(turn, State.DONE, outcome, body=body, detail=result.detail[:200] or None)
+        self.queue_reply(turn, State.DONE, outcome, body=body, detail=result.detail[:200] or None)
         fields = {attachments.FIELD: result.attachments} if result.attachments else {}
         if result.approval:
             fields[APPROVAL_FIELD] = result.approval.encode()
@@ -239,226 +239,230 @@ class Machine:
         turn.reply_fields = fields
         self.batch.extras += ((turn.row, name, value) for name, value in fields.items())
 
-    def progressed(self, turn_id: str, attempt: int, text: bytes, activity: bytes) -> None:
+    def on_progress(self, turn_id: str, attempt: int, text: bytes, activity: bytes) -> None:
         """Pass a running turn's progress on to the outbox, if the source has opted in."""
-        turn = self.expects(turn_id, attempt)
+        turn = self.find_dispatched(turn_id, attempt)
         if turn is not None and self.config.progress:
             self.batch.progress[turn] = (text, activity)
 
-    def run_state(
+    def on_run_state(
         self, turn_id: str, attempt: int, phase: RunPhase, result: RunResult | None
     ) -> None:
         """Apply the run state that the runner reports after a reconnection."""
-        turn = self.expects(turn_id, attempt)
+        turn = self.find_dispatched(turn_id, attempt)
         if phase is RunPhase.FINISHED and result is not None:
-            self.finished(turn_id, attempt, result)
+            self.on_finished(turn_id, attempt, result)
         elif turn is None:
             return
         elif phase is RunPhase.PREPARED:
-            self.prepared(turn_id, attempt)
+            self.on_prepared(turn_id, attempt)
         elif phase is RunPhase.RUNNING:
-            if turn.id in self.book.cancels:
-                self.book.orders.kill.append((turn_id, attempt))
+            if turn.id in self.turns.cancels:
+                self.turns.orders.kill.append((turn_id, attempt))
         elif phase is RunPhase.NEVER_WENT:
-            self.never_went(turn)
-        elif turn.started_at_ms is None or self._perhaps_woken(turn):
+            self.redispatch_unstarted(turn)
+        elif turn.started_at_ms is None or self._possibly_woke_session(turn):
             # Either `go` was never sent, so nothing ran, or the live session outlives the runner
             # and repeating the attempt resends the same idempotent wake.
-            self.book.orders.prepare.append(turn)
+            self.turns.orders.prepare.append(turn)
         else:
-            self.interrupt(turn)
+            self.apply_interrupt_policy(turn)
 
-    def never_went(self, turn: Turn) -> None:
+    def redispatch_unstarted(self, turn: Turn) -> None:
         """The run executed nothing: dispatch it again, unless it was cancelled."""
-        if self._perhaps_woken(turn):
-            self.book.orders.prepare.append(turn)  # an earlier run may have sent the wake
+        if self._possibly_woke_session(turn):
+            self.turns.orders.prepare.append(turn)  # an earlier run may have sent the wake
             return
-        self.book.touch(turn)
+        self.turns.mark_changed(turn)
         if turn.started_at_ms is not None:
             turn.starts -= 1
             turn.started_at_ms = None
-        if turn.id in self.book.cancels:
-            self.cancelled(turn)
+        if turn.id in self.turns.cancels:
+            self.finish_cancellation(turn)
             return
         turn.generation += 1
         turn.attempt += 1
-        self.book.orders.prepare.append(turn)
+        self.turns.orders.prepare.append(turn)
 
-    def interrupt(self, turn: Turn) -> None:
+    def apply_interrupt_policy(self, turn: Turn) -> None:
         """The run is over and its outcome unknown: the source's policy decides."""
-        self.book.touch(turn)
-        turn.move(State.INTERRUPTED)
-        self.batch.count("interrupted")
+        self.turns.mark_changed(turn)
+        turn.transition(State.INTERRUPTED)
+        self.batch.increment("interrupted")
         self.batch.points.add(crashpoints.INTERRUPTED)
-        if turn.id in self.book.cancels:
-            self.cancelled(turn)
+        if turn.id in self.turns.cancels:
+            self.finish_cancellation(turn)
         elif self.config.on_interrupt is OnInterrupt.NOTIFY or turn.approval is not None:
             # An answer is never repeated: its permission request died with the agent.
-            self.reply(turn, State.DONE, Outcome.INTERRUPTED)
+            self.queue_reply(turn, State.DONE, Outcome.INTERRUPTED)
         elif self.config.on_interrupt is OnInterrupt.HOLD:
-            self.reply(turn, State.HELD, Outcome.HELD)
+            self.queue_reply(turn, State.HELD, Outcome.HELD)
         elif turn.starts >= self.config.dispatch_attempts_max:
-            self.batch.note("poisoned", turn.entry)
-            self.reply(turn, State.DEAD, Outcome.POISONED, dead_copy=True)
+            self.batch.note_anomaly("poisoned", turn.entry)
+            self.queue_reply(turn, State.DEAD, Outcome.POISONED, dead_copy=True)
         else:
             self.dispatch(turn)
 
-    def _perhaps_woken(self, turn: Turn) -> bool:
+    def _possibly_woke_session(self, turn: Turn) -> bool:
         """Whether a live session may have seen this attempt, so that its number must not change."""
-        return self.wakes and turn.started_at_ms is not None
+        return self.wakes_session and turn.started_at_ms is not None
 
-    def answered(self, turn: Turn, outcome: Outcome, body: bytes, mark: str) -> None:
+    def record_session_reply(self, turn: Turn, outcome: Outcome, body: bytes, mark: str) -> None:
         """Record a live session's reply to its dispatched turn, and end the run."""
         self.batch.points.add(crashpoints.ANSWERED)
-        self.reply(turn, State.DONE, outcome, body=body, detail=mark)
-        self.settle_cancels(turn, Outcome.CANCEL_TOO_LATE)
-        self.book.ended_runs.append((turn.id, turn.attempt))
-        self.end_runs()
+        self.queue_reply(turn, State.DONE, outcome, body=body, detail=mark)
+        self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)
+        self.turns.ended_runs.append((turn.id, turn.attempt))
+        self.release_ended_runs()
 
-    def end_runs(self) -> None:
+    def release_ended_runs(self) -> None:
         """Release the runs of answered turns. A live session's run must be killed first."""
-        book = self.book
-        if not self.wakes:
-            book.orders.forget += book.ended_runs
+        turns = self.turns
+        if not self.wakes_session:
+            turns.orders.forget += turns.ended_runs
         elif self.runner_up:
-            book.orders.kill += book.ended_runs
+            turns.orders.kill += turns.ended_runs
         else:
             return
-        book.ended_runs.clear()
+        turns.ended_runs.clear()
 
     # ------------------------------------------------------------ cancellation
 
-    def cancel(self, order: Turn, target: Turn | None) -> None:
+    def apply_cancel_entry(self, order: Turn, target: Turn | None) -> None:
         """A cancel entry: end its target, now or once its run exits, and notify both senders."""
         if target is None or target.kind is Kind.CANCEL:
-            self.reply(order, State.DONE, Outcome.CANCEL_UNKNOWN)
-        elif self.cancel_at_once(target):
-            self.reply(order, State.DONE, Outcome.CANCEL_APPLIED)
+            self.queue_reply(order, State.DONE, Outcome.CANCEL_UNKNOWN)
+        elif self.cancel_if_not_running(target):
+            self.queue_reply(order, State.DONE, Outcome.CANCEL_APPLIED)
         elif target.state is State.DISPATCHED:
-            self.book.cancels.setdefault(target.id, []).append(order)
-            self.book.orders.kill.append((target.id, target.attempt))
+            self.turns.cancels.setdefault(target.id, []).append(order)
+            self.turns.orders.kill.append((target.id, target.attempt))
         else:
             self._withdraw_question(target)
-            self.reply(order, State.DONE, Outcome.CANCEL_TOO_LATE)
+            self.queue_reply(order, State.DONE, Outcome.CANCEL_TOO_LATE)
 
     def _withdraw_question(self, turn: Turn) -> None:
         """If the turn ended with a permission request, have the runner deny it."""
         if self.asks_permission and turn.outcome is Outcome.INPUT_REQUIRED:
-            self.book.orders.kill.append((turn.id, turn.attempt))
+            self.turns.orders.kill.append((turn.id, turn.attempt))
 
-    def cancel_at_once(self, turn: Turn) -> bool:
+    def cancel_if_not_running(self, turn: Turn) -> bool:
         """End a turn that is not with the runner: waiting, held, or about to be held."""
         about_to_be_held = turn.state is State.REPLYING and turn.intent is State.HELD
         if turn.state not in (State.RECEIVED, State.HELD) and not about_to_be_held:
             return False
-        self.reply(turn, State.CANCELLED, Outcome.CANCELLED)
+        self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
         return True
 
-    def cancelled(self, turn: Turn) -> None:
+    def finish_cancellation(self, turn: Turn) -> None:
         """Mark a turn without a live run cancelled, and persist the notices in the same commit."""
-        self.reply(turn, State.CANCELLED, Outcome.CANCELLED)
-        self.settle_cancels(turn, Outcome.CANCEL_APPLIED)
+        self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
+        self.reply_to_cancel_entries(turn, Outcome.CANCEL_APPLIED)
 
-    def settle_cancels(self, turn: Turn, outcome: Outcome) -> None:
-        for order in self.book.cancels.pop(turn.id, []):
-            self.reply(order, State.DONE, outcome)
+    def reply_to_cancel_entries(self, turn: Turn, outcome: Outcome) -> None:
+        for order in self.turns.cancels.pop(turn.id, []):
+            self.queue_reply(order, State.DONE, outcome)
 
     # ------------------------------------------------------------ Redis responses
 
-    def acked(self, turns: list[Turn], count: int) -> None:
+    def on_acked(self, turns: list[Turn], count: int) -> None:
         """Record the XACK response for these turns. A count of zero is also success."""
-        book, fresh = self.book, 0
+        open_turns, fresh = self.turns, 0
         for turn in turns:
-            if turn.ack is Ack.ACKED or turn.row not in book.open:
+            if turn.ack is Ack.ACKED or turn.row not in open_turns.open:
                 continue
-            repeated = turn.ack_attempts > 1 or turn.row in book.repeated
-            if not repeated and turn.entry not in book.lost_entries:
+            repeated = turn.ack_attempts > 1 or turn.row in open_turns.possibly_acked
+            if not repeated and turn.entry not in open_turns.lost_entries:
                 fresh += 1
-            book.lost_entries.discard(turn.entry)
-            book.touch(turn)
+            open_turns.lost_entries.discard(turn.entry)
+            open_turns.mark_changed(turn)
             turn.ack = Ack.ACKED
             if turn.state in TERMINAL:
-                book.drop(turn)
+                open_turns.remove_turn(turn)
         if count < fresh:
-            self.batch.note("ack_short", None, f"{count} of {fresh}")
+            self.batch.note_anomaly("ack_short", None, f"{count} of {fresh}")
 
-    def ack_refused(self, turns: list[Turn]) -> None:
+    def on_ack_refused(self, turns: list[Turn]) -> None:
         """Redis refused an XACK: retry it up to `ack_attempts_max` times."""
         for turn in turns:
-            if turn.ack is not Ack.UNACKED or turn.row not in self.book.open:
+            if turn.ack is not Ack.UNACKED or turn.row not in self.turns.open:
                 continue
-            self.book.touch(turn)
+            self.turns.mark_changed(turn)
             if turn.ack_attempts >= self.config.ack_attempts_max:
-                self.book.forget_ack(turn)
-                self.batch.note("ack_forgotten", turn.entry)
+                self.turns.defer_ack(turn)
+                self.batch.note_anomaly("ack_forgotten", turn.entry)
                 continue
             turn.ack_attempts += 1
             delay = retry_delay_ms(turn.ack_attempts)
-            self.book.retries.append((self.batch.now_ms + delay, turn))
+            self.turns.retries.append((self.batch.now_ms + delay, turn))
 
-    def settled(
+    def on_outbox_written(
         self, turn: Turn, field: str, outbox_id: bytes | None, dead_id: bytes | None,
         *, acked: bool,
     ) -> None:  # fmt: skip
         """Record that the outbox entry (and dead letter) keyed by `field` was written."""
-        book = self.book
-        book.forget.append(field)
+        turns = self.turns
+        turns.stale_keys.append(field)
         if turn.dead_copy or turn.dead_id is not None or dead_id is not None:
-            book.forget.append(f"{field}:dead")
-        if turn.state is not State.REPLYING or turn.effect_field != field or turn.intent is None:
+            turns.stale_keys.append(f"{field}:dead")
+        if (
+            turn.state is not State.REPLYING
+            or turn.deduplication_key != field
+            or turn.intent is None
+        ):
             return  # superseded by a newer outbox entry
-        book.touch(turn)
+        turns.mark_changed(turn)
         turn.outbox_id = outbox_id
         turn.dead_id = dead_id or turn.dead_id
         intent = turn.intent
-        turn.move(intent)
+        turn.transition(intent)
         turn.intent = None
-        batch = book.batch
+        batch = turns.batch
         batch.points.add(crashpoints.HELD if intent is State.HELD else crashpoints.SETTLED)
         if acked:
             turn.ack = Ack.ACKED
         if turn.terminal:
             turn.terminal_at_ms = batch.now_ms
             turn.content = turn.body = turn.attachments = None
-            batch.count(intent)
+            batch.increment(intent)
             if turn.ack is Ack.UNACKED and turn.ack_attempts == 0:
                 turn.ack_attempts = 1
-                book.acks[turn.row] = turn
-        self.close(turn)
+                turns.acks[turn.row] = turn
+        self.remove_if_closed(turn)
 
-    def effect_refused(self, turn: Turn, field: str, dead_id: bytes | None, code: str) -> None:
+    def on_outbox_refused(self, turn: Turn, field: str, dead_id: bytes | None, code: str) -> None:
         """The outbox refused an entry: retry, then dead-letter it, then drop the notice."""
-        if turn.state is not State.REPLYING or turn.effect_field != field:
+        if turn.state is not State.REPLYING or turn.deduplication_key != field:
             return
-        self.book.touch(turn)
+        self.turns.mark_changed(turn)
         turn.effect_attempts += 1
         turn.dead_id = dead_id or turn.dead_id
         if turn.effect_attempts >= self.config.outbox_attempts_max:
             if turn.intent is not State.DEAD:
-                self.batch.note("outbox_refused", turn.entry, code)
-                self.reply(turn, State.DEAD, Outcome.OUTBOX_REFUSED, dead_copy=True)
+                self.batch.note_anomaly("outbox_refused", turn.entry, code)
+                self.queue_reply(turn, State.DEAD, Outcome.OUTBOX_REFUSED, dead_copy=True)
                 return
             if turn.dead_id is not None:
-                self.batch.note("notice_undelivered", turn.entry, code)
-                self.settled(turn, field, None, turn.dead_id, acked=False)
+                self.batch.note_anomaly("notice_undelivered", turn.entry, code)
+                self.on_outbox_written(turn, field, None, turn.dead_id, acked=False)
                 return
         delay = retry_delay_ms(turn.effect_attempts)
-        self.book.retries.append((self.batch.now_ms + delay, turn))
+        self.turns.retries.append((self.batch.now_ms + delay, turn))
 
-    def close(self, turn: Turn) -> None:
+    def remove_if_closed(self, turn: Turn) -> None:
         if turn.closed:
-            self.book.drop(turn)
+            self.turns.remove_turn(turn)
 
     # ------------------------------------------------------------ the operator
 
-    def release(self, turn: Turn) -> None:
+    def release_held(self, turn: Turn) -> None:
         """Queue a held turn at the front of its channel, and record the release."""
         if turn.release:
             return  # already queued: it must not run twice
-        self.book.touch(turn)
+        self.turns.mark_changed(turn)
         turn.release = True
         turn.generation += 1
-        self.book.enqueue(turn, front=True)
+        self.turns.enqueue(turn, front=True)
 
     def cancel_by_operator(self, turn: Turn) -> None:
         """Cancel a turn, now or once its run has ended. Only its sender is notified.
@@ -468,11 +472,11 @@ class Machine:
         if turn.kind is Kind.CANCEL:
             raise UsageError(f"{turn.id} is itself a request to cancel")
         self._withdraw_question(turn)
-        if self.cancel_at_once(turn) or turn.state is not State.DISPATCHED:
+        if self.cancel_if_not_running(turn) or turn.state is not State.DISPATCHED:
             return
-        self.book.cancels.setdefault(turn.id, [])
-        self.book.orders.kill.append((turn.id, turn.attempt))
+        self.turns.cancels.setdefault(turn.id, [])
+        self.turns.orders.kill.append((turn.id, turn.attempt))
 
-    def abandon(self, turn: Turn) -> None:
+    def abandon_held(self, turn: Turn) -> None:
         """Dead-letter a held turn and notify its sender."""
-        self.reply(turn, State.DEAD, Outcome.ABANDONED, dead_copy=True)
+        self.queue_reply(turn, State.DEAD, Outcome.ABANDONED, dead_copy=True)

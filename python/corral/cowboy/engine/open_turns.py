@@ -7,7 +7,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, field
 
 from corral.cowboy.domain import Ack, Kind, State
-from corral.cowboy.turn import ANSWER_LANE_SUFFIX, Guard, Turn
+from corral.cowboy.turn import ANSWER_KEY_SUFFIX, Guard, Turn
 
 RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last delay repeats
 FORGOTTEN_RETRY_MS = 60_000
@@ -34,13 +34,13 @@ class Batch:
     extras: list[tuple[int, str, bytes]] = field(default_factory=list)  # rows of `turn_extras`
     progress: dict[Turn, tuple[bytes, bytes]] = field(default_factory=dict)  # never stored
 
-    def count(self, name: str, by: int = 1) -> None:
+    def increment(self, name: str, by: int = 1) -> None:
         self.tallies[name] = self.tallies.get(name, 0) + by
 
-    def note(self, kind: str, entry: bytes | None, detail: str = "") -> None:
+    def note_anomaly(self, kind: str, entry: bytes | None, detail: str = "") -> None:
         """Record and count an anomaly, for `cowboy status`."""
         self.notes.append((kind, entry, detail))
-        self.count(kind)
+        self.increment(kind)
 
 
 @dataclass(slots=True)
@@ -54,10 +54,10 @@ class Orders:
     forget: list[tuple[str, int]] = field(default_factory=list)
 
 
-class Book:
+class OpenTurns:
     """Open turns by row, entry and id, their queues, and the pending Redis writes.
 
-    A lane is a channel's queue. At most one of its turns is with the runner (`busy`).
+    Each channel has a queue. At most one of its turns is with the runner (`dispatched`).
     """
 
     def __init__(self, *, repeats: bool = False) -> None:
@@ -67,63 +67,63 @@ class Book:
         self.by_entry: dict[tuple[int, bytes], Turn] = {}
         self.by_id: dict[str, Turn] = {}
         self.queues: dict[bytes, deque[Turn]] = {}
-        self.busy: dict[bytes, Turn] = {}
-        self.behind_question: set[int] = set()  # rows in `busy` that wait for a person's answer
+        self.dispatched: dict[bytes, Turn] = {}
+        self.behind_question: set[int] = set()  # dispatched rows that wait for a person's answer
         self.ready: deque[bytes] = deque()
         self.parked: dict[bytes, int] = {}
         self.cancels: dict[str, list[Turn]] = {}  # target turn id -> cancel turns that wait
         self.acks: dict[int, Turn] = {}  # acknowledgements to send
         self.effects: dict[int, Turn] = {}  # outbox entries to send
-        self.loose: dict[bytes, None] = {}  # entries to acknowledge that need no turn
-        self.forget: list[str] = []  # deduplication keys of recorded outbox ids
+        self.loose_acks: dict[bytes, None] = {}  # entries to acknowledge that need no turn
+        self.stale_keys: list[str] = []  # deduplication keys of recorded outbox ids
         self.retries: list[tuple[int, Turn]] = []
         self.forgotten_at_ms: int | None = None  # when to retry forgotten acknowledgements
         self.prepare_again: list[tuple[int, Turn]] = []  # refused by the runner for now
         self.refusals: dict[int, str] = {}  # by row: the OS error that prevents its run
         self.ended_runs: list[tuple[str, int]] = []  # results that a former daemon committed
-        self.flying: set[int] = set()  # rows with an acknowledgement or effect in flight
-        self.repeated: set[int] = set()  # rows that may already be acknowledged
+        self.in_flight: set[int] = set()  # rows with an acknowledgement or effect in flight
+        self.possibly_acked: set[int] = set()  # rows that may already be acknowledged
         self.lost_entries: set[bytes] = set()  # removed from the pending list by Redis itself
         self.batch = Batch(0)
         self.orders = Orders()
 
     # ------------------------------------------------------------ batches
 
-    def begin(self, now_ms: int) -> Batch:
+    def begin_tick(self, now_ms: int) -> Batch:
         """Start a tick with an empty batch and no orders."""
         self.batch = Batch(now_ms)
         self.orders = Orders()
         return self.batch
 
-    def touch(self, turn: Turn) -> None:
+    def mark_changed(self, turn: Turn) -> None:
         """Call before changing a turn, so that its update is guarded by its previous state."""
         row, guards = turn.row, self.batch.guards  # every created or changed row has a guard
         if row not in guards:
             guards[row] = Guard(turn.state, turn.generation)
             self.batch.changed[row] = turn
 
-    def create(self, turn: Turn) -> None:
+    def add_new(self, turn: Turn) -> None:
         batch = self.batch
         batch.created.append(turn)
         batch.fresh[turn.entry] = turn
         if turn.identity is not None:
             batch.said.setdefault(turn.identity[:16], set()).add(turn.identity)
-        # Register a guard now, so that `touch` does not queue an update for the unwritten row.
+        # Register a guard now, so that `mark_changed` does not queue an update for the unwritten row.
         batch.guards[turn.row] = Guard(turn.state, turn.generation)
-        self.adopt(turn)
+        self.index_turn(turn)
 
-    def adopt(self, turn: Turn) -> None:
+    def index_turn(self, turn: Turn) -> None:
         """Index an open turn in memory."""
         self.open[turn.row] = turn
         self.by_entry[turn.incarnation, turn.entry] = turn
         self.by_id[turn.id] = turn
 
-    def drop(self, turn: Turn) -> None:
+    def remove_turn(self, turn: Turn) -> None:
         """Remove a closed turn from memory."""
         if self.open.pop(turn.row, None) is not None:
             self.by_entry.pop((turn.incarnation, turn.entry), None)
             self.by_id.pop(turn.id, None)
-            self.repeated.discard(turn.row)
+            self.possibly_acked.discard(turn.row)
             self.lost_entries.discard(turn.entry)
 
     # ------------------------------------------------------------ channel queues
@@ -131,87 +131,89 @@ class Book:
     @property
     def slots_used(self) -> int:
         """Excludes turns behind an unanswered question, which must not block other channels."""
-        return len(self.busy) - len(self.behind_question)
+        return len(self.dispatched) - len(self.behind_question)
 
-    def lane_size(self, lane: bytes) -> int:
+    def channel_size(self, lane: bytes) -> int:
         """Count a channel's waiting and running turns, excluding parked ones."""
         queue = self.queues.get(lane)
-        return (len(queue) if queue else 0) + (lane in self.busy)
+        return (len(queue) if queue else 0) + (lane in self.dispatched)
 
     def enqueue(self, turn: Turn, *, front: bool = False) -> None:
-        lane = turn.lane
-        queue = self.queues.setdefault(lane, deque())
+        channel_key = turn.channel_key
+        queue = self.queues.setdefault(channel_key, deque())
         if front:
             queue.appendleft(turn)
         else:
             queue.append(turn)
-        if lane not in self.busy and len(queue) == 1:
-            self.ready.append(lane)
+        if channel_key not in self.dispatched and len(queue) == 1:
+            self.ready.append(channel_key)
 
-    def unqueue(self, turn: Turn) -> None:
+    def remove_from_queue(self, turn: Turn) -> None:
         """Remove a turn that was cancelled before it started from its channel's queue."""
-        queue = self.queues.get(turn.lane)
+        queue = self.queues.get(turn.channel_key)
         if queue is None or turn not in queue:
             return
         queue.remove(turn)
         if not queue:
-            del self.queues[turn.lane]
+            del self.queues[turn.channel_key]
 
-    def occupy(self, turn: Turn) -> None:
-        self.busy[turn.lane] = turn
+    def occupy_channel(self, turn: Turn) -> None:
+        self.dispatched[turn.channel_key] = turn
 
-    def vacate(self, turn: Turn) -> None:
+    def free_channel(self, turn: Turn) -> None:
         """Mark the channel idle, so that its next turn can start."""
-        if self.busy.get(turn.lane) is turn:
-            del self.busy[turn.lane]
+        if self.dispatched.get(turn.channel_key) is turn:
+            del self.dispatched[turn.channel_key]
             self.refusals.pop(turn.row, None)
             self.behind_question.discard(turn.row)
-            if self.queues.get(turn.lane):
-                self.ready.append(turn.lane)
+            if self.queues.get(turn.channel_key):
+                self.ready.append(turn.channel_key)
 
-    def next_waiting(self) -> Turn | None:
+    def pop_waiting(self) -> Turn | None:
         """Dequeue the first turn of the next idle channel, or return None."""
         while self.ready:
-            turn = self._take(self.ready.popleft())
+            turn = self._pop_if_idle(self.ready.popleft())
             if turn is not None:
                 return turn
         return None
 
-    def next_answer(self) -> Turn | None:
-        """Like `next_waiting`, but only for answers to permission requests."""
-        for lane in [lane for lane in self.ready if lane.endswith(ANSWER_LANE_SUFFIX)]:
-            self.ready.remove(lane)
-            turn = self._take(lane)
+    def pop_answer(self) -> Turn | None:
+        """Like `pop_waiting`, but only for answers to permission requests."""
+        for channel_key in [
+            channel_key for channel_key in self.ready if channel_key.endswith(ANSWER_KEY_SUFFIX)
+        ]:
+            self.ready.remove(channel_key)
+            turn = self._pop_if_idle(channel_key)
             if turn is not None:
                 return turn
         return None
 
-    def _take(self, lane: bytes) -> Turn | None:
-        queue = self.queues.get(lane)
-        if not queue or lane in self.busy:
+    def _pop_if_idle(self, channel_key: bytes) -> Turn | None:
+        queue = self.queues.get(channel_key)
+        if not queue or channel_key in self.dispatched:
             return None
         turn = queue.popleft()
         if not queue:
-            del self.queues[lane]
+            del self.queues[channel_key]
         return turn
 
     # ------------------------------------------------------------ after a (re)connection
 
-    def resend_all(self) -> None:
+    def resend_unconfirmed(self) -> None:
         """After a reconnection, make every unconfirmed write due again. All are idempotent.
 
         This includes `forgotten` acknowledgements: their entries may no longer be pending, and then
         Redis would never redeliver them.
         """
-        self.repeated |= self.flying
-        self.flying.clear()
+        self.possibly_acked |= self.in_flight
+        self.in_flight.clear()
         self.retries.clear()
         self.acks = {
             row: turn
             for row, turn in self.open.items()
             if turn.ack is not Ack.ACKED and turn.ack_attempts > 0
         }
-        self._retry_forgotten()
+        self._retry_deferred_acks()
         self.effects = {}
         for row, turn in self.open.items():
             if turn.state is not State.REPLYING:
@@ -223,25 +225,25 @@ class Book:
             else:
                 self.effects[row] = turn
 
-    def forget_ack(self, turn: Turn) -> None:
+    def defer_ack(self, turn: Turn) -> None:
         """Stop the quick retries of a refused acknowledgement."""
         turn.ack = Ack.FORGOTTEN
         self.forgotten_at_ms = self.forgotten_at_ms or self.batch.now_ms + FORGOTTEN_RETRY_MS
 
-    def _retry_forgotten(self) -> None:
+    def _retry_deferred_acks(self) -> None:
         """If an earlier XACK succeeded unnoticed, Redis never redelivers the entry.
 
         Without this retry the turn would stay open and block trimming.
         """
         forgotten = {row: turn for row, turn in self.open.items() if turn.ack is Ack.FORGOTTEN}
         self.acks.update(forgotten)
-        self.repeated.update(forgotten)
+        self.possibly_acked.update(forgotten)
         self.forgotten_at_ms = self.batch.now_ms + FORGOTTEN_RETRY_MS if forgotten else None
 
-    def due(self, now_ms: int) -> None:
+    def requeue_due(self, now_ms: int) -> None:
         """Requeue the retries that are due."""
         if self.forgotten_at_ms is not None and self.forgotten_at_ms <= now_ms:
-            self._retry_forgotten()
+            self._retry_deferred_acks()
         later: list[tuple[int, Turn]] = []
         for at_ms, turn in self.retries:
             if at_ms > now_ms:
@@ -266,7 +268,7 @@ class Book:
             times.append(self.forgotten_at_ms)
         return min(times, default=None)
 
-    def states(self) -> dict[str, int]:
+    def count_by_state(self) -> dict[str, int]:
         """Count open turns by state. Parked turns count as `received`."""
         counts: Counter[str] = Counter(turn.state for turn in list(self.open.values()))
         return dict(counts + Counter({State.RECEIVED: sum(self.parked.values())}))

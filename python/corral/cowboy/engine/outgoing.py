@@ -9,7 +9,7 @@ from typing import Protocol
 from corral.core import logs
 from corral.cowboy import attachments
 from corral.cowboy.domain import METADATA_FIELDS, NOTICES, Ack, Slot, State, unpack_id
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import SETTLE_MAX, Effect, Settled, Settlement
 from corral.cowboy.turn import Turn
@@ -26,7 +26,7 @@ class Source(Protocol):
 
     name: str
     sequence: int
-    machine: Machine
+    machine: TurnMachine
 
     def post(self, event: Callable[[], None]) -> None: ...
 
@@ -35,7 +35,7 @@ class Source(Protocol):
 class Packet:
     """One batch of writes and its turns. It is void once the ledger is reloaded."""
 
-    machine: Machine
+    machine: TurnMachine
     work: Settlement
     acks: list[Turn] = field(default_factory=list)
     effects: list[tuple[Turn, str, bool]] = field(default_factory=list)  # turn, field, dead copy
@@ -47,7 +47,7 @@ class Packet:
         return not (work.acks or work.effects or work.markers)
 
 
-def binding(turn: Turn) -> list[bytes | str]:
+def routing_fields(turn: Turn) -> list[bytes | str]:
     """Return the producer's routing fields, unchanged."""
     strings: list[bytes | str] = []
     for name in METADATA_FIELDS:
@@ -56,7 +56,7 @@ def binding(turn: Turn) -> list[bytes | str]:
     return strings
 
 
-def outbox_strings(turn: Turn) -> list[bytes | str]:
+def outbox_fields(turn: Turn) -> list[bytes | str]:
     """Fields and values of a turn's outbox entry."""
     content: bytes | str
     if turn.slot is Slot.REPLY:
@@ -71,7 +71,7 @@ def outbox_strings(turn: Turn) -> list[bytes | str]:
         "turn_id", turn.id,
         "outcome", str(turn.outcome),
         "slot", str(turn.slot),
-        *binding(turn),
+        *routing_fields(turn),
     ]  # fmt: skip
     if turn.reply_fields and turn.slot is Slot.REPLY:
         for pair in turn.reply_fields.items():
@@ -79,7 +79,7 @@ def outbox_strings(turn: Turn) -> list[bytes | str]:
     return strings
 
 
-def progress_strings(turn: Turn, text: bytes, activity: bytes) -> list[bytes | str]:
+def progress_fields(turn: Turn, text: bytes, activity: bytes) -> list[bytes | str]:
     """Fields and values of a progress entry."""
     return [
         "content", text,
@@ -88,11 +88,11 @@ def progress_strings(turn: Turn, text: bytes, activity: bytes) -> list[bytes | s
         "turn_id", turn.id,
         "outcome", "progress",
         "slot", "progress",
-        *binding(turn),
+        *routing_fields(turn),
     ]  # fmt: skip
 
 
-def dead_strings(turn: Turn) -> list[bytes | str]:
+def dead_letter_fields(turn: Turn) -> list[bytes | str]:
     """Fields and values of a dead letter: the message, and its reply if there is one."""
     strings: list[bytes | str] = [
         "content", turn.content or b"",
@@ -106,7 +106,7 @@ def dead_strings(turn: Turn) -> list[bytes | str]:
         strings += (attachments.FIELD, turn.attachments)
     if turn.reply_fields and attachments.FIELD in turn.reply_fields:
         strings += ("corral_reply_attachments", turn.reply_fields[attachments.FIELD])
-    return strings + binding(turn)
+    return strings + routing_fields(turn)
 
 
 class Outgoing:
@@ -126,7 +126,7 @@ class Outgoing:
 
     # ------------------------------------------------------------ session
 
-    def open(self, markers: Iterable[str]) -> None:
+    def attach_session(self, markers: Iterable[str]) -> None:
         """After a reconnect, resend everything unconfirmed and delete stale deduplication keys."""
         self.packets.clear()
         self.fetches.clear()
@@ -134,112 +134,117 @@ class Outgoing:
         machine = self._engine.machine
 
         def resend() -> None:
-            book = machine.book
-            book.resend_all()
+            turns = machine.turns
+            turns.resend_unconfirmed()
             live = {
-                turn.effect_field for turn in book.open.values() if turn.state is State.REPLYING
+                turn.deduplication_key
+                for turn in turns.open.values()
+                if turn.state is State.REPLYING
             }
-            book.forget = [f for f in markers if f.removesuffix(":dead") not in live]
+            turns.stale_keys = [f for f in markers if f.removesuffix(":dead") not in live]
 
         self._engine.post(resend)
 
-    def close(self) -> None:
+    def detach_session(self) -> None:
         """Detach the session. The outcome of in-flight writes is unknown."""
         self.attached = False
         self.packets.clear()
         self.fetches.clear()
         self.fetching.clear()
 
-    def reset(self) -> None:
-        self.close()
+    def restart_session(self) -> None:
+        self.detach_session()
         self.restart.set()
         self.wake.set()
 
     # ------------------------------------------------------------ from ticks
 
-    def take(self, fetch: Mapping[bytes, list[bytes]]) -> None:
+    def queue_writes(self, fetch: Mapping[bytes, list[bytes]]) -> None:
         """Build packets for the writes that the committed tick made due."""
         if not self.attached:
             return
         self.fetches.extend(fetch.items())
         self.fetching.update(fetch)
-        book = self._engine.machine.book
-        if book.batch.progress and len(self.packets) <= PROGRESS_BACKLOG_MAX:
-            self._add_progress(book.batch.progress)
-        if not (book.acks or book.effects or book.loose or book.forget):
+        turns = self._engine.machine.turns
+        if turns.batch.progress and len(self.packets) <= PROGRESS_BACKLOG_MAX:
+            self._add_progress(turns.batch.progress)
+        if not (turns.acks or turns.effects or turns.loose_acks or turns.stale_keys):
             if fetch:
                 self.wake.set()
             return
-        packet = self._packet()
-        for entry, owner in (*book.loose.items(), *((t.entry, t) for t in book.acks.values())):
+        packet = self._start_packet()
+        for entry, owner in (
+            *turns.loose_acks.items(),
+            *((t.entry, t) for t in turns.acks.values()),
+        ):
             if not packet.room:
-                packet = self._packet()
+                packet = self._start_packet()
             packet.work.acks.append(unpack_id(entry))
             if owner is not None:
                 packet.acks.append(owner)
             packet.room -= 1
-        for turn in book.effects.values():
+        for turn in turns.effects.values():
             if packet.room < 2:
-                packet = self._packet()
+                packet = self._start_packet()
             self._add_effect(packet, turn)
             packet.room -= 1
-        book.flying.update(book.acks)
-        book.flying.update(book.effects)
-        while book.forget:
-            packet.work.markers += book.forget[:SETTLE_MAX]
-            del book.forget[:SETTLE_MAX]
-            if book.forget:
-                packet = self._packet()
-        book.loose.clear()
-        book.acks.clear()
-        book.effects.clear()
+        turns.in_flight.update(turns.acks)
+        turns.in_flight.update(turns.effects)
+        while turns.stale_keys:
+            packet.work.markers += turns.stale_keys[:SETTLE_MAX]
+            del turns.stale_keys[:SETTLE_MAX]
+            if turns.stale_keys:
+                packet = self._start_packet()
+        turns.loose_acks.clear()
+        turns.acks.clear()
+        turns.effects.clear()
         self.wake.set()
 
     def _add_progress(self, progress: Mapping[Turn, tuple[bytes, bytes]]) -> None:
         """Progress is never recorded or retried, so its script deletes its deduplication key."""
-        work = self._packet().work
+        work = self._start_packet().work
         for turn, report in progress.items():
             if turn.state is State.DISPATCHED:
                 marker = f"{turn.id}:progress"
-                work.effects.append(Effect(marker, False, b"", progress_strings(turn, *report)))
+                work.effects.append(Effect(marker, False, b"", progress_fields(turn, *report)))
                 work.markers.append(marker)
         self.wake.set()
 
-    def _packet(self) -> Packet:
+    def _start_packet(self) -> Packet:
         packet = Packet(self._engine.machine, Settlement(self._engine.sequence))
         self.packets.append(packet)
         return packet
 
     def _add_effect(self, packet: Packet, turn: Turn) -> None:
-        name = turn.effect_field
+        name = turn.deduplication_key
         dead = turn.dead_copy and turn.dead_id is None
         effects = packet.work.effects
         if dead:
-            effects.append(Effect(f"{name}:dead", True, b"", dead_strings(turn)))
+            effects.append(Effect(f"{name}:dead", True, b"", dead_letter_fields(turn)))
         own_ack = b""
         at_reply = not packet.machine.acks_at_dispatch and turn.intent is not State.HELD
         if at_reply and turn.ack is Ack.UNACKED:
             own_ack = unpack_id(turn.entry)
-        effects.append(Effect(name, False, own_ack, outbox_strings(turn)))
+        effects.append(Effect(name, False, own_ack, outbox_fields(turn)))
         packet.effects.append((turn, name, dead))
 
     # ------------------------------------------------------------ responses
 
-    def sent(self, packet: Packet) -> None:
+    def dequeue_packet(self, packet: Packet) -> None:
         """Dequeue the first packet, unless a reload has already dropped it."""
         if self.packets and self.packets[0] is packet:
             self.packets.popleft()
 
-    def answered(self, packet: Packet, answer: Settled) -> None:
+    def on_response(self, packet: Packet, answer: Settled) -> None:
         """Post Redis' response to a packet, for the next tick to record."""
         if packet.machine is self._engine.machine:
-            self._engine.post(lambda: _record(packet, answer))
+            self._engine.post(lambda: _record_response(packet, answer))
 
-    def refused(self, packet: Packet, fault: RedisFault) -> None:
+    def on_script_refused(self, packet: Packet, fault: RedisFault) -> None:
         """Record every part of the packet as refused, after Redis rejected the whole script."""
         count = len(packet.work.effects)
         effects: list[tuple[bytes | RedisFault, int | RedisFault | None]] = [(fault, None)] * count
-        self.answered(packet, Settled(fault, effects))
+        self.on_response(packet, Settled(fault, effects))
 
     def log_note(self, kind: str, entry: bytes | None, detail: str) -> None:
         getattr(_log, NOTE_LEVELS.get(kind, "warning"))(
@@ -250,39 +255,41 @@ class Outgoing:
         )
 
 
-def _record(packet: Packet, answer: Settled) -> None:
+def _record_response(packet: Packet, answer: Settled) -> None:
     """Apply Redis' response to a packet, inside a tick."""
     machine = packet.machine
-    book = machine.book
-    book.flying.difference_update(turn.row for turn in packet.acks)
-    book.flying.difference_update(turn.row for turn, _, _ in packet.effects)
+    turns = machine.turns
+    turns.in_flight.difference_update(turn.row for turn in packet.acks)
+    turns.in_flight.difference_update(turn.row for turn, _, _ in packet.effects)
     if packet.acks:
         if isinstance(answer.acked, NotNow):
-            _later(machine, packet.acks)
+            _retry_soon(machine, packet.acks)
         elif isinstance(answer.acked, RedisFault):
-            machine.ack_refused(packet.acks)
+            machine.on_ack_refused(packet.acks)
         else:
-            machine.acked(packet.acks, answer.acked)
+            machine.on_acked(packet.acks, answer.acked)
     results = iter(answer.effects)
     for turn, name, dead in packet.effects:
         dead_result = next(results)[0] if dead else None
         outbox_result, own = next(results)
         if own is None and not dead and isinstance(outbox_result, bytes):
-            machine.settled(turn, name, outbox_result, None, acked=False)
+            machine.on_outbox_written(turn, name, outbox_result, None, acked=False)
             continue
         dead_id = dead_result if isinstance(dead_result, bytes) else None
         fault = next((r for r in (dead_result, outbox_result) if isinstance(r, RedisFault)), None)
         if fault is None and isinstance(outbox_result, bytes):
-            if own == 0 and turn.entry not in book.lost_entries:
-                machine.batch.note("ack_short", turn.entry, "0 of 1")
-            machine.settled(turn, name, outbox_result, dead_id, acked=isinstance(own, int))
+            if own == 0 and turn.entry not in turns.lost_entries:
+                machine.batch.note_anomaly("ack_short", turn.entry, "0 of 1")
+            machine.on_outbox_written(
+                turn, name, outbox_result, dead_id, acked=isinstance(own, int)
+            )
         elif isinstance(fault, NotNow):
-            _later(machine, [turn])
+            _retry_soon(machine, [turn])
         elif fault is not None:
-            machine.effect_refused(turn, name, dead_id, fault.code)
+            machine.on_outbox_refused(turn, name, dead_id, fault.code)
 
 
-def _later(machine: Machine, turns: list[Turn]) -> None:
+def _retry_soon(machine: TurnMachine, turns: list[Turn]) -> None:
     """Redis is temporarily unavailable: retry soon, without counting an attempt."""
     at_ms = machine.batch.now_ms + NOT_NOW_RETRY_MS
-    machine.book.retries.extend((at_ms, turn) for turn in turns)
+    machine.turns.retries.extend((at_ms, turn) for turn in turns)

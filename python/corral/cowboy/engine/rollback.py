@@ -13,8 +13,8 @@ from typing import Final
 from corral.core.sqlite import load_sql
 from corral.cowboy.domain import ZERO_ID, Ack, Entry, Outcome, Slot, State, pack_id
 from corral.cowboy.engine.intake import Intake
-from corral.cowboy.engine.machine import Machine
-from corral.cowboy.engine.store import SourceLedger, turns_of
+from corral.cowboy.engine.machine import TurnMachine
+from corral.cowboy.engine.store import SourceLedger, turns_from_rows
 
 SQL: Final = load_sql("corral.cowboy", "sql/recovery.sql")
 # Smaller ids are not timestamps. A producer chose them, and may use them again in a new stream.
@@ -30,8 +30,8 @@ def newest_outbox_id(ledger: SourceLedger) -> bytes:
 def newest_entry(ledger: SourceLedger, incarnation: int) -> bytes:
     """Return the highest inbox id with a turn, in this stream epoch or an earlier one."""
     ids: list[bytes] = [
-        ledger.conn.execute(SQL["newest_entry"], (ledger.source_id, each)).fetchone()[0]
-        for each in range(1, incarnation + 1)
+        ledger.conn.execute(SQL["newest_entry"], (ledger.source_id, epoch)).fetchone()[0]
+        for epoch in range(1, incarnation + 1)
     ]
     return max(filter(None, ids), default=ZERO_ID)
 
@@ -39,24 +39,28 @@ def newest_entry(ledger: SourceLedger, incarnation: int) -> bytes:
 def has_turn(ledger: SourceLedger, incarnation: int, entry: bytes) -> bool:
     """Whether a Redis-generated id has a turn in this stream epoch or an earlier one."""
     return entry >= _FIRST_GENERATED_ID and any(
-        ledger.by_entries(each, [entry]) for each in range(incarnation, 0, -1)
+        ledger.by_entries(epoch, [entry]) for epoch in range(incarnation, 0, -1)
     )
 
 
-def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes, *, certain: bool) -> None:
+def reopen_lost(
+    machine: TurnMachine, ledger: SourceLedger, last_kept: bytes, *, certain: bool
+) -> None:
     """Queue a notice for every turn whose outbox entry came after the packed id `last_kept`.
 
     A `certain` rollback is recorded even if it lost no reply, because it may have lost messages.
     """
-    book, lost = machine.book, 0
+    turns, lost = machine.turns, 0
     since_ms = min(int.from_bytes(last_kept[:8], "big"), 2**63 - 1)
-    for stored in turns_of(ledger.conn.execute(SQL["replied_since"], (ledger.source_id, since_ms))):
-        turn = book.open.get(stored.row, stored)
+    for stored in turns_from_rows(
+        ledger.conn.execute(SQL["replied_since"], (ledger.source_id, since_ms))
+    ):
+        turn = turns.open.get(stored.row, stored)
         if turn.outbox_id is None or pack_id(turn.outbox_id) <= last_kept:
             continue
         lost += 1
-        book.adopt(turn)
-        book.touch(turn)
+        turns.index_turn(turn)
+        turns.mark_changed(turn)
         turn.outbox_id = None
         state, outcome, detail = turn.state, turn.outcome, turn.detail
         if not (turn.terminal or (state is State.HELD and not turn.release)):
@@ -65,23 +69,23 @@ def reopen_lost(machine: Machine, ledger: SourceLedger, last_kept: bytes, *, cer
             outcome, detail = Outcome.REPLY_LOST, f"outcome: {outcome}"
         # Revoke the outbox confirmation. This is the only way out of a terminal state.
         turn.state, turn.terminal_at_ms = State.REPLYING, None
-        machine.reply(turn, state, outcome, detail=detail)
+        machine.queue_reply(turn, state, outcome, detail=detail)
     if lost or certain:
-        book.batch.note("redis_rolled_back", None, f"{lost} outbox entries lost")
+        turns.batch.note_anomaly("redis_rolled_back", None, f"{lost} outbox entries lost")
 
 
 def skip_restored(intake: Intake, ledger: SourceLedger, entries: Sequence[Entry]) -> list[Entry]:
     """Acknowledge entries that were acknowledged before a rollback, and return the others."""
-    book, others = intake.machine.book, []
-    stored = ledger.by_entries(intake.incarnation, [item.entry for item in entries])
+    turns, unseen = intake.machine.turns, []
+    stored = ledger.by_entries(intake.stream_epoch, [item.entry for item in entries])
     for item in entries:
-        turn = book.by_entry.get((intake.incarnation, item.entry)) or stored.get(item.entry)
+        turn = turns.by_entry.get((intake.stream_epoch, item.entry)) or stored.get(item.entry)
         if turn is not None and turn.ack is Ack.ACKED:
-            book.loose[item.entry] = None
-        elif turn is None and has_turn(ledger, intake.incarnation - 1, item.entry):
-            book.loose[item.entry] = None
-            book.batch.note("duplicate", item.entry, "restored from an earlier stream")
+            turns.loose_acks[item.entry] = None
+        elif turn is None and has_turn(ledger, intake.stream_epoch - 1, item.entry):
+            turns.loose_acks[item.entry] = None
+            turns.batch.note_anomaly("duplicate", item.entry, "restored from an earlier stream")
             intake.last_taken = max(intake.last_taken, item.entry)
         else:
-            others.append(item)
-    return others
+            unseen.append(item)
+    return unseen

@@ -28,7 +28,7 @@ _TEXT: Mapping[object, str | None] = {None: None} | {
 }
 
 
-def values(source_id: int, turn: Turn) -> tuple[object, ...]:
+def insert_values(source_id: int, turn: Turn) -> tuple[object, ...]:
     """Return the parameters of `insert_turn`: the immutable columns, then the mutable ones."""
     return (
         turn.row,
@@ -49,7 +49,7 @@ def values(source_id: int, turn: Turn) -> tuple[object, ...]:
     )
 
 
-def turn_of(row: Sequence[object]) -> Turn:
+def turn_from_row(row: Sequence[object]) -> Turn:
     """Build a turn from a full row in table order. Columns added by later releases are ignored."""
     fields: dict[str, Any] = dict(zip(_FIELDS, row, strict=False))
     del fields["source_id"], fields["closed"]
@@ -59,7 +59,7 @@ def turn_of(row: Sequence[object]) -> Turn:
     return Turn(**fields)
 
 
-def update(turn: Turn, guard: Guard) -> tuple[object, ...]:
+def update_values(turn: Turn, guard: Guard) -> tuple[object, ...]:
     """Return the parameters of `update_turn`: the mutable columns, then the guard."""
     return (*_mutable_values(turn), turn.row, _TEXT[guard.state], guard.generation)
 
@@ -114,7 +114,7 @@ def is_answered(turn: Turn) -> bool:
     )
 
 
-def answered(source_id: int, turn: Turn) -> tuple[object, ...]:
+def answered_values(source_id: int, turn: Turn) -> tuple[object, ...]:
     """Return the parameters of `insert_answered`. Requires `is_answered(turn)`."""
     return (
         turn.row,
@@ -147,7 +147,7 @@ def is_done(turn: Turn, guard: Guard) -> bool:
     )
 
 
-def finish(turn: Turn, guard: Guard) -> tuple[object, ...]:
+def finish_values(turn: Turn, guard: Guard) -> tuple[object, ...]:
     """Return the parameters of `finish_turn`, for a `replying` turn that became terminal."""
     return (
         _TEXT[turn.state],

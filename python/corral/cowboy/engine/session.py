@@ -68,19 +68,19 @@ class Session:
             try:
                 # Use a separate task. Before Python 3.13, a failed task group leaves its task's
                 # cancellation count raised, which would confuse the timeout below.
-                await asyncio.create_task(self._serve(backoff))
+                await asyncio.create_task(self._serve_connection(backoff))
             except* ClusterError as group:
                 if self.last_poll_s is None:
                     raise
-                self._down("disconnected", group)
+                self._record_outage("disconnected", group)
             except* Blocked as group:
-                self._down("blocked", group)
+                self._record_outage("blocked", group)
                 pause = BLOCKED_RETRY_S
             except* RedisFault as group:
                 full = group.subgroup(Full) is not None
-                self._down("redis_full" if full else "disconnected", group)
+                self._record_outage("redis_full" if full else "disconnected", group)
             except* CorralError as group:
-                self._down("disconnected", group)
+                self._record_outage("disconnected", group)
             task = asyncio.current_task()
             if task is not None and task.cancelling():
                 # A task group that fails during cancellation raises only its failure.
@@ -88,20 +88,20 @@ class Session:
             self._retry.clear()
             await _wait_for(self._retry, pause or backoff.next_s())
 
-    def _down(self, state: str, group: BaseExceptionGroup[CorralError]) -> None:
+    def _record_outage(self, state: str, group: BaseExceptionGroup[CorralError]) -> None:
         error: BaseException = group
         while isinstance(error, BaseExceptionGroup):
             error = error.exceptions[0]
-        known = error if isinstance(error, CorralError) else CorralError(str(error))
-        if self.state != state or (self.fault and self.fault.message) != known.message:
+        fault = error if isinstance(error, CorralError) else CorralError(str(error))
+        if self.state != state or (self.fault and self.fault.message) != fault.message:
             _log.warning(
                 "source_" + state, source=self._engine.name, stream=self._engine.config.stream,
-                code=known.code, error=str(known),
+                code=fault.code, error=str(fault),
             )  # fmt: skip
-        self.state, self.fault = state, known
-        self._engine.settled.set()
+        self.state, self.fault = state, fault
+        self._engine.started.set()
 
-    async def _serve(self, backoff: Backoff) -> None:
+    async def _serve_connection(self, backoff: Backoff) -> None:
         engine = self._engine
         block_s = engine.config.block_ms / 1000
         read_wire, wire = self._connect(block_s + BLOCK_MARGIN_S), self._connect(ANSWER_TIMEOUT_S)
@@ -114,21 +114,21 @@ class Session:
                 attachment = await self._attach(settler)
                 await read_wire.connect()
                 crashpoint(crashpoints.ATTACHED)
-                engine.out.open(await settler.markers())
+                engine.outgoing.attach_session(await settler.deduplication_keys())
                 self.state, self.fault = "draining", None
                 reader = Reader(read_wire, engine.config, attachment.fence)
                 trimmer = Trimmer(engine, settler)
-                group.create_task(self._settle_loop(settler, trimmer))
+                group.create_task(self._write_loop(settler, trimmer))
                 group.create_task(self._read_loop(reader, backoff, trimmer))
         finally:
             engine.drained = False
-            engine.out.close()
+            engine.outgoing.detach_session()
             await read_wire.close()
             await wire.close()
 
     async def _watch_reload(self) -> None:
         """The engine reloaded its ledger, so this session's state is stale."""
-        await self._engine.out.restart.wait()
+        await self._engine.outgoing.restart.wait()
         raise self._engine.storage_error or Unreachable("the ledger was reloaded")
 
     # ------------------------------------------------------------ ledger ownership
@@ -136,137 +136,147 @@ class Session:
     async def _attach(self, settler: Settler) -> Attachment:
         """Compare the stream's keys with the ledger. Raises `Blocked`; may start a stream epoch."""
         engine, shared = self._engine, self._engine.shared
-        found = await settler.attach(shared.uuid, engine.sequence, take_over=self.adopt)
-        ours = engine.intake.incarnation
-        incarnation = ours
-        same = found.uuid == shared.uuid and found.sequence <= engine.sequence and ours > 0
-        if same or await self._predates_first_start(found, settler):
-            await self._recover_rollback(found)
-            if found.stream_was_gone and engine.intake.last_taken != ZERO_ID:
+        attachment = await settler.attach(shared.uuid, engine.sequence, take_over=self.adopt)
+        ledger_epoch = engine.intake.stream_epoch
+        epoch = ledger_epoch
+        same = (
+            attachment.uuid == shared.uuid
+            and attachment.sequence <= engine.sequence
+            and ledger_epoch > 0
+        )
+        if same or await self._predates_first_start(attachment, settler):
+            await self._recover_rollback(attachment)
+            if attachment.stream_was_gone and engine.intake.last_taken != ZERO_ID:
                 _log.warning("stream_was_deleted", source=engine.name)
-                incarnation = ours + 1
-            incarnation = max(incarnation, found.incarnation)
-        elif not found.uuid:
-            incarnation = ours + 1
-            if ours > 0:
-                _log.warning("redis_was_emptied", source=engine.name, incarnation=incarnation)
+                epoch = ledger_epoch + 1
+            epoch = max(epoch, attachment.incarnation)
+        elif not attachment.uuid:
+            epoch = ledger_epoch + 1
+            if ledger_epoch > 0:
+                _log.warning("redis_was_emptied", source=engine.name, incarnation=epoch)
         elif not self.adopt:
             engine.verified = False
-            raise _blocked(engine.name, found, shared.uuid)
+            raise _blocked_error(engine.name, attachment, shared.uuid)
         else:
-            await self._adopt(found)
-            incarnation = found.incarnation if ours else found.incarnation + 1
-        if incarnation != ours:
+            await self._take_over_stream(attachment)
+            epoch = attachment.incarnation if ledger_epoch else attachment.incarnation + 1
+        if epoch != ledger_epoch:
 
-            def begin() -> None:
-                engine.intake.restart_at(incarnation, engine.ledger)
-                if ours > 0:
-                    engine.machine.batch.note("incarnation_began", None, str(incarnation))
+            def start_epoch() -> None:
+                engine.intake.start_stream_epoch(epoch, engine.ledger)
+                if ledger_epoch > 0:
+                    engine.machine.batch.note_anomaly("incarnation_began", None, str(epoch))
 
-            await engine.command(begin, urgent=True)
-        last_outbox = found.last_outbox
+            await engine.run_command(start_epoch, urgent=True)
+        last_outbox = attachment.last_outbox
         if not same or last_outbox is None:
-            last_outbox = max(await self._query(rollback.newest_outbox_id), last_outbox or ZERO_ID)
-        wanted = (shared.uuid, incarnation, last_outbox)
-        if (found.uuid, found.incarnation, found.last_outbox) != wanted:
-            await settler.claim_ledger(
-                found.uuid, shared.uuid, engine.sequence, incarnation, last_outbox
+            last_outbox = max(
+                await self._query_ledger(rollback.newest_outbox_id), last_outbox or ZERO_ID
             )
-        self._restorable = await self._query(lambda ledger: rollback.newest_entry(ledger, ours))
+        wanted = (shared.uuid, epoch, last_outbox)
+        if (attachment.uuid, attachment.incarnation, attachment.last_outbox) != wanted:
+            await settler.claim_ledger(
+                attachment.uuid, shared.uuid, engine.sequence, epoch, last_outbox
+            )
+        self._restorable = await self._query_ledger(
+            lambda ledger: rollback.newest_entry(ledger, ledger_epoch)
+        )
         self.adopt = False
-        engine.verify()
-        return found
+        engine.mark_verified()
+        return attachment
 
-    async def _query(self, read: Callable[[SourceLedger], T]) -> T:
+    async def _query_ledger(self, read: Callable[[SourceLedger], T]) -> T:
         ledger = self._engine.ledger
 
         def run(conn: sqlite3.Connection) -> T:
-            ledger.use(conn)
+            ledger.bind(conn)
             return read(ledger)
 
         return await self._engine.shared.writer.submit(run)
 
-    async def _predates_first_start(self, found: Attachment, settler: Settler) -> bool:
+    async def _predates_first_start(self, attachment: Attachment, settler: Settler) -> bool:
         """Whether Redis has entries that we ingested, but nothing that we ever wrote."""
-        ours = self._engine.intake.incarnation
-        if found.uuid or found.last_outbox != ZERO_ID or not ours:
+        ledger_epoch = self._engine.intake.stream_epoch
+        if attachment.uuid or attachment.last_outbox != ZERO_ID or not ledger_epoch:
             return False
         entry, reply = await settler.first_ids()
         if entry is None or reply is not None:
             return False
-        return await self._query(lambda ledger: rollback.has_turn(ledger, ours, entry))
+        return await self._query_ledger(
+            lambda ledger: rollback.has_turn(ledger, ledger_epoch, entry)
+        )
 
-    async def _recover_rollback(self, found: Attachment) -> None:
+    async def _recover_rollback(self, attachment: Attachment) -> None:
         """Reopen the turns whose outbox entries Redis no longer has."""
-        engine, last_kept = self._engine, found.last_outbox
+        engine, last_kept = self._engine, attachment.last_outbox
         if engine.verified:  # first commit the responses that the previous connection received
-            await engine.command(lambda: None)
-        if last_kept is not None and found.sequence < engine.sequence:
-            certain = found.sequence < self._confirmed
+            await engine.run_command(lambda: None)
+        if last_kept is not None and attachment.sequence < engine.sequence:
+            certain = attachment.sequence < self._confirmed
 
             def reopen() -> None:
                 rollback.reopen_lost(engine.machine, engine.ledger, last_kept, certain=certain)
 
-            await engine.command(reopen, urgent=True)
+            await engine.run_command(reopen, urgent=True)
         self._confirmed = 0
 
-    async def _adopt(self, found: Attachment) -> None:
+    async def _take_over_stream(self, attachment: Attachment) -> None:
         """Take over the stream by raising this ledger's sequence above the one in Redis."""
         engine = self._engine
 
-        def lift() -> None:
-            engine.ledger.raise_sequence(found.sequence + 1)
-            engine.machine.batch.note("adopted", None, f"was {found.uuid}")
+        def raise_sequence() -> None:
+            engine.ledger.raise_sequence(attachment.sequence + 1)
+            engine.machine.batch.note_anomaly("adopted", None, f"was {attachment.uuid}")
 
-        await engine.command(lift, urgent=True)
-        _log.warning("ledger_adopted", source=engine.name, former=found.uuid)
+        await engine.run_command(raise_sequence, urgent=True)
+        _log.warning("ledger_adopted", source=engine.name, former=attachment.uuid)
 
     # ------------------------------------------------------------ reading
 
     async def _read_loop(self, reader: Reader, backoff: Backoff, trimmer: Trimmer) -> None:
-        seen = await self._drain(reader)
+        last_seen = await self._drain_pending(reader)
         self.state = "running"
-        self._engine.settled.set()
+        self._engine.started.set()
         idle = False
         blind = False  # the group skips the stream's entries above `seen`
-        awaited = await self._next_one(reader, seen)
+        awaited = await self._next_expected_entry(reader, last_seen)
         scan_at_s = 0.0
         while True:
-            count = await self._room()
+            count = await self._wait_for_capacity()
             woken = False
             if idle and count:
-                woken = await reader.wait(None if blind else max(seen, self._last_taken()))
-                self._polled()
+                woken = await reader.wait(None if blind else max(last_seen, self._last_taken()))
+                self._record_poll_time()
             claim = reader.cursor != b"0-0" or self._engine.shared.clock.mono_s() >= scan_at_s
             claimed, new = await reader.poll(count, claim=claim)
             self.full = reader.full
-            trimmer.observe(new, full=reader.full)
-            self._polled()
+            trimmer.update_pressure(new, full=reader.full)
+            self._record_poll_time()
             backoff.reset()
             if claim and claimed.cursor == b"0-0":  # the pending list is fully scanned
                 scan_at_s = self._engine.shared.clock.mono_s() + self._scan_interval_s()
-            self._offer(claimed, new)
+            self._post_poll_result(claimed, new)
             if new:
-                seen = new[-1].entry
+                last_seen = new[-1].entry
             if woken and not new and not blind:
-                awaited = await self._next_one(reader, seen)
-            if awaited is not None and count and (not new or seen >= awaited):
-                self._compare(awaited, new)
+                awaited = await self._next_expected_entry(reader, last_seen)
+            if awaited is not None and count and (not new or last_seen >= awaited):
+                self._check_not_skipped(awaited, new)
                 awaited = None
             blind = not new and (woken or blind)
             idle = not new and claimed.cursor == b"0-0"
 
-    async def _next_one(self, reader: Reader, seen: bytes) -> bytes | None:
+    async def _next_expected_entry(self, reader: Reader, last_seen: bytes) -> bytes | None:
         """Return the next entry that the group should deliver; None if none was ever ingested."""
         taken = self._last_taken()
-        return await reader.first_after(max(seen, taken)) if taken != ZERO_ID else None
+        return await reader.first_after(max(last_seen, taken)) if taken != ZERO_ID else None
 
-    def _compare(self, awaited: bytes, new: list[Entry]) -> None:
+    def _check_not_skipped(self, awaited: bytes, new: list[Entry]) -> None:
         """Record an anomaly if the group skipped the expected entry."""
         engine = self._engine
         if awaited != self._passed and awaited not in [item.entry for item in new]:
             self._passed = awaited
-            engine.post(lambda: engine.intake.passed_over(awaited, engine.ledger))
+            engine.post(lambda: engine.intake.note_skipped_entry(awaited, engine.ledger))
 
     def _last_taken(self) -> bytes:
         return self._engine.intake.last_taken
@@ -274,55 +284,55 @@ class Session:
     def _scan_interval_s(self) -> float:
         return min(max(self._engine.config.reclaim_idle_ms / 10_000, 0.05), SCAN_INTERVAL_MAX_S)
 
-    def _polled(self) -> None:
+    def _record_poll_time(self) -> None:
         self.last_poll_s = self._engine.shared.clock.mono_s()
 
-    def _offer(self, claimed: Claimed, new: list[Entry]) -> None:
+    def _post_poll_result(self, claimed: Claimed, new: list[Entry]) -> None:
         engine = self._engine
         entries = claimed.entries + new
         if claimed.deleted:
-            engine.post(lambda: engine.intake.deleted(claimed.deleted, engine.ledger))
+            engine.post(lambda: engine.intake.on_entries_deleted(claimed.deleted, engine.ledger))
         if entries:
             crashpoint(crashpoints.READ)
-            self._take(entries)
+            self._post_entries(entries)
 
-    def _take(self, entries: list[Entry]) -> None:
+    def _post_entries(self, entries: list[Entry]) -> None:
         engine = self._engine
         engine.offered += len(entries)
-        incarnation = engine.intake.incarnation
+        epoch = engine.intake.stream_epoch
 
-        def offer() -> None:
+        def ingest() -> None:
             # Entries read from a deleted stream must not be ingested into the new stream epoch.
-            if engine.intake.incarnation != incarnation:
+            if engine.intake.stream_epoch != epoch:
                 return
             fresh = entries
             if entries[0].entry <= self._restorable:
                 fresh = rollback.skip_restored(engine.intake, engine.ledger, entries)
-            engine.intake.offer(fresh, engine.ledger)
+            engine.intake.ingest(fresh, engine.ledger)
 
-        engine.post(offer)
+        engine.post(ingest)
 
-    async def _ticked(self) -> None:
+    async def _wait_for_ingestion(self) -> None:
         """Wait while too many entries are read but not yet ingested."""
         engine = self._engine
         while engine.offered > OFFERED_MAX_BATCHES * engine.config.read_count:
-            engine.taken.clear()
-            await engine.taken.wait()
+            engine.ticked.clear()
+            await engine.ticked.wait()
 
-    async def _room(self) -> int:
+    async def _wait_for_capacity(self) -> int:
         """Return how many entries may be read; 0 if the backlog is full (reclaiming continues)."""
         engine = self._engine
         limit = engine.config.read_count
-        await self._ticked()
-        if engine.capacity() <= 0:
+        await self._wait_for_ingestion()
+        if engine.read_capacity() <= 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout(1.0):
-                    while engine.capacity() <= 0:
-                        engine.taken.clear()
-                        await engine.taken.wait()
-        return max(min(limit, engine.capacity()), 0)
+                    while engine.read_capacity() <= 0:
+                        engine.ticked.clear()
+                        await engine.ticked.wait()
+        return max(min(limit, engine.read_capacity()), 0)
 
-    async def _drain(self, reader: Reader) -> bytes:
+    async def _drain_pending(self, reader: Reader) -> bytes:
         """Ingest this consumer's whole pending list, left by a crash or a lost response.
 
         Returns the last id of the list.
@@ -330,35 +340,35 @@ class Session:
         engine = self._engine
         at = ZERO_ID
         while True:
-            await self._ticked()
+            await self._wait_for_ingestion()
             page = await reader.pending(at)
-            self._polled()
+            self._record_poll_time()
             if not page:
                 break
             crashpoint(crashpoints.DRAIN)
-            self._take(page)
+            self._post_entries(page)
             at = page[-1].entry
-        engine.offer_done()
+        engine.mark_drained()
         return at
 
     # ------------------------------------------------------------ replies and acknowledgements
 
-    async def _settle_loop(self, settler: Settler, trimmer: Trimmer) -> None:
-        out = self._engine.out
+    async def _write_loop(self, settler: Settler, trimmer: Trimmer) -> None:
+        out = self._engine.outgoing
         while True:
             out.wake.clear()
             while out.packets or out.fetches:
                 if out.packets:
-                    await self._settle(settler)
+                    await self._send_packet(settler)
                 if out.fetches:
-                    await self._fetch(settler)
+                    await self._fetch_parked(settler)
                 if trimmer.urgent:
                     await trimmer.trim()
             await trimmer.trim()
             await _wait_for(out.wake, self._engine.config.trim_interval_ms / 1000)
 
-    async def _settle(self, settler: Settler) -> None:
-        out = self._engine.out
+    async def _send_packet(self, settler: Settler) -> None:
+        out = self._engine.outgoing
         packet = out.packets[0]
         if packet.empty:
             out.packets.popleft()
@@ -366,47 +376,47 @@ class Session:
         try:
             answer = await settler.settle(self._engine.shared.uuid, packet.work)
         except NotNow as fault:
-            self._not_now(fault)
+            self._record_unavailable(fault)
             await self._engine.shared.clock.sleep(NOT_NOW_WAIT_S)
             return
         except Refused as fault:
-            out.sent(packet)
-            out.refused(packet, fault)
+            out.dequeue_packet(packet)
+            out.on_script_refused(packet, fault)
             return
         crashpoint(crashpoints.SETTLE)
         if packet.effects:
             crashpoint(crashpoints.OUTBOX)
         if packet.work.acks:
             crashpoint(crashpoints.ACK)
-        out.sent(packet)
-        later = answer.later()
+        out.dequeue_packet(packet)
+        later = answer.first_transient_error()
         # Only acknowledgements and outbox entries wait for the replicas.
         if later is None and (packet.work.acks or packet.work.effects):
             self._confirmed = packet.work.sequence
         if later is not None:
-            self._not_now(later)
+            self._record_unavailable(later)
         elif self.state in ("redis_full", "not_now"):
             self.state, self.fault = "running", None
-        out.answered(packet, answer)
+        out.on_response(packet, answer)
 
-    def _not_now(self, fault: NotNow) -> None:
+    def _record_unavailable(self, fault: NotNow) -> None:
         if self.fault is None:
             _log.warning("redis_not_now", source=self._engine.name, code=fault.code)
         self.state = "redis_full" if isinstance(fault, Full) else "not_now"
         self.fault = fault
 
-    async def _fetch(self, settler: Settler) -> None:
-        lane, entries = self._engine.out.fetches[0]
+    async def _fetch_parked(self, settler: Settler) -> None:
+        channel_key, entries = self._engine.outgoing.fetches[0]
         contents: dict[bytes, bytes | None] | RedisFault
         try:
             contents = await settler.fetch(entries)
         except (NotNow, Refused) as fault:
             contents = fault
             await self._engine.shared.clock.sleep(NOT_NOW_WAIT_S)
-        out = self._engine.out
-        if out.fetches and out.fetches[0][0] == lane:
+        out = self._engine.outgoing
+        if out.fetches and out.fetches[0][0] == channel_key:
             out.fetches.popleft()
-        self._engine.fetched(lane, contents)
+        self._engine.on_fetched(channel_key, contents)
 
 
 async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
@@ -415,12 +425,16 @@ async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
             await event.wait()
 
 
-def _blocked(source: str, found: Attachment, uuid: str) -> Blocked:
-    if found.uuid == uuid:
-        what = (
-            f"source {source}: Redis has seen commit {found.sequence} of this ledger, which is "
+def _blocked_error(source: str, attachment: Attachment, uuid: str) -> Blocked:
+    if attachment.uuid == uuid:
+        message = (
+            f"source {source}: Redis has seen commit {attachment.sequence} of this ledger, which is "
             "not in it: it was restored from an older copy"
         )
     else:
-        what = f"source {source}: its stream is served by ledger {found.uuid}, this is {uuid}"
-    return Blocked(what, hint="'cowboy adopt' explains the consequences and takes the stream over")
+        message = (
+            f"source {source}: its stream is served by ledger {attachment.uuid}, this is {uuid}"
+        )
+    return Blocked(
+        message, hint="'cowboy adopt' explains the consequences and takes the stream over"
+    )

@@ -15,7 +15,7 @@ from corral.core.sqlite import load_sql
 from corral.cowboy.domain import Outcome, State, message_key, unpack_id
 from corral.cowboy.engine import rows
 from corral.cowboy.engine.open_turns import Batch
-from corral.cowboy.engine.rows import turn_of
+from corral.cowboy.engine.rows import turn_from_row
 from corral.cowboy.turn import Turn
 
 APPLICATION_ID = 0x434F5742  # "COWB"
@@ -36,7 +36,7 @@ class Position:
     """A source's position in its inbox stream."""
 
     source_id: int
-    incarnation: int
+    incarnation: int  # the stream epoch
     watermark: bytes
     last_taken: bytes
     sequence: int
@@ -64,7 +64,7 @@ def open_ledger(conn: sqlite3.Connection, agent: str, now_ms: int) -> Identity:
     return Identity(uuid, owner)
 
 
-class Rows:
+class RowCounter:
     """Allocates row numbers for new turns. All sources share one writer and one counter."""
 
     def __init__(self) -> None:
@@ -81,15 +81,15 @@ class Rows:
 
 
 class SourceLedger:
-    """The part of the ledger that one source reads and writes, bound to a transaction by `use`."""
+    """The part of the ledger that one source reads and writes, bound to a transaction by `bind`."""
 
-    def __init__(self, name: str, rows: Rows) -> None:
+    def __init__(self, name: str, rows: RowCounter) -> None:
         self.name = name
         self.source_id = 0
         self._rows = rows
         self._conn: sqlite3.Connection | None = None
 
-    def use(self, conn: sqlite3.Connection) -> None:
+    def bind(self, conn: sqlite3.Connection) -> None:
         self._conn = conn
 
     @property
@@ -100,7 +100,7 @@ class SourceLedger:
 
     # ------------------------------------------------------------ reading
 
-    def attach(self) -> Position:
+    def load_position(self) -> Position:
         """Return the source's position, creating its row on the first call."""
         self.conn.execute(SQL["create_source"], (self.name,))
         row = self.conn.execute(SQL["read_source"], (self.name,)).fetchone()
@@ -109,7 +109,7 @@ class SourceLedger:
 
     def open_turns(self) -> list[Turn]:
         """Return all open turns except parked ones, in entry order."""
-        turns = turns_of(self.conn.execute(SQL["open_turns"], (self.source_id,)))
+        turns = turns_from_rows(self.conn.execute(SQL["open_turns"], (self.source_id,)))
         for turn in turns:
             extras = dict(self.conn.execute(EXTRAS_SQL["kept_in_memory"], (turn.row,)))
             turn.approval = extras.pop("approval", None)
@@ -119,28 +119,30 @@ class SourceLedger:
     def load_attachments(self, turns: Iterable[Turn]) -> None:
         """Read the attachments of turns that are about to need them."""
         for turn in turns:
-            found = self.conn.execute(EXTRAS_SQL["attachments"], (turn.row,)).fetchone()
-            turn.attachments = found[0] if found else None
+            row = self.conn.execute(EXTRAS_SQL["attachments"], (turn.row,)).fetchone()
+            turn.attachments = row[0] if row else None
 
     def parked_counts(self) -> dict[bytes, int]:
         return dict(self.conn.execute(SQL["parked_counts"], (self.source_id,)).fetchall())
 
-    def parked(self, lane: bytes, limit: int) -> list[Turn]:
-        return turns_of(self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit)))
+    def read_parked(self, lane: bytes, limit: int) -> list[Turn]:
+        return turns_from_rows(
+            self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit))
+        )
 
     def parked_elsewhere(self, incarnation: int) -> list[Turn]:
         """Parked turns of earlier stream epochs, whose content was lost with the stream."""
         key = (self.source_id, incarnation)
-        return turns_of(self.conn.execute(SQL["parked_of_other_epochs"], key))
+        return turns_from_rows(self.conn.execute(SQL["parked_of_other_epochs"], key))
 
-    def tallies(self) -> dict[str, int]:
+    def read_tallies(self) -> dict[str, int]:
         return dict(self.conn.execute(SQL["read_tallies"], (self.source_id,)).fetchall())
 
-    def notes(self, limit: int) -> list[Note]:
-        found = self.conn.execute(SQL["read_notes"], (self.source_id, limit))
+    def read_notes(self, limit: int) -> list[Note]:
+        cursor = self.conn.execute(SQL["read_notes"], (self.source_id, limit))
         return [
             Note(at_ms, kind, unpack_id(entry).decode() if entry else None, detail)
-            for at_ms, kind, entry, detail in found
+            for at_ms, kind, entry, detail in cursor
         ]
 
     def last_row(self) -> int:
@@ -153,7 +155,7 @@ class SourceLedger:
 
     def by_entries(self, incarnation: int, entries: Sequence[bytes]) -> Mapping[bytes, Turn]:
         return {
-            entry: turn_of(row)
+            entry: turn_from_row(row)
             for entry in entries
             for row in self.conn.execute(SQL["by_entry"], (self.source_id, incarnation, entry))
         }
@@ -163,43 +165,47 @@ class SourceLedger:
         key = message_key(message_id)
         bounds = (self.source_id, key + b"\0" * 16, key + b"\xff" * 16, before_row)
         row = self.conn.execute(SQL["by_message"], bounds).fetchone()
-        return turn_of(row) if row is not None else None
+        return turn_from_row(row) if row is not None else None
 
     def same_message(self, identity: bytes) -> tuple[bool, bool]:
         key = identity[:16]
         bounds = (self.source_id, key + b"\0" * 16, key + b"\xff" * 16)
-        known = self.conn.execute(SQL["same_message"], bounds).fetchall()
-        if not known:  # the common case
+        stored = self.conn.execute(SQL["same_message"], bounds).fetchall()
+        if not stored:  # the common case
             return False, False
-        same = (identity,) in known
-        return same, len(known) > same
+        same = (identity,) in stored
+        return same, len(stored) > same
 
     # ------------------------------------------------------------ writing
 
-    def write(self, batch: Batch) -> None:
+    def write_batch(self, batch: Batch) -> None:
         """Write a tick's changes. Raises `GuardError` if a row changed unexpectedly."""
         conn = self.conn
         source = self.source_id
-        answered = [rows.answered(source, turn) for turn in batch.created if rows.is_answered(turn)]
+        answered = [
+            rows.answered_values(source, turn) for turn in batch.created if rows.is_answered(turn)
+        ]
         if answered:
             conn.executemany(SQL["insert_answered"], answered)
         if len(answered) < len(batch.created):
             others = (turn for turn in batch.created if not rows.is_answered(turn))
-            conn.executemany(SQL["insert_turn"], [rows.values(source, turn) for turn in others])
+            conn.executemany(
+                SQL["insert_turn"], [rows.insert_values(source, turn) for turn in others]
+            )
         done: list[tuple[object, ...]] = []
         finished: list[tuple[object, ...]] = []
         updates: list[tuple[object, ...]] = []
         for row, turn in batch.changed.items():
             guard = batch.guards[row]
             if guard.state is not State.REPLYING or not turn.terminal:
-                updates.append(rows.update(turn, guard))
+                updates.append(rows.update_values(turn, guard))
             elif rows.is_done(turn, guard):
                 done.append((turn.outbox_id, turn.terminal_at_ms, turn.row, guard.generation))
             else:
-                finished.append(rows.finish(turn, guard))
-        self._guarded("finish_done", done)
-        self._guarded("finish_turn", finished)
-        self._guarded("update_turn", updates)
+                finished.append(rows.finish_values(turn, guard))
+        self._update_guarded("finish_done", done)
+        self._update_guarded("finish_turn", finished)
+        self._update_guarded("update_turn", updates)
         self._write_extras(batch)
         for kind, entry, detail in batch.notes:
             conn.execute(SQL["add_note"], (self.source_id, batch.now_ms, kind, entry, detail))
@@ -227,7 +233,7 @@ class SourceLedger:
         if ended:
             self.conn.executemany(EXTRAS_SQL["drop_content"], ended)
 
-    def _guarded(self, name: str, rows: Sequence[tuple[object, ...]]) -> None:
+    def _update_guarded(self, name: str, rows: Sequence[tuple[object, ...]]) -> None:
         if not rows:
             return
         changed = self.conn.executemany(SQL[name], rows).rowcount
@@ -242,17 +248,19 @@ class SourceLedger:
         row = self.conn.execute(SQL["raise_sequence"], (at_least, self.source_id)).fetchone()
         return int(row[0])
 
-    def first_open(self, incarnation: int) -> bytes | None:
+    def first_open_entry(self, incarnation: int) -> bytes | None:
         row = self.conn.execute(SQL["first_open"], (self.source_id, incarnation)).fetchone()
         return row[0] if row is not None else None
 
-    def move(self, incarnation: int, watermark: bytes, last_taken: bytes, before: int) -> None:
+    def save_position(
+        self, incarnation: int, watermark: bytes, last_taken: bytes, before: int
+    ) -> None:
         """Record the position. `before` is the stream epoch that it replaces."""
         values = (incarnation, watermark, last_taken, self.source_id, before)
         if self.conn.execute(SQL["move_source"], values).rowcount != 1:
             raise GuardError(f"source {self.name}: its stream epoch is not {before} any more")
 
-    def purge(self, position: Position, first: int, last: int, before_ms: int) -> int:
+    def purge_expired(self, position: Position, first: int, last: int, before_ms: int) -> int:
         """Delete expired tombstones with row numbers in (first, last]. Return their number."""
         values = (first, last, before_ms, self.source_id, position.incarnation, position.watermark)
         gone = self.conn.execute(SQL["purge_turns"], values).rowcount
@@ -260,6 +268,6 @@ class SourceLedger:
         return gone
 
 
-def turns_of(rows: Iterable[Sequence[object]]) -> list[Turn]:
+def turns_from_rows(rows: Iterable[Sequence[object]]) -> list[Turn]:
     """Build turns from full rows, which may come from another connection."""
-    return [turn_of(row) for row in rows]
+    return [turn_from_row(row) for row in rows]

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from corral.core.clock import Clock
 from corral.core.errors import CorralError
 from corral.core.sqlite import SqliteWriter
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
-from corral.cowboy.engine.store import Rows
+from corral.cowboy.engine.store import RowCounter
 
 Event = Callable[[], None]  # runs inside a tick's transaction, in the writer's thread
 
@@ -21,15 +21,15 @@ class Shared:
     agent: str
     uuid: str
     writer: SqliteWriter
-    rows: Rows
+    rows: RowCounter
     clock: Clock
     turns_concurrent_max: int
-    machines: list[Machine] = field(default_factory=list)
-    send: Callable[[Machine, Orders], None] = lambda _machine, _orders: None
+    machines: list[TurnMachine] = field(default_factory=list)
+    send: Callable[[TurnMachine, Orders], None] = lambda _machine, _orders: None
     slot_freed: Callable[[], None] = lambda: None
 
-    def busy(self) -> int:
-        return sum(machine.book.slots_used for machine in self.machines)
+    def count_used_slots(self) -> int:
+        return sum(machine.turns.slots_used for machine in self.machines)
 
 
 @dataclass(slots=True)
@@ -59,7 +59,7 @@ class Command:
         except CorralError as error:
             self.failure = error
 
-    def end(self, error: CorralError | None) -> None:
+    def complete(self, error: CorralError | None) -> None:
         if self.done.done():  # the caller was cancelled
             return
         if error is None:

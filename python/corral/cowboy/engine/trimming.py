@@ -11,7 +11,7 @@ from typing import Final
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.cowboy import crashpoints
-from corral.cowboy.domain import ZERO_ID, Entry, after
+from corral.cowboy.domain import ZERO_ID, Entry, next_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.rollback import SQL
 from corral.cowboy.streams.connection import NotNow, Refused
@@ -45,7 +45,7 @@ class Trimmer:
         self._checked = ZERO_ID  # the watermark at which an early trim last found nothing more
         self._measured = engine.intake.watermark == ZERO_ID  # entries left by an earlier run
 
-    def observe(self, entries: Sequence[Entry], *, full: bool) -> None:
+    def update_pressure(self, entries: Sequence[Entry], *, full: bool) -> None:
         """Update the memory pressure from the result of a poll."""
         now_s = self._now_s()
         if now_s > self._large_until_s:
@@ -56,7 +56,7 @@ class Trimmer:
         if full or self._large_bytes >= PRESSURE_BYTES:
             self._pressure_until_s = now_s + self._engine.trim_delay_s
         if self.urgent:
-            self._engine.out.wake.set()
+            self._engine.outgoing.wake.set()
 
     @property
     def urgent(self) -> bool:
@@ -68,10 +68,10 @@ class Trimmer:
         """Do one trim, if one is due."""
         engine = self._engine
         try:
-            await self._probe()
+            await self._probe_memory()
             if self.urgent or not self._measured:
                 await self._trim_early()
-            keep_from = engine.kept_from
+            keep_from = engine.trim_boundary
             if self._now_s() >= self._trim_at_s and keep_from > self._trimmed:
                 self._trim_at_s = self._now_s() + engine.config.trim_interval_ms / 1000
                 await self._remove_below(keep_from)
@@ -79,7 +79,7 @@ class Trimmer:
             self._checked = engine.intake.watermark
             _log.warning("trim_refused", source=engine.name, code=fault.code)
 
-    async def _probe(self) -> None:
+    async def _probe_memory(self) -> None:
         """Check for free memory once per trim interval, while turns are being closed."""
         engine, now_s = self._engine, self._now_s()
         if engine.intake.watermark <= self._probed or now_s < self._probe_at_s:
@@ -92,23 +92,23 @@ class Trimmer:
     async def _trim_early(self) -> None:
         engine, self._measured = self._engine, True
         watermark = engine.intake.watermark
-        size, entries = await self._settler.oldest(watermark, PAGE_ENTRIES, PRESSURE_BYTES)
+        size, entries = await self._settler.oldest_entries(watermark, PAGE_ENTRIES, PRESSURE_BYTES)
         if size >= PRESSURE_BYTES:
             self._pressure_until_s = self._now_s() + engine.trim_delay_s
         if not self.urgent:
             return
         closed = await engine.shared.writer.submit(lambda conn: self._count_closed(conn, entries))
         if closed:
-            await self._remove_below(after(entries[closed - 1]))
-            engine.out.wake.set()  # there may be another page
+            await self._remove_below(next_id(entries[closed - 1]))
+            engine.outgoing.wake.set()  # there may be another page
         else:
             self._checked = watermark
 
     def _count_closed(self, conn: sqlite3.Connection, entries: Sequence[bytes]) -> int:
         """Count the leading entries that are closed turns or known duplicates."""
         ledger = self._engine.ledger
-        ledger.use(conn)
-        turns = ledger.by_entries(self._engine.intake.incarnation, entries)
+        ledger.bind(conn)
+        turns = ledger.by_entries(self._engine.intake.stream_epoch, entries)
         closed = {entry for entry, turn in turns.items() if turn.closed}
         if len(turns) < len(entries):
             bounds = (ledger.source_id, entries[0], entries[-1])

@@ -8,12 +8,12 @@ from typing import Any, Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.cowboy.config import SourceConfig
 from corral.cowboy.control_socket import RemoteError, ask
-from corral.cowboy.domain import kind_of, parse_turn_id, unpack_id
+from corral.cowboy.domain import classify_id, parse_turn_id, unpack_id
 from corral.cowboy.explain import collect_redis
 from corral.cowboy.explain.facts import Evidence, Known, Seen
 from corral.cowboy.explain.rules import Explanation, explain
 from corral.cowboy.settings import CowboySettings, RedisEndpoint
-from corral.cowboy.streams.admin import connected
+from corral.cowboy.streams.admin import open_wire
 from corral.cowboy.streams.admin_access import operator_endpoint
 from corral.cowboy.streams.connection import RedisFault
 
@@ -51,20 +51,20 @@ def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None
             f"agent {agent} has no source {source!r}",
             hint="a removed source keeps its streams and turns; add it again to inspect them",
         )
-    if kind_of(name) == "message":
+    if classify_id(name) == "message":
         turns = _turns_of_message(settings, agent, name, source)
         return [case for turn in turns for case in cases_of(settings, agent, turn, source)]
-    wanted = _wanted(agent, name, source, list(sources))
-    told = _ask_daemon(settings, agent, name, source)
+    wanted = _select_sources(agent, name, source, list(sources))
+    response = _query_daemon(settings, agent, name, source)
     cases = []
     endpoint, refused = _endpoint(settings)
     for each in wanted:
-        entry, known = _known(name, each, told)
+        entry, known = _ledger_facts(name, each, response)
         outbox_id = (known.turn or {}).get("outbox_id")
-        seen = _evidence(endpoint, refused, sources[each], entry, outbox_id)
+        seen = _collect_evidence(endpoint, refused, sources[each], entry, outbox_id)
         cases.append(Case(sources[each], entry, known, seen))
     found = [case for case in cases if case.found]
-    if not found and kind_of(name) == "entry":
+    if not found and classify_id(name) == "entry":
         turns = _turns_of_answer(settings, agent, name, source)
         found = [case for turn in turns for case in cases_of(settings, agent, turn, source)]
     return found or cases
@@ -76,14 +76,14 @@ def _turns_of_answer(
     """Return the turns whose reply is this outbox entry; none if the daemon is unreachable."""
     request = {"op": "find", "id": name, "source": source, "answer": True}
     try:
-        told = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
+        response = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
     except CorralError:
         return []
-    return [str(turn["turn_id"]) for part in told["sources"] for turn in part["turns"]]
+    return [str(turn["turn_id"]) for part in response["sources"] for turn in part["turns"]]
 
 
-def _wanted(agent: str, name: str, source: str | None, sources: list[str]) -> Iterable[str]:
-    if kind_of(name) == "turn":
+def _select_sources(agent: str, name: str, source: str | None, sources: list[str]) -> Iterable[str]:
+    if classify_id(name) == "turn":
         owner, named, _, _ = parse_turn_id(name)
         if owner != agent or named not in sources or source not in (None, named):
             raise UsageError(
@@ -94,13 +94,15 @@ def _wanted(agent: str, name: str, source: str | None, sources: list[str]) -> It
 
 
 @dataclass(frozen=True)
-class _Told:
+class _DaemonResponse:
     why_not: str
     found: Mapping[str, Mapping[str, Any]]  # by source
     unhealthy: Mapping[str, str]
 
 
-def _ask_daemon(settings: CowboySettings, agent: str, name: str, source: str | None) -> _Told:
+def _query_daemon(
+    settings: CowboySettings, agent: str, name: str, source: str | None
+) -> _DaemonResponse:
     socket = settings.control_socket(agent)
     try:
         found = ask(socket, {"op": "find", "id": name, "source": source}, ASK_TIMEOUT_S)
@@ -108,26 +110,26 @@ def _ask_daemon(settings: CowboySettings, agent: str, name: str, source: str | N
     except RemoteError as error:
         if error.code == UsageError.code:
             raise
-        return _Told(error.message, {}, {})
+        return _DaemonResponse(error.message, {}, {})
     except CorralError as error:
-        return _Told(error.message, {}, {})
-    return _Told(
+        return _DaemonResponse(error.message, {}, {})
+    return _DaemonResponse(
         "",
         {part["source"]: part for part in found["sources"]},
         {part["source"]: part["reason"] for part in status["sources"] if part["reason"]},
     )
 
 
-def _known(name: str, source: str, told: _Told) -> tuple[str, Known]:
+def _ledger_facts(name: str, source: str, response: _DaemonResponse) -> tuple[str, Known]:
     """Resolve an id to an entry id in one source, and return it with its ledger state."""
-    part = told.found.get(source, {})
+    part = response.found.get(source, {})
     turns = part.get("turns", [])
-    entry = name if kind_of(name) == "entry" else unpack_id(parse_turn_id(name)[3]).decode()
+    entry = name if classify_id(name) == "entry" else unpack_id(parse_turn_id(name)[3]).decode()
     return entry, Known(
-        told.why_not,
+        response.why_not,
         turns[0] if turns else None,
         tuple(part.get("notes", ())),
-        told.unhealthy.get(source, ""),
+        response.unhealthy.get(source, ""),
         bool(part.get("verified", True)),
     )
 
@@ -136,13 +138,13 @@ def _turns_of_message(
     settings: CowboySettings, agent: str, name: str, source: str | None
 ) -> list[str]:
     """Return the turns with this producer's message id, newest first."""
-    told = _ask_daemon(settings, agent, name, source)
-    if told.why_not:
+    response = _query_daemon(settings, agent, name, source)
+    if response.why_not:
         raise UnavailableError(
-            f"looking up a message id needs the daemon: {told.why_not}",
+            f"looking up a message id needs the daemon: {response.why_not}",
             hint="start it, or give the entry id",
         )
-    turns = [str(turn["turn_id"]) for part in told.found.values() for turn in part["turns"]]
+    turns = [str(turn["turn_id"]) for part in response.found.values() for turn in part["turns"]]
     if not turns:
         raise UsageError(
             f"no turn of {agent} has the message id {name[:100]!r}",
@@ -158,7 +160,7 @@ def _endpoint(settings: CowboySettings) -> tuple[RedisEndpoint | None, str]:
         return None, error.message
 
 
-def _evidence(
+def _collect_evidence(
     endpoint: RedisEndpoint | None,
     refused: str,
     source: SourceConfig,
@@ -169,7 +171,7 @@ def _evidence(
         return Evidence(Seen(refused=(refused,)))
 
     async def look() -> Evidence:
-        async with connected(endpoint) as wire:
+        async with open_wire(endpoint) as wire:
             return await collect_redis.gather(wire, source, entry, outbox_id)
 
     try:

@@ -36,11 +36,11 @@ async def gather(
     faults = [r for r in replies if isinstance(r, RedisFault) and not is_absence(r)]
     readers = groups_of(outbox_groups)
     reader = readers.get(OUTBOX_GROUP)
-    answers, searched_all = await _answers(wire, source, entry, reader)
+    answers, searched_all = await _read_replies(wire, source, entry, reader)
     if outbox_id is not None and all(answer.outbox_id != outbox_id for answer in answers):
         (page,) = await wire.pipeline([("XRANGE", source.outbox, outbox_id, outbox_id)])
         if found_there := _fields(page):
-            answers.append(await _queued(wire, source, outbox_id, found_there, reader))
+            answers.append(await _read_outbox_entry(wire, source, outbox_id, found_there, reader))
     dead_id, dead = await _dead_letter(wire, source, entry)
     fields = _fields(found)
     group = groups_of(groups).get(GROUP)
@@ -48,14 +48,14 @@ async def gather(
         present=None if isinstance(found, RedisFault) and not is_absence(found) else bool(fields),
         last_id=_text(pairs_of(info).get("last-generated-id")),
         last_delivered=_text(group.get("last-delivered-id")) if group else None,
-        pending=_pending(pending),
+        pending=_parse_pending(pending),
         answers=tuple(answers),
         searched_all=searched_all,
         dead=(dead_id,) if dead_id else (),
         refused=tuple(sorted({fault.message for fault in faults})),
         trimmed_upto=_trimmed_upto(pairs_of(outbox)),
     )
-    return Evidence(seen, fields, dead, await _resubmitted(wire, source, entry))
+    return Evidence(seen, fields, dead, await _find_resubmission(wire, source, entry))
 
 
 def _trimmed_upto(info: Mapping[str, Any]) -> str | None:
@@ -75,14 +75,14 @@ def _text(value: object) -> str | None:
     return value.decode() if isinstance(value, bytes) else None
 
 
-def _pending(reply: Any) -> Pending | None:
+def _parse_pending(reply: Any) -> Pending | None:
     if isinstance(reply, RedisFault) or not reply:
         return None
     _, consumer, idle_ms, deliveries = reply[0]
     return Pending(consumer.decode(errors="replace"), int(idle_ms), int(deliveries))
 
 
-async def _answers(
+async def _read_replies(
     wire: Wire, source: SourceConfig, entry: str, reader: Mapping[str, Any] | None
 ) -> tuple[list[Queued], bool]:
     """Return the outbox entries for an inbox entry, and whether the search was complete."""
@@ -95,14 +95,16 @@ async def _answers(
         for outbox_id, values in page[0]:
             fields = dict(zip(values[::2], values[1::2], strict=True))
             if fields.get(b"in_reply_to") == entry.encode() and fields.get(b"slot") != b"progress":
-                answers.append(await _queued(wire, source, outbox_id.decode(), fields, reader))
+                answers.append(
+                    await _read_outbox_entry(wire, source, outbox_id.decode(), fields, reader)
+                )
         if len(page[0]) < SEARCH_PAGE:
             return answers, True
         at = "(" + page[0][-1][0].decode()
     return answers, False
 
 
-async def _queued(
+async def _read_outbox_entry(
     wire: Wire,
     source: SourceConfig,
     outbox_id: str,
@@ -135,7 +137,7 @@ async def _dead_letter(
     return None, None
 
 
-async def _resubmitted(wire: Wire, source: SourceConfig, entry: str) -> str | None:
+async def _find_resubmission(wire: Wire, source: SourceConfig, entry: str) -> str | None:
     """Return the id of this entry's resubmission, if it is still in the inbox."""
     at = "(" + entry
     for _ in range(0, SEARCH_MAX, SEARCH_PAGE):

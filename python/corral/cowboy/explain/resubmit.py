@@ -29,7 +29,7 @@ class ResubmitRefusedError(UsageError):
 
 
 @dataclass(frozen=True)
-class Again:
+class Resubmission:
     """The fields of the resubmitted entry, for `XADD`."""
 
     message_id: str
@@ -45,14 +45,16 @@ class Again:
         return [*fields, "resubmit_of", self.resubmit_of, "reconciled", self.reconciled]
 
 
-def decide(entry: str, known: Known, evidence: Evidence, note: str, content: bytes | None) -> Again:
+def decide(
+    entry: str, known: Known, evidence: Evidence, note: str, content: bytes | None
+) -> Resubmission:
     """Return the entry that replaces `entry`. Raises ResubmitRefusedError with the reason.
 
     `content` is the operator's copy of a lost message, and must match any stored content. A turn is
     always resubmitted under the same message id, which cowboy deduplicates. Repeating the command
     is therefore safe, and a second resubmission needs the new turn's id.
     """
-    reason, hint = refusal(known, evidence)
+    reason, hint = refusal_reason(known, evidence)
     original = _content(evidence)
     if not reason and original is None and content is None:
         reason = "its content is gone from Redis and from the ledger"
@@ -65,11 +67,11 @@ def decide(entry: str, known: Known, evidence: Evidence, note: str, content: byt
             f"{entry} was not resubmitted: {reason}", hint=hint, ids={"entry": entry}
         )
     turn: Mapping[str, Any] = known.turn or {}
-    return Again(
+    return Resubmission(
         hex_id("cowboy/resubmit/1", str(turn["turn_id"])),
         entry,
         original if original is not None else content or b"",
-        _binding(turn, evidence),
+        _routing_fields(turn, evidence),
         check_note(note),
     )
 
@@ -85,7 +87,7 @@ def check_note(note: str) -> str:
     return note
 
 
-def refusal(known: Known, evidence: Evidence) -> tuple[str, str]:
+def refusal_reason(known: Known, evidence: Evidence) -> tuple[str, str]:
     """Return the reason to refuse and a hint, or two empty strings."""
     if known.why_not:
         return (
@@ -153,7 +155,7 @@ def _content(evidence: Evidence) -> bytes | None:
     return None
 
 
-def _binding(turn: Mapping[str, Any], evidence: Evidence) -> dict[str, bytes]:
+def _routing_fields(turn: Mapping[str, Any], evidence: Evidence) -> dict[str, bytes]:
     """Return the routing fields: byte for byte from Redis, or else from the ledger."""
     fields = evidence.fields or evidence.dead
     kept = {}

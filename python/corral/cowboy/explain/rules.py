@@ -48,8 +48,8 @@ class Explanation:
 def explain(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
     """The conclusion about one entry id."""
     if known.why_not:
-        return _redis_alone(entry, seen, known, reclaim_idle_ms)
-    told = _told_by_ledger(entry, seen, known, reclaim_idle_ms)
+        return _explain_from_redis(entry, seen, known, reclaim_idle_ms)
+    told = _explain_from_ledger(entry, seen, known, reclaim_idle_ms)
     if known.verified:
         return told
     doubt = f"{told.uncertain}, and whether this is the right ledger ({known.unhealthy})"
@@ -59,10 +59,10 @@ def explain(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Expla
 _WHOSE: Final = "first check which ledger owns the stream: 'cowboy doctor'"
 
 
-def _told_by_ledger(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
+def _explain_from_ledger(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
     if known.turn is not None:
-        return _of_turn(known.turn, seen, known)
-    noted = _of_note(known, seen)
+        return _explain_turn(known.turn, seen, known)
+    noted = _explain_note(known, seen)
     if noted is not None:
         return noted
     return _without_turn(entry, seen, known, reclaim_idle_ms)
@@ -71,15 +71,15 @@ def _told_by_ledger(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) 
 # ---------------------------------------------------------------- a turn in the ledger
 
 
-def _of_turn(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
+def _explain_turn(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     state = str(turn["state"])
     open_state = _OPEN.get(state)
     if open_state is not None:
         return open_state(turn, seen, known)
-    return _ended(turn, seen)
+    return _explain_ended(turn, seen)
 
 
-def _received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
+def _explain_received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     del seen
     where = "parked, its content still in Redis" if turn.get("parked") else "waiting in its channel"
     return Explanation(
@@ -91,7 +91,7 @@ def _received(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     )  # fmt: skip
 
 
-def _dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
+def _explain_dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     del seen
     if turn["started_at_ms"] is None:
         return Explanation(
@@ -113,7 +113,7 @@ def _dispatched(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanatio
     )
 
 
-def _interrupted(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
+def _explain_interrupted(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     del turn, seen, known
     return Explanation(
         "interrupted",
@@ -124,8 +124,8 @@ def _interrupted(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanati
     )
 
 
-def _replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
-    queued = _newest(turn, seen)
+def _explain_replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
+    queued = _newest_reply(turn, seen)
     acked = "acknowledged and " if turn["ack"] == "acked" else ""
     certain = f"it is {acked}decided ({turn['outcome']}), and the reply is kept in the ledger"
     certain += (
@@ -142,7 +142,7 @@ def _replying(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     )
 
 
-def _held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
+def _explain_held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
     del seen, known
     if turn.get("released"):
         return Explanation(
@@ -163,11 +163,11 @@ def _held(turn: Mapping[str, Any], seen: Seen, known: Known) -> Explanation:
 
 
 _OPEN: Final[Mapping[str, Callable[[Mapping[str, Any], Seen, Known], Explanation]]] = {
-    "received": _received,
-    "dispatched": _dispatched,
-    "interrupted": _interrupted,
-    "replying": _replying,
-    "held": _held,
+    "received": _explain_received,
+    "dispatched": _explain_dispatched,
+    "interrupted": _explain_interrupted,
+    "replying": _explain_replying,
+    "held": _explain_held,
 }
 
 # Outcomes of terminal turns: those with a reply, and those with possible side effects.
@@ -200,17 +200,17 @@ _WORDS: Final[Mapping[str, str]] = {
 }
 
 
-def _ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
+def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     outcome = str(turn["outcome"])
-    queued = _newest(turn, seen)
-    told = _told(queued, turn)
+    queued = _newest_reply(turn, seen)
+    told = _describe_reply(queued, turn)
     if outcome in _ANSWERED:
         return Explanation(
             "answered",
             f"the agent replied ({outcome}){told}",
             "whether it reached the sender" if queued is None
             or queued.delivery is not Delivery.UNREAD else "when it will be read",
-            _follow(queued),
+            _follow_up_hint(queued),
         )  # fmt: skip
     words = _WORDS.get(outcome, f"it ended without a run ({outcome}); the sender was notified")
     dead = f"; a dead letter is kept as {turn['dead_id']}" if turn.get("dead_id") else ""
@@ -245,7 +245,7 @@ _AFTERWARDS: Final = {
 }
 
 
-def _newest(turn: Mapping[str, Any], seen: Seen) -> Queued | None:
+def _newest_reply(turn: Mapping[str, Any], seen: Seen) -> Queued | None:
     recorded = turn.get("outbox_id")
     for queued in seen.answers:
         if queued.outbox_id == recorded:
@@ -258,7 +258,7 @@ def _newest(turn: Mapping[str, Any], seen: Seen) -> Queued | None:
     return seen.answers[-1] if seen.answers and recorded is None else None
 
 
-def _told(queued: Queued | None, turn: Mapping[str, Any]) -> str:
+def _describe_reply(queued: Queued | None, turn: Mapping[str, Any]) -> str:
     if queued is not None:
         has = "had" if queued.delivery is Delivery.LOST else "has"
         return f"; the outbox {has} it as {queued.outbox_id}, {_DELIVERY[queued.delivery]}"
@@ -267,7 +267,7 @@ def _told(queued: Queued | None, turn: Mapping[str, Any]) -> str:
     return ""
 
 
-def _follow(queued: Queued | None) -> str:
+def _follow_up_hint(queued: Queued | None) -> str:
     if queued is None or queued.delivery in (Delivery.ACKNOWLEDGED, Delivery.TRIMMED):
         return "check the destination; cowboy has finished"
     if queued.delivery is Delivery.LOST:
@@ -280,7 +280,7 @@ def _follow(queued: Queued | None) -> str:
 # ---------------------------------------------------------------- no turn
 
 
-def _of_note(known: Known, seen: Seen) -> Explanation | None:
+def _explain_note(known: Known, seen: Seen) -> Explanation | None:
     kinds = [str(note["kind"]) for note in known.notes]
     if "duplicate" in kinds:
         return Explanation(
@@ -336,7 +336,7 @@ def _without_turn(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) ->
             "send'; 'cowboy doctor' detects a group that was set to '$'",
             SIDE_EFFECTS,
         )
-    return _gone(entry, seen)
+    return _explain_missing(entry, seen)
 
 
 def _read_not_recorded(pending: Pending, known: Known, reclaim_idle_ms: int) -> Explanation:
@@ -353,7 +353,7 @@ def _read_not_recorded(pending: Pending, known: Known, reclaim_idle_ms: int) -> 
     )  # fmt: skip
 
 
-def _gone(entry: str, seen: Seen) -> Explanation:
+def _explain_missing(entry: str, seen: Seen) -> Explanation:
     if seen.answers:
         last = seen.answers[-1]
         return Explanation(
@@ -361,7 +361,7 @@ def _gone(entry: str, seen: Seen) -> Explanation:
             f"the outbox has {last.outbox_id} ({last.outcome}) for it, {_DELIVERY[last.delivery]}, "
             "and the turn was purged from the ledger",
             "whether it reached the sender",
-            _follow(last),
+            _follow_up_hint(last),
         )
     if _above(entry, seen.last_id):
         return Explanation(
@@ -391,7 +391,7 @@ def _above(entry: str, other: str | None) -> bool:
 # ---------------------------------------------------------------- the daemon is unreachable
 
 
-def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
+def _explain_from_redis(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Explanation:
     start = f"start the daemon ({known.why_not}) and retry before anything else"
     ledger = "its state in the ledger: whether it started, and its reply"
     if seen.present is None:
@@ -419,7 +419,7 @@ def _redis_alone(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> 
         )
         return Explanation("pending", certain, ledger, start, SIDE_EFFECTS)
     if not seen.present:
-        unknown = _gone(entry, seen)
+        unknown = _explain_missing(entry, seen)
         return Explanation(
             unknown.verdict, unknown.certain.replace("the stream, the ledger or",
             "the stream or"), ledger, start, unknown.check,

@@ -73,7 +73,7 @@ def _is_unicode(text: str) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def connected(endpoint: RedisEndpoint) -> AsyncIterator[Wire]:
+async def open_wire(endpoint: RedisEndpoint) -> AsyncIterator[Wire]:
     """Open a dedicated connection for the block. Raises RedisFault if connecting fails."""
     wire = Wire.to(endpoint, ANSWER_TIMEOUT_S)
     try:
@@ -107,16 +107,16 @@ async def add(
 
     Raises RedisFault when it was certainly not added, UncertainSendError when it may have been.
     """
-    async with connected(endpoint) as wire:
+    async with open_wire(endpoint) as wire:
         await wire.require_primary()
         try:
             entry_id = await wire.call("XADD", source.stream, "*", *fields)
         except Unreachable as error:
-            raise uncertain(message_id, repeat) from error
+            raise uncertain_send_error(message_id, repeat) from error
         try:
-            await wire.replicated()
+            await wire.wait_for_replicas()
         except RedisFault as fault:
-            advice = uncertain(message_id, repeat)
+            advice = uncertain_send_error(message_id, repeat)
             raise UncertainSendError(
                 f"message {message_id} was added, but a failover may lose it: {fault.message}",
                 hint=advice.hint,
@@ -125,7 +125,7 @@ async def add(
     return str(entry_id.decode())
 
 
-def uncertain(message_id: str, repeat: str = "") -> UncertainSendError:
+def uncertain_send_error(message_id: str, repeat: str = "") -> UncertainSendError:
     again = f"repeat the same command with --message-id {message_id}: duplicates are ignored"
     return UncertainSendError(
         f"no response from Redis: message {message_id} may have been added",
@@ -134,17 +134,19 @@ def uncertain(message_id: str, repeat: str = "") -> UncertainSendError:
     )
 
 
-async def look(endpoint: RedisEndpoint, sources: Iterable[SourceConfig]) -> list[dict[str, Any]]:
+async def inspect_sources(
+    endpoint: RedisEndpoint, sources: Iterable[SourceConfig]
+) -> list[dict[str, Any]]:
     """Read each source's stream statistics, which works without the daemon.
 
     A value that could not be read is None, with the reason in `refused`. `lag` counts unread
     entries, `pending` those read but not acknowledged, and `length` all that are stored.
     """
-    async with connected(endpoint) as wire:
-        return [await _look_at(wire, source) for source in sources]
+    async with open_wire(endpoint) as wire:
+        return [await _inspect_source(wire, source) for source in sources]
 
 
-async def _look_at(wire: Wire, source: SourceConfig) -> dict[str, Any]:
+async def _inspect_source(wire: Wire, source: SourceConfig) -> dict[str, Any]:
     inbox, inbox_groups, oldest, outbox, outbox_groups, dead = await wire.pipeline(
         [
             ("XLEN", source.stream),
@@ -217,8 +219,8 @@ def _idle_ms(reply: object) -> int | None:
 
 def groups_of(reply: object) -> dict[str, dict[str, Any]]:
     """Groups of a stream by name; RESP2 sends each as a flat list, RESP3 as a map."""
-    found = [pairs_of(item) for item in (reply if isinstance(reply, list) else [])]
-    return {fields["name"].decode("utf-8", "replace"): fields for fields in found}
+    groups = [pairs_of(item) for item in (reply if isinstance(reply, list) else [])]
+    return {fields["name"].decode("utf-8", "replace"): fields for fields in groups}
 
 
 def pairs_of(item: object) -> dict[str, Any]:

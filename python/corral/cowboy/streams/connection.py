@@ -93,7 +93,7 @@ class ScriptGone(RedisFault):
     code = "redis_script_gone"
 
 
-def fault_of(text: str) -> RedisFault:
+def classify_error_text(text: str) -> RedisFault:
     """Classify a Redis error message by its first word, the error code."""
     if text.startswith("OOM"):
         return Full(
@@ -111,7 +111,7 @@ def fault_of(text: str) -> RedisFault:
     return Refused(f"Redis refused: {text[:160]}")
 
 
-def as_fault(error: BaseException) -> RedisFault:
+def classify_exception(error: BaseException) -> RedisFault:
     """Classify an exception from the client library."""
     if isinstance(error.__cause__, AuthenticationError):  # wrapped while connecting
         error = error.__cause__
@@ -119,22 +119,22 @@ def as_fault(error: BaseException) -> RedisFault:
     if isinstance(error, redis.NotReplicatedError):
         return NotReplicated(text, hint="see docs/how-to/replication.md")
     if isinstance(error, OutOfMemoryError):
-        return fault_of("OOM")
+        return classify_error_text("OOM")
     if isinstance(error, BusyLoadingError | MasterDownError | ReadOnlyError):
         return NotNow(f"Redis is unavailable: {text[:120]}")
     if isinstance(error, NoScriptError):
-        return fault_of("NOSCRIPT")
+        return classify_error_text("NOSCRIPT")
     if isinstance(error, NoPermissionError):
         return Refused(f"Redis refused: {text[:160]}", hint="check the ACL of this identity")
     if isinstance(error, AuthenticationError):
-        return fault_of("WRONGPASS")
+        return classify_error_text("WRONGPASS")
     if isinstance(error, RedisTimeoutError | TimeoutError):
         return Unreachable("Redis timed out")
     if isinstance(error, RedisConnectionError | OSError | EOFError):
         tls = any(word in text for word in ("SSL", "TLS"))
         return Unreachable(f"no connection to Redis: {text[:300]}", hint=TLS_HINT if tls else "")
     if isinstance(error, ResponseError):
-        return fault_of(text)
+        return classify_error_text(text)
     return Refused(f"Redis: {type(error).__name__}: {text[:160]}")
 
 
@@ -154,30 +154,30 @@ class Wire:
         return cls(connection_to(endpoint, timeout_s), redis.ReplicaAck(endpoint))
 
     async def connect(self) -> None:
-        asked = _cancellations()
+        cancellations = _cancellations()
         try:
             await self._connection.connect()
         except (RedisError, OSError, TimeoutError) as error:
-            raise as_fault(error) from error
-        await self._obey(asked)
+            raise classify_exception(error) from error
+        await self._reraise_cancellation(cancellations)
 
     async def require_primary(self) -> None:
         """Raise `NotNow` on a replica, and `ClusterError` on a Cluster node or a Sentinel."""
         try:
             redis.require_primary(await self.call("HELLO"))
         except ReadOnlyError as error:
-            raise as_fault(error) from error
+            raise classify_exception(error) from error
 
-    async def replicated(self) -> None:
+    async def wait_for_replicas(self) -> None:
         """Wait until the required replicas have this connection's writes. Raises `RedisFault`."""
         if self._replicas is None:
             return
-        asked = _cancellations()
+        cancellations = _cancellations()
         try:
             await self._replicas.wait(self._connection)
         except (RedisError, OSError, EOFError) as error:
-            raise as_fault(error) from error
-        await self._obey(asked)
+            raise classify_exception(error) from error
+        await self._reraise_cancellation(cancellations)
 
     async def close(self) -> None:
         await self._connection.disconnect(nowait=True)
@@ -196,33 +196,33 @@ class Wire:
         closes the connection.
         """
         connection = self._connection
-        asked = _cancellations()
+        cancellations = _cancellations()
         try:
             # The client library's pure-Python packing would take a third of the daemon's CPU time.
             packed = b"".join([pack_command(tuple(command)) for command in commands])
             await connection.send_packed_command(packed, check_health=False)
-            await self._obey(asked)
+            await self._reraise_cancellation(cancellations)
             replies: list[Reply] = []
             for _ in commands:
                 try:
                     replies.append(await connection.read_response())
                 except ResponseError as error:
-                    replies.append(as_fault(error))
+                    replies.append(classify_exception(error))
         except (RedisError, OSError, TimeoutError, EOFError) as error:
             await connection.disconnect(nowait=True)
-            raise as_fault(error) from error
+            raise classify_exception(error) from error
         except BaseException:
             await connection.disconnect(nowait=True)
             raise
         return replies
 
-    async def _obey(self, asked: int) -> None:
+    async def _reraise_cancellation(self, cancellations: int) -> None:
         """Re-raise a swallowed cancellation. `asked` is the cancellation count before the call.
 
         The client library sends inside `asyncio.wait_for`. Before Python 3.12, that swallows a
         cancellation that arrives just as the send completes.
         """
-        if _cancellations() > asked:
+        if _cancellations() > cancellations:
             await self._connection.disconnect(nowait=True)
             raise asyncio.CancelledError
 

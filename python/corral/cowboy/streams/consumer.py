@@ -26,7 +26,7 @@ from corral.cowboy.streams.connection import (
     Reply,
     ScriptGone,
     Wire,
-    fault_of,
+    classify_error_text,
 )
 
 CLAIM_COUNT = 10
@@ -47,7 +47,7 @@ class Attachment:
     fence: bytes
     uuid: str
     sequence: int
-    incarnation: int
+    incarnation: int  # the stream epoch
     stream_was_gone: bool
     last_outbox: bytes | None = None  # packed id of the last reply that Redis has, if recorded
 
@@ -79,7 +79,7 @@ class Settled:
     acked: int | RedisFault
     effects: list[tuple[bytes | RedisFault, int | RedisFault | None]]
 
-    def later(self) -> NotNow | None:
+    def first_transient_error(self) -> NotNow | None:
         """Return the first transient error in the response, or None."""
         for part in (self.acked, *chain.from_iterable(self.effects)):
             if isinstance(part, NotNow):
@@ -99,7 +99,7 @@ class LedgerGone(RedisFault):
     code = "redis_ledger_gone"
 
 
-def entries_of(reply: Reply) -> list[Entry]:
+def parse_read(reply: Reply) -> list[Entry]:
     """Entries of an `XREADGROUP` of one stream: a RESP3 map, a RESP2 list of pairs, or nil."""
     if not reply:
         return []
@@ -124,7 +124,7 @@ class Claimed:
     deleted: list[bytes]
 
 
-def claimed_of(reply: Reply) -> Claimed:
+def parse_claim(reply: Reply) -> Claimed:
     """Parse `XAUTOCLAIM`. Redis 7 returns three elements; 6.2 two, with nil for deleted entries."""
     entries = [item for item in reply[1] if item is not None]
     deleted = reply[2] if len(reply) > 2 else []
@@ -170,7 +170,7 @@ class Reader:
             "XREADGROUP", "GROUP", config.group, config.consumer, "COUNT", DRAIN_COUNT,
             "STREAMS", config.stream, unpack_id(after),
         )  # fmt: skip
-        return entries_of(reply)
+        return parse_read(reply)
 
     async def poll(self, count: int, *, claim: bool = True) -> tuple[Claimed, list[Entry]]:
         """Reclaim, then read up to `count` new entries. The cursor advances only on a response."""
@@ -182,10 +182,10 @@ class Reader:
             raise Fenced("another connection has taken over this source")
         if reply[0] == b"gone":
             raise LedgerGone("the source's keys are gone: Redis was emptied")
-        claimed = claimed_of(reply[1:4])
+        claimed = parse_claim(reply[1:4])
         if claimed.entries or reply[4]:
             # Never start work on an entry that a failover could still remove.
-            await self._wire.replicated()
+            await self._wire.wait_for_replicas()
         self.cursor, self.full = claimed.cursor, bool(reply[5])
         return claimed, flat_entries(reply[4])
 
@@ -228,11 +228,13 @@ class Settler:
         keys = (config.fence_key, config.ledger_key)
         reply = await self._scripts.run("attach", keys, begin, uuid, sequence, int(take_over))
         self._fence = reply[0]
-        owner, seen, incarnation = (part.decode() for part in reply[1:4])
+        owner, stored_sequence, epoch = (part.decode() for part in reply[1:4])
         gone = await self._ensure_group() if self._fence else False
-        await self._wire.replicated()  # covers everything that earlier connections wrote
+        await self._wire.wait_for_replicas()  # covers everything that earlier connections wrote
         last = pack_id(reply[4]) if reply[4] else None
-        return Attachment(self._fence, owner, int(seen or 0), int(incarnation or 0), gone, last)
+        return Attachment(
+            self._fence, owner, int(stored_sequence or 0), int(epoch or 0), gone, last
+        )
 
     async def _ensure_group(self) -> bool:
         """Create the group at the stream's start if needed.
@@ -280,7 +282,7 @@ class Settler:
             raise Fenced("another connection has taken over this source")
         if answer != b"ok":
             raise LedgerGone("the ledger key changed meanwhile")
-        await self._wire.replicated()
+        await self._wire.wait_for_replicas()
 
     async def settle(self, uuid: str, work: Settlement) -> Settled:
         """Send one batch of replies and acknowledgements.
@@ -303,16 +305,16 @@ class Settler:
             raise LedgerGone("the ledger key is gone or names another ledger")
         if work.acks or work.effects:
             try:
-                await self._wire.replicated()
+                await self._wire.wait_for_replicas()
             except (NotNow, Refused) as fault:  # the script ran, so this is not a refusal of it
                 raise NotReplicated(fault.message, hint=fault.hint) from fault
         effects = [
-            (_id(added), None if own == b"" else _count(own))
+            (_parse_id(added), None if own == b"" else _parse_count(own))
             for added, own in zip(reply[2::2], reply[3::2], strict=True)
         ]
-        return Settled(_count(reply[1]), effects)
+        return Settled(_parse_count(reply[1]), effects)
 
-    async def markers(self) -> list[str]:
+    async def deduplication_keys(self) -> list[str]:
         """Return the deduplication keys: of writes in flight, or left by a crash after a commit."""
         reply = await self._wire.call("HKEYS", self._config.replies_key)
         return [item.decode(errors="replace") for item in reply]
@@ -325,8 +327,8 @@ class Settler:
         for entry, reply in zip(entries, await self._wire.pipeline(commands), strict=True):
             if isinstance(reply, RedisFault):
                 raise reply
-            found = flat_entries(reply or [])
-            fields = found[0].fields if found else None
+            page = flat_entries(reply or [])
+            fields = page[0].fields if page else None
             only_files = b"" if fields and attachments.FIELD.encode() in fields else None
             contents[entry] = fields.get(b"content", only_files) if fields else None
         return contents
@@ -340,7 +342,9 @@ class Settler:
                 raise page
         return [pack_id(page[0][0]) if isinstance(page, list) and page else None for page in pages]
 
-    async def oldest(self, upto: bytes, count: int, max_bytes: int) -> tuple[int, list[bytes]]:
+    async def oldest_entries(
+        self, upto: bytes, count: int, max_bytes: int
+    ) -> tuple[int, list[bytes]]:
         """Return the total size and the packed ids of the oldest inbox entries."""
         keys = (self._config.stream,)
         size, ids = await self._scripts.run("oldest", keys, unpack_id(upto), count, max_bytes)
@@ -361,15 +365,15 @@ class Settler:
         )
 
 
-def _id(item: Reply) -> bytes | RedisFault:
+def _parse_id(item: Reply) -> bytes | RedisFault:
     text: bytes = item
-    return fault_of(text[1:].decode(errors="replace")) if text[:1] == b"!" else text
+    return classify_error_text(text[1:].decode(errors="replace")) if text[:1] == b"!" else text
 
 
-def _count(item: Reply) -> int | RedisFault:
+def _parse_count(item: Reply) -> int | RedisFault:
     """Parse an `XACK` response. Only an integer counts as an acknowledgement."""
     if isinstance(item, int):
         return item
     if isinstance(item, bytes) and item[:1] == b"!":
-        return fault_of(item[1:].decode(errors="replace"))
-    return fault_of(f"XACK returned {type(item).__name__}, not a count")
+        return classify_error_text(item[1:].decode(errors="replace"))
+    return classify_error_text(f"XACK returned {type(item).__name__}, not a count")

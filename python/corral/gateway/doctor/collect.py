@@ -31,7 +31,7 @@ from corral.gateway.doctor.checks import (
     of_service,
     of_tasks,
 )
-from corral.gateway.redis_connection import Stream, ask, connect
+from corral.gateway.redis_connection import Stream, connect, run_command
 from corral.gateway.relay import ADD, CONSUMER, GROUP
 from corral.gateway.settings import GatewaySettings
 
@@ -62,7 +62,7 @@ def secrets(settings: GatewaySettings) -> list[SecretFacts]:
     for name, path in settings.clients.items():
         trouble = ""
         try:
-            token = tokens.one(name, path)
+            token = tokens.read_token(name, path)
         except ConfigError as error:
             trouble = error.message
         else:
@@ -101,7 +101,7 @@ async def tasks(settings: GatewaySettings) -> TaskFacts:
             return TaskFacts(there=False)
         await asyncio.to_thread(examine_database, path, store.SCHEMA)
         async with SqliteReader(path) as reader:
-            now = await metrics.standing(reader)
+            now = await metrics.count_tasks(reader)
     except OSError as error:
         return TaskFacts(error=CorralError(f"{path}: {error.strerror}", hint="run it as its user"))
     except CorralError as error:
@@ -144,7 +144,7 @@ async def _post(
 ) -> int | None:
     """Return the status of an empty request, or None if the client's token file is unusable."""
     try:
-        token = await asyncio.to_thread(tokens.one, client, settings.clients[client])
+        token = await asyncio.to_thread(tokens.read_token, client, settings.clients[client])
     except ConfigError:
         return None
     headers = {"Authorization": f"Bearer {token}"}
@@ -201,7 +201,7 @@ async def _asked(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
     reading = ("XREADGROUP", "GROUP", GROUP, CONSUMER, "COUNT", 1, "STREAMS", stream.outbox, "0")
     for verb, words in {**probes(stream), "XREADGROUP": reading}.items():
         try:
-            await ask(client, *words)
+            await run_command(client, *words)
         except NoPermissionError:
             denied.append(verb)
         except OutOfMemoryError:
@@ -210,7 +210,7 @@ async def _asked(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
             group = group and not str(error).startswith("NOGROUP")
     server, missing = stream.server, 0
     if server.min_replicas and not denied:
-        online = await ask(client, "WAIT", server.min_replicas, server.replica_timeout_ms)
+        online = await run_command(client, "WAIT", server.min_replicas, server.replica_timeout_ms)
         missing = max(server.min_replicas - int(online), 0)
     return RedisFacts(
         stream.agent, server.where, denied=denied, full=full, group=group, replicas_missing=missing

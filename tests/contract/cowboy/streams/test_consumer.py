@@ -16,7 +16,7 @@ from corral.cowboy.config import SourceConfig
 from corral.cowboy.domain import pack_id, unpack_id
 from corral.cowboy.streams import admin as redisops
 from corral.cowboy.streams import connection
-from corral.cowboy.streams.connection import RedisFault, Unreachable, Wire, fault_of
+from corral.cowboy.streams.connection import RedisFault, Unreachable, Wire, classify_error_text
 from corral.cowboy.streams.consumer import (
     SCRIPTS,
     Effect,
@@ -87,9 +87,9 @@ async def test_an_outbox_entry_is_added_once_however_often_it_is_asked_for(
         assert [found[1] for found in first.effects] == [None, 1]
         assert [found[1] for found in again.effects] == [None, 1]  # repeated, not missing
         assert (await house.admin("XLEN", OUTBOX), await house.admin("XLEN", DEAD)) == (1, 1)
-        assert await one.settler.markers() == ["t1:dead", "t1"]
+        assert await one.settler.deduplication_keys() == ["t1:dead", "t1"]
         await one.settler.settle(UUID, Settlement(2, [], ["t1:dead", "t1"]))
-        assert await one.settler.markers() == []
+        assert await one.settler.deduplication_keys() == []
         assert await house.admin("HGET", one.config.ledger_key, "sequence") == b"2"
         # The control: another marker is another entry.
         await one.settle(answer("t2"))
@@ -105,7 +105,11 @@ async def test_a_refused_entry_leaves_no_marker_and_acknowledges_nothing(backend
         fault, own = settled.effects[0]
         assert isinstance(fault, connection.Refused)
         assert "WRONGTYPE" in str(fault)
-        assert (own, await one.settler.markers(), await house.pending("echo")) == (None, [], 1)
+        assert (own, await one.settler.deduplication_keys(), await house.pending("echo")) == (
+            None,
+            [],
+            1,
+        )
         await house.admin("DEL", OUTBOX)
         settled = await one.settle(answer("t1", ack=entry))
         assert (settled.effects[0][1], await house.pending("echo")) == (1, 0)
@@ -355,7 +359,7 @@ async def test_a_late_answer_is_not_the_next_ones(backend: Backend) -> None:
     ],
 )
 def test_what_an_error_text_means(text: str, code: str) -> None:
-    fault = fault_of(text)
+    fault = classify_error_text(text)
     assert fault.code == code
     assert isinstance(fault, RedisFault | UnavailableError)
 

@@ -12,7 +12,7 @@ from corral.cowboy.config import SourceConfig, parse_sources
 from corral.cowboy.domain import pack_id
 from corral.cowboy.engine.session import BLOCK_MARGIN_S
 from corral.cowboy.streams.connection import Refused, Unreachable, Wire
-from corral.cowboy.streams.consumer import Reader, claimed_of, entries_of
+from corral.cowboy.streams.consumer import Reader, parse_claim, parse_read
 from corral.local.servers.wait import until_true
 from corral.local.stack.cowboy import REDIS, RUNNER
 from corral.local.stack.topology import load_rendered
@@ -307,7 +307,8 @@ async def test_the_time_out_is_above_every_block_time(
 ) -> None:
     made: list[float] = []
     monkeypatch.setattr(
-        "corral.cowboy.daemon.service.Daemon._wire", lambda _, timeout_s: Refusing(timeout_s, made)
+        "corral.cowboy.daemon.service.Daemon._make_wire",
+        lambda _, timeout_s: Refusing(timeout_s, made),
     )
     house = House(one_backend, only=("echo",), changes={"echo": {"block_ms": block_ms}})
     async with house, house.inside():
@@ -347,13 +348,13 @@ async def test_an_idle_read_outlives_many_block_times(backend: Backend) -> None:
     [None, [], {}, [[b"s", []]], {b"s": []}, [[b"s", [[b"1-1", None]]]], {b"s": [[b"1-1", None]]}],
 )
 def test_empty_replies_of_a_read(reply: object) -> None:
-    assert [entry.fields for entry in entries_of(reply)] in ([], [None])
+    assert [entry.fields for entry in parse_read(reply)] in ([], [None])
 
 
 @pytest.mark.parametrize("wrap", [lambda rows: [[b"s", rows]], lambda rows: {b"s": rows}])
 def test_entries_of_a_read(wrap: Callable[[Any], Any]) -> None:
     rows = [[b"1-1", [b"content", b"x"]], [b"2-0", []], [b"3-0", None]]
-    found = entries_of(wrap(rows))
+    found = parse_read(wrap(rows))
     assert [(entry.entry, entry.fields) for entry in found] == [
         (pack_id(b"1-1"), {b"content": b"x"}),
         (pack_id(b"2-0"), {}),
@@ -363,7 +364,7 @@ def test_entries_of_a_read(wrap: Callable[[Any], Any]) -> None:
 
 def test_answers_of_a_claim_with_two_and_three_elements() -> None:
     for tail, deleted in (([], []), ([[]], []), ([[b"5-0"]], [pack_id(b"5-0")])):
-        claimed = claimed_of([b"0-0", [[b"1-1", [b"content", b"x"]], None], *tail])
+        claimed = parse_claim([b"0-0", [[b"1-1", [b"content", b"x"]], None], *tail])
         assert claimed.cursor == b"0-0"
         assert [entry.fields for entry in claimed.entries] == [{b"content": b"x"}]
         assert claimed.deleted == deleted

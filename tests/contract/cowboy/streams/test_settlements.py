@@ -32,7 +32,7 @@ async def test_what_was_added_beside_a_refusal_keeps_its_marker(backend: Backend
         settled = await one.settle(*parts)
         letter, fault, other = (found[0] for found in settled.effects)
         assert isinstance(fault, connection.Refused)
-        assert sorted(await one.settler.markers()) == ["t1:dead", "t2:dead"]
+        assert sorted(await one.settler.deduplication_keys()) == ["t1:dead", "t2:dead"]
         await house.admin("DEL", OUTBOX)
         again = await one.settle(*parts)
         assert [again.effects[0][0], again.effects[2][0]] == [letter, other]
@@ -45,5 +45,5 @@ async def test_a_full_settlement_is_done_whole(every_backend: Backend) -> None:
     async with House(every_backend, only=("echo",)) as house, attached(house) as one:
         settled = await one.settle(*map(answer, names))
         assert len({found[0] for found in settled.effects}) == SETTLE_MAX
-        assert set(await one.settler.markers()) == set(names)
+        assert set(await one.settler.deduplication_keys()) == set(names)
         assert await house.admin("XLEN", OUTBOX) == SETTLE_MAX

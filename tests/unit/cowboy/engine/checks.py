@@ -18,7 +18,7 @@ from corral.cowboy.domain import (
     parse,
     unpack_id,
 )
-from corral.cowboy.engine.store import turns_of
+from corral.cowboy.engine.store import turns_from_rows
 from corral.cowboy.turn import Turn
 from tests.unit.cowboy.engine.samples import LIMITS
 
@@ -82,7 +82,7 @@ class Checks:
         """Read the ledger; the rows that are not as they were."""
         raw = {row[0]: row for row in self._world.conn.execute("SELECT * FROM turns ORDER BY id")}
         changed = {number for number, row in raw.items() if self._raw.get(number) != row}
-        turns = turns_of(raw[number] for number in sorted(changed))
+        turns = turns_from_rows(raw[number] for number in sorted(changed))
         self.rows = {n: turn for n, turn in self.rows.items() if n in raw}
         self.rows |= {turn.row: turn for turn in turns}
         self.ever |= {turn.row: turn for turn in turns}
@@ -131,29 +131,29 @@ class Checks:
         for turn in self.rows.values():
             if turn.state is State.RECEIVED and turn.kind is Kind.MESSAGE:
                 at = (turn.incarnation, turn.entry)
-                waiting[turn.lane] = min(at, waiting.get(turn.lane, at))
+                waiting[turn.channel_key] = min(at, waiting.get(turn.channel_key, at))
         for row, turn in self.rows.items():
             first = turn.attempt > 0 and (row not in former or former[row].attempt == 0)
-            if first and turn.lane in waiting:
+            if first and turn.channel_key in waiting:
                 at = (turn.incarnation, turn.entry)
-                assert at < waiting[turn.lane], f"{turn.id} overtook one of its channel"
+                assert at < waiting[turn.channel_key], f"{turn.id} overtook one of its channel"
 
     def _watermark(self) -> None:
         intake, redis = self._world.driver.intake, self._world.redis
         incarnation, former = self._position
         mark = intake.watermark
-        self._position = (intake.incarnation, mark)
-        assert intake.incarnation >= incarnation
+        self._position = (intake.stream_epoch, mark)
+        assert intake.stream_epoch >= incarnation
         assert mark <= intake.last_taken
-        if intake.incarnation == incarnation:
+        if intake.stream_epoch == incarnation:
             assert mark >= former, "the watermark went back"
         closed = {
             turn.entry: turn.closed
             for turn in self.ever.values()
-            if turn.incarnation == intake.incarnation
+            if turn.incarnation == intake.stream_epoch
         }
         assert all(done or entry > mark for entry, done in closed.items())
-        if intake.incarnation == redis.incarnation:
+        if intake.stream_epoch == redis.incarnation:
             for entry in redis.log:
                 if entry <= mark and entry not in closed:
                     self._needs_no_turn(entry)
@@ -180,58 +180,62 @@ class Checks:
 
     def at_rest(self) -> None:
         """Memory is what the ledger says, and everything that is due is on its way."""
-        book = self._world.driver.machine.book
+        open_turns = self._world.driver.machine.turns
         expected = {t.row: WHOLE(t) for t in self.rows.values() if not (t.closed or t.parked)}
-        assert {row: WHOLE(turn) for row, turn in book.open.items()} == expected
-        assert {(t.incarnation, t.entry): t for t in book.open.values()} == book.by_entry
-        assert {turn.id: turn for turn in book.open.values()} == book.by_id
-        parked = Counter(turn.lane for turn in self.rows.values() if turn.parked)
-        assert book.parked == dict(parked)
+        assert {row: WHOLE(turn) for row, turn in open_turns.open.items()} == expected
+        assert {
+            (t.incarnation, t.entry): t for t in open_turns.open.values()
+        } == open_turns.by_entry
+        assert {turn.id: turn for turn in open_turns.open.values()} == open_turns.by_id
+        parked = Counter(turn.channel_key for turn in self.rows.values() if turn.parked)
+        assert open_turns.parked == dict(parked)
         self._lanes()
         if self._world.attached:
             self._due()
 
     def _lanes(self) -> None:
-        book = self._world.driver.machine.book
-        queued = [turn for queue in book.queues.values() for turn in queue]
+        open_turns = self._world.driver.machine.turns
+        queued = [turn for queue in open_turns.queues.values() for turn in queue]
         waits = [
             turn
-            for turn in book.open.values()
+            for turn in open_turns.open.values()
             if (turn.state is State.RECEIVED and turn.kind is Kind.MESSAGE) or turn.release
         ]
         assert Counter(turn.row for turn in queued) == Counter(turn.row for turn in waits)
-        for lane, queue in book.queues.items():
+        for lane, queue in open_turns.queues.items():
             assert queue
-            assert all(turn.lane == lane for turn in queue)
+            assert all(turn.channel_key == lane for turn in queue)
             fresh = [(t.incarnation, t.entry) for t in queue if t.state is State.RECEIVED]
             assert fresh == sorted(fresh)
-            assert lane in book.busy or lane in book.ready, f"channel {lane!r} is forgotten"
-        busy = [turn for turn in book.open.values() if turn.state is State.DISPATCHED]
-        assert book.busy == {turn.lane: turn for turn in busy}
-        assert len(book.busy) == len(busy)
+            assert lane in open_turns.dispatched or lane in open_turns.ready, (
+                f"channel {lane!r} is forgotten"
+            )
+        busy = [turn for turn in open_turns.open.values() if turn.state is State.DISPATCHED]
+        assert open_turns.dispatched == {turn.channel_key: turn for turn in busy}
+        assert len(open_turns.dispatched) == len(busy)
         assert len(busy) <= self._world.config.turns_concurrent_max
-        orders = [order for orders in book.cancels.values() for order in orders]
+        orders = [order for orders in open_turns.cancels.values() for order in orders]
         open_orders = {
             turn.row
-            for turn in book.open.values()
+            for turn in open_turns.open.values()
             if turn.kind is Kind.CANCEL and turn.state is State.RECEIVED
         }
         if self._world.driver.verified:  # else they did not look at their targets yet
             assert {order.row for order in orders} == open_orders
             assert len(orders) == len(open_orders)
-        assert all(turn_id in book.by_id for turn_id in book.cancels)
+        assert all(turn_id in open_turns.by_id for turn_id in open_turns.cancels)
 
     def _due(self) -> None:
         driver = self._world.driver
-        book = driver.machine.book
-        retried = {turn.row for _, turn in book.retries}
-        effects = {turn.row for packet in driver.out.packets for turn, _, _ in packet.effects}
-        acks = {turn.row for packet in driver.out.packets for turn in packet.acks}
-        for turn in book.open.values():
+        open_turns = driver.machine.turns
+        retried = {turn.row for _, turn in open_turns.retries}
+        effects = {turn.row for packet in driver.outgoing.packets for turn, _, _ in packet.effects}
+        acks = {turn.row for packet in driver.outgoing.packets for turn in packet.acks}
+        for turn in open_turns.open.values():
             if turn.state is State.REPLYING:
                 assert turn.row in effects | retried, f"{turn.id}: nobody sends its answer"
             if turn.ack is Ack.UNACKED and turn.ack_attempts:
-                sent = acks | retried | effects | book.flying
+                sent = acks | retried | effects | open_turns.in_flight
                 assert turn.row in sent, f"{turn.id}: nobody acknowledges"
 
     # ------------------------------------------------------------ in the end
@@ -282,12 +286,12 @@ class Checks:
 
     def _nothing_is_left(self) -> None:
         world = self._world
-        book, runner = world.driver.machine.book, world.runner
-        for things in (book.busy, book.queues, book.parked, book.cancels, book.acks, book.effects,
-                       book.loose, book.forget, book.retries, book.prepare_again,
-                       book.flying):  # fmt: skip
+        open_turns, runner = world.driver.machine.turns, world.runner
+        for things in (open_turns.dispatched, open_turns.queues, open_turns.parked, open_turns.cancels, open_turns.acks, open_turns.effects,
+                       open_turns.loose_acks, open_turns.stale_keys, open_turns.retries, open_turns.prepare_again,
+                       open_turns.in_flight):  # fmt: skip
             assert not things
-        assert set(book.open) == {row for row, turn in self.rows.items() if not turn.closed}
+        assert set(open_turns.open) == {row for row, turn in self.rows.items() if not turn.closed}
         assert not [run for run in runner.runs.values() if not run.over]
         terminal = {turn.state for turn in self.rows.values()} - {State.HELD}
         assert terminal <= TERMINAL

@@ -15,13 +15,13 @@ from corral.core.clock import ManualClock
 from corral.core.sqlfiles import statements
 from corral.core.sqlite import migrations
 from corral.cowboy.config import SourceConfig
-from corral.cowboy.domain import State, before
+from corral.cowboy.domain import State, previous_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.intake import Intake
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.outgoing import Outgoing
-from corral.cowboy.engine.store import Rows, SourceLedger, open_ledger
+from corral.cowboy.engine.store import RowCounter, SourceLedger, open_ledger
 from corral.cowboy.streams.connection import RedisFault
 from corral.cowboy.turn import Turn
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE
@@ -56,14 +56,14 @@ class Driver:
         self.config = config
         self.clock = clock
         self.sequence = 0
-        self.ledger = SourceLedger(SOURCE, Rows())
+        self.ledger = SourceLedger(SOURCE, RowCounter())
         self.events: list[Event] = []
         self.urgent: list[Event] = []  # run before the source is verified, too
         self.verified = False  # nothing moves until Redis has confirmed whose ledger this is
         self.drained = False
         self._fetch: dict[bytes, list[bytes]] = {}
-        self.out = Outgoing(cast(Engine, self))
-        self.machine: Machine
+        self.outgoing = Outgoing(cast(Engine, self))
+        self.machine: TurnMachine
         self.intake: Intake
         self.load()
 
@@ -73,7 +73,7 @@ class Driver:
     @contextmanager
     def transaction(self, *, fail: bool = False) -> Iterator[None]:
         self.conn.execute("BEGIN IMMEDIATE")
-        self.ledger.use(self.conn)
+        self.ledger.bind(self.conn)
         try:
             yield
             if fail:
@@ -87,17 +87,19 @@ class Driver:
 
     def load(self) -> None:
         """Read the ledger, as after a crash."""
-        self.machine = Machine(AGENT, SOURCE, self.config)
+        self.machine = TurnMachine(AGENT, SOURCE, self.config)
         self.intake = Intake(self.machine)
         self.events.clear()
         self.urgent.clear()
         self.verified = self.drained = False
-        self.out.reset()
+        self.outgoing.restart_session()
         with self.transaction():
-            position = self.ledger.attach()
-            waiting = self.intake.restore(self.ledger.open_turns(), self.ledger.parked_counts())
+            position = self.ledger.load_position()
+            waiting = self.intake.load_open_turns(
+                self.ledger.open_turns(), self.ledger.parked_counts()
+            )
         self.sequence = position.sequence
-        self.intake.incarnation = position.incarnation
+        self.intake.stream_epoch = position.incarnation
         self.intake.watermark = position.watermark
         self.intake.last_taken = position.last_taken
         for order in waiting:
@@ -113,47 +115,52 @@ class Driver:
             self._transact(events)
 
     def _transact(self, events: list[Event]) -> None:
-        machine, book, intake, ledger = self.machine, self.machine.book, self.intake, self.ledger
-        start = (intake.incarnation, intake.watermark, intake.last_taken)
-        batch = book.begin(self.clock.wall_ms())
-        book.due(batch.now_ms)
+        machine, open_turns, intake, ledger = (
+            self.machine,
+            self.machine.turns,
+            self.intake,
+            self.ledger,
+        )
+        start = (intake.stream_epoch, intake.watermark, intake.last_taken)
+        batch = open_turns.begin_tick(self.clock.wall_ms())
+        open_turns.requeue_due(batch.now_ms)
         for event in events:
             event()
         if self.verified:
             machine.dispatch_waiting()
         if batch.created or batch.changed or batch.notes or batch.tallies:
-            ledger.write(batch)
+            ledger.write_batch(batch)
             self.sequence = ledger.raise_sequence()
         if self.drained:
-            first = ledger.first_open(intake.incarnation)
-            mark = before(first) if first is not None else intake.last_taken
+            first = ledger.first_open_entry(intake.stream_epoch)
+            mark = previous_id(first) if first is not None else intake.last_taken
             intake.watermark = max(intake.watermark, mark)
-        if start != (intake.incarnation, intake.watermark, intake.last_taken):
-            ledger.move(intake.incarnation, intake.watermark, intake.last_taken, start[0])
+        if start != (intake.stream_epoch, intake.watermark, intake.last_taken):
+            ledger.save_position(intake.stream_epoch, intake.watermark, intake.last_taken, start[0])
         self._fetch = {
-            lane: [turn.entry for turn in ledger.parked(lane, intake.room(lane))]
-            for lane in book.parked
-            if lane not in self.out.fetching and intake.room(lane)
+            lane: [turn.entry for turn in ledger.read_parked(lane, intake.fetch_count(lane))]
+            for lane in open_turns.parked
+            if lane not in self.outgoing.fetching and intake.fetch_count(lane)
         }
 
     def follow_up(self, send: Callable[[Orders], None]) -> None:
         """The second half: what leaves the process after the commit."""
-        send(self.machine.book.orders)
-        self.out.take(self._fetch)
+        send(self.machine.turns.orders)
+        self.outgoing.queue_writes(self._fetch)
 
     def open(self, markers: Iterable[str]) -> None:
         """A session has attached."""
         self.verified = True
-        self.out.open(markers)
+        self.outgoing.attach_session(markers)
 
     def fetched(self, lane: bytes, contents: dict[bytes, bytes | None] | RedisFault) -> None:
-        self.out.fetching.discard(lane)
+        self.outgoing.fetching.discard(lane)
         if not isinstance(contents, RedisFault):
-            self.post(lambda: self.intake.fetched(contents, self.ledger))
+            self.post(lambda: self.intake.unpark_fetched(contents, self.ledger))
 
     # ------------------------------------------------------------ for tests
 
     def held(self, turn_id: str) -> Turn | None:
         """The turn when an operator may release or abandon it."""
-        turn = self.machine.book.by_id.get(turn_id)
+        turn = self.machine.turns.by_id.get(turn_id)
         return turn if turn is not None and turn.state is State.HELD else None

@@ -76,7 +76,7 @@ def test_a_refused_acknowledgement_is_tried_again_later() -> None:
     world.settle_all(stages.ACK_REFUSED)
     assert world.turn(entry).ack_attempts == 2
     world.tick()
-    assert not world.driver.out.packets, "not before its time"
+    assert not world.driver.outgoing.packets, "not before its time"
     world.later(retry_delay_ms(2))
     world.tick()
     world.settle_all()
@@ -96,7 +96,7 @@ def test_acknowledgements_are_forgotten_at_their_limit_and_not_before(most: int)
         world.tick()
     assert world.turn(entry).ack is Ack.FORGOTTEN
     assert world.turn(entry).ack_attempts == most
-    assert not world.driver.out.packets
+    assert not world.driver.outgoing.packets
     assert len(world.notes("ack_forgotten")) == 1
     world.finish()
 
@@ -157,7 +157,7 @@ def test_a_lost_response_and_refused_retries_do_not_block_trimming(policy, resta
         world.tick()
         world.settle_all(faults)
         assert world.turn(entry).ack is Ack.FORGOTTEN
-        assert world.driver.machine.book.next_due_ms() is not None
+        assert world.driver.machine.turns.next_due_ms() is not None
         world.later(FORGOTTEN_RETRY_MS)
     world.tick()  # on the same connection
     world.settle_all()
@@ -186,11 +186,11 @@ def test_what_was_forgotten_is_offered_again_while_its_answer_is_on_the_wire() -
     world.settle_all(stages.ACK_REFUSED)
     assert world.turn(entry).ack is Ack.FORGOTTEN
     world.end_run(entry)
-    answer = world.driver.out.packets[0]
+    answer = world.driver.outgoing.packets[0]
     world.reclaim()
     world.tick()
     assert world.turn(entry).ack is Ack.UNACKED
-    assert world.driver.out.packets[0] is answer
+    assert world.driver.outgoing.packets[0] is answer
     world.settle_all()
     assert world.turn(entry).closed, "and not only when it is offered once more"
     world.finish()

@@ -320,7 +320,7 @@ def operator_cancels(world: World, entry: bytes) -> list[UsageError]:
 
     def event() -> None:
         try:
-            found = driver.intake.open_turn(turn.incarnation, entry, driver.ledger)
+            found = driver.intake.load_turn(turn.incarnation, entry, driver.ledger)
             driver.machine.cancel_by_operator(found)
         except UsageError as error:
             refused.append(error)
@@ -363,5 +363,5 @@ def test_an_operator_cannot_cancel_a_cancellation_or_what_is_not_there() -> None
     (refused,) = operator_cancels(world, order)
     assert "itself a request to cancel" in refused.message
     with pytest.raises(UsageError, match="no such turn"):
-        world.driver.intake.open_turn(1, b"\xff" * 16, world.driver.ledger)
+        world.driver.intake.load_turn(1, b"\xff" * 16, world.driver.ledger)
     world.finish()

@@ -6,12 +6,12 @@ from hypothesis import strategies as st
 
 from corral.cowboy.domain import (
     ZERO_ID,
-    after,
-    before,
     message_key,
+    next_id,
     pack_id,
     parse,
     parse_turn_id,
+    previous_id,
     session_id,
     turn_id,
     unpack_id,
@@ -55,18 +55,18 @@ def test_one_past_64_bits_is_refused(text: bytes) -> None:
 def test_before_and_after_are_neighbours(ms: int, seq: int) -> None:
     packed = pack_id(b"%d-%d" % (ms, seq))
     if packed != ZERO_ID:
-        assert before(packed) < packed
-        assert after(before(packed)) == packed
+        assert previous_id(packed) < packed
+        assert next_id(previous_id(packed)) == packed
     if packed != LAST_ID:
-        assert after(packed) > packed
-        assert before(after(packed)) == packed
+        assert next_id(packed) > packed
+        assert previous_id(next_id(packed)) == packed
 
 
 def test_neighbours_at_the_ends_and_across_a_millisecond() -> None:
-    assert before(ZERO_ID) == ZERO_ID
-    assert after(LAST_ID) == LAST_ID
-    assert unpack_id(before(pack_id(b"5-0"))) == b"4-%d" % MAX
-    assert unpack_id(after(pack_id(b"5-%d" % MAX))) == b"6-0"
+    assert previous_id(ZERO_ID) == ZERO_ID
+    assert next_id(LAST_ID) == LAST_ID
+    assert unpack_id(previous_id(pack_id(b"5-0"))) == b"4-%d" % MAX
+    assert unpack_id(next_id(pack_id(b"5-%d" % MAX))) == b"6-0"
 
 
 @given(agent=names, source=names, incarnation=st.integers(1, 2**63 - 1), ms=parts, seq=parts)

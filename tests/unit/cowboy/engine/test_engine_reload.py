@@ -18,9 +18,9 @@ from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteWriter, migrations
 from corral.cowboy.domain import Entry, State
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
-from corral.cowboy.engine.store import APPLICATION_ID, Rows, open_ledger
+from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, open_ledger
 from corral.cowboy.engine.tick import Shared
 from corral.cowboy.runner.protocol import Finished, RunResult
 from corral.local.servers.wait import until_true
@@ -55,14 +55,14 @@ class Bench:
     prepared: list[str] = field(default_factory=list)
     asked: list[str] = field(default_factory=list)
 
-    def heard(self, _: Machine, orders: Orders) -> None:
+    def heard(self, _: TurnMachine, orders: Orders) -> None:
         self.prepared += [turn.id for turn in orders.prepare]
         self.asked += [turn_id for turn_id, _ in orders.query]
 
     def offer(self, number: int, channel: bytes) -> str:
         fields = {b"content": b"do it", b"channel": channel}
         entries = [Entry(entry_id(number), fields)]
-        self.engine.post(lambda: self.engine.intake.offer(entries, self.engine.ledger))
+        self.engine.post(lambda: self.engine.intake.ingest(entries, self.engine.ledger))
         return f"{AGENT}.{SOURCE}.0.{number}-0"
 
     async def until(self, condition: Callable[[], object], what: str) -> None:
@@ -71,11 +71,11 @@ class Bench:
     async def reload(self) -> None:
         """The disk is full for a moment."""
         self.writer.full = True
-        self.engine.poke()
+        self.engine.schedule_tick()
         await self.until(lambda: not self.engine.loaded.is_set(), "the failure")
         self.writer.full = False
         await self.until(self.engine.loaded.is_set, "the ledger")
-        self.engine.verify()
+        self.engine.mark_verified()
 
 
 @pytest.fixture
@@ -85,15 +85,15 @@ async def bench(tmp_path: Path) -> AsyncIterator[Bench]:
         identity = await writer.submit(lambda conn: open_ledger(conn, AGENT, 1))
         failing = FailingWriter(writer)
         shared = Shared(
-            AGENT, identity.uuid, cast(SqliteWriter, failing), Rows(), SystemClock(), 16
+            AGENT, identity.uuid, cast(SqliteWriter, failing), RowCounter(), SystemClock(), 16
         )
         engine = Engine(shared, SOURCE, source_config(channel_backlog_max=1))
         bench = Bench(engine, failing)
         shared.send = bench.heard
         task = asyncio.create_task(engine.run())
         await bench.until(engine.loaded.is_set, "the ledger")
-        engine.verify()
-        engine.runner_connected()
+        engine.mark_verified()
+        engine.on_runner_connected()
         yield bench
         task.cancel()
         with contextlib.suppress(asyncio.CancelledError):
@@ -122,13 +122,13 @@ async def test_a_fetch_that_its_session_lost_is_made_by_the_next_one(bench: Benc
     engine = bench.engine
     first, _ = bench.offer(1, b"red"), bench.offer(2, b"red")
     await bench.until(lambda: bench.prepared == [first], "the first hand-over")
-    assert engine.machine.book.parked == {b"red": 1}
-    engine.out.open([])
-    engine.runner_event(Finished(first, 1, ANSWER))
-    await bench.until(lambda: engine.out.fetches, "a fetch")
-    engine.out.close()
-    engine.out.open([])
-    await bench.until(lambda: engine.out.fetches, "the fetch of the next session")
+    assert engine.machine.turns.parked == {b"red": 1}
+    engine.outgoing.attach_session([])
+    engine.on_runner_event(Finished(first, 1, ANSWER))
+    await bench.until(lambda: engine.outgoing.fetches, "a fetch")
+    engine.outgoing.detach_session()
+    engine.outgoing.attach_session([])
+    await bench.until(lambda: engine.outgoing.fetches, "the fetch of the next session")
 
 
 async def test_a_fetch_that_is_due_while_no_session_is_there_is_made_by_the_next_one(
@@ -137,8 +137,8 @@ async def test_a_fetch_that_is_due_while_no_session_is_there_is_made_by_the_next
     engine = bench.engine
     first, _ = bench.offer(1, b"red"), bench.offer(2, b"red")
     await bench.until(lambda: bench.prepared == [first], "the first hand-over")
-    engine.runner_event(Finished(first, 1, ANSWER))
-    await engine.command(lambda: None)  # a whole tick later
-    assert engine.machine.book.by_id[first].state is State.REPLYING
-    engine.out.open([])
-    await bench.until(lambda: engine.out.fetches, "a fetch")
+    engine.on_runner_event(Finished(first, 1, ANSWER))
+    await engine.run_command(lambda: None)  # a whole tick later
+    assert engine.machine.turns.by_id[first].state is State.REPLYING
+    engine.outgoing.attach_session([])
+    await bench.until(lambda: engine.outgoing.fetches, "a fetch")

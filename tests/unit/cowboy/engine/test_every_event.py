@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from corral.cowboy.domain import Entry, Kind, State
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.runner.protocol import RunPhase, RunResult
 from corral.cowboy.turn import Turn
 from tests.unit.cowboy.engine.stages import STAGES, Stage, holding_world
@@ -21,7 +21,7 @@ NOT_GONE = RunResult("killed", b"", "cancel", went=False)
 ANSWER = RunResult("completed", b"the answer", "", went=True)
 
 
-def _of_runner(event: Callable[[Machine, str, int], None], attempt: int = 0) -> Event:
+def _of_runner(event: Callable[[TurnMachine, str, int], None], attempt: int = 0) -> Event:
     """An event about the turn's attempt, or about an older or a later one."""
 
     def post(world: World, turn: Turn) -> None:
@@ -32,17 +32,17 @@ def _of_runner(event: Callable[[Machine, str, int], None], attempt: int = 0) -> 
 
 def _state(phase: RunPhase, result: RunResult | None = None) -> Event:
     return _of_runner(
-        lambda machine, turn, attempt: machine.run_state(turn, attempt, phase, result)
+        lambda machine, turn, attempt: machine.on_run_state(turn, attempt, phase, result)
     )
 
 
 def _in_memory(world: World, turn: Turn) -> Turn:
-    return world.driver.machine.book.open.get(turn.row, turn)
+    return world.driver.machine.turns.open.get(turn.row, turn)
 
 
 def _settled(world: World, turn: Turn) -> None:
     world.post(
-        lambda: world.driver.machine.settled(
+        lambda: world.driver.machine.on_outbox_written(
             _in_memory(world, turn), f"{turn.id}:notice:99", b"1-0", None, acked=True
         )
     )
@@ -50,7 +50,7 @@ def _settled(world: World, turn: Turn) -> None:
 
 def _effect_refused(world: World, turn: Turn) -> None:
     world.post(
-        lambda: world.driver.machine.effect_refused(
+        lambda: world.driver.machine.on_outbox_refused(
             _in_memory(world, turn), f"{turn.id}:notice:99", None, "redis_refused"
         )
     )
@@ -60,12 +60,12 @@ def _acked(world: World, turn: Turn) -> None:
     """The answer to an acknowledgement that was sent."""
     if turn.ack_attempts:
         world.redis.pending.discard(turn.entry)
-        world.post(lambda: world.driver.machine.acked([_in_memory(world, turn)], 1))
+        world.post(lambda: world.driver.machine.on_acked([_in_memory(world, turn)], 1))
 
 
 def _ack_refused(world: World, turn: Turn) -> None:
     if turn.ack_attempts:
-        world.post(lambda: world.driver.machine.ack_refused([_in_memory(world, turn)]))
+        world.post(lambda: world.driver.machine.on_ack_refused([_in_memory(world, turn)]))
 
 
 def _offered(fields: dict[bytes, bytes] | None) -> Event:
@@ -73,7 +73,7 @@ def _offered(fields: dict[bytes, bytes] | None) -> Event:
         driver = world.driver
         if fields is None:
             world.redis.delete(turn.entry)
-        world.post(lambda: driver.intake.offer([Entry(turn.entry, fields)], driver.ledger))
+        world.post(lambda: driver.intake.ingest([Entry(turn.entry, fields)], driver.ledger))
 
     return post
 
@@ -82,7 +82,7 @@ def _deleted(world: World, turn: Turn) -> None:
     driver = world.driver
     world.redis.delete(turn.entry)
     world.redis.pending.discard(turn.entry)
-    world.post(lambda: driver.intake.deleted([turn.entry], driver.ledger))
+    world.post(lambda: driver.intake.on_entries_deleted([turn.entry], driver.ledger))
 
 
 def _fetched(content: bytes | None) -> Event:
@@ -93,7 +93,9 @@ def _fetched(content: bytes | None) -> Event:
         # Contents come in the order of the channel: those of the turns before this one first.
         parked = [t for t in world.turns() if t.parked and t.entry < turn.entry]
         contents = {t.entry: world.redis.fetch([t.entry])[t.entry] for t in parked}
-        world.post(lambda: driver.intake.fetched(contents | {turn.entry: content}, driver.ledger))
+        world.post(
+            lambda: driver.intake.unpark_fetched(contents | {turn.entry: content}, driver.ledger)
+        )
 
     return post
 
@@ -113,19 +115,19 @@ def _new_session(world: World, _: Turn) -> None:
 
 
 EVENTS: dict[str, Event] = {
-    "prepared": _of_runner(lambda machine, turn, attempt: machine.prepared(turn, attempt)),
-    "refused": _of_runner(lambda machine, turn, attempt: machine.refused(turn, attempt, "no")),
-    "completed": _of_runner(lambda machine, turn, at: machine.finished(turn, at, ANSWER)),
-    "killed": _of_runner(lambda machine, turn, at: machine.finished(turn, at, KILLED)),
-    "not gone": _of_runner(lambda machine, turn, at: machine.finished(turn, at, NOT_GONE)),
+    "prepared": _of_runner(lambda machine, turn, attempt: machine.on_prepared(turn, attempt)),
+    "refused": _of_runner(lambda machine, turn, attempt: machine.on_refused(turn, attempt, "no")),
+    "completed": _of_runner(lambda machine, turn, at: machine.on_finished(turn, at, ANSWER)),
+    "killed": _of_runner(lambda machine, turn, at: machine.on_finished(turn, at, KILLED)),
+    "not gone": _of_runner(lambda machine, turn, at: machine.on_finished(turn, at, NOT_GONE)),
     "is prepared": _state(RunPhase.PREPARED),
     "is running": _state(RunPhase.RUNNING),
     "is finished": _state(RunPhase.FINISHED, ANSWER),
     "never went": _state(RunPhase.NEVER_WENT),
     "unknown": _state(RunPhase.UNKNOWN),
-    "completed before": _of_runner(lambda m, turn, at: m.finished(turn, at, ANSWER), -1),
-    "completed later": _of_runner(lambda m, turn, at: m.finished(turn, at, ANSWER), 1),
-    "prepared before": _of_runner(lambda m, turn, at: m.prepared(turn, at), -1),
+    "completed before": _of_runner(lambda m, turn, at: m.on_finished(turn, at, ANSWER), -1),
+    "completed later": _of_runner(lambda m, turn, at: m.on_finished(turn, at, ANSWER), 1),
+    "prepared before": _of_runner(lambda m, turn, at: m.on_prepared(turn, at), -1),
     "other effect settled": _settled,
     "other effect refused": _effect_refused,
     "acked": _acked,

@@ -86,7 +86,7 @@ def test_many_parked_turns_of_several_channels_are_lost_with_their_stream_and_to
     parked = [turn.id for turn in world.turns() if turn.parked]
     assert len(parked) == 6
     empty_and_attach(world)
-    assert world.driver.machine.book.parked == {}
+    assert world.driver.machine.turns.parked == {}
     world.finish()
     lost = {turn.id for turn in world.turns() if turn.outcome is Outcome.PAYLOAD_LOST}
     assert lost == set(parked)
@@ -100,7 +100,7 @@ def test_killed_after_the_new_incarnation_was_committed_and_before_redis_knew() 
     world.attach()
     world.connect_runner()
     world.tick()
-    assert world.driver.intake.incarnation == 3
+    assert world.driver.intake.stream_epoch == 3
     world.finish()
     assert world.outcomes(entry) == [Outcome.COMPLETED]
 
@@ -110,11 +110,11 @@ def test_an_incarnation_that_could_not_be_committed_is_begun_again() -> None:
     stages.running(world)
     world.empty_redis()
     driver = world.driver
-    driver.urgent.append(lambda: driver.intake.restart_at(2, driver.ledger))
+    driver.urgent.append(lambda: driver.intake.start_stream_epoch(2, driver.ledger))
     world.tick(fail=True)
-    assert driver.intake.incarnation == 1
+    assert driver.intake.stream_epoch == 1
     world.attach()
-    assert driver.intake.incarnation == 2
+    assert driver.intake.stream_epoch == 2
     world.finish()
 
 

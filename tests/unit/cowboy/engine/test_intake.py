@@ -179,8 +179,8 @@ def test_an_entry_that_the_group_does_not_offer_is_on_record_unless_it_was_taken
     world = World()
     intake, ledger = world.driver.intake, world.driver.ledger
     taken, other = world.deliver(), world.add()
-    world.post(lambda: intake.passed_over(taken, ledger))
-    world.post(lambda: intake.passed_over(other, ledger))
+    world.post(lambda: intake.note_skipped_entry(taken, ledger))
+    world.post(lambda: intake.note_skipped_entry(other, ledger))
     world.tick()
     assert [note.entry for note in world.notes("passed_over")] == [unpack_id(other).decode()]
 
@@ -193,7 +193,7 @@ def test_an_entry_that_redis_took_off_the_list_itself() -> None:
     world.reclaim()
     world.tick()
     assert [note.kind for note in world.notes("deleted")] == ["deleted"]
-    assert not world.driver.out.packets, "there is nothing to acknowledge"
+    assert not world.driver.outgoing.packets, "there is nothing to acknowledge"
     world.finish()
 
 
@@ -223,7 +223,7 @@ def test_an_entry_that_is_offered_again_is_not_started_again(stage: Stage, ack: 
     fields = world.redis.log[entry]
     intake, ledger = world.driver.intake, world.driver.ledger
     for _ in range(2):
-        world.post(lambda: intake.offer([Entry(entry, fields), Entry(entry, fields)], ledger))
+        world.post(lambda: intake.ingest([Entry(entry, fields), Entry(entry, fields)], ledger))
         world.tick()
         assert world.turn(entry).generation == before.generation
     world.finish()
@@ -246,8 +246,8 @@ def test_an_entry_offered_twice_at_its_first_time() -> None:
     entry = world.add()
     (item,) = world.redis.read(1)
     intake, ledger = world.driver.intake, world.driver.ledger
-    world.post(lambda: intake.offer([item, item], ledger))
-    world.post(lambda: intake.offer([item], ledger))
+    world.post(lambda: intake.ingest([item, item], ledger))
+    world.post(lambda: intake.ingest([item], ledger))
     world.tick()
     assert entries_with_turns(world) == [entry]
     world.finish()
@@ -263,12 +263,12 @@ def test_below_the_watermark_nothing_starts_whatever_recreated_the_group() -> No
     world.checks.rows.clear()
     intake, ledger = world.driver.intake, world.driver.ledger
     again = [Entry(entry, {b"content": b"x"}) for entry in entries]
-    world.post(lambda: intake.offer(again, ledger))
+    world.post(lambda: intake.ingest(again, ledger))
     world.tick()
     assert world.turns() == []
-    world.driver.ledger.use(world.conn)
-    assert world.driver.ledger.tallies()["below_watermark"] == 2
-    (packet,) = world.driver.out.packets
+    world.driver.ledger.bind(world.conn)
+    assert world.driver.ledger.read_tallies()["below_watermark"] == 2
+    (packet,) = world.driver.outgoing.packets
     assert packet.work.acks == [b"1-0", b"2-0"]
 
 
@@ -301,7 +301,7 @@ def test_the_watermark_stops_below_the_first_open_turn() -> None:
     world.end_run(entries[0])
     world.settle_all()
     assert world.driver.intake.watermark == entries[2]
-    assert world.driver.intake.describe() == {"watermark": "3-0", "last_taken": "3-0"}
+    assert world.driver.intake.describe_position() == {"watermark": "3-0", "last_taken": "3-0"}
     world.finish()
 
 
@@ -341,7 +341,7 @@ def test_ids_may_use_all_their_bits() -> None:
     world.redis.log[entry] = world.redis.entries[entry] = {b"content": b"x"}
     world.redis.pending.add(entry)
     world.redis.read_up_to = entry
-    world.post(lambda: intake.offer([Entry(entry, {b"content": b"x"})], ledger))
+    world.post(lambda: intake.ingest([Entry(entry, {b"content": b"x"})], ledger))
     world.tick()
     world.finish()
     assert world.turn(entry).id == f"scout.a2a.1.{2**64 - 2}-{2**64 - 1}"

@@ -27,7 +27,7 @@ def test_a_released_turn_goes_before_those_that_wait() -> None:
     world = holding_world()
     entry = stages.released(world)
     behind = stages.other(world)
-    (running,) = world.driver.machine.book.busy.values()
+    (running,) = world.driver.machine.turns.dispatched.values()
     world.talk()
     world.end_run(running.entry)
     assert world.state(entry) is State.DISPATCHED

@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy.domain import Kind, Outcome, State
-from corral.cowboy.engine.machine import Machine
+from corral.cowboy.engine.machine import TurnMachine
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE, entry_id, source_config
 from tests.unit.cowboy.engine.world import World
@@ -64,7 +64,7 @@ def test_the_agents_own_limit(left: int, running: int) -> None:
         world.add(channel=channel)
     world.read()
     world.tick()
-    assert len(world.driver.machine.book.busy) == running
+    assert len(world.driver.machine.turns.dispatched) == running
 
 
 def test_without_a_runner_nothing_is_handed_over() -> None:
@@ -102,27 +102,29 @@ def test_echo_at_its_limit_and_one_past_it() -> None:
 
 
 def test_a_machine_needs_only_names_and_settings() -> None:
-    machine = Machine(AGENT, SOURCE, source_config())
+    machine = TurnMachine(AGENT, SOURCE, source_config())
     assert not machine.runner_up
-    assert Machine(AGENT, SOURCE, source_config(runner="echo")).runner_up
-    assert machine.expects("scout.a2a.1.1-0", 1) is None
-    assert machine.book.oldest_unanswered() is None
+    assert TurnMachine(AGENT, SOURCE, source_config(runner="echo")).runner_up
+    assert machine.find_dispatched("scout.a2a.1.1-0", 1) is None
+    assert machine.turns.oldest_unanswered() is None
 
 
 def test_the_oldest_unanswered_turn_and_the_count_by_state() -> None:
     world = World(channel_backlog_max=2)
-    book = world.driver.machine.book
+    open_turns = world.driver.machine.turns
     first = stages.running(world)
     world.later(5)
     for _ in range(2):
         stages.other(world)
     world.cancel(b"1-0")
-    oldest = book.oldest_unanswered()
+    oldest = open_turns.oldest_unanswered()
     assert oldest is not None
     assert oldest.entry == first == entry_id(1)
-    assert book.parked == {stages.CHANNEL: 1}
-    assert book.states() == {"dispatched": 1, "received": 3}, "queued, parked and the cancel"
-    assert Kind.CANCEL in {turn.kind for turn in book.open.values()}
+    assert open_turns.parked == {stages.CHANNEL: 1}
+    assert open_turns.count_by_state() == {"dispatched": 1, "received": 3}, (
+        "queued, parked and the cancel"
+    )
+    assert Kind.CANCEL in {turn.kind for turn in open_turns.open.values()}
     world.finish()
-    assert book.oldest_unanswered() is None
-    assert book.states() == {}
+    assert open_turns.oldest_unanswered() is None
+    assert open_turns.count_by_state() == {}

@@ -88,7 +88,7 @@ def test_a_lost_answer_is_settled_again_and_added_once(ack: str) -> None:
 def test_a_crash_after_the_answer_was_recorded_leaves_a_marker_that_is_swept() -> None:
     world = World()
     entry = stages.replying(world)
-    while world.driver.out.packets:
+    while world.driver.outgoing.packets:
         world.settle()
     world.tick(die=True)
     assert world.state(entry) is State.DONE
@@ -106,7 +106,7 @@ def test_a_marker_of_an_answer_that_is_not_recorded_is_not_swept() -> None:
     world.attach()
     world.driver.commit()
     world.driver.follow_up(lambda _: None)
-    packet = world.driver.out.packets[0]
+    packet = world.driver.outgoing.packets[0]
     assert not packet.work.markers
     world.settle_all()
     assert world.outcomes(entry) == [Outcome.COMPLETED]
@@ -118,13 +118,13 @@ def test_a_full_or_busy_redis_spends_no_attempt(fault: NotNow) -> None:
     world = World(outbox_attempts_max=1)
     entry = stages.replying(world)
     world.refuse(fault)
-    assert world.driver.out.packets, "the packet is kept"
+    assert world.driver.outgoing.packets, "the packet is kept"
     for _ in range(3):
         world.settle_all(Faults(outbox=fault))
         assert world.turn(entry).effect_attempts == 0
         world.later(NOT_NOW_RETRY_MS - 1)
         world.tick()
-        assert not world.driver.out.packets
+        assert not world.driver.outgoing.packets
         world.later(1)
         world.tick()
     world.settle_all()
@@ -283,10 +283,10 @@ def test_the_marker_of_an_answer_that_was_refused_since_is_not_swept() -> None:
 def test_a_refusal_of_an_older_effect_changes_nothing() -> None:
     world = World(on_interrupt="hold", outbox_attempts_max=1)
     entry = stages.telling_held(world)
-    packet = world.driver.out.packets.popleft()
+    packet = world.driver.outgoing.packets.popleft()
     world.cancel(stages.TARGET_ID)
     before = world.turn(entry)
-    world.driver.out.refused(packet, REFUSED)
+    world.driver.outgoing.on_script_refused(packet, REFUSED)
     world.tick()
     turn = world.turn(entry)
     assert (turn.intent, turn.effect_attempts) == (State.CANCELLED, 0)
@@ -297,11 +297,11 @@ def test_a_refusal_of_an_older_effect_changes_nothing() -> None:
 def test_an_answer_to_an_older_effect_does_not_end_the_newer_one() -> None:
     world = World(on_interrupt="hold")
     entry = stages.telling_held(world)
-    packet = world.driver.out.packets[0]
+    packet = world.driver.outgoing.packets[0]
     answer = world.redis.settle(packet.work)
-    world.driver.out.sent(packet)
+    world.driver.outgoing.dequeue_packet(packet)
     world.cancel(stages.TARGET_ID)
-    world.driver.out.answered(packet, answer)
+    world.driver.outgoing.on_response(packet, answer)
     world.tick()
     assert (world.state(entry), world.turn(entry).intent) == (State.REPLYING, State.CANCELLED)
     world.finish()

@@ -83,9 +83,9 @@ def test_fetching_begins_at_half_a_share_and_fills_it() -> None:
     world = World(channel_backlog_max=4)
     entries = crowd(world, 10)
     run_next(world)
-    assert not world.driver.out.fetches, "three of four are left"
+    assert not world.driver.outgoing.fetches, "three of four are left"
     run_next(world)
-    (fetch,) = world.driver.out.fetches
+    (fetch,) = world.driver.outgoing.fetches
     assert fetch == (CHANNEL, entries[4:6])
     world.finish()
 
@@ -94,12 +94,12 @@ def test_no_more_is_fetched_at_a_time_than_fits_in_memory() -> None:
     most = intake.FETCH_MAX
     world = World(channel_backlog_max=100)
     crowd(world, 100 + most + 1)
-    lane = world.driver.machine.book.queues[CHANNEL]
+    lane = world.driver.machine.turns.queues[CHANNEL]
     for turn in list(lane)[: 100 - 1]:
         world.add(None, kind=b"cancel", cancels=turn.id.encode())
     world.read()
     world.tick()
-    (_, entries) = world.driver.out.fetches[0]
+    (_, entries) = world.driver.outgoing.fetches[0]
     assert len(entries) == most
     world.finish()
 
@@ -108,10 +108,10 @@ def test_one_fetch_per_channel_at_a_time() -> None:
     world = World(channel_backlog_max=1)
     crowd(world, 4)
     run_next(world)
-    assert len(world.driver.out.fetches) == 1
+    assert len(world.driver.outgoing.fetches) == 1
     world.tick()
     world.tick()
-    assert len(world.driver.out.fetches) == 1
+    assert len(world.driver.outgoing.fetches) == 1
     world.finish()
 
 
@@ -119,10 +119,10 @@ def test_a_fetch_that_failed_is_made_again() -> None:
     world = World(channel_backlog_max=1)
     entries = crowd(world, 2)
     run_next(world)
-    lane, _ = world.driver.out.fetches.popleft()
+    lane, _ = world.driver.outgoing.fetches.popleft()
     world.driver.fetched(lane, NotNow("LOADING"))
     world.tick()
-    assert world.driver.out.fetches[0] == (lane, entries[1:])
+    assert world.driver.outgoing.fetches[0] == (lane, entries[1:])
     world.finish()
 
 
@@ -130,11 +130,11 @@ def test_a_fetch_that_was_lost_with_its_connection_is_made_again() -> None:
     world = World(channel_backlog_max=1)
     entries = crowd(world, 2)
     run_next(world)
-    assert world.driver.out.fetches
+    assert world.driver.outgoing.fetches
     world.detach()
     world.attach()
     world.tick()
-    assert world.driver.out.fetches[0] == (CHANNEL, entries[1:])
+    assert world.driver.outgoing.fetches[0] == (CHANNEL, entries[1:])
     world.finish()
 
 
@@ -170,7 +170,7 @@ def test_contents_that_come_too_late_start_nothing() -> None:
     world = World(channel_backlog_max=1)
     _, entry = crowd(world, 2)
     run_next(world)
-    lane, wanted = world.driver.out.fetches.popleft()
+    lane, wanted = world.driver.outgoing.fetches.popleft()
     world.cancel(unpack_id(entry))
     world.driver.fetched(lane, world.redis.fetch(wanted))
     world.tick()

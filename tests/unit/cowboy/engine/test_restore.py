@@ -20,9 +20,9 @@ def test_what_is_read_back_is_what_was_known(stage: Stage, ack: str) -> None:
     world = holding_world(ack)
     entry = stage(world)
     before = world.turn(entry)
-    waited = [t.row for q in world.driver.machine.book.queues.values() for t in q]
+    waited = [t.row for q in world.driver.machine.turns.queues.values() for t in q]
     world.crash()
-    after = [t.row for q in world.driver.machine.book.queues.values() for t in q]
+    after = [t.row for q in world.driver.machine.turns.queues.values() for t in q]
     assert after == waited
     world.attach()
     world.tick()
@@ -49,12 +49,12 @@ def _cancel_running(world: World) -> None:
 
 
 def _settle_one(world: World) -> None:
-    if world.driver.out.packets:
+    if world.driver.outgoing.packets:
         world.settle()
 
 
 def _fetch_one(world: World) -> None:
-    if world.driver.out.fetches:
+    if world.driver.outgoing.fetches:
         world.fetch()
 
 
@@ -109,9 +109,9 @@ def test_a_source_that_never_attached_has_an_empty_ledger() -> None:
     world = World(started=False)
     world.crash()
     assert world.turns() == []
-    assert world.driver.intake.incarnation == 0
+    assert world.driver.intake.stream_epoch == 0
     stages.done(_started(world))
-    assert world.driver.intake.incarnation == 1
+    assert world.driver.intake.stream_epoch == 1
     world.finish()
 
 

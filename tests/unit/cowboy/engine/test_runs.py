@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy.domain import NOTICES, Outcome, Slot, State
-from corral.cowboy.engine.machine import NO_ROOM, NO_ROOM_RETRY_MS
+from corral.cowboy.engine.machine import REFUSAL_RETRY_MS, TRANSIENT_REFUSALS
 from corral.cowboy.runner.protocol import RunOutcome, RunPhase, RunResult
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.world import World
@@ -130,7 +130,7 @@ def test_the_runner_refuses_a_turn() -> None:
     assert world.answers(entry) == [(Outcome.START_FAILED, told)]
 
 
-@pytest.mark.parametrize("reason", [f"{reason}: for now" for reason in NO_ROOM])
+@pytest.mark.parametrize("reason", [f"{reason}: for now" for reason in TRANSIENT_REFUSALS])
 @pytest.mark.parametrize("between", ["nothing", "crash", "reconnection"])
 def test_a_runner_without_room_is_asked_again(reason: str, between: str) -> None:
     world = World()
@@ -145,8 +145,8 @@ def test_a_runner_without_room_is_asked_again(reason: str, between: str) -> None
         world.lose_runner()
         world.connect_runner()
     else:
-        assert world.driver.machine.book.next_due_ms() == world.clock.wall_ms() + NO_ROOM_RETRY_MS
-        world.later(NO_ROOM_RETRY_MS - 1)
+        assert world.driver.machine.turns.next_due_ms() == world.clock.wall_ms() + REFUSAL_RETRY_MS
+        world.later(REFUSAL_RETRY_MS - 1)
         world.tick()
         assert not world.runner.events
         world.later(1)
@@ -165,7 +165,7 @@ def test_what_was_cancelled_is_not_asked_for_again() -> None:
     entry = world.deliver(message_id=b"m")
     world.cancel(b"m")
     world.talk()
-    world.later(NO_ROOM_RETRY_MS)
+    world.later(REFUSAL_RETRY_MS)
     world.tick()
     world.talk()
     assert world.turn(entry).outcome is Outcome.CANCELLED
@@ -205,10 +205,10 @@ def test_events_of_another_attempt_change_nothing() -> None:
     before = world.turn(entry)
     machine = world.driver.machine
     result = RunResult("completed", b"stale", "", went=True)
-    world.post(lambda: machine.refused(before.id, OLD, "stale"))
+    world.post(lambda: machine.on_refused(before.id, OLD, "stale"))
     for phase in RunPhase:
         held = result if phase is RunPhase.FINISHED else None
-        world.post(lambda phase=phase, held=held: machine.run_state(before.id, OLD, phase, held))  # type: ignore[misc]
+        world.post(lambda phase=phase, held=held: machine.on_run_state(before.id, OLD, phase, held))  # type: ignore[misc]
     world.tick()
     assert world.turn(entry).generation == before.generation
     world.finish()
@@ -218,10 +218,10 @@ def test_events_of_another_attempt_change_nothing() -> None:
 def test_a_prepared_run_that_nobody_waits_for_is_killed() -> None:
     world = World()
     machine = world.driver.machine
-    world.post(lambda: machine.prepared("scout.a2a.1.99-0", 1))
+    world.post(lambda: machine.on_prepared("scout.a2a.1.99-0", 1))
     world.driver.commit()
-    assert machine.book.orders.kill == [("scout.a2a.1.99-0", 1)]
-    assert machine.book.orders.go == []
+    assert machine.turns.orders.kill == [("scout.a2a.1.99-0", 1)]
+    assert machine.turns.orders.go == []
 
 
 # ---------------------------------------------------------------- never went

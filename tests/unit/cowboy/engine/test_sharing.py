@@ -6,7 +6,7 @@ from corral.core.clock import ManualClock
 from corral.core.sqlite import SqliteWriter
 from corral.cowboy.domain import State
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.engine.store import Rows
+from corral.cowboy.engine.store import RowCounter
 from corral.cowboy.engine.tick import Shared
 from tests.unit.cowboy.engine.samples import AGENT, source_config, turn
 from tests.unit.cowboy.engine.world import World
@@ -17,54 +17,54 @@ def engine(shared: Shared, name: str, waiting: int, first_row: int) -> Engine:
     made = Engine(shared, name, source_config(turns_concurrent_max=16))
     shared.machines.append(made.machine)
     made.machine.runner_up = True
-    made.machine.book.begin(0)
+    made.machine.turns.begin_tick(0)
     for row in range(first_row, first_row + waiting):
         one = turn(row=row, id=f"{AGENT}.{name}.1.{row}-0", channel=b"c%d" % row)
-        made.machine.book.adopt(one)
-        made.machine.book.enqueue(one)
+        made.machine.turns.index_turn(one)
+        made.machine.turns.enqueue(one)
     return made
 
 
 def end_one(source: Engine) -> None:
     """One run of a source ends, and the tick in which it does hands waiting turns over."""
-    book = source.machine.book
-    book.vacate(next(iter(book.busy.values())))
+    open_turns = source.machine.turns
+    open_turns.free_channel(next(iter(open_turns.dispatched.values())))
     source.machine.dispatch_waiting()
 
 
 def shared_slots(limit: int) -> Shared:
-    return Shared(AGENT, "uuid", cast(SqliteWriter, None), Rows(), ManualClock(), limit)
+    return Shared(AGENT, "uuid", cast(SqliteWriter, None), RowCounter(), ManualClock(), limit)
 
 
 def test_a_source_with_much_to_do_leaves_slots_to_one_that_waits() -> None:
     shared = shared_slots(limit=2)
     busy = engine(shared, "busy", 20, 1)
     busy.machine.dispatch_waiting()
-    assert len(busy.machine.book.busy) == 2, "alone, a source may have all slots"
+    assert len(busy.machine.turns.dispatched) == 2, "alone, a source may have all slots"
     late = engine(shared, "late", 1, 100)
     late.machine.dispatch_waiting()
-    assert not late.machine.book.busy, "none is free"
+    assert not late.machine.turns.dispatched, "none is free"
     end_one(busy)
-    assert len(busy.machine.book.busy) == 1, "its share, as another waits"
+    assert len(busy.machine.turns.dispatched) == 1, "its share, as another waits"
     late.machine.dispatch_waiting()
-    assert len(late.machine.book.busy) == 1
+    assert len(late.machine.turns.dispatched) == 1
     end_one(late)
     end_one(busy)
     busy.machine.dispatch_waiting()
-    assert len(busy.machine.book.busy) == 2, "nobody waits any more"
+    assert len(busy.machine.turns.dispatched) == 2, "nobody waits any more"
 
 
 def test_a_cancel_beside_the_fetch_of_a_parked_turn() -> None:
     world = World(channel_backlog_max=2, turns_concurrent_max=1)
     entries = [world.deliver(channel=b"red", message_id=b"m%d" % n) for n in range(6)]
-    assert world.driver.machine.book.parked
+    assert world.driver.machine.turns.parked
     world.add(None, kind=b"cancel", cancels=b"m4")
     world.read()
     contents = dict.fromkeys(entries[2:], b"do it")
     intake, ledger = world.driver.intake, world.driver.ledger
-    world.post(lambda: intake.fetched({**contents}, ledger))
+    world.post(lambda: intake.unpark_fetched({**contents}, ledger))
     world.tick()
     assert world.state(entries[4]) is State.REPLYING
-    queued = [one.entry for one in world.driver.machine.book.queues[b"red"]]
+    queued = [one.entry for one in world.driver.machine.turns.queues[b"red"]]
     assert entries[4] not in queued
     assert queued == sorted(queued)

@@ -78,11 +78,11 @@ def test_a_turn_moves_along_the_table_only() -> None:
     for start, to in itertools.product(State, State):
         moving = turn(state=start, generation=7)
         if to in TRANSITIONS[start]:
-            moving.move(to)
+            moving.transition(to)
             assert (moving.state, moving.generation) == (to, 8)
         else:
             with pytest.raises(TransitionError) as error:
-                moving.move(to)
+                moving.transition(to)
             assert error.value.ids == {"turn_id": moving.id}
             assert (moving.state, moving.generation) == (start, 7)
 

@@ -154,30 +154,30 @@ class SourceMachine(RuleBasedStateMachine):
         self.world.reclaim(None if everything else [pending[pick % len(pending)]])
         self._perhaps(tick)
 
-    @_when(lambda self: self.world.driver.out.packets)
+    @_when(lambda self: self.world.driver.outgoing.packets)
     @rule(tick=ticks)
     def settle(self, tick: bool) -> None:
         self.world.settle(NO_FAULTS)
         self._perhaps(tick)
 
-    @_when(lambda self: self.world.driver.out.packets)
+    @_when(lambda self: self.world.driver.outgoing.packets)
     @rule(name=st.sampled_from(sorted(FAULTS)), tick=ticks)
     def settle_in_part(self, name: str, tick: bool) -> None:
         self.world.settle(FAULTS[name])
         self._perhaps(tick)
 
-    @_when(lambda self: self.world.driver.out.packets)
+    @_when(lambda self: self.world.driver.outgoing.packets)
     @rule(name=st.sampled_from(sorted(WHOLE_FAULTS)), tick=ticks)
     def refuse(self, name: str, tick: bool) -> None:
         self.world.refuse(WHOLE_FAULTS[name])
         self._perhaps(tick)
 
-    @_when(lambda self: self.world.driver.out.packets)
+    @_when(lambda self: self.world.driver.outgoing.packets)
     @rule(packets=st.integers(1, 3))
     def lose_answer(self, packets: int) -> None:
         self.world.lose_answer(packets)
 
-    @_when(lambda self: self.world.driver.out.fetches)
+    @_when(lambda self: self.world.driver.outgoing.fetches)
     @rule(tick=ticks)
     def fetch(self, tick: bool) -> None:
         self.world.fetch()
@@ -318,7 +318,7 @@ class SourceMachine(RuleBasedStateMachine):
         self._perhaps(tick)
 
     def _held(self) -> list[bytes]:
-        incarnation = self.world.driver.intake.incarnation
+        incarnation = self.world.driver.intake.stream_epoch
         return [
             turn.entry
             for turn in self.world.checks.rows.values()

@@ -16,7 +16,7 @@ class WakesMachine(SourceMachine):
 
     def _woken(self) -> list[bytes]:
         """Entries whose turn is with a session, as far as the daemon knows."""
-        busy = self.world.driver.machine.book.busy.values()
+        busy = self.world.driver.machine.turns.dispatched.values()
         woken = {turn for turn, _ in self.world.runner.woken}
         return [turn.entry for turn in busy if turn.state is State.DISPATCHED and turn.id in woken]
 
@@ -27,12 +27,12 @@ class WakesMachine(SourceMachine):
     def answer(self, pick: int, outcome: str, tick: bool) -> None:
         entry = self._woken()[pick % len(self._woken())]
         machine = self.world.driver.machine
-        incarnation = self.world.driver.intake.incarnation
+        incarnation = self.world.driver.intake.stream_epoch
 
         def answered() -> None:
-            turn = machine.book.by_entry.get((incarnation, entry))
+            turn = machine.turns.by_entry.get((incarnation, entry))
             if turn is not None and turn.state is State.DISPATCHED:
-                machine.answered(turn, Outcome(outcome), b"said", "reply 00")
+                machine.record_session_reply(turn, Outcome(outcome), b"said", "reply 00")
 
         self.world.post(answered)
         self._perhaps(tick)

@@ -11,7 +11,7 @@ import pytest
 from corral.core.errors import GuardError
 from corral.cowboy.domain import Ack, Kind, Outcome, Slot, State, message_key
 from corral.cowboy.engine.open_turns import Batch
-from corral.cowboy.engine.store import Rows, SourceLedger, turns_of
+from corral.cowboy.engine.store import RowCounter, SourceLedger, turns_from_rows
 from corral.cowboy.turn import Guard, Turn
 from tests.unit.cowboy.engine.driver import open_database
 from tests.unit.cowboy.engine.samples import SOURCE, entry_id, turn
@@ -61,23 +61,23 @@ def conn() -> Iterator[sqlite3.Connection]:
 
 @pytest.fixture
 def ledger(conn: sqlite3.Connection) -> SourceLedger:
-    ledger = SourceLedger(SOURCE, Rows())
-    ledger.use(conn)
-    ledger.attach()
+    ledger = SourceLedger(SOURCE, RowCounter())
+    ledger.bind(conn)
+    ledger.load_position()
     return ledger
 
 
 def keep(ledger: SourceLedger, *turns: Turn) -> None:
-    ledger.write(Batch(NOW_MS, created=list(turns)))
+    ledger.write_batch(Batch(NOW_MS, created=list(turns)))
 
 
 def change(ledger: SourceLedger, now: Turn, state: State, generation: int) -> None:
     guards = {now.row: Guard(state, generation)}
-    ledger.write(Batch(NOW_MS, changed={now.row: now}, guards=guards))
+    ledger.write_batch(Batch(NOW_MS, changed={now.row: now}, guards=guards))
 
 
 def stored(conn: sqlite3.Connection) -> dict[int, Turn]:
-    return {of.row: of for of in turns_of(conn.execute("SELECT * FROM turns ORDER BY id"))}
+    return {of.row: of for of in turns_from_rows(conn.execute("SELECT * FROM turns ORDER BY id"))}
 
 
 @pytest.mark.parametrize(
@@ -141,9 +141,9 @@ def test_parked_turns_by_channel(ledger: SourceLedger) -> None:
         parked(7, channel=b"red", incarnation=2),
     )
     assert ledger.parked_counts() == {b"red": 3, b"": 2, b"blue": 1}
-    assert [of.row for of in ledger.parked(b"", 9)] == [2, 3], "no channel is as an empty one"
-    assert [of.row for of in ledger.parked(b"red", 2)] == [1, 4]
-    assert ledger.parked(b"red", 0) == []
+    assert [of.row for of in ledger.read_parked(b"", 9)] == [2, 3], "no channel is as an empty one"
+    assert [of.row for of in ledger.read_parked(b"red", 2)] == [1, 4]
+    assert ledger.read_parked(b"red", 0) == []
     assert [of.row for of in ledger.parked_elsewhere(2)] == [1, 2, 3, 4, 5]
 
 
@@ -182,26 +182,26 @@ def test_turns_are_found_by_entry_and_incarnation(ledger: SourceLedger) -> None:
 
 
 def test_the_first_open_turn_of_an_incarnation(ledger: SourceLedger) -> None:
-    assert ledger.first_open(1) is None
+    assert ledger.first_open_entry(1) is None
     keep(ledger, ended(1), row(5), parked(4), row(2, incarnation=2))
-    assert ledger.first_open(1) == entry_id(4)
+    assert ledger.first_open_entry(1) == entry_id(4)
     keep(ledger, ended(3, ack=Ack.UNACKED))
-    assert ledger.first_open(1) == entry_id(3)
+    assert ledger.first_open_entry(1) == entry_id(3)
 
 
 def test_a_position_moves_from_the_incarnation_it_was_in_only(ledger: SourceLedger) -> None:
-    ledger.move(1, entry_id(1), entry_id(5), 0)
+    ledger.save_position(1, entry_id(1), entry_id(5), 0)
     with pytest.raises(GuardError, match="stream epoch is not 0 any more"):
-        ledger.move(2, entry_id(0), entry_id(0), 0)
-    position = ledger.attach()
+        ledger.save_position(2, entry_id(0), entry_id(0), 0)
+    position = ledger.load_position()
     expected = (1, entry_id(1), entry_id(5))
     assert (position.incarnation, position.watermark, position.last_taken) == expected
-    ledger.move(2, entry_id(0), entry_id(0), 1)
+    ledger.save_position(2, entry_id(0), entry_id(0), 1)
 
 
 def test_the_sequence_only_rises(ledger: SourceLedger) -> None:
     assert [ledger.raise_sequence(least) for least in (0, 0, 10, 5, 12)] == [1, 2, 10, 11, 12]
-    assert ledger.attach().sequence == 12
+    assert ledger.load_position().sequence == 12
 
 
 def test_notes_are_listed_newest_first_and_tallies_add_up(
@@ -209,21 +209,21 @@ def test_notes_are_listed_newest_first_and_tallies_add_up(
 ) -> None:
     for number in range(3):
         batch = Batch(NOW_MS + number)
-        batch.note("empty", entry_id(number + 1), f"detail {number}")
-        batch.note("ack_short", None)
-        batch.count("entries", 5)
-        ledger.write(batch)
-    notes = ledger.notes(3)
+        batch.note_anomaly("empty", entry_id(number + 1), f"detail {number}")
+        batch.note_anomaly("ack_short", None)
+        batch.increment("entries", 5)
+        ledger.write_batch(batch)
+    notes = ledger.read_notes(3)
     assert [(note.at_ms - NOW_MS, note.kind, note.entry, note.detail) for note in notes] == [
         (2, "ack_short", None, ""), (2, "empty", "3-0", "detail 2"), (1, "ack_short", None, ""),
     ]  # fmt: skip
-    assert ledger.tallies() == {"empty": 3, "ack_short": 3, "entries": 15}
-    other = SourceLedger("mail", Rows())
-    other.use(conn)
-    other.attach()
-    assert (other.notes(9), other.tallies()) == ([], {})
+    assert ledger.read_tallies() == {"empty": 3, "ack_short": 3, "entries": 15}
+    other = SourceLedger("mail", RowCounter())
+    other.bind(conn)
+    other.load_position()
+    assert (other.read_notes(9), other.read_tallies()) == ([], {})
 
 
 def test_outside_a_transaction_the_ledger_does_not_answer() -> None:
     with pytest.raises(GuardError, match="outside a transaction"):
-        SourceLedger(SOURCE, Rows()).open_turns()
+        SourceLedger(SOURCE, RowCounter()).open_turns()

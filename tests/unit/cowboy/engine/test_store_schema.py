@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from corral.cowboy.engine.open_turns import Batch
-from corral.cowboy.engine.store import Rows, SourceLedger
+from corral.cowboy.engine.store import RowCounter, SourceLedger
 from tests.unit.cowboy.engine.driver import open_database
 from tests.unit.cowboy.engine.samples import SOURCE, entry_id, turn
 
@@ -47,11 +47,11 @@ VALUES (9, 'a2a', 0, 0, zeroblob(16), zeroblob(16))
 def conn() -> Iterator[sqlite3.Connection]:
     """A ledger with two turns."""
     conn = open_database()
-    ledger = SourceLedger(SOURCE, Rows())
-    ledger.use(conn)
-    ledger.attach()
+    ledger = SourceLedger(SOURCE, RowCounter())
+    ledger.bind(conn)
+    ledger.load_position()
     second = turn(row=2, id="turn 2", entry=entry_id(2), identity=b"i" * 32)
-    ledger.write(Batch(1, created=[turn(content=b"x"), second]))
+    ledger.write_batch(Batch(1, created=[turn(content=b"x"), second]))
     yield conn
     conn.close()
 

@@ -14,7 +14,7 @@ from corral.core.sqlite import migrations
 from corral.cowboy.domain import Ack, Kind, Outcome, Slot, State
 from corral.cowboy.engine import rows
 from corral.cowboy.engine.open_turns import Batch
-from corral.cowboy.engine.store import Rows, SourceLedger, open_ledger, turns_of
+from corral.cowboy.engine.store import RowCounter, SourceLedger, open_ledger, turns_from_rows
 from corral.cowboy.turn import Guard, Turn
 from tests.unit.cowboy.engine.driver import open_database
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE, entry_id, turn
@@ -90,14 +90,14 @@ def conn() -> Iterator[sqlite3.Connection]:
 
 @pytest.fixture
 def ledger(conn: sqlite3.Connection) -> SourceLedger:
-    ledger = SourceLedger(SOURCE, Rows())
-    ledger.use(conn)
-    ledger.attach()
+    ledger = SourceLedger(SOURCE, RowCounter())
+    ledger.bind(conn)
+    ledger.load_position()
     return ledger
 
 
 def stored(conn: sqlite3.Connection) -> dict[str, Any]:
-    (found,) = turns_of(conn.execute("SELECT * FROM turns"))
+    (found,) = turns_from_rows(conn.execute("SELECT * FROM turns"))
     return {name: getattr(found, name) for name in FIELDS}
 
 
@@ -115,7 +115,7 @@ def test_the_common_turn_is_written_by_the_short_statement(
 ) -> None:
     new = turn(**ANSWERED)
     assert rows.is_answered(new)
-    ledger.write(Batch(NOW_MS, created=[new]))
+    ledger.write_batch(Batch(NOW_MS, created=[new]))
     assert stored(conn) == values(new)
 
 
@@ -124,7 +124,7 @@ def test_a_new_turn_with_another_value_is_written_whole(
     ledger: SourceLedger, conn: sqlite3.Connection, name: str
 ) -> None:
     new = turn(**(ANSWERED | {name: OTHERWISE[name]}))
-    ledger.write(Batch(NOW_MS, created=[new]))
+    ledger.write_batch(Batch(NOW_MS, created=[new]))
     assert stored(conn) == values(new)
 
 
@@ -136,8 +136,8 @@ def test_common_and_other_turns_are_written_in_one_batch(
         for n in (1, 2, 3)
     ]
     turns[1] = replace(turns[1], outcome=Outcome.FAILED)
-    ledger.write(Batch(NOW_MS, created=turns))
-    found = turns_of(conn.execute("SELECT * FROM turns ORDER BY id"))
+    ledger.write_batch(Batch(NOW_MS, created=turns))
+    found = turns_from_rows(conn.execute("SELECT * FROM turns ORDER BY id"))
     assert [values(one) for one in found] == [values(one) for one in turns]
 
 
@@ -171,12 +171,12 @@ def test_an_end_is_written_whole(
 ) -> None:
     """What the row had before matters, too: a turn is acknowledged with its answer or before."""
     was = turn(**(ANSWERED | before))
-    ledger.write(Batch(NOW_MS, created=[replace(was)]))
+    ledger.write_batch(Batch(NOW_MS, created=[replace(was)]))
     now = replace(was, **(END | changes))
     if now.outcome is not was.outcome:  # the long update at the end leaves it alone
         conn.execute("UPDATE turns SET outcome = ?", (str(now.outcome),))
     guards = {now.row: Guard(State.REPLYING, 1)}
-    ledger.write(Batch(NOW_MS, changed={now.row: now}, guards=guards))
+    ledger.write_batch(Batch(NOW_MS, changed={now.row: now}, guards=guards))
     assert stored(conn) == values(now)
 
 
@@ -185,11 +185,11 @@ def test_the_short_end_is_guarded(
     ledger: SourceLedger, conn: sqlite3.Connection, guard: Guard
 ) -> None:
     was = turn(**ANSWERED)
-    ledger.write(Batch(NOW_MS, created=[replace(was)]))
+    ledger.write_batch(Batch(NOW_MS, created=[replace(was)]))
     now = replace(was, **(END | {"generation": guard.generation + 1}))
     assert rows.is_done(now, guard)
     with pytest.raises(GuardError, match="finish_done touched 0 rows of 1"):
-        ledger.write(Batch(NOW_MS, changed={now.row: now}, guards={now.row: guard}))
+        ledger.write_batch(Batch(NOW_MS, changed={now.row: now}, guards={now.row: guard}))
     assert stored(conn) == values(was)
 
 
@@ -221,16 +221,16 @@ def test_cheaper_checks_keep_rows_and_indexes() -> None:
     conn = sqlite3.connect("", isolation_level=None)
     apply(conn, first)
     open_ledger(conn, AGENT, 1)
-    ledger = SourceLedger(SOURCE, Rows())
-    ledger.use(conn)
-    ledger.attach()
+    ledger = SourceLedger(SOURCE, RowCounter())
+    ledger.bind(conn)
+    ledger.load_position()
     turns = [
         turn(row=n, id=f"turn {n}", entry=entry_id(n), **(changes | {"identity": bytes([n]) * 32}))
         for n, changes in enumerate(OLD_ROWS, 1)
     ]
-    ledger.write(Batch(NOW_MS, created=turns))
+    ledger.write_batch(Batch(NOW_MS, created=turns))
     before = (conn.execute("SELECT * FROM turns").fetchall(), indexes(conn))
     apply(conn, second)
     assert (conn.execute("SELECT * FROM turns").fetchall(), indexes(conn)) == before
-    assert ledger.first_open(1) == turns[0].entry
+    assert ledger.first_open_entry(1) == turns[0].entry
     conn.close()

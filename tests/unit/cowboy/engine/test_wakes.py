@@ -3,7 +3,7 @@
 import pytest
 
 from corral.cowboy.domain import Outcome, State
-from corral.cowboy.engine.machine import NO_ROOM_RETRY_MS
+from corral.cowboy.engine.machine import REFUSAL_RETRY_MS
 from corral.cowboy.runner.protocol import RunOutcome, RunPhase
 from tests.unit.cowboy.engine import stages
 from tests.unit.cowboy.engine.world import World
@@ -24,8 +24,8 @@ def die(world: World) -> None:
 
 def answer(world: World, entry: bytes, body: bytes = b"done") -> None:
     machine = world.driver.machine
-    turn = machine.book.by_entry[1, entry]
-    world.post(lambda: machine.answered(turn, Outcome.COMPLETED, body, "reply 00"))
+    turn = machine.turns.by_entry[1, entry]
+    world.post(lambda: machine.record_session_reply(turn, Outcome.COMPLETED, body, "reply 00"))
     world.tick()
 
 
@@ -61,8 +61,8 @@ def test_an_answer_while_no_runner_is_there_ends_the_run_later() -> None:
 def test_a_daemon_that_dies_with_the_answer_ends_the_run_afterwards() -> None:
     world, entry = woken()
     machine = world.driver.machine
-    turn = machine.book.by_entry[1, entry]
-    world.post(lambda: machine.answered(turn, Outcome.COMPLETED, b"done", "reply 00"))
+    turn = machine.turns.by_entry[1, entry]
+    world.post(lambda: machine.record_session_reply(turn, Outcome.COMPLETED, b"done", "reply 00"))
     world.tick(die=True)
     assert not world.runner.runs[turn.id].ending
     world.attach()
@@ -115,7 +115,7 @@ def test_a_repeat_that_finds_no_room_is_made_again() -> None:
     die(world)
     world.runner.refusing = ""
     assert world.runner.running == []
-    world.later(NO_ROOM_RETRY_MS)
+    world.later(REFUSAL_RETRY_MS)
     world.tick()
     world.talk()
     assert world.runner.running == [world.turn(entry).id]

@@ -7,9 +7,9 @@ from collections.abc import Iterable
 from typing import Any, ClassVar
 
 from corral.core.clock import ManualClock
-from corral.cowboy.domain import State, after, unpack_id
+from corral.cowboy.domain import State, next_id, unpack_id
 from corral.cowboy.engine.open_turns import Orders
-from corral.cowboy.engine.store import Note, turns_of
+from corral.cowboy.engine.store import Note, turns_from_rows
 from corral.cowboy.runner.protocol import Finished, Prepared, Refused, RunnerEvent, RunState
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.turn import Turn
@@ -48,7 +48,7 @@ class World:
     def turns(self) -> list[Turn]:
         """Every row of the ledger."""
         rows = self.conn.execute("SELECT * FROM turns ORDER BY id")
-        return turns_of(rows.fetchall())
+        return turns_from_rows(rows.fetchall())
 
     def turn(self, entry: bytes) -> Turn:
         """The row of an entry, of the newest incarnation that has one."""
@@ -59,7 +59,7 @@ class World:
 
     def notes(self, kind: str) -> list[Note]:
         with self.driver.transaction():
-            return [note for note in self.driver.ledger.notes(1_000) if note.kind == kind]
+            return [note for note in self.driver.ledger.read_notes(1_000) if note.kind == kind]
 
     def answers(self, entry: bytes) -> list[tuple[str, str]]:
         """Outcome and content of every outbox entry for an inbox entry, in this life of Redis."""
@@ -80,7 +80,7 @@ class World:
     def tick(self, *, fail: bool = False, die: bool = False) -> None:
         """One tick. `fail`: its commit is refused. `die`: the process ends right after it."""
         driver = self.driver
-        driver.ledger.use(self.conn)
+        driver.ledger.bind(self.conn)
         try:
             driver.commit(fail=fail)
         except CommitFailedError:
@@ -102,7 +102,7 @@ class World:
         for turn_id, attempt in orders.query:
             self.runner.query(turn_id, attempt)
         for turn in orders.prepare:
-            self.runner.prepare(turn.id, turn.attempt, turn.lane, resumed=turn.starts > 0)
+            self.runner.prepare(turn.id, turn.attempt, turn.channel_key, resumed=turn.starts > 0)
         for turn_id, attempt in orders.go:
             self.checks.may_go(turn_id, attempt)
             self.runner.go(turn_id, attempt)
@@ -122,7 +122,7 @@ class World:
         entries = self.redis.read(count)
         if entries:
             driver = self.driver
-            self.post(lambda: driver.intake.offer(entries, driver.ledger))
+            self.post(lambda: driver.intake.ingest(entries, driver.ledger))
 
     def deliver(self, content: bytes | None = b"do it", **fields: bytes | None) -> bytes:
         """Add, read and take in."""
@@ -139,22 +139,24 @@ class World:
         entries, gone = self.redis.claim(self.redis.pending if wanted is None else wanted)
         driver = self.driver
         if gone:
-            self.post(lambda: driver.intake.deleted(gone, driver.ledger))
+            self.post(lambda: driver.intake.on_entries_deleted(gone, driver.ledger))
         if entries:
-            self.post(lambda: driver.intake.offer(entries, driver.ledger))
+            self.post(lambda: driver.intake.ingest(entries, driver.ledger))
 
     def trim(self) -> None:
-        self.redis.trim(after(self.driver.intake.watermark))
+        self.redis.trim(next_id(self.driver.intake.watermark))
 
     # ------------------------------------------------------------ the session with Redis
 
     def attach(self, *, page: int = 100, die_before_claim: bool = False) -> None:
         """As `session.Session`: whose ledger, then everything unconfirmed, then the drain."""
         driver, redis = self.driver, self.redis
-        ours = driver.intake.incarnation
+        ours = driver.intake.stream_epoch
         incarnation = ours + 1 if redis.incarnation is None else max(ours, redis.incarnation)
         if incarnation != ours:
-            driver.urgent.append(lambda: driver.intake.restart_at(incarnation, driver.ledger))
+            driver.urgent.append(
+                lambda: driver.intake.start_stream_epoch(incarnation, driver.ledger)
+            )
             self.tick()
         if die_before_claim:
             self.crash()
@@ -164,7 +166,7 @@ class World:
         history = redis.history()
         for at in range(0, len(history), page):
             entries = history[at : at + page]
-            self.post(lambda entries=entries: driver.intake.offer(entries, driver.ledger))  # type: ignore[misc]
+            self.post(lambda entries=entries: driver.intake.ingest(entries, driver.ledger))  # type: ignore[misc]
 
         def drained() -> None:
             driver.drained = True
@@ -173,58 +175,58 @@ class World:
 
     @property
     def attached(self) -> bool:
-        return self.driver.out.attached
+        return self.driver.outgoing.attached
 
     def detach(self) -> None:
         """The connections are lost; what was on the wire was not done."""
         self.driver.drained = False
-        self.driver.out.close()
+        self.driver.outgoing.detach_session()
 
     def settle(self, faults: Faults = NO_FAULTS) -> None:
         """Redis does the next packet and answers, part by part refused as `faults` say."""
-        out = self.driver.out
+        out = self.driver.outgoing
         packet = out.packets[0]
         if packet.empty:
             out.packets.popleft()
             return
         answer = self.redis.settle(packet.work, faults)
-        out.sent(packet)
-        out.answered(packet, answer)
+        out.dequeue_packet(packet)
+        out.on_response(packet, answer)
 
     def refuse(self, fault: RedisFault) -> None:
         """Redis refuses the next packet as a whole; one that is refused for now is kept."""
-        out = self.driver.out
+        out = self.driver.outgoing
         packet = out.packets[0]
         if not isinstance(fault, NotNow):
-            out.sent(packet)
-            out.refused(packet, fault)
+            out.dequeue_packet(packet)
+            out.on_script_refused(packet, fault)
 
     def settle_round(self, faults: Faults = NO_FAULTS) -> None:
         """The packets there are, in one tick; what follows from their answers stays."""
-        for _ in range(len(self.driver.out.packets)):
+        for _ in range(len(self.driver.outgoing.packets)):
             self.settle(faults)
         self.tick()
 
     def lose_answer(self, packets: int = 1_000) -> None:
         """Redis does so many packets, and the connection is lost before its answers."""
-        for packet in list(self.driver.out.packets)[:packets]:
+        for packet in list(self.driver.outgoing.packets)[:packets]:
             self.redis.settle(packet.work)
         self.detach()
 
     def settle_all(self, faults: Faults = NO_FAULTS) -> None:
         """Every packet there is, and those that follow from their answers."""
-        while self.driver.out.packets or self.driver.events:
-            while self.driver.out.packets:
+        while self.driver.outgoing.packets or self.driver.events:
+            while self.driver.outgoing.packets:
                 self.settle(faults)
             self.tick()
 
     def fetch(self) -> None:
         """Redis answers the next fetch of parked contents."""
-        lane, entries = self.driver.out.fetches.popleft()
+        lane, entries = self.driver.outgoing.fetches.popleft()
         self.driver.fetched(lane, self.redis.fetch(entries))
 
     def fetch_all(self) -> None:
-        while self.driver.out.fetches:
+        while self.driver.outgoing.fetches:
             self.fetch()
             self.tick()
 
@@ -245,9 +247,9 @@ class World:
 
         def connected() -> None:
             driver.machine.runner_up = True
-            for turn in driver.machine.book.busy.values():
-                driver.machine.book.orders.query.append((turn.id, turn.attempt))
-            driver.machine.end_runs()
+            for turn in driver.machine.turns.dispatched.values():
+                driver.machine.turns.orders.query.append((turn.id, turn.attempt))
+            driver.machine.release_ended_runs()
 
         self.post(connected)
 
@@ -260,7 +262,7 @@ class World:
             self.runner.disconnect()
 
         def lost() -> None:
-            driver.machine.runner_up = driver.machine.instant
+            driver.machine.runner_up = driver.machine.echoes
 
         self.post(lost)
 
@@ -273,13 +275,13 @@ class World:
         machine = self.driver.machine
         match event:
             case Prepared(turn, attempt, _):
-                self.post(lambda: machine.prepared(turn, attempt))
+                self.post(lambda: machine.on_prepared(turn, attempt))
             case Refused(turn, attempt, reason):
-                self.post(lambda: machine.refused(turn, attempt, reason))
+                self.post(lambda: machine.on_refused(turn, attempt, reason))
             case Finished(turn, attempt, result):
-                self.post(lambda: machine.finished(turn, attempt, result))
+                self.post(lambda: machine.on_finished(turn, attempt, result))
             case RunState(turn, attempt, phase, outcome):
-                self.post(lambda: machine.run_state(turn, attempt, phase, outcome))
+                self.post(lambda: machine.on_run_state(turn, attempt, phase, outcome))
 
     def talk(self) -> None:
         """Let the runner's events and the daemon's orders go to and fro until both are silent."""
@@ -313,7 +315,7 @@ class World:
         def event() -> None:
             turn = driver.held(turn_id)
             if turn is not None:
-                driver.machine.release(turn)
+                driver.machine.release_held(turn)
                 self.checks.releases[turn_id] += 1
 
         self.post(event)
@@ -324,7 +326,7 @@ class World:
         def event() -> None:
             turn = driver.held(turn_id)
             if turn is not None:
-                driver.machine.abandon(turn)
+                driver.machine.abandon_held(turn)
 
         self.post(event)
 
