@@ -138,11 +138,11 @@ class Gateway:
         self._work[agent].clear()
 
     async def take_deliveries(self, agent: str, count: int) -> Sequence[Delivery]:
-        """Return the next deliveries in order. Each is returned again until it is marked as published."""
+        """Return the next deliveries in order. Each is repeated until marked as published."""
         return await self._writer.submit(lambda conn: store.take_deliveries(conn, agent, count))
 
     async def unrecorded_keys(self, agent: str) -> frozenset[str]:
-        """Return the entry keys of deliveries that were taken but are not yet marked as published."""
+        """Return the entry keys of deliveries that were taken but not marked as published."""
         return await self._writer.submit(lambda conn: store.unrecorded_keys(conn, agent))
 
     async def mark_published(self, delivery: Delivery) -> None:

@@ -150,7 +150,7 @@ async def test_a_group_at_the_end_has_passed_over_entries(how: str, backend: Bac
         assert passed in (await doctor(house))[1]["group a2a"]["text"]
 
 
-async def test_what_was_passed_over_is_on_record_when_it_is_trimmed(one_backend: Backend) -> None:
+async def test_what_was_passed_over_is_recorded_when_it_is_trimmed(one_backend: Backend) -> None:
     """Also when the first that is read lies above it, so that nothing stands still."""
     async with House(one_backend, only=("echo",)) as house:
         await house.start(DAEMON)

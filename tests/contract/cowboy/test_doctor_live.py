@@ -210,7 +210,7 @@ async def test_a_poll_that_gets_no_answer(backend: Backend) -> None:
         await until_healthy(house)
 
 
-async def test_a_server_that_stands_still_is_named_in_a_bounded_time(
+async def test_a_stalled_server_is_reported_within_a_timeout(
     one_backend: Backend,
 ) -> None:
     async with House(one_backend, only=("a2a",)) as house:

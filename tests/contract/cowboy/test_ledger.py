@@ -219,9 +219,7 @@ STALE = [Guard(State.RECEIVED, 1), Guard(State.DISPATCHED, 0), Guard(State.HELD,
 
 
 @pytest.mark.parametrize("guard", STALE, ids=lambda guard: f"{guard.state}-{guard.generation}")
-async def test_a_row_that_is_not_what_the_tick_thought_undoes_the_tick(
-    bench: Bench, guard: Guard
-) -> None:
+async def test_a_failed_guard_rolls_back_the_tick(bench: Bench, guard: Guard) -> None:
     await bench.keep(received(1), received(2))
     good = received(2, state=State.DISPATCHED, generation=1)
     bad = received(1, state=State.DISPATCHED, generation=2)
@@ -293,18 +291,18 @@ async def test_a_tombstone_goes_at_the_watermark_and_not_one_above_it(bench: Ben
     assert await purged(bench, tombstone(MARK), tombstone(MARK + 1)) == {MARK}
 
 
-async def test_what_an_earlier_incarnation_left_goes_whatever_its_id(bench: Bench) -> None:
+async def test_turns_of_earlier_epochs_are_purged_regardless_of_id(bench: Bench) -> None:
     former, later = tombstone(70, incarnation=1), tombstone(71, incarnation=3)
     assert await purged(bench, former, later) == {70}
 
 
 @pytest.mark.parametrize("ack", [Ack.UNACKED, Ack.FORGOTTEN])
-async def test_what_is_not_acknowledged_stays(bench: Bench, ack: Ack) -> None:
+async def test_unacknowledged_turns_are_not_purged(bench: Bench, ack: Ack) -> None:
     assert await purged(bench, tombstone(1, ack=ack)) == set()
 
 
 @pytest.mark.parametrize("state", [State.RECEIVED, State.DISPATCHED, State.HELD])
-async def test_what_is_open_stays_however_old_it_is(bench: Bench, state: State) -> None:
+async def test_open_turns_are_never_purged(bench: Bench, state: State) -> None:
     turn = received(1, state=state, incarnation=1, received_at_ms=0, ack=Ack.ACKED)
     assert await purged(bench, turn) == set()
 

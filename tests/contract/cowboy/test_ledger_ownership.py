@@ -289,7 +289,7 @@ async def test_a_full_redis_still_learns_what_an_older_copy_lacks(backend: Backe
             assert await house.outbox("chat") == []
 
 
-async def test_a_mark_that_a_full_redis_lacks_begins_one_incarnation(backend: Backend) -> None:
+async def test_a_mark_that_a_full_redis_lacks_begins_one_epoch(backend: Backend) -> None:
     async with House(backend, only=("echo",)) as house:
         async with house.inside():
             await house.until_state("echo", "running")

@@ -100,7 +100,7 @@ async def test_the_status_command_asks_the_daemon_or_else_redis(one_backend: Bac
             assert {source["source"] for source in agent["sources"]} == {"a2a", "echo"}
 
 
-async def test_status_while_everything_moves(backend: Backend, tmp_path: Path) -> None:
+async def test_status_under_load(backend: Backend, tmp_path: Path) -> None:
     """Asked again and again, beside ticks in another thread, and with metrics being written."""
     async with House(backend, only=("echo",), changes={"echo": {"read_count": 50}}) as house:
         entries = [await house.send("echo", f"{n}", channel=f"c{n % 50}") for n in range(600)]

@@ -76,7 +76,7 @@ async def test_find_by_each_kind_of_id(one_backend: Backend) -> None:
         assert (await house.ask("integrity"))["integrity"] == "ok"
 
 
-async def test_a_resubmission_is_put_on_record(one_backend: Backend) -> None:
+async def test_a_resubmission_is_put_recorded(one_backend: Backend) -> None:
     async with House(one_backend, only=("echo",)) as house, house.inside():
         entry = await house.send("echo", "x")
         await house.until_answered("echo", [entry])

@@ -114,7 +114,7 @@ class Broken(Relay):
         raise KeyError("some words")
 
 
-async def test_fault_of_a_leg_that_nobody_foresaw_ends_all(
+async def test_an_internal_relay_error_stops_the_gateway(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name, value in environment(tmp_path).items():
@@ -151,7 +151,7 @@ async def test_settings_that_are_right(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("held", ["", "two words", "t\xfc"])
-async def test_token_that_is_none(tmp_path: Path, held: str) -> None:
+async def test_an_invalid_token_file_is_rejected(tmp_path: Path, held: str) -> None:
     given = environment(tmp_path)
     (tmp_path / "token").write_bytes(held.encode("latin-1"))
     status, err = await ended(given, "run")

@@ -136,7 +136,7 @@ async def test_a_missing_replica(house, tmp_path):
     assert await found(given) == {"not_serving", "database_missing", "replicas_missing"}
 
 
-async def test_redis_that_is_away_or_refuses(house: House, tmp_path: Path) -> None:
+async def test_redis_unavailable_or_rejecting_the_login(house: House, tmp_path: Path) -> None:
     given = settings(house, tmp_path)
     assert await found(given) == {"not_serving", "database_missing", "group_missing"}
     outbox = f"{AGENT}:{SOURCE}:outbox"

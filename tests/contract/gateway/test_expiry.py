@@ -43,9 +43,7 @@ async def done(gateway: Gateway, message_id: str = "m-1") -> Task:
 # ---- open ones ------------------------------------------------------------------------------
 
 
-async def test_task_that_never_ends_gives_its_place_back(
-    found: Gateway, clock: ManualClock
-) -> None:
+async def test_a_timed_out_task_frees_capacity(found: Gateway, clock: ManualClock) -> None:
     for number in range(2):
         await found.send(ANN, Send(f"m-{number}", "work"))
     await publish(found)
@@ -58,7 +56,7 @@ async def test_task_that_never_ends_gives_its_place_back(
     assert (await found.send(ANN, Send("m-2", "work"))).state is State.SUBMITTED
 
 
-async def test_agent_is_told_of_what_it_has_and_gets_nothing_else(
+async def test_a_timeout_cancels_only_published_messages(
     found: Gateway, clock: ManualClock
 ) -> None:
     taken = await found.send(ANN, Send("m-1", "work"))
@@ -74,7 +72,7 @@ async def test_agent_is_told_of_what_it_has_and_gets_nothing_else(
     assert not await found.settle(taken.task_id, State.COMPLETED, "too late")
 
 
-async def test_question_that_nobody_answers_ends(found: Gateway, clock: ManualClock) -> None:
+async def test_an_unanswered_question_times_out(found: Gateway, clock: ManualClock) -> None:
     task = await found.send(ANN, Send("m-1", "ask"))
     await publish(found)
     clock.advance(DAY_S - 1)
@@ -86,7 +84,7 @@ async def test_question_that_nobody_answers_ends(found: Gateway, clock: ManualCl
     assert (await found.get(ANN, task.task_id)).state is State.CANCELED
 
 
-async def test_who_waits_is_told_of_the_end(found: Gateway, clock: ManualClock) -> None:
+async def test_a_blocking_call_returns_on_timeout(found: Gateway, clock: ManualClock) -> None:
     task = await found.send(ANN, Send("m-1", "work"))
     waiting = asyncio.create_task(found.wait_until_resting(ANN, task.task_id))
     await asyncio.sleep(0)
@@ -147,7 +145,9 @@ async def test_task_is_known_for_its_retention(found: Gateway, clock: ManualCloc
     assert (await found.page(ANN, TaskFilter(9))).total == 0
 
 
-async def test_task_whose_agent_is_not_told_yet_is_kept(found: Gateway, clock: ManualClock) -> None:
+async def test_a_task_with_an_unpublished_cancel_is_kept(
+    found: Gateway, clock: ManualClock
+) -> None:
     task = await found.send(ANN, Send("m-1", "work"))
     await found.take_deliveries("scout", 1)
     await found.cancel(ANN, task.task_id)
@@ -157,7 +157,7 @@ async def test_task_whose_agent_is_not_told_yet_is_kept(found: Gateway, clock: M
     assert (await found.sweep()).forgotten == 1
 
 
-async def test_many_are_forgotten_in_one_go(tmp_path: Path, clock: ManualClock) -> None:
+async def test_one_sweep_purges_several_batches(tmp_path: Path, clock: ManualClock) -> None:
     """More than one batch."""
     async with Gateway(tmp_path / "g.db", clock=clock) as gateway:
         for number in range(201):

@@ -82,7 +82,7 @@ async def test_message_goes_to_the_agent_and_its_answer_comes_back(
     ]
 
 
-async def test_all_may_be_away_for_a_while(house: House, tmp_path: Path) -> None:
+async def test_tasks_survive_outages_of_each_service(house: House, tmp_path: Path) -> None:
     """The gateway takes messages without Redis; the legs go on when it is there."""
     await house.start()
     await house.slay(REDIS)
@@ -93,7 +93,7 @@ async def test_all_may_be_away_for_a_while(house: House, tmp_path: Path) -> None
         assert (await rested(gateway, task)).text == "hello"
 
 
-async def test_answer_that_came_while_the_gateway_was_away(house: House, tmp_path: Path) -> None:
+async def test_a_reply_is_read_after_a_gateway_restart(house: House, tmp_path: Path) -> None:
     await house.start()
     async with carried(house, tmp_path) as gateway:
         task = await gateway.send(ANN, Send("m", "hello"))
@@ -144,7 +144,7 @@ async def test_lost_answer_to_the_addition_adds_nothing_twice(house: House, tmp_
         assert await house.admin("XLEN", f"{AGENT}:{SOURCE}:inbox") == 2
 
 
-async def test_marker_that_a_kill_left_behind_goes_at_the_next_start(
+async def test_deduplication_key_that_a_kill_left_behind_goes_at_the_next_start(
     house: House, tmp_path: Path
 ) -> None:
     await house.start(REDIS)
@@ -337,7 +337,7 @@ class Deaf(Relay):
         raise OSError("no connection")
 
 
-async def test_legs_end_when_they_are_cancelled_while_they_connect(tmp_path: Path) -> None:
+async def test_the_relay_can_be_cancelled_while_connecting(tmp_path: Path) -> None:
     async with Gateway(tmp_path / "gateway.db") as gateway:
         carrier = Deaf(gateway, Stream("scout", Endpoint(socket="none"), "u", tmp_path / "p"))
         legs = asyncio.create_task(carrier.run())

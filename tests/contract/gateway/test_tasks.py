@@ -89,7 +89,7 @@ async def test_answer_that_cannot_be_stored(alone: Gateway) -> None:
     assert (await alone.get(ANN, task.task_id)).text == "a\ufffdb\ufffdc"
 
 
-async def test_everyone_who_waits_is_told(alone: Gateway) -> None:
+async def test_every_waiter_gets_the_result(alone: Gateway) -> None:
     task = await alone.send(ANN, Send("m", "x"))
     waiting = [asyncio.create_task(alone.wait_until_resting(ANN, task.task_id)) for _ in range(5)]
     await asyncio.sleep(0)
@@ -160,7 +160,7 @@ def call(method: str, **params: Any) -> bytes:
     return json.dumps({"jsonrpc": "2.0", "id": "1", "method": method, "params": params}).encode()
 
 
-async def test_door_wants_a_token(door: Door) -> None:
+async def test_requests_need_a_token(door: Door) -> None:
     body = call("GetTask", id="t")
     assert (await door.post(body))[0] == 200
     for token, scheme in (("wrong", "Bearer"), ("", "Bearer"), ("anns-token", "Basic")):
@@ -220,7 +220,7 @@ async def test_body_at_the_limit_and_past_it(door: Door) -> None:
     assert (await door.post(body.ljust(4097)))[0] == 413
 
 
-async def test_what_is_wrong_has_a_code(door: Door) -> None:
+async def test_invalid_requests_get_error_codes(door: Door) -> None:
     for body, code in ((b"{", -32700), (b"{}", -32600), (call("x"), -32601)):
         status, answer = await door.post(body)
         assert (status, answer["error"]["code"]) == (200, code)
@@ -235,7 +235,7 @@ async def test_what_is_wrong_has_a_code(door: Door) -> None:
     }
 
 
-async def test_extension_is_named_to_who_names_it(door: Door) -> None:
+async def test_a_requested_extension_is_confirmed(door: Door) -> None:
     url, body = "http://localhost/a2a/scout/", call("ListTasks")
     headers = {"Authorization": "Bearer anns-token", "A2A-Version": "1.0"}
     async with door.http.post(url, data=body, headers=headers) as answer:
@@ -245,7 +245,9 @@ async def test_extension_is_named_to_who_names_it(door: Door) -> None:
         assert answer.headers["A2A-Extensions"] == IDEMPOTENT_URI
 
 
-async def test_stream_that_breaks_says_so(door: Door, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_interrupted_stream_sends_an_error(
+    door: Door, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It has begun, so there is no other answer; and nobody takes its end for the task's."""
     task = await door.gateway.send(ANN, Send("m", "x"))
 
@@ -262,7 +264,7 @@ async def test_stream_that_breaks_says_so(door: Door, monkeypatch: pytest.Monkey
     assert "disk" not in text
 
 
-async def test_client_that_goes_away_changes_nothing(door: Door) -> None:
+async def test_a_disconnect_leaves_the_task_unchanged(door: Door) -> None:
     """Its call waits for an end that does not come; the task is there all the same."""
     message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": "work"}]}
     waiting = asyncio.create_task(door.post(call("SendMessage", message=message)))

@@ -225,7 +225,10 @@ class Engine:
         )
         self.offered = 0
         self.outgoing.restart.clear()
-        position, waiting, tallies = await self.shared.writer.submit(self._read_open_turns)
+        self._restore(*await self.shared.writer.submit(self._read_open_turns))
+
+    def _restore(self, position: Position, waiting: list[Turn], tallies: dict[str, int]) -> None:
+        """Resume at the stored position. `waiting` holds the cancel entries to reapply."""
         self.intake.stream_epoch = position.incarnation
         self.intake.watermark = position.watermark
         self.intake.last_taken = position.last_taken
@@ -250,13 +253,16 @@ class Engine:
 
     # ------------------------------------------------------------ the tick
 
-    async def _run_tick(self) -> None:
+    def _take_events(self) -> list[Event]:
         self._posted.clear()
         events, self._urgent = self._urgent, []
         if self.verified:
             events += self._events
             self._events = []
-        offered = self.offered
+        return events
+
+    async def _run_tick(self) -> None:
+        events, offered = self._take_events(), self.offered
         tick = await self.shared.writer.submit(lambda conn: self._apply_events(conn, events))
         self.offered -= offered
         self._perform_side_effects(tick)
@@ -385,9 +391,11 @@ class Engine:
 
         self.post(set_drained)
 
-    def on_fetched(self, lane: bytes, contents: dict[bytes, bytes | None] | RedisFault) -> None:
+    def on_fetched(
+        self, channel_key: bytes, contents: dict[bytes, bytes | None] | RedisFault
+    ) -> None:
         """Accept fetched content for parked turns, and allow the channel's next fetch."""
-        self.outgoing.fetching.discard(lane)
+        self.outgoing.fetching.discard(channel_key)
         if isinstance(contents, RedisFault):
             self.schedule_tick()
             return

@@ -260,18 +260,18 @@ class Intake:
             turn.content = content
             turns.enqueue(turn)
 
-    def fetch_count(self, lane: bytes) -> int:
+    def fetch_count(self, channel_key: bytes) -> int:
         """Return how many parked turns to fetch for a channel; 0 while its queue is long enough."""
         turns, share = self.machine.turns, self.machine.config.channel_backlog_max
-        size = turns.channel_size(lane)
-        if not turns.parked.get(lane) or size > share // 2:
+        size = turns.channel_size(channel_key)
+        if not turns.parked.get(channel_key) or size > share // 2:
             return 0
         return min(max(share - size, 1), FETCH_MAX)
 
-    def start_stream_epoch(self, incarnation: int, lookup: Lookup) -> None:
+    def start_stream_epoch(self, epoch: int, lookup: Lookup) -> None:
         """The stream was recreated: its old entries are gone, so none is pending."""
         machine, turns = self.machine, self.machine.turns
-        self.stream_epoch = incarnation
+        self.stream_epoch = epoch
         self.watermark = self.last_taken = ZERO_ID
         for turn in list(turns.open.values()):
             if turn.ack is not Ack.ACKED:
@@ -280,7 +280,7 @@ class Intake:
                 machine.remove_if_closed(turn)
         turns.acks.clear()
         turns.loose_acks.clear()
-        for turn in lookup.parked_elsewhere(incarnation):
+        for turn in lookup.parked_elsewhere(epoch):
             turn.ack = Ack.ACKED
             self._reply_payload_lost(turn)
 
@@ -338,10 +338,10 @@ class Intake:
             turn = fresh[-1] if fresh else lookup.by_message(cancels, order.row)
         return self._bring_into_memory(turn) if turn is not None else None
 
-    def load_turn(self, incarnation: int, entry: bytes, lookup: Lookup) -> Turn:
+    def load_turn(self, epoch: int, entry: bytes, lookup: Lookup) -> Turn:
         """Return a turn, loading it into memory if it is parked. Raises UsageError if unknown."""
-        turn = self.machine.turns.by_entry.get((incarnation, entry))
-        turn = turn or lookup.by_entries(incarnation, [entry]).get(entry)
+        turn = self.machine.turns.by_entry.get((epoch, entry))
+        turn = turn or lookup.by_entries(epoch, [entry]).get(entry)
         if turn is None:
             raise UsageError("no such turn", hint="cowboy turns list AGENT shows the open ones")
         return self._bring_into_memory(turn)

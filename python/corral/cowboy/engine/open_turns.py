@@ -108,7 +108,7 @@ class OpenTurns:
         batch.fresh[turn.entry] = turn
         if turn.identity is not None:
             batch.said.setdefault(turn.identity[:16], set()).add(turn.identity)
-        # Register a guard now, so that `mark_changed` does not queue an update for the unwritten row.
+        # With a guard, `mark_changed` does not queue an update for the unwritten row.
         batch.guards[turn.row] = Guard(turn.state, turn.generation)
         self.index_turn(turn)
 
@@ -133,10 +133,10 @@ class OpenTurns:
         """Excludes turns behind an unanswered question, which must not block other channels."""
         return len(self.dispatched) - len(self.behind_question)
 
-    def channel_size(self, lane: bytes) -> int:
+    def channel_size(self, channel_key: bytes) -> int:
         """Count a channel's waiting and running turns, excluding parked ones."""
-        queue = self.queues.get(lane)
-        return (len(queue) if queue else 0) + (lane in self.dispatched)
+        queue = self.queues.get(channel_key)
+        return (len(queue) if queue else 0) + (channel_key in self.dispatched)
 
     def enqueue(self, turn: Turn, *, front: bool = False) -> None:
         channel_key = turn.channel_key

@@ -428,8 +428,8 @@ async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
 def _blocked_error(source: str, attachment: Attachment, uuid: str) -> Blocked:
     if attachment.uuid == uuid:
         message = (
-            f"source {source}: Redis has seen commit {attachment.sequence} of this ledger, which is "
-            "not in it: it was restored from an older copy"
+            f"source {source}: Redis has seen commit {attachment.sequence} of this ledger, "
+            "which is not in it: it was restored from an older copy"
         )
     else:
         message = (

@@ -125,9 +125,9 @@ class SourceLedger:
     def parked_counts(self) -> dict[bytes, int]:
         return dict(self.conn.execute(SQL["parked_counts"], (self.source_id,)).fetchall())
 
-    def read_parked(self, lane: bytes, limit: int) -> list[Turn]:
+    def read_parked(self, channel_key: bytes, limit: int) -> list[Turn]:
         return turns_from_rows(
-            self.conn.execute(SQL["parked_of_channel"], (self.source_id, lane, limit))
+            self.conn.execute(SQL["parked_of_channel"], (self.source_id, channel_key, limit))
         )
 
     def parked_elsewhere(self, incarnation: int) -> list[Turn]:
@@ -248,15 +248,13 @@ class SourceLedger:
         row = self.conn.execute(SQL["raise_sequence"], (at_least, self.source_id)).fetchone()
         return int(row[0])
 
-    def first_open_entry(self, incarnation: int) -> bytes | None:
-        row = self.conn.execute(SQL["first_open"], (self.source_id, incarnation)).fetchone()
+    def first_open_entry(self, epoch: int) -> bytes | None:
+        row = self.conn.execute(SQL["first_open"], (self.source_id, epoch)).fetchone()
         return row[0] if row is not None else None
 
-    def save_position(
-        self, incarnation: int, watermark: bytes, last_taken: bytes, before: int
-    ) -> None:
+    def save_position(self, epoch: int, watermark: bytes, last_taken: bytes, before: int) -> None:
         """Record the position. `before` is the stream epoch that it replaces."""
-        values = (incarnation, watermark, last_taken, self.source_id, before)
+        values = (epoch, watermark, last_taken, self.source_id, before)
         if self.conn.execute(SQL["move_source"], values).rowcount != 1:
             raise GuardError(f"source {self.name}: its stream epoch is not {before} any more")
 

@@ -100,7 +100,7 @@ def data(deployment: Deployment) -> Deployment:
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-def test_every_identity_is_let_in_with_its_secret(data: Deployment, protocol: int) -> None:
+def test_every_identity_is_accepted_with_its_secret(data: Deployment, protocol: int) -> None:
     for identity in data.identities:
         with data.client(identity, protocol) as client:
             assert client.ping()

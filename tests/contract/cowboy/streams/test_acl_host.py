@@ -126,7 +126,7 @@ def test_a_secret_opens_one_identity_alone(host: Host) -> None:
                 client.ping()
 
 
-def test_nobody_else_is_let_in(host: Host) -> None:
+def test_unknown_identities_are_rejected(host: Host) -> None:
     with host.server.client(host.login("operator")) as client:
         assert client.ping()
     with socket.socket(socket.AF_UNIX) as anonymous:
@@ -161,7 +161,7 @@ def test_each_identity_reaches_its_keys_and_no_others(host: Host) -> None:
         ("source.source.a", "source:a:inbox", "operator:a:inbox"),
     ],
 )
-def test_names_that_look_as_if_they_met(host: Host, identity: str, mine: str, others: str) -> None:
+def test_similar_names_share_no_keys(host: Host, identity: str, mine: str, others: str) -> None:
     """Really run, with the server's own reason; beside it stands what is allowed."""
     host.admin.acl_log_reset()
     with host.server.client(host.login(identity)) as client:

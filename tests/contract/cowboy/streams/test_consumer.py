@@ -96,7 +96,9 @@ async def test_an_outbox_entry_is_added_once_however_often_it_is_asked_for(
         assert await house.admin("XLEN", OUTBOX) == 2
 
 
-async def test_a_refused_entry_leaves_no_marker_and_acknowledges_nothing(backend: Backend) -> None:
+async def test_a_refused_entry_leaves_no_deduplication_key_and_acknowledges_nothing(
+    backend: Backend,
+) -> None:
     async with House(backend, only=("echo",)) as house, attached(house) as one:
         entry = await house.send("echo", "x")
         await one.reader.poll(10)

@@ -24,7 +24,9 @@ async def test_each_marker_names_its_own_entry(every_backend: Backend) -> None:
         assert len(added) == 4
 
 
-async def test_what_was_added_beside_a_refusal_keeps_its_marker(backend: Backend) -> None:
+async def test_what_was_added_beside_a_refusal_keeps_its_deduplication_key(
+    backend: Backend,
+) -> None:
     """The dead letter is in, the outbox refuses: the letter must not be added again."""
     async with House(backend, only=("echo",)) as house, attached(house) as one:
         await house.admin("SET", OUTBOX, "not a stream")

@@ -41,7 +41,9 @@ def completed(*words: str) -> list[str]:
         (("turns", "show", "other", ""), []),
     ],
 )
-def test_what_is_offered(words: tuple[str, ...], expected: list[str], host: Host) -> None:
+def test_completion_offers_agents_and_sources(
+    words: tuple[str, ...], expected: list[str], host: Host
+) -> None:
     host.add("scout")
     with FakeDaemon(host.control("scout"), {"turns": TURNS}):
         assert completed(*words) == expected

@@ -53,7 +53,7 @@ def test_an_error_is_one_line_and_a_hint(
     assert result.err == "cowboy: m\nhint: h\n"
 
 
-def test_a_fault_of_the_program_quotes_nothing(run: Run, host: Host, daemon_raises: Any) -> None:
+def test_an_internal_error_quotes_no_content(run: Run, host: Host, daemon_raises: Any) -> None:
     daemon_raises(KeyError("a secret"))
     result = run("run", "scout")
     assert result.exit_code == 70

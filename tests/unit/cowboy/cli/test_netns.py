@@ -92,7 +92,7 @@ def test_a_namespace_that_is_not_there(tmp_path: Path) -> None:
     assert "COWBOY_REDIS_NETNS" in caught.value.hint
 
 
-def test_one_is_where_one_is(tmp_path: Path) -> None:
+def test_entering_the_current_namespace_does_nothing(tmp_path: Path) -> None:
     (tmp_path / "here").symlink_to("/proc/self/ns/net")
     netns.enter("here", tmp_path)
 
@@ -103,7 +103,7 @@ def test_names(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "../x", "a/b", ".hidden", "n" * 64, "a b"])
-def test_what_is_no_name(name: str) -> None:
+def test_invalid_namespace_names_are_rejected(name: str) -> None:
     with pytest.raises(ConfigError, match="redis_netns: "):
         load(CowboySettings, redis_netns=name)
 

@@ -287,10 +287,9 @@ class Checks:
     def _nothing_is_left(self) -> None:
         world = self._world
         open_turns, runner = world.driver.machine.turns, world.runner
-        for things in (open_turns.dispatched, open_turns.queues, open_turns.parked, open_turns.cancels, open_turns.acks, open_turns.effects,
-                       open_turns.loose_acks, open_turns.stale_keys, open_turns.retries, open_turns.prepare_again,
-                       open_turns.in_flight):  # fmt: skip
-            assert not things
+        for name in ("dispatched", "queues", "parked", "cancels", "acks", "effects", "loose_acks",
+                     "stale_keys", "retries", "prepare_again", "in_flight"):  # fmt: skip
+            assert not getattr(open_turns, name), name
         assert set(open_turns.open) == {row for row, turn in self.rows.items() if not turn.closed}
         assert not [run for run in runner.runs.values() if not run.over]
         terminal = {turn.state for turn in self.rows.values()} - {State.HELD}

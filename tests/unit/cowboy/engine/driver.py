@@ -1,9 +1,8 @@
-"""Drive one source synchronously: the state machine, intake, packets and real ledger.
+"""Drive the engine of one source synchronously, without an event loop.
 
-It performs the steps of `engine.Engine` in the same order, without an event loop. The test decides
-when a tick runs, whether its commit succeeds, and whether the process survives it. The ledger is a
-temporary SQLite database with the real schema and statements. It uses `synchronous = OFF`, because
-crashes are only simulated here (tests/contract/cowboy/test_ledger.py kills real processes).
+The test decides when a tick runs, whether its commit succeeds, and whether the process survives it.
+The ledger is a temporary SQLite database. It uses `synchronous = OFF`, because crashes are only
+simulated here (tests/contract/cowboy/test_ledger.py kills real processes).
 """
 
 import sqlite3
@@ -13,16 +12,13 @@ from typing import cast
 
 from corral.core.clock import ManualClock
 from corral.core.sqlfiles import statements
-from corral.core.sqlite import migrations
+from corral.core.sqlite import SqliteWriter, migrations
 from corral.cowboy.config import SourceConfig
-from corral.cowboy.domain import State, previous_id
+from corral.cowboy.domain import State
 from corral.cowboy.engine.engine import Engine
-from corral.cowboy.engine.intake import Intake
-from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.open_turns import Orders
-from corral.cowboy.engine.outgoing import Outgoing
-from corral.cowboy.engine.store import RowCounter, SourceLedger, open_ledger
-from corral.cowboy.streams.connection import RedisFault
+from corral.cowboy.engine.store import RowCounter, open_ledger
+from corral.cowboy.engine.tick import Shared
 from corral.cowboy.turn import Turn
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE
 from tests.unit.later import later
@@ -46,29 +42,22 @@ def open_database() -> sqlite3.Connection:
     return conn
 
 
-class Driver:
+class Driver(Engine):
     """One process of the daemon: from its loading of the ledger to its end."""
 
-    name = SOURCE
-
     def __init__(self, conn: sqlite3.Connection, config: SourceConfig, clock: ManualClock) -> None:
+        shared = Shared(AGENT, "uuid", cast(SqliteWriter, None), RowCounter(), clock, 1_000_000)
+        super().__init__(shared, SOURCE, config)
         self.conn = conn
-        self.config = config
-        self.clock = clock
-        self.sequence = 0
-        self.ledger = SourceLedger(SOURCE, RowCounter())
-        self.events: list[Event] = []
-        self.urgent: list[Event] = []  # run before the source is verified, too
-        self.verified = False  # nothing moves until Redis has confirmed whose ledger this is
-        self.drained = False
-        self._fetch: dict[bytes, list[bytes]] = {}
-        self.outgoing = Outgoing(cast(Engine, self))
-        self.machine: TurnMachine
-        self.intake: Intake
         self.load()
 
-    def post(self, event: Event) -> None:
-        self.events.append(event)
+    @property
+    def events(self) -> list[Event]:
+        return self._events
+
+    @property
+    def urgent(self) -> list[Event]:
+        return self._urgent
 
     @contextmanager
     def transaction(self, *, fail: bool = False) -> Iterator[None]:
@@ -87,76 +76,28 @@ class Driver:
 
     def load(self) -> None:
         """Read the ledger, as after a crash."""
-        self.machine = TurnMachine(AGENT, SOURCE, self.config)
-        self.intake = Intake(self.machine)
-        self.events.clear()
-        self.urgent.clear()
         self.verified = self.drained = False
         self.outgoing.restart_session()
+        self._reset_state()
+        self._events, self._urgent = [], []
         with self.transaction():
-            position = self.ledger.load_position()
-            waiting = self.intake.load_open_turns(
-                self.ledger.open_turns(), self.ledger.parked_counts()
-            )
-        self.sequence = position.sequence
-        self.intake.stream_epoch = position.incarnation
-        self.intake.watermark = position.watermark
-        self.intake.last_taken = position.last_taken
-        for order in waiting:
-            self.post(lambda order=order: self.intake.resume_cancel(order, self.ledger))  # type: ignore[misc]
+            self._restore(*self._read_open_turns(self.conn))
 
     def commit(self, *, fail: bool = False) -> None:
         """The first half of a tick: all events so far, in one transaction."""
-        events, self.urgent = self.urgent, []
-        if self.verified:
-            events += self.events
-            self.events = []
         with self.transaction(fail=fail):
-            self._transact(events)
-
-    def _transact(self, events: list[Event]) -> None:
-        machine, open_turns, intake, ledger = (
-            self.machine,
-            self.machine.turns,
-            self.intake,
-            self.ledger,
-        )
-        start = (intake.stream_epoch, intake.watermark, intake.last_taken)
-        batch = open_turns.begin_tick(self.clock.wall_ms())
-        open_turns.requeue_due(batch.now_ms)
-        for event in events:
-            event()
-        if self.verified:
-            machine.dispatch_waiting()
-        if batch.created or batch.changed or batch.notes or batch.tallies:
-            ledger.write_batch(batch)
-            self.sequence = ledger.raise_sequence()
-        if self.drained:
-            first = ledger.first_open_entry(intake.stream_epoch)
-            mark = previous_id(first) if first is not None else intake.last_taken
-            intake.watermark = max(intake.watermark, mark)
-        if start != (intake.stream_epoch, intake.watermark, intake.last_taken):
-            ledger.save_position(intake.stream_epoch, intake.watermark, intake.last_taken, start[0])
-        self._fetch = {
-            lane: [turn.entry for turn in ledger.read_parked(lane, intake.fetch_count(lane))]
-            for lane in open_turns.parked
-            if lane not in self.outgoing.fetching and intake.fetch_count(lane)
-        }
+            self._tick = self._apply_events(self.conn, self._take_events())
+        self.sequence = max(self.sequence, self._tick.sequence)
 
     def follow_up(self, send: Callable[[Orders], None]) -> None:
         """The second half: what leaves the process after the commit."""
-        send(self.machine.turns.orders)
-        self.outgoing.queue_writes(self._fetch)
+        send(self._tick.orders)
+        self.outgoing.queue_writes(self._tick.fetch)
 
     def open(self, markers: Iterable[str]) -> None:
         """A session has attached."""
         self.verified = True
         self.outgoing.attach_session(markers)
-
-    def fetched(self, lane: bytes, contents: dict[bytes, bytes | None] | RedisFault) -> None:
-        self.outgoing.fetching.discard(lane)
-        if not isinstance(contents, RedisFault):
-            self.post(lambda: self.intake.unpark_fetched(contents, self.ledger))
 
     # ------------------------------------------------------------ for tests
 

@@ -102,7 +102,7 @@ def test_acknowledgements_are_forgotten_at_their_limit_and_not_before(most: int)
 
 
 @pytest.mark.parametrize("policy", ["dispatch", "reply"])
-def test_what_was_forgotten_is_acknowledged_when_it_is_offered_again(policy: str) -> None:
+def test_a_deferred_ack_is_retried_on_redelivery(policy: str) -> None:
     world = World(ack_attempts_max=1, ack=policy)
     entry = stages.replying(world)
     world.settle_all(stages.ACK_REFUSED)
@@ -117,7 +117,7 @@ def test_what_was_forgotten_is_acknowledged_when_it_is_offered_again(policy: str
     world.finish()
 
 
-def test_what_was_forgotten_may_be_refused_again() -> None:
+def test_a_deferred_ack_may_be_refused_again() -> None:
     world = World(ack_attempts_max=1)
     entry = stages.forgotten(world)
     world.reclaim()
@@ -127,7 +127,7 @@ def test_what_was_forgotten_may_be_refused_again() -> None:
     world.finish()
 
 
-def test_what_was_forgotten_after_it_was_done_does_not_stay_open_for_ever() -> None:
+def test_a_done_turn_with_a_deferred_ack_closes() -> None:
     world = World(ack_attempts_max=1)
     entry = stages.replying(world)
     world.lose_answer()  # the XACK of this packet was done
@@ -168,7 +168,7 @@ def test_a_lost_response_and_refused_retries_do_not_block_trimming(policy, resta
     world.finish()
 
 
-def test_what_was_forgotten_and_deleted_does_not_stay_open_for_ever() -> None:
+def test_a_deleted_entry_with_a_deferred_ack_closes() -> None:
     world = World(ack_attempts_max=1)
     entry = stages.forgotten(world)
     assert world.turn(entry).ack is Ack.FORGOTTEN
@@ -180,7 +180,7 @@ def test_what_was_forgotten_and_deleted_does_not_stay_open_for_ever() -> None:
     world.finish()
 
 
-def test_what_was_forgotten_is_offered_again_while_its_answer_is_on_the_wire() -> None:
+def test_a_deferred_ack_is_redelivered_while_the_reply_is_in_flight() -> None:
     world = World(ack_attempts_max=1)
     entry = stages.running(world)
     world.settle_all(stages.ACK_REFUSED)
@@ -212,7 +212,7 @@ def test_an_unreachable_or_busy_redis_spends_no_attempt() -> None:
     world.finish()
 
 
-def test_zero_is_success_and_at_the_first_time_an_anomaly() -> None:
+def test_a_zero_count_on_the_first_ack_is_an_anomaly() -> None:
     world = World()
     entry = stages.dispatched(world)
     world.redis.pending.clear()  # as with the wrong group
@@ -249,7 +249,7 @@ def test_a_repeated_acknowledgement_may_well_be_zero(*, crash: bool) -> None:
     world.finish()
 
 
-def test_what_never_left_is_no_repetition() -> None:
+def test_an_unsent_ack_is_not_a_repeat() -> None:
     world = World()
     world.detach()
     world.attach()

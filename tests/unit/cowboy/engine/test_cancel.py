@@ -38,7 +38,7 @@ both_acks = pytest.mark.parametrize("ack", ["dispatch", "reply"])
 
 
 @pytest.mark.parametrize("stage", list(STAGES), ids=named)
-def test_the_stages_are_what_they_say(stage: Stage) -> None:
+def test_each_stage_has_its_named_state(stage: Stage) -> None:
     world = holding_world()
     entry = stage(world)
     assert world.state(entry) is STAGES[stage]
@@ -230,7 +230,7 @@ def test_a_cancel_that_carries_the_id_it_cancels_survives_a_crash() -> None:
     assert world.outcomes(order) == [Outcome.CANCEL_APPLIED]
 
 
-def test_a_turn_id_means_its_own_incarnation() -> None:
+def test_a_turn_id_means_its_own_epoch() -> None:
     world = World()
     former = stages.running(world)
     turn_id = world.turn(former).id
@@ -295,7 +295,7 @@ def test_two_cancels_that_carry_the_id_they_cancel() -> None:
     assert world.state(entry) is State.CANCELLED
 
 
-def test_an_incarnation_that_no_ledger_can_hold() -> None:
+def test_an_epoch_that_no_ledger_can_hold() -> None:
     world = World()
     order = world.cancel(b"scout.a2a.%d.1-0" % 2**70)
     world.finish()

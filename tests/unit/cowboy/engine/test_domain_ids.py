@@ -85,7 +85,7 @@ def test_a_turn_id_says_which_entry_it_is_for(
     "text",
     ["", "a.b.1", "a.b.1.2-3.4", "a.b.x.1-0", "a.b.1.x-0", "a.b.1.1-x", "a.b.1.-1-0", "a.b..1-0"],
 )
-def test_what_is_no_turn_id_is_refused(text: str) -> None:
+def test_malformed_turn_ids_are_rejected(text: str) -> None:
     with pytest.raises(ValueError, match=r".+"):
         parse_turn_id(text)
 
@@ -114,7 +114,7 @@ def identity(**changes: bytes | None) -> bytes | None:
     return parse({k: v for k, v in fields.items() if v is not None}, LIMITS).identity
 
 
-def test_the_same_words_under_one_id_are_the_same_message() -> None:
+def test_equal_content_and_id_give_one_identity() -> None:
     assert identity() == identity()
     assert identity(traceparent=b"00-2") == identity(), "a retry may carry another trace"
     assert identity(resubmit_of=b"1-0") == identity()
@@ -135,7 +135,7 @@ def test_the_same_words_under_one_id_are_the_same_message() -> None:
     ],
     ids=str,
 )
-def test_other_words_under_one_id_share_only_the_key(changes: dict[str, bytes]) -> None:
+def test_other_content_under_one_id_shares_only_the_key(changes: dict[str, bytes]) -> None:
     one, other = identity(), identity(**changes)
     assert one is not None
     assert other is not None

@@ -109,7 +109,7 @@ async def test_a_full_disk_for_a_moment_and_the_runner_is_still_there(bench: Ben
     await bench.until(lambda: second in bench.prepared, "a hand-over after the reload")
 
 
-async def test_what_runs_is_asked_for_after_a_full_disk(bench: Bench) -> None:
+async def test_dispatched_turns_are_queried_after_a_full_disk(bench: Bench) -> None:
     """The runner may have said how a run ended while nothing could be recorded."""
     first = bench.offer(1, b"red")
     await bench.until(lambda: bench.prepared == [first], "the first hand-over")

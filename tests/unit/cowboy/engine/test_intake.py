@@ -53,7 +53,7 @@ def test_the_same_message_in_one_batch() -> None:
     assert len(world.notes("duplicate")) == 2
 
 
-def test_other_words_under_a_known_id_are_an_anomaly_and_start_a_turn() -> None:
+def test_a_reused_id_with_other_content_is_an_anomaly_and_starts_a_turn() -> None:
     world = World()
     first = world.deliver(**WORDS)
     second = world.deliver(**(WORDS | {"content": b"other"}))
@@ -157,7 +157,7 @@ def test_an_empty_entry_is_acknowledged_counted_and_not_answered(ack: str) -> No
 
 
 @both_acks
-def test_an_entry_that_was_trimmed_before_it_was_read_is_acknowledged_and_on_record(
+def test_an_entry_that_was_trimmed_before_it_was_read_is_acknowledged_and_recorded(
     ack: str,
 ) -> None:
     world = World(ack=ack)
@@ -175,7 +175,7 @@ def test_an_entry_that_was_trimmed_before_it_was_read_is_acknowledged_and_on_rec
     assert world.driver.intake.watermark == entry
 
 
-def test_an_entry_that_the_group_does_not_offer_is_on_record_unless_it_was_taken() -> None:
+def test_an_entry_that_the_group_does_not_offer_is_recorded_unless_it_was_taken() -> None:
     world = World()
     intake, ledger = world.driver.intake, world.driver.ledger
     taken, other = world.deliver(), world.add()
@@ -231,7 +231,7 @@ def test_an_entry_that_is_offered_again_is_not_started_again(stage: Stage, ack: 
 
 
 @both_acks
-def test_what_only_waits_stays_pending(ack: str) -> None:
+def test_a_waiting_turn_stays_pending(ack: str) -> None:
     world = World(ack=ack)
     entry = stages.queued(world)
     world.reclaim()

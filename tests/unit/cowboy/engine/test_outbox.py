@@ -38,7 +38,7 @@ def answered_and_refused(world: World, times: int) -> bytes:
 
 
 @both_acks
-def test_an_answer_carries_its_binding_and_is_added_once(ack: str) -> None:
+def test_an_answer_carries_its_routing_fields_and_is_added_once(ack: str) -> None:
     world = World(ack=ack)
     entry = world.deliver(b"question", **BINDING, resubmit_of=b"1-0")
     world.talk()
@@ -58,7 +58,7 @@ def test_an_answer_carries_its_binding_and_is_added_once(ack: str) -> None:
     world.finish()
 
 
-def test_a_notice_says_so_and_gives_back_only_what_was_given() -> None:
+def test_a_notice_is_marked_and_echoes_only_the_given_fields() -> None:
     world = World()
     entry = world.deliver(b"x", kind=b"odd", sender=b"ann")
     world.settle_all()
@@ -72,7 +72,7 @@ def test_a_notice_says_so_and_gives_back_only_what_was_given() -> None:
 
 
 @both_acks
-def test_a_lost_answer_is_settled_again_and_added_once(ack: str) -> None:
+def test_a_lost_response_is_retried_and_adds_one_entry(ack: str) -> None:
     world = World(ack=ack)
     entry = stages.replying(world)
     world.lose_answer()
@@ -85,7 +85,7 @@ def test_a_lost_answer_is_settled_again_and_added_once(ack: str) -> None:
     assert world.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_a_crash_after_the_answer_was_recorded_leaves_a_marker_that_is_swept() -> None:
+def test_a_crash_after_the_answer_was_recorded_leaves_a_deduplication_key_that_is_swept() -> None:
     world = World()
     entry = stages.replying(world)
     while world.driver.outgoing.packets:
@@ -99,7 +99,7 @@ def test_a_crash_after_the_answer_was_recorded_leaves_a_marker_that_is_swept() -
     world.finish()
 
 
-def test_a_marker_of_an_answer_that_is_not_recorded_is_not_swept() -> None:
+def test_a_deduplication_key_of_an_answer_that_is_not_recorded_is_not_swept() -> None:
     world = World()
     entry = stages.replying(world)
     world.lose_answer()
@@ -181,7 +181,7 @@ def test_at_the_limit_the_answer_goes_to_the_dead_letters_and_a_notice_is_tried(
 
 
 @both_acks
-def test_when_even_the_notice_is_refused_the_turn_is_dead_and_that_is_on_record(ack: str) -> None:
+def test_when_even_the_notice_is_refused_the_turn_is_dead_and_that_is_recorded(ack: str) -> None:
     world = World(outbox_attempts_max=2, ack=ack)
     entry = answered_and_refused(world, 2)
     again(world, OUTBOX)
@@ -197,7 +197,7 @@ def test_when_even_the_notice_is_refused_the_turn_is_dead_and_that_is_on_record(
     assert entry not in world.redis.pending
 
 
-def test_the_last_copy_of_an_answer_is_never_given_up() -> None:
+def test_the_last_copy_of_a_reply_is_never_dropped() -> None:
     world = World(outbox_attempts_max=2)
     entry = answered_and_refused(world, 2)
     again(world, BOTH, 20)
@@ -262,7 +262,7 @@ def test_answers_that_are_lost_again_and_again_add_nothing_twice(*, crash: bool)
     assert len(world.redis.dead) == 1
 
 
-def test_the_marker_of_an_answer_that_was_refused_since_is_not_swept() -> None:
+def test_the_deduplication_key_of_an_answer_that_was_refused_since_is_not_swept() -> None:
     world = World(outbox_attempts_max=3)
     entry = stages.running(world)
     world.settle_all()
@@ -318,7 +318,7 @@ def test_a_held_notice_that_is_refused_ends_in_the_dead_letters() -> None:
     world.finish()
 
 
-def test_content_is_gone_from_what_has_ended() -> None:
+def test_terminal_turns_have_no_content() -> None:
     world = World()
     secret = b"only between us"
     entry = world.deliver(secret)

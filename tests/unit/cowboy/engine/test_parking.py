@@ -42,7 +42,7 @@ def test_a_channel_at_its_share_and_one_past_it(share: int) -> None:
     world.finish()
 
 
-def test_other_channels_do_not_feel_it() -> None:
+def test_parking_does_not_delay_other_channels() -> None:
     world = World(channel_backlog_max=1)
     crowd(world, 5)
     other = world.deliver(channel=b"blue")
@@ -66,7 +66,7 @@ def test_parked_turns_run_in_the_order_of_their_entries(share: int, *, restart: 
     assert served(world) == [unpack_id(entry).decode() for entry in entries]
 
 
-def test_what_comes_while_some_are_parked_waits_behind_them() -> None:
+def test_new_turns_wait_behind_parked_ones() -> None:
     world = World(channel_backlog_max=2)
     entries = crowd(world, 4)
     run_next(world)  # there is room now, but two are parked
@@ -120,7 +120,7 @@ def test_a_fetch_that_failed_is_made_again() -> None:
     entries = crowd(world, 2)
     run_next(world)
     lane, _ = world.driver.outgoing.fetches.popleft()
-    world.driver.fetched(lane, NotNow("LOADING"))
+    world.driver.on_fetched(lane, NotNow("LOADING"))
     world.tick()
     assert world.driver.outgoing.fetches[0] == (lane, entries[1:])
     world.finish()
@@ -172,7 +172,7 @@ def test_contents_that_come_too_late_start_nothing() -> None:
     run_next(world)
     lane, wanted = world.driver.outgoing.fetches.popleft()
     world.cancel(unpack_id(entry))
-    world.driver.fetched(lane, world.redis.fetch(wanted))
+    world.driver.on_fetched(lane, world.redis.fetch(wanted))
     world.tick()
     assert world.turn(entry).outcome is Outcome.CANCELLED
     world.finish()

@@ -15,7 +15,7 @@ Step = Callable[[World], object]
 
 @both_acks
 @pytest.mark.parametrize("stage", list(STAGES), ids=lambda stage: stage.__name__)
-def test_what_is_read_back_is_what_was_known(stage: Stage, ack: str) -> None:
+def test_a_restart_restores_the_same_state(stage: Stage, ack: str) -> None:
     """`checks` compares the memory with the ledger after the tick that follows."""
     world = holding_world(ack)
     entry = stage(world)

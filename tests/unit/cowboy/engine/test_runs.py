@@ -36,7 +36,7 @@ def test_the_start_is_committed_before_go() -> None:
     assert world.runner.runs[turn.id].phase is RunPhase.PREPARED, "go follows the commit"
 
 
-def test_a_lost_start_is_not_said_go() -> None:
+def test_an_uncommitted_start_sends_no_go() -> None:
     world = World()
     entry = stages.dispatched(world)
     world.hear()
@@ -159,7 +159,7 @@ def test_a_runner_without_room_is_asked_again(reason: str, between: str) -> None
     assert world.runner.went[world.turn(entry).id] == 1
 
 
-def test_what_was_cancelled_is_not_asked_for_again() -> None:
+def test_a_cancelled_turn_is_not_prepared_again() -> None:
     world = World()
     world.runner.refusing = "runs_max"
     entry = world.deliver(message_id=b"m")
@@ -172,7 +172,7 @@ def test_what_was_cancelled_is_not_asked_for_again() -> None:
     world.finish()
 
 
-def test_cancelled_between_two_times_of_asking() -> None:
+def test_a_cancel_between_prepare_retries() -> None:
     world = World()
     world.runner.refusing = "runs_max"
     entry = world.deliver(message_id=b"m")
@@ -227,7 +227,7 @@ def test_a_prepared_run_that_nobody_waits_for_is_killed() -> None:
 # ---------------------------------------------------------------- never went
 
 
-def test_a_run_that_never_went_is_handed_over_again() -> None:
+def test_a_run_that_never_started_is_handed_over_again() -> None:
     world = World()
     entry = stages.dispatched(world)
     turn_id = world.turn(entry).id
@@ -240,7 +240,7 @@ def test_a_run_that_never_went_is_handed_over_again() -> None:
     assert world.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_a_committed_start_that_never_went_does_not_count() -> None:
+def test_a_committed_start_that_never_started_does_not_count() -> None:
     world = World(on_interrupt="resume", dispatch_attempts_max=1)
     entry = stages.dispatched(world)
     world.hear()
@@ -312,7 +312,7 @@ def test_a_killed_run_that_nobody_cancelled_is_interrupted() -> None:
     world.finish()
 
 
-def test_resume_runs_it_again_with_the_same_binding() -> None:
+def test_resume_runs_it_again_with_the_same_routing_fields() -> None:
     world = World(on_interrupt="resume")
     entry = world.deliver(channel=b"red", sender=b"ann", message_id=b"m")
     world.talk()

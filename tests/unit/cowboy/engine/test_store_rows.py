@@ -105,7 +105,7 @@ def test_an_update_writes_all_that_may_change(
 
 
 @pytest.mark.parametrize("ack", list(Ack))
-def test_the_short_update_at_the_end_scrubs_and_keeps_the_binding(
+def test_the_short_update_at_the_end_scrubs_and_keeps_the_routing_fields(
     ledger: SourceLedger, conn: sqlite3.Connection, ack: Ack
 ) -> None:
     before = replace(FULL, parked=False, release=False, ack=Ack.UNACKED)
@@ -173,7 +173,7 @@ def test_messages_are_found_by_their_id(ledger: SourceLedger) -> None:
     ]  # fmt: skip
 
 
-def test_turns_are_found_by_entry_and_incarnation(ledger: SourceLedger) -> None:
+def test_turns_are_found_by_entry_and_epoch(ledger: SourceLedger) -> None:
     keep(ledger, row(1), row(2, entry=entry_id(1), incarnation=2), ended(3))
     found = ledger.by_entries(1, [entry_id(1), entry_id(3), entry_id(4)])
     assert {entry: of.row for entry, of in found.items()} == {entry_id(1): 1, entry_id(3): 3}
@@ -181,7 +181,7 @@ def test_turns_are_found_by_entry_and_incarnation(ledger: SourceLedger) -> None:
     assert ledger.by_entries(1, []) == {}
 
 
-def test_the_first_open_turn_of_an_incarnation(ledger: SourceLedger) -> None:
+def test_the_first_open_turn_of_an_epoch(ledger: SourceLedger) -> None:
     assert ledger.first_open_entry(1) is None
     keep(ledger, ended(1), row(5), parked(4), row(2, incarnation=2))
     assert ledger.first_open_entry(1) == entry_id(4)
@@ -189,7 +189,7 @@ def test_the_first_open_turn_of_an_incarnation(ledger: SourceLedger) -> None:
     assert ledger.first_open_entry(1) == entry_id(3)
 
 
-def test_a_position_moves_from_the_incarnation_it_was_in_only(ledger: SourceLedger) -> None:
+def test_a_position_moves_from_the_epoch_it_was_in_only(ledger: SourceLedger) -> None:
     ledger.save_position(1, entry_id(1), entry_id(5), 0)
     with pytest.raises(GuardError, match="stream epoch is not 0 any more"):
         ledger.save_position(2, entry_id(0), entry_id(0), 0)

@@ -10,7 +10,6 @@ from corral.core.clock import ManualClock
 from corral.cowboy.domain import State, next_id, unpack_id
 from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.store import Note, turns_from_rows
-from corral.cowboy.runner.protocol import Finished, Prepared, Refused, RunnerEvent, RunState
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.turn import Turn
 from tests.unit.cowboy.engine.checks import Checks
@@ -86,8 +85,6 @@ class World:
         except CommitFailedError:
             self.detach()
             driver.load()
-            if self.runner.connected:
-                self.connect_runner()  # the engine must ask its runner again
             return
         self.checks.committed()
         if die:
@@ -167,11 +164,7 @@ class World:
         for at in range(0, len(history), page):
             entries = history[at : at + page]
             self.post(lambda entries=entries: driver.intake.ingest(entries, driver.ledger))  # type: ignore[misc]
-
-        def drained() -> None:
-            driver.drained = True
-
-        self.post(drained)
+        driver.mark_drained()
 
     @property
     def attached(self) -> bool:
@@ -223,7 +216,7 @@ class World:
     def fetch(self) -> None:
         """Redis answers the next fetch of parked contents."""
         lane, entries = self.driver.outgoing.fetches.popleft()
-        self.driver.fetched(lane, self.redis.fetch(entries))
+        self.driver.on_fetched(lane, self.redis.fetch(entries))
 
     def fetch_all(self) -> None:
         while self.driver.outgoing.fetches:
@@ -241,47 +234,22 @@ class World:
 
     def connect_runner(self) -> None:
         """A connection is made, as the first or anew: events of the former one are gone."""
-        driver = self.driver
         self.runner.events.clear()
         self.runner.connected = True
-
-        def connected() -> None:
-            driver.machine.runner_up = True
-            for turn in driver.machine.turns.dispatched.values():
-                driver.machine.turns.orders.query.append((turn.id, turn.attempt))
-            driver.machine.release_ended_runs()
-
-        self.post(connected)
+        self.driver.on_runner_connected()
 
     def lose_runner(self, *, dead: bool = False) -> None:
         """The connection is lost; `dead`: because the runner was killed."""
-        driver = self.driver
         if dead:
             self.runner.die()
         else:
             self.runner.disconnect()
-
-        def lost() -> None:
-            driver.machine.runner_up = driver.machine.echoes
-
-        self.post(lost)
+        self.driver.on_runner_lost()
 
     def hear(self, count: int = 1_000) -> None:
         """Deliver up to so many of the runner's events."""
         for _ in range(min(count, len(self.runner.events))):
-            self._heard(self.runner.events.popleft())
-
-    def _heard(self, event: RunnerEvent) -> None:
-        machine = self.driver.machine
-        match event:
-            case Prepared(turn, attempt, _):
-                self.post(lambda: machine.on_prepared(turn, attempt))
-            case Refused(turn, attempt, reason):
-                self.post(lambda: machine.on_refused(turn, attempt, reason))
-            case Finished(turn, attempt, result):
-                self.post(lambda: machine.on_finished(turn, attempt, result))
-            case RunState(turn, attempt, phase, outcome):
-                self.post(lambda: machine.on_run_state(turn, attempt, phase, outcome))
+            self.driver.on_runner_event(self.runner.events.popleft())
 
     def talk(self) -> None:
         """Let the runner's events and the daemon's orders go to and fro until both are silent."""

@@ -19,7 +19,7 @@ def empty_and_attach(world: World) -> None:
 @both_acks
 @pytest.mark.parametrize("stage", list(STAGES), ids=lambda stage: stage.__name__)
 @pytest.mark.parametrize("crash", [False, True])
-def test_open_turns_go_on_in_a_new_incarnation(stage: Stage, ack: str, *, crash: bool) -> None:
+def test_open_turns_go_on_in_a_new_epoch(stage: Stage, ack: str, *, crash: bool) -> None:
     world = holding_world(ack)
     entry = stage(world)
     (before,) = (turn for turn in world.turns() if turn.entry == entry)
@@ -59,7 +59,7 @@ def test_the_same_ids_in_a_new_stream_are_new_turns() -> None:
     assert sorted(world.outcomes(fresh)) == [Outcome.COMPLETED] * 2
 
 
-def test_a_channel_keeps_its_order_across_incarnations() -> None:
+def test_a_channel_keeps_its_order_across_epochs() -> None:
     world = World()
     first = stages.running(world)
     stages.other(world)
@@ -92,7 +92,7 @@ def test_many_parked_turns_of_several_channels_are_lost_with_their_stream_and_to
     assert lost == set(parked)
 
 
-def test_killed_after_the_new_incarnation_was_committed_and_before_redis_knew() -> None:
+def test_killed_after_the_new_epoch_was_committed_and_before_redis_knew() -> None:
     world = World()
     entry = stages.running(world)
     world.empty_redis()
@@ -105,7 +105,7 @@ def test_killed_after_the_new_incarnation_was_committed_and_before_redis_knew() 
     assert world.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_an_incarnation_that_could_not_be_committed_is_begun_again() -> None:
+def test_an_epoch_that_could_not_be_committed_is_begun_again() -> None:
     world = World()
     stages.running(world)
     world.empty_redis()
@@ -129,7 +129,7 @@ def test_answers_that_were_lost_with_redis_are_added_again() -> None:
     assert world.outcomes(entry) == [Outcome.COMPLETED]
 
 
-def test_a_cancel_that_waits_goes_on_in_a_new_incarnation() -> None:
+def test_a_cancel_that_waits_goes_on_in_a_new_epoch() -> None:
     world = World()
     entry = stages.running(world)
     order = world.cancel(stages.TARGET_ID)
