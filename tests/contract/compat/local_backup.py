@@ -40,4 +40,4 @@ else:
             file.unlink()
     empty = "DROP SCHEMA public CASCADE; CREATE SCHEMA public"
     subprocess.run(["psql", host.ledger, "-qc", empty], check=True)
-    restoring.load_open_turns(host, BACKUP, print)
+    restoring.restore(host, BACKUP, print)

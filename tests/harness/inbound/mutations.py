@@ -104,7 +104,7 @@ def _forget_notice() -> None:
         turn.transition(State.REPLYING)
         self.turns.free_channel(turn)
         turn.intent, turn.outcome, turn.slot = State.DONE, Outcome.INTERRUPTED, Slot.NOTICE
-        self.settled(turn, turn.deduplication_key, None, None, acked=False)
+        self.on_outbox_written(turn, turn.deduplication_key, None, None, acked=False)
 
     TurnMachine.apply_interrupt_policy = silent  # type: ignore[method-assign]
 

@@ -51,7 +51,7 @@ def work(synapse_python: Path) -> Iterator[Path]:
         PYTHON_VARIABLE: str(synapse_python),
     }
     out = folder / "out"
-    with out.attach_session("wb") as log:
+    with out.open("wb") as log:
         in_background = ["sh", "-c", 'trap "" INT; exec "$@"', "sh"]  # as `corral up &` in a script
         up = subprocess.Popen(
             [*in_background, *command("up", "--bridge")],
