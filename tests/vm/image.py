@@ -171,7 +171,8 @@ def _configure(tree: Path) -> None:
         for link in system.glob(f"*.wants/{wanted}.*"):
             link.unlink()
     # A host may define a unit of this name itself.
-    (tree / "usr/lib/systemd/system/nginx.service").unlink()
+    for name in ("usr/lib/systemd/system/nginx.service", "etc/init.d/nginx"):
+        (tree / name).unlink()
     _put(tree / "etc/systemd/system.conf.d/corral-vm.conf", "system.conf")
     _put(tree / "etc/systemd/journald.conf.d/corral-vm.conf", "journald.conf")
     _put(tree / "usr/local/lib/corral-vm/backdoor", "backdoor", mode=0o755)
