@@ -7,23 +7,11 @@ seconds unless the name says otherwise.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Any, Final, Protocol
 
+from corral.core.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
+
 # ---- A2A --------------------------------------------------------------------------------------
-
-
-class TaskState(StrEnum):
-    """The states of an A2A task, for both versions of the protocol."""
-
-    SUBMITTED = "submitted"
-    WORKING = "working"
-    INPUT_REQUIRED = "input-required"
-    AUTH_REQUIRED = "auth-required"
-    COMPLETED = "completed"
-    FAILED = "failed"
-    CANCELED = "canceled"
-    REJECTED = "rejected"
 
 
 TASK_ENDED: Final = frozenset(

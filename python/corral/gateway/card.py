@@ -5,9 +5,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral import __version__
+from corral.core import a2a
 
-IDEMPOTENT_URI: Final = "urn:corral:a2a:idempotent-message:1"
-TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
 _BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
 _OLD_BEARER: Final = {"type": "http", "scheme": "bearer"}
 
@@ -21,7 +20,7 @@ class Profile:
     input_modes: Sequence[str] = ("text/plain", "application/json", "*/*")
 
 
-def card(
+def build_card(
     agent: str,
     url: str,
     *,
@@ -33,6 +32,15 @@ def card(
     profile = profile or Profile()
     text = description or f"the agent {agent}"
     default_skill = {"id": "talk", "name": agent, "description": text, "tags": ["text"]}
+    about = "Resending a message id returns its existing task."
+    extensions = [
+        _build_extension(a2a.IDEMPOTENT_URI, about, {a2a.RETENTION_PARAMETER: retention_s})
+    ]
+    if (limit := profile.turn_timeout_s) is not None:
+        about = "The longest time that the agent may work on one message."
+        extensions.append(
+            _build_extension(a2a.TURN_TIMEOUT_URI, about, {a2a.TURN_TIMEOUT_PARAMETER: limit})
+        )
     return {
         "name": agent,
         "description": text,
@@ -44,7 +52,7 @@ def card(
         "capabilities": {
             "streaming": True,
             "pushNotifications": False,
-            "extensions": _extensions(retention_s, profile.turn_timeout_s),
+            "extensions": extensions,
         },
         "securitySchemes": {"bearer": {**_BEARER, **_OLD_BEARER}},
         "securityRequirements": [{"schemes": {"bearer": {"list": []}}}],
@@ -66,17 +74,5 @@ def without_old_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     return kept | {"securitySchemes": {"bearer": _BEARER}}
 
 
-def _extensions(retention_s: int, turn_timeout_s: float | None) -> list[dict[str, Any]]:
-    idempotent = {
-        "uri": IDEMPOTENT_URI,
-        "description": "Resending a message id returns its existing task.",
-        "required": False,
-        "params": {"retentionSeconds": retention_s},
-    }
-    timeout = {
-        "uri": TURN_TIMEOUT_URI,
-        "description": "The longest time that the agent may work on one message.",
-        "required": False,
-        "params": {"turnTimeoutSeconds": turn_timeout_s},
-    }
-    return [idempotent] if turn_timeout_s is None else [idempotent, timeout]
+def _build_extension(uri: str, description: str, params: dict[str, float]) -> dict[str, Any]:
+    return {"uri": uri, "description": description, "required": False, "params": params}

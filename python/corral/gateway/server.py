@@ -17,9 +17,10 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from corral.core import logs
+from corral.core import a2a, logs
 from corral.core.errors import CorralError
 from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
+from corral.core.text import without_control
 from corral.gateway import card, wire
 from corral.gateway.domain import ENDED, Send, Task
 from corral.gateway.errors import (
@@ -35,8 +36,6 @@ from corral.gateway.store import Caller, Page, TaskFilter
 from corral.gateway.wire import Call, Method
 
 CARD_PATH: Final = ".well-known/agent-card.json"
-EXTENSION_HEADERS: Final = ("A2A-Extensions", "X-A2A-Extensions")  # since 1.0, and before
-USER_HEADER: Final = "X-User-Id"
 USER_MAX_CHARS: Final = 512
 SHUTDOWN_TIMEOUT_S: Final = 2.0  # for blocking calls; their tasks continue
 KEEP_ALIVE_S: Final = 15.0
@@ -107,7 +106,7 @@ class Server:
         agent = request.match_info["agent"]
         if agent not in self._agents:
             return web.Response(status=404)
-        document = card.card(
+        document = card.build_card(
             agent,
             f"{self._base_url}/a2a/{agent}/",
             retention_s=self._gateway.limits.retention_s,
@@ -121,7 +120,7 @@ class Server:
             "Cache-Control": f"max-age={CARD_MAX_AGE_S}",
             "ETag": f'"{tag}"',
             "Last-Modified": self._started,
-            "Vary": wire.VERSION_HEADER,
+            "Vary": a2a.VERSION_HEADER,
         }
         if any(etag.value in {tag, "*"} for etag in request.if_none_match or ()):
             return web.Response(status=304, headers=headers)
@@ -177,7 +176,7 @@ class Server:
             # The allowance for attachments must not admit millions of JSON values: they cost more.
             self._check_size(2 * sum(body.count(mark) for mark in b",[{"))
         try:
-            return wire.envelope(body)
+            return wire.parse_envelope(body)
         except ParseError:
             self._check_size(len(body))
             if request.content_type.endswith(("json", "octet-stream", "form-urlencoded")):
@@ -185,7 +184,7 @@ class Server:
             raise ContentTypeError("the body must be JSON (application/json)") from None
 
     def _parse_call(self, request: web.Request, envelope: wire.Envelope, size: int) -> Call:
-        call = wire.read(envelope, _version(request), self._gateway.limits)
+        call = wire.parse_call(envelope, _version(request), self._gateway.limits)
         send = call.send
         self._check_size(len(send.text.encode()) if send and send.attachments else size)
         return call
@@ -208,7 +207,7 @@ class Server:
     async def _result(self, caller: Caller, call: Call) -> dict[str, Any]:
         match call.method:
             case Method.LIST if call.listing is not None:
-                return wire.result(call.request_id, await self._list(caller, call.listing))
+                return wire.build_result(call.request_id, await self._list(caller, call.listing))
             case Method.SEND if call.wait:
                 task = await self._gateway.wait_until_resting(caller, call.task_id)
             case Method.CANCEL:
@@ -217,8 +216,10 @@ class Server:
                 task = await self._gateway.get(caller, call.task_id)
         self._gateway.mark_read(task)
         if call.method is Method.SEND:
-            return wire.result(call.request_id, wire.sent(task, call))
-        return wire.result(call.request_id, wire.shown(task, old=call.old, history=call.history))
+            return wire.build_result(call.request_id, wire.build_send_result(task, call))
+        return wire.build_result(
+            call.request_id, wire.build_task(task, old=call.old, history=call.history)
+        )
 
     async def _list(self, caller: Caller, listing: wire.Listing) -> dict[str, Any]:
         filters = TaskFilter(
@@ -235,7 +236,9 @@ class Server:
                 self._gateway.mark_read(task)
         return {
             "tasks": [
-                wire.shown(task, old=False, history=listing.history, artifacts=listing.artifacts)
+                wire.build_task(
+                    task, old=False, history=listing.history, artifacts=listing.artifacts
+                )
                 for task in page.tasks
             ],
             "nextPageToken": page.next_token,
@@ -292,8 +295,8 @@ class Server:
         async with contextlib.aclosing(changes) as tasks:
             before: Task | None = None
             async for task in tasks:
-                for event in wire.events(before, task, call):
-                    await _send_event(response, wire.result(call.request_id, event))
+                for event in wire.build_events(before, task, call):
+                    await _send_event(response, wire.build_result(call.request_id, event))
                 self._gateway.mark_read(task)
                 before = task
 
@@ -309,7 +312,7 @@ class Server:
 
 
 def _version(request: web.Request) -> str:
-    return request.headers.get(wire.VERSION_HEADER) or request.query.get(wire.VERSION_HEADER, "")
+    return request.headers.get(a2a.VERSION_HEADER) or request.query.get(a2a.VERSION_HEADER, "")
 
 
 def _sha256(token: bytes) -> bytes:
@@ -342,7 +345,9 @@ async def _keep_alive(
 
 def _interruption_error(call: Call, error: CorralError) -> dict[str, Any]:
     _log.error("response interrupted", code=error.code, task_id=call.task_id)
-    return wire.error(call.request_id, GatewayError("could not read the task; retry the request"))
+    return wire.build_error(
+        call.request_id, GatewayError("could not read the task; retry the request")
+    )
 
 
 async def _send_event(response: web.StreamResponse, value: dict[str, Any]) -> None:
@@ -351,7 +356,7 @@ async def _send_event(response: web.StreamResponse, value: dict[str, Any]) -> No
 
 def _error_response(envelope: wire.Envelope | None, error: GatewayError) -> web.Response:
     """Build an error response: JSON, or a server-sent event if the client expects one."""
-    body = json.dumps(wire.error(envelope.request_id if envelope else None, error))
+    body = json.dumps(wire.build_error(envelope.request_id if envelope else None, error))
     if envelope is not None and envelope.wants_events:
         return web.Response(text=f"data: {body}\n\n", content_type="text/event-stream")
     return web.Response(text=body, content_type="application/json")
@@ -359,10 +364,10 @@ def _error_response(envelope: wire.Envelope | None, error: GatewayError) -> web.
 
 def _extension_headers(request: web.Request) -> dict[str, str]:
     """Build the header that confirms the idempotency extension, if the client requested it."""
-    for name in EXTENSION_HEADERS:
+    for name in a2a.EXTENSION_HEADERS:
         named = ",".join(request.headers.getall(name, ())).split(",")
-        if card.IDEMPOTENT_URI in {uri.strip() for uri in named}:
-            return {name: card.IDEMPOTENT_URI}
+        if a2a.IDEMPOTENT_URI in {uri.strip() for uri in named}:
+            return {name: a2a.IDEMPOTENT_URI}
     return {}
 
 
@@ -373,8 +378,8 @@ def _message_from_request(request: web.Request, call: Call) -> Send:
     trace = request.headers.get("traceparent", "")
     return replace(
         call.send,
-        user=wire.printable(request.headers.get(USER_HEADER, ""))[:USER_MAX_CHARS],
-        traceparent=trace if wire.TRACEPARENT.match(trace) else "",
+        user=without_control(request.headers.get(a2a.USER_HEADER, ""))[:USER_MAX_CHARS],
+        traceparent=trace if a2a.TRACEPARENT.match(trace) else "",
     )
 
 

@@ -3,14 +3,15 @@
 Throughout, `old` selects the 0.3 format.
 """
 
-import json
 import re
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
-from corral.core.text import has_control, is_storable, without_control
+from corral.core import a2a
+from corral.core.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
+from corral.core.text import has_control, is_storable
 from corral.gateway import attachments, domain
 from corral.gateway.domain import Limits, Message, Send, State, Task
 from corral.gateway.errors import (
@@ -24,11 +25,8 @@ from corral.gateway.errors import (
     VersionError,
 )
 
-VERSION_HEADER: Final = "A2A-Version"
-TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
 # Keys in a message's metadata.
 APPROVAL_KEY: Final = "urn:corral:a2a:approval:1"
-IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"
 OMITTED_KEY: Final = "urn:corral:a2a:attachments-omitted:1"
 REPLY_ARTIFACT: Final = "reply"
 
@@ -61,7 +59,7 @@ class Method(StrEnum):
     SUBSCRIBE = "SubscribeToTask"
 
 
-_OLD: Final = {
+_OLD_METHODS: Final = {
     "message/send": Method.SEND,
     "message/stream": Method.STREAM,
     "tasks/get": Method.GET,
@@ -71,21 +69,13 @@ _OLD: Final = {
 
 
 # Optional A2A methods that the gateway does not implement.
-_NOT_OFFERED: Final = {
-    **dict.fromkeys(
-        (
-            *("CreateTaskPushNotificationConfig", "GetTaskPushNotificationConfig"),
-            *("ListTaskPushNotificationConfigs", "DeleteTaskPushNotificationConfig"),
-            *(f"tasks/pushNotificationConfig/{verb}" for verb in ("set", "get", "list", "delete")),
-        ),
-        PushUnsupportedError("push notifications are not supported"),
-    ),
-    **dict.fromkeys(
-        ("GetExtendedAgentCard", "agent/getAuthenticatedExtendedCard"),
-        ExtendedCardError("this agent has no extended card"),
-    ),
-}
-_PUSH: Final = ("taskPushNotificationConfig", "pushNotificationConfig")
+_PUSH_METHODS: Final = (
+    *("CreateTaskPushNotificationConfig", "GetTaskPushNotificationConfig"),
+    *("ListTaskPushNotificationConfigs", "DeleteTaskPushNotificationConfig"),
+    *(f"tasks/pushNotificationConfig/{verb}" for verb in ("set", "get", "list", "delete")),
+)
+_EXTENDED_CARD_METHODS: Final = ("GetExtendedAgentCard", "agent/getAuthenticatedExtendedCard")
+_PUSH_FIELDS: Final = ("taskPushNotificationConfig", "pushNotificationConfig")
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,16 +117,16 @@ class Envelope:
     @property
     def wants_events(self) -> bool:
         """Whether this is a 0.3 streaming call, whose clients read errors only as stream events."""
-        return _OLD.get(self.method) in {Method.STREAM, Method.SUBSCRIBE}
+        return _OLD_METHODS.get(self.method) in {Method.STREAM, Method.SUBSCRIBE}
 
 
 # ---- requests -------------------------------------------------------------------------------
 
 
-def envelope(body: bytes) -> Envelope:
+def parse_envelope(body: bytes) -> Envelope:
     """Parse a request body. Raises `ParseError` or `InvalidRequestError`."""
     try:
-        call = json.loads(body, parse_constant=_no_constant)
+        call = a2a.parse_json(body)
     except (ValueError, RecursionError):
         raise ParseError("the body is not valid JSON") from None
     if not isinstance(call, dict) or call.get("jsonrpc") != "2.0":
@@ -151,17 +141,18 @@ def envelope(body: bytes) -> Envelope:
     return Envelope(request_id, method, params)
 
 
-def read(given: Envelope, version: str | None, limits: Limits) -> Call:
+def parse_call(given: Envelope, version: str | None, limits: Limits) -> Call:
     """Validate a request, or raise a `GatewayError`. No `version` means 0.3."""
     version = (version or "").strip() or "0.3"
     if not _VERSION.fullmatch(version):
         raise VersionError(f"A2A version {version[:16]!r} is not supported; use 1.0 or 0.3")
-    if given.method in _NOT_OFFERED:
-        error = _NOT_OFFERED[given.method]
-        raise type(error)(error.message)
-    old = given.method in _OLD
+    if given.method in _PUSH_METHODS:
+        raise PushUnsupportedError("push notifications are not supported")
+    if given.method in _EXTENDED_CARD_METHODS:
+        raise ExtendedCardError("this agent has no extended card")
+    old = given.method in _OLD_METHODS
     try:
-        method = _OLD[given.method] if old else Method(given.method)
+        method = _OLD_METHODS[given.method] if old else Method(given.method)
     except ValueError:
         raise MethodNotFoundError(f"no method {given.method[:64]!r}") from None
     if version.startswith("0") != old:
@@ -169,22 +160,22 @@ def read(given: Envelope, version: str | None, limits: Limits) -> Call:
         raise VersionError(f"{given.method} needs the header {VERSION_HEADER}: {needed}")
     params = _camel_case(given.params)
     if method in {Method.SEND, Method.STREAM}:
-        return _send(given, method, limits, old=old)
+        return _parse_send(given, method, limits, old=old)
     if method is Method.LIST:
-        return Call(given.request_id, method, old, listing=_listing(params, limits))
-    history = _count(params, "historyLength", limits.history_max)
+        return Call(given.request_id, method, old, listing=_parse_listing(params, limits))
+    history = _read_count(params, "historyLength", limits.history_max)
     return Call(
-        given.request_id, method, old, task_id=_ident(params, "id", limits), history=history
+        given.request_id, method, old, task_id=_read_id(params, "id", limits), history=history
     )
 
 
-def _send(given: Envelope, method: Method, limits: Limits, *, old: bool) -> Call:
+def _parse_send(given: Envelope, method: Method, limits: Limits, *, old: bool) -> Call:
     message, configuration = given.params.get("message"), given.params.get("configuration")
     configuration = {} if configuration is None else configuration
     if not isinstance(message, dict) or not isinstance(configuration, dict):
         raise InvalidParamsError("params needs a message, and configuration is an object")
     message, configuration = _camel_case(message), _camel_case(configuration)
-    if any(configuration.get(name) for name in _PUSH):
+    if any(configuration.get(name) for name in _PUSH_FIELDS):
         raise PushUnsupportedError("push notifications are not supported")
     if message.get("role") not in (("user",) if old else ("ROLE_USER", 1)):
         raise InvalidParamsError("message.role must be the user role")
@@ -192,18 +183,18 @@ def _send(given: Envelope, method: Method, limits: Limits, *, old: bool) -> Call
         wait = configuration.get("blocking", True) is not False
     else:
         wait = configuration.get("returnImmediately", False) is not True
-    text, attached = _content(message.get("parts"), limits)
+    text, attached = _parse_parts(message.get("parts"), limits)
     metadata = message["metadata"] if isinstance(message.get("metadata"), dict) else {}
-    question = _ident(metadata, IN_REPLY_TO_KEY, limits) if metadata.get(IN_REPLY_TO_KEY) else ""
+    question = _read_id(metadata, IN_REPLY_TO_KEY, limits) if metadata.get(IN_REPLY_TO_KEY) else ""
     send = Send(
-        message_id=_ident(message, "messageId", limits),
+        message_id=_read_id(message, "messageId", limits),
         text=text,
         attachments=attached,
         in_reply_to=question,
-        context_id=_ident(message, "contextId", limits) if message.get("contextId") else None,
-        task_id=_ident(message, "taskId", limits) if message.get("taskId") else None,
+        context_id=_read_id(message, "contextId", limits) if message.get("contextId") else None,
+        task_id=_read_id(message, "taskId", limits) if message.get("taskId") else None,
     )
-    history = _count(configuration, "historyLength", limits.history_max)
+    history = _read_count(configuration, "historyLength", limits.history_max)
     return Call(given.request_id, method, old, send=send, wait=wait, history=history)
 
 
@@ -217,7 +208,7 @@ def _camel_case(fields: dict[str, Any]) -> dict[str, Any]:
     return renamed | fields
 
 
-def _content(parts: object, limits: Limits) -> tuple[str, bytes]:
+def _parse_parts(parts: object, limits: Limits) -> tuple[str, bytes]:
     """Return the text parts joined by newlines, and the other parts as encoded attachments."""
     if not isinstance(parts, list) or not 0 < len(parts) <= limits.parts_max:
         raise InvalidParamsError(f"a message needs 1 to {limits.parts_max} parts")
@@ -232,26 +223,26 @@ def _content(parts: object, limits: Limits) -> tuple[str, bytes]:
     return text, attachments.from_parts(others, limits.attachments_max_bytes)
 
 
-def _listing(params: dict[str, Any], limits: Limits) -> Listing:
+def _parse_listing(params: dict[str, Any], limits: Limits) -> Listing:
     token, since = params.get("pageToken") or "", params.get("statusTimestampAfter")
     if not isinstance(token, str) or not _PAGE_TOKEN.fullmatch(token):
         raise InvalidParamsError("pageToken is invalid; start again from the first page")
     status = params.get("status") or 0
     # The JavaScript SDK sends this word when its caller sets no filter.
-    state = _state_name(0 if status == "UNRECOGNIZED" else status)
+    state = _parse_state_name(0 if status == "UNRECOGNIZED" else status)
     return Listing(
-        count=min(_count(params, "pageSize", 50) or 50, limits.page_max),
+        count=min(_read_count(params, "pageSize", 50) or 50, limits.page_max),
         token=token,
-        context_id=_ident(params, "contextId", limits) if params.get("contextId") else None,
+        context_id=_read_id(params, "contextId", limits) if params.get("contextId") else None,
         state=State(state) if state in set(State) else None,
-        since_ms=_instant_ms(since) if since else 0,
-        history=_count(params, "historyLength", 0),
+        since_ms=_parse_timestamp_ms(since) if since else 0,
+        history=_read_count(params, "historyLength", 0),
         artifacts=params.get("includeArtifacts") is True,
         impossible=state == "auth-required",
     )
 
 
-def _state_name(status: object) -> str:
+def _parse_state_name(status: object) -> str:
     if type(status) is int and 0 <= status < len(_STATE_NAMES):
         return _STATE_NAMES[status]
     name = str(status).removeprefix("TASK_STATE_").lower().replace("_", "-")
@@ -260,7 +251,7 @@ def _state_name(status: object) -> str:
     return name
 
 
-def _instant_ms(text: object) -> int:
+def _parse_timestamp_ms(text: object) -> int:
     try:
         moment = datetime.fromisoformat(str(text))
         return round(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp() * 1000)
@@ -268,7 +259,7 @@ def _instant_ms(text: object) -> int:
         raise InvalidParamsError("statusTimestampAfter must be an ISO 8601 timestamp") from None
 
 
-def _ident(holder: dict[str, Any], name: str, limits: Limits) -> str:
+def _read_id(holder: dict[str, Any], name: str, limits: Limits) -> str:
     value = holder.get(name)
     fits = isinstance(value, str) and 0 < len(value) <= limits.id_max_chars
     if not isinstance(value, str) or not fits or has_control(value):
@@ -276,7 +267,7 @@ def _ident(holder: dict[str, Any], name: str, limits: Limits) -> str:
     return value
 
 
-def _count(holder: dict[str, Any], name: str, default: int) -> int:
+def _read_count(holder: dict[str, Any], name: str, default: int) -> int:
     value = holder.get(name)
     if value is None:
         return default
@@ -287,23 +278,14 @@ def _count(holder: dict[str, Any], name: str, default: int) -> int:
     return min(value, 2**31)
 
 
-def _no_constant(name: str) -> NoReturn:
-    raise ValueError(name)
-
-
-def printable(text: str) -> str:
-    """Replace control characters in a header value."""
-    return without_control(text)
-
-
 # ---- responses ------------------------------------------------------------------------------
 
 
-def result(request_id: str | int | None, value: object) -> dict[str, Any]:
+def build_result(request_id: str | int | None, value: object) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": request_id, "result": value}
 
 
-def error(request_id: str | int | None, fault: GatewayError) -> dict[str, Any]:
+def build_error(request_id: str | int | None, fault: GatewayError) -> dict[str, Any]:
     """Build an error response. Its details are the gateway's own code, then A2A's ErrorInfo."""
     standard = _A2A_REASONS.get(fault.rpc_code)
     details = [
@@ -318,122 +300,120 @@ def error(request_id: str | int | None, fault: GatewayError) -> dict[str, Any]:
     return {"jsonrpc": "2.0", "id": request_id, "error": body}
 
 
-def sent(task: Task, call: Call) -> dict[str, Any]:
-    """Build the result of SendMessage."""
-    found = shown(task, old=call.old, history=call.history)
-    return found if call.old else {"task": found}
+def build_send_result(task: Task, call: Call) -> dict[str, Any]:
+    """Build the result of SendMessage, which is also the first event of a stream."""
+    result = build_task(task, old=call.old, history=call.history)
+    return result if call.old else {"task": result}
 
 
-def shown(task: Task, *, old: bool, history: int, artifacts: bool = True) -> dict[str, Any]:
+def build_task(task: Task, *, old: bool, history: int, artifacts: bool = True) -> dict[str, Any]:
     """Serialise a task with its newest `history` messages."""
-    found: dict[str, Any] = {
-        "id": task.task_id, "contextId": task.context_id, "status": _status(task, old=old),
+    result: dict[str, Any] = {
+        "id": task.task_id, "contextId": task.context_id, "status": _build_status(task, old=old),
     }  # fmt: skip
-    if artifacts and (results := _artifacts(task, old=old)):
-        found["artifacts"] = results
+    if artifacts and (results := _build_artifacts(task, old=old)):
+        result["artifacts"] = results
     if history and task.messages:
-        found["history"] = [_message(task, one, old=old) for one in task.messages[-history:]]
-    return found | ({"kind": "task"} if old else {})
+        result["history"] = [
+            _build_message(task, message, old=old) for message in task.messages[-history:]
+        ]
+    return result | ({"kind": "task"} if old else {})
 
 
-def first_event(task: Task, call: Call) -> dict[str, Any]:
-    """Build the first event of a stream: the whole task."""
-    return sent(task, call)
-
-
-def events(before: Task | None, task: Task, call: Call) -> list[dict[str, Any]]:
+def build_events(before: Task | None, task: Task, call: Call) -> list[dict[str, Any]]:
     """Build the stream events that take a client from the snapshot `before` to `task`."""
     if before is None:
-        return [first_event(task, call)]
+        return [build_send_result(task, call)]
     updates = []
     last = task.state in domain.RESTING
     seen, text = _reply_text(before), _reply_text(task)
     if text != seen or (last and text):
         append = bool(seen) and text.startswith(seen) and not last
-        reply = _reply_artifact(text.removeprefix(seen) if append else text, old=call.old)
+        reply = _build_reply_artifact(text.removeprefix(seen) if append else text, old=call.old)
         updates.append({"artifact": reply, "append": append, "lastChunk": last})
-    updates += [{"artifact": one, "lastChunk": True} for one in _files(task, old=call.old)]
+    updates += [
+        {"artifact": file, "lastChunk": True} for file in _build_file_artifacts(task, old=call.old)
+    ]
     ids = {"taskId": task.task_id, "contextId": task.context_id}
-    found: list[dict[str, Any]] = [
-        {"kind": "artifact-update", **ids, **one} if call.old else {"artifactUpdate": ids | one}
-        for one in updates
+    stream: list[dict[str, Any]] = [
+        {"kind": "artifact-update", **ids, **update}
+        if call.old
+        else {"artifactUpdate": ids | update}
+        for update in updates
     ]
     if last or (task.state, task.text) != (before.state, before.text):
-        found.append(next_event(task, call))
-    return found
+        stream.append(build_status_event(task, call))
+    return stream
 
 
-def next_event(task: Task, call: Call) -> dict[str, Any]:
+def build_status_event(task: Task, call: Call) -> dict[str, Any]:
     """Build a status update event."""
-    found: dict[str, Any] = {
+    update: dict[str, Any] = {
         "taskId": task.task_id, "contextId": task.context_id,
-        "status": _status(task, old=call.old),
+        "status": _build_status(task, old=call.old),
     }  # fmt: skip
     if call.old:
-        return found | {"kind": "status-update", "final": task.state in domain.RESTING}
-    return {"statusUpdate": found}
+        return update | {"kind": "status-update", "final": task.state in domain.RESTING}
+    return {"statusUpdate": update}
 
 
-def _status(task: Task, *, old: bool) -> dict[str, Any]:
-    state = task.state.value
+def _build_status(task: Task, *, old: bool) -> dict[str, Any]:
     status: dict[str, Any] = {
-        "state": state if old else f"TASK_STATE_{state.upper().replace('-', '_')}",
-        "timestamp": _instant(task.changed_at_ms),
+        "state": task.state.value if old else f"TASK_STATE_{task.state.name}",
+        "timestamp": _format_timestamp(task.changed_at_ms),
     }
     attached = b"" if task.state is State.COMPLETED else task.attachments
     if task.text or attached:
         ident = domain.status_id(task.task_id, task.generation)
         message = Message(ident, "agent", task.text, task.changed_at_ms, attached)
-        status["message"] = _message(task, message, old=old)
+        status["message"] = _build_message(task, message, old=old)
         if task.approval:
             status["message"]["metadata"] = {APPROVAL_KEY: {"id": task.approval}}
     return status
 
 
-def _message(task: Task, message: Message, *, old: bool) -> dict[str, Any]:
+def _build_message(task: Task, message: Message, *, old: bool) -> dict[str, Any]:
     items = attachments.decode(message.attachments or b"")
-    parts = [_text_part(message.text, old=old)] if message.text or not items else []
-    found: dict[str, Any] = {
+    parts = [a2a.to_text_part(message.text, old=old)] if message.text or not items else []
+    result: dict[str, Any] = {
         "messageId": message.message_id,
         "contextId": task.context_id,
         "taskId": task.task_id,
         "role": message.role if old else f"ROLE_{message.role.upper()}",
-        "parts": parts + [attachments.to_part(item, old=old) for item in items],
+        "parts": parts + [a2a.to_part(item, old=old) for item in items],
     }
     if message.attachments is None:
-        found["metadata"] = {OMITTED_KEY: True}
-    return found | ({"kind": "message"} if old else {})
+        result["metadata"] = {OMITTED_KEY: True}
+    return result | ({"kind": "message"} if old else {})
 
 
-def _artifacts(task: Task, *, old: bool) -> list[dict[str, Any]]:
+def _build_artifacts(task: Task, *, old: bool) -> list[dict[str, Any]]:
     text = _reply_text(task)
-    return ([_reply_artifact(text, old=old)] if text else []) + _files(task, old=old)
+    return ([_build_reply_artifact(text, old=old)] if text else []) + _build_file_artifacts(
+        task, old=old
+    )
 
 
 def _reply_text(task: Task) -> str:
     return task.text if task.state is State.COMPLETED else task.partial
 
 
-def _reply_artifact(text: str, *, old: bool) -> dict[str, Any]:
-    return {"artifactId": REPLY_ARTIFACT, "parts": [_text_part(text, old=old)]}
+def _build_reply_artifact(text: str, *, old: bool) -> dict[str, Any]:
+    return {"artifactId": REPLY_ARTIFACT, "parts": [a2a.to_text_part(text, old=old)]}
 
 
-def _files(task: Task, *, old: bool) -> list[dict[str, Any]]:
+def _build_file_artifacts(task: Task, *, old: bool) -> list[dict[str, Any]]:
     items = attachments.decode(task.attachments) if task.state is State.COMPLETED else []
     return [
         {
             "artifactId": f"file-{number}",
             **({"name": item["name"]} if "name" in item else {}),
-            "parts": [attachments.to_part(item, old=old)],
+            "parts": [a2a.to_part(item, old=old)],
         }
         for number, item in enumerate(items, 1)
     ]
 
 
-def _text_part(text: str, *, old: bool) -> dict[str, Any]:
-    return {"kind": "text", "text": text} if old else {"text": text}
-
-
-def _instant(at_ms: int) -> str:
+def _format_timestamp(at_ms: int) -> str:
     moment = datetime.fromtimestamp(at_ms / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -12,10 +12,10 @@ import aiohttp
 import pytest
 
 from corral.core import sockets
+from corral.core.a2a import TURN_TIMEOUT_URI
 from corral.core.ids import digest
 from corral.core.sqlite import SqliteWriter
 from corral.gateway import attachments, domain, expiry, relay, store, wire
-from corral.gateway.card import TURN_TIMEOUT_URI
 from corral.gateway.server import Server, listening
 from corral.gateway.service import Gateway
 from corral.gateway.settings import GatewaySettings

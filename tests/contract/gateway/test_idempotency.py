@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from corral.bridge.a2a.agents import HttpAgents
-from corral.bridge.a2a.card_checks import examine
+from corral.bridge.a2a.card_checks import check_agent
 from corral.bridge.a2a.target import Target
 from corral.bridge.ports import (
     Card,
@@ -131,7 +131,7 @@ async def test_bridge_repeats_a_lost_message(tmp_path: Path) -> None:
     ):
         url = f"unix:{tmp_path / 'front'}:/a2a/scout/"
         target = Target("scout", url, token_file=token, idempotent=True)
-        assert (await examine(target)).findings == ()
+        assert (await check_agent(target)).findings == ()
         agents = HttpAgents({"scout": target})
         try:
             card = await agents.card("scout")

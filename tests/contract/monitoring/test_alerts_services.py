@@ -183,7 +183,7 @@ def bridge_metrics() -> Metrics:
     metrics = Metrics("bridge")
     counts.JobMetrics(metrics)
     server.Counts(metrics)
-    encryption.Counts(metrics)
+    encryption.EncryptionMetrics(metrics)
     return metrics
 
 

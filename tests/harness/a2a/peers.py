@@ -51,8 +51,8 @@ class Peer:
 
 @functools.cache
 def sdk_python(release: str) -> Path:
-    """The interpreter that has the SDK of this release (`RELEASES`)."""
-    subprocess.run([ROOT / "corral", "setup", "--a2a"], check=True)
+    """The interpreter of the environment `a2a-RELEASE`, which is created if necessary."""
+    subprocess.run([ROOT / "corral", "setup", "--env", f"a2a-{release}"], check=True)
     venv = os.environ.get("CORRAL_VENV") or str(ROOT / ".venv")
     return Path(f"{venv}-a2a-{release}") / "bin" / "python"
 
@@ -63,14 +63,10 @@ def sdk_words(release: str, place: Path, *options: str) -> list[str]:
     return [str(sdk_python(release)), "-P", program, str(place), *options]
 
 
-@contextlib.contextmanager
-def sdk_agent(release: str, *, compat: bool = False) -> Iterator[Peer]:
+def sdk_agent(release: str, *, compat: bool = False):
     """An agent of the SDK; `compat` lets 1.x speak 0.3 as well."""
-    with _folder() as folder:
-        place = folder / "agent"
-        words = sdk_words(release, place, *(["--compat"] if compat else []))
-        with _running(words, place, folder) as process:
-            yield Peer(process, place, folder / "none")
+    program = Path(__file__).with_name("sdk_agent.py")
+    return _agent(sdk_python(release), "-P", program, *(["--compat"] if compat else []))
 
 
 def js_agent(version):
@@ -80,10 +76,7 @@ def js_agent(version):
 
 
 def fasta2a_agent():
-    subprocess.run([ROOT / "corral", "setup", "--env", "a2a-fasta2a"], check=True)
-    venv = os.environ.get("CORRAL_VENV") or ROOT / ".venv"
-    program = Path(__file__).with_name("fasta2a_agent.py")
-    return _agent(f"{venv}-a2a-fasta2a/bin/python", "-P", program)
+    return _agent(sdk_python("fasta2a"), "-P", Path(__file__).with_name("fasta2a_agent.py"))
 
 
 @contextlib.contextmanager

@@ -1,7 +1,6 @@
 """Any client request parses to a call or to an error with a JSON-RPC code."""
 
 import json
-from typing import Any
 
 import pytest
 from hypothesis import given
@@ -10,7 +9,7 @@ from hypothesis import strategies as st
 from corral.gateway import domain, wire
 from corral.gateway.domain import Limits, State, Task
 from corral.gateway.errors import GatewayError, PushUnsupportedError
-from corral.gateway.wire import Call, Envelope, Method
+from corral.gateway.wire import Envelope, Method
 
 LIMITS = Limits(parts_max=3, id_max_chars=10, page_max=20)
 LEAVES = st.none() | st.booleans() | st.integers() | st.text(max_size=4)
@@ -27,22 +26,20 @@ SHAPED = st.recursive(
 METHODS = st.sampled_from([*Method, "message/send", "message/stream", "tasks/get", "x"])
 
 
-def message(old: bool = False, **fields: Any) -> dict[str, Any]:
+def message(old=False, **fields):
     role = "user" if old else "ROLE_USER"
     return {"message": {"messageId": "m", "role": role, "parts": [{"text": "hi"}]} | fields}
 
 
-def read(method: str, params: dict[str, Any], version: str | None) -> Call:
-    return wire.read(Envelope("1", method, params), version, LIMITS)
+def read(method, params, version):
+    return wire.parse_call(Envelope("1", method, params), version, LIMITS)
 
 
 # ---- anything -------------------------------------------------------------------------------
 
 
 @given(METHODS, st.dictionaries(KEYS, SHAPED), st.sampled_from([None, "1.0", "0.3", "x", ""]))
-def test_anything_is_a_call_or_an_error(
-    method: str, params: dict[str, Any], version: str | None
-) -> None:
+def test_anything_is_a_call_or_an_error(method, params, version):
     try:
         call = read(method, params, version)
     except GatewayError as error:
@@ -52,9 +49,9 @@ def test_anything_is_a_call_or_an_error(
 
 
 @given(st.binary() | SHAPED.map(lambda value: json.dumps(value).encode()))
-def test_any_body_is_a_request_or_an_error(body: bytes) -> None:
+def test_any_body_is_a_request_or_an_error(body):
     with pytest.raises(GatewayError):
-        wire.envelope(body)
+        wire.parse_envelope(body)
 
 
 # ---- envelopes ------------------------------------------------------------------------------
@@ -77,10 +74,10 @@ def test_any_body_is_a_request_or_an_error(body: bytes) -> None:
     ],
     ids=lambda value: str(value)[:30],
 )
-def test_what_is_no_request(body: bytes, code: int) -> None:
-    with pytest.raises(GatewayError) as found:
-        wire.envelope(body)
-    assert found.value.rpc_code == code
+def test_invalid_envelopes(body, code):
+    with pytest.raises(GatewayError) as raised:
+        wire.parse_envelope(body)
+    assert raised.value.rpc_code == code
 
 
 # ---- versions -------------------------------------------------------------------------------
@@ -109,15 +106,15 @@ def test_what_is_no_request(body: bytes, code: int) -> None:
         ("agent/getAuthenticatedExtendedCard", None, -32004),
     ],
 )
-def test_methods_belong_to_a_version(method: str, version: str | None, code: int | None) -> None:
+def test_methods_belong_to_a_version(method, version, code):
     """A request without the header speaks 0.3."""
     params = message(old="/" in method)
     if code is None:
         assert read(method, params, version).method is Method.SEND
     else:
-        with pytest.raises(GatewayError) as found:
+        with pytest.raises(GatewayError) as raised:
             read(method, params, version)
-        assert found.value.rpc_code == code
+        assert raised.value.rpc_code == code
 
 
 @pytest.mark.parametrize(
@@ -130,7 +127,7 @@ def test_methods_belong_to_a_version(method: str, version: str | None, code: int
         (True, {"blocking": False}, False),
     ],
 )
-def test_whether_a_call_waits(old: bool, configuration: dict[str, Any], waits: bool) -> None:
+def test_whether_a_call_waits(old, configuration, waits):
     method, version = ("message/send", "0.3") if old else ("SendMessage", "1.0")
     call = read(method, message(old=old) | {"configuration": configuration}, version)
     assert call.wait is waits
@@ -139,7 +136,7 @@ def test_whether_a_call_waits(old: bool, configuration: dict[str, Any], waits: b
 @pytest.mark.parametrize(
     ("old", "name"), [(False, "taskPushNotificationConfig"), (True, "pushNotificationConfig")]
 )
-def test_nobody_waits_for_a_call_that_never_comes(old: bool, name: str) -> None:
+def test_a_push_configuration_is_refused(old, name):
     method, version = ("message/send", "0.3") if old else ("SendMessage", "1.0")
     config = {"configuration": {name: {"url": "http://me/"}}}
     with pytest.raises(PushUnsupportedError):
@@ -183,32 +180,21 @@ def test_nobody_waits_for_a_call_that_never_comes(old: bool, name: str) -> None:
         ({"parts": [{"text": "\ud800"}]}, -32602),
     ],
 )
-def test_messages(fields: dict[str, Any], code: int | None) -> None:
+def test_messages(fields, code):
     if code is None:
         assert read("SendMessage", message(**fields), "1.0").send is not None
     else:
-        with pytest.raises(GatewayError) as found:
+        with pytest.raises(GatewayError) as raised:
             read("SendMessage", message(**fields), "1.0")
-        assert found.value.rpc_code == code
+        assert raised.value.rpc_code == code
 
 
-def test_parts_are_one_text() -> None:
+def test_text_parts_are_joined():
     call = read("SendMessage", message(parts=[{"text": "one"}, {"text": "two"}]), "1.0")
-    assert call.send is not None
     assert call.send.text == "one\ntwo"
 
 
 # ---- lists ----------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("params", "count"),
-    [({}, 20), ({"pageSize": 5}, 5), ({"pageSize": 20}, 20), ({"pageSize": 21}, 20)],
-)
-def test_pages_have_a_limit(params: dict[str, Any], count: int) -> None:
-    listing = read("ListTasks", params, "1.0").listing
-    assert listing is not None
-    assert listing.count == count
 
 
 @pytest.mark.parametrize(
@@ -223,26 +209,26 @@ def test_pages_have_a_limit(params: dict[str, Any], count: int) -> None:
         {"contextId": "\ud800"},
     ],
 )
-def test_what_cannot_be_listed(params: dict[str, Any]) -> None:
-    with pytest.raises(GatewayError) as found:
+def test_invalid_listings(params):
+    with pytest.raises(GatewayError) as raised:
         read("ListTasks", params, "1.0")
-    assert found.value.rpc_code == -32602
+    assert raised.value.rpc_code == -32602
 
 
 # ---- answers --------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("state", State)
-def test_states_in_both_versions(state: State) -> None:
+def test_states_in_both_versions(state):
     task = Task("t", "a", "c", "ctx", state, 1, "hi", 0, 1_000)
-    new = wire.shown(task, old=False, history=0)["status"]
-    old = wire.shown(task, old=True, history=0)["status"]
+    new = wire.build_task(task, old=False, history=0)["status"]
+    old = wire.build_task(task, old=True, history=0)["status"]
     assert new["state"] == f"TASK_STATE_{state.name}"
     assert old["state"] == state.value
     assert new["timestamp"] == old["timestamp"] == "1970-01-01T00:00:01.000Z"
 
 
-def test_transitions_of_the_table() -> None:
+def test_transitions_of_the_table():
     """The table in the module's text says what the code does."""
     lines = [line.split("|") for line in (domain.__doc__ or "").splitlines() if line[:3] == "| `"]
     table = {
@@ -252,16 +238,17 @@ def test_transitions_of_the_table() -> None:
     assert table == domain.TRANSITIONS
 
 
-def test_same_message_has_the_same_ids() -> None:
+def test_same_message_has_the_same_ids():
     assert domain.task_id("ann", "m") == domain.task_id("ann", "m")
     assert domain.task_id("ann", "m") != domain.task_id("bob", "m")
     assert domain.task_id("ann", "m") != domain.context_id("ann", "m")
 
 
 @pytest.mark.parametrize(("params", "count"), [
+    ({}, 20), ({"pageSize": 5}, 5), ({"pageSize": 20}, 20), ({"pageSize": 21}, 20),
     (None, 20), ({"status": "UNRECOGNIZED"}, 20), ({"pageSize": "2"}, 2), ({"pageSize": 2.0}, 2),
 ])  # fmt: skip
-def test_other_spellings_of_an_unfiltered_listing(params, count):
+def test_page_size_of_an_unfiltered_listing(params, count):
     body = {"jsonrpc": "2.0", "id": 1, "method": "ListTasks", "params": params}
-    listing = wire.read(wire.envelope(json.dumps(body).encode()), "1.0", LIMITS).listing
+    listing = wire.parse_call(wire.parse_envelope(json.dumps(body).encode()), "1.0", LIMITS).listing
     assert (listing.state, listing.count) == (None, count)

@@ -5,40 +5,18 @@ that time. A refusal of the repeat proves nothing about the first attempt. For o
 can look for the task that a lost call created.
 """
 
-import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from corral.bridge.a2a import card as cards
+from corral.bridge import ports
 from corral.bridge.a2a import requests, responses
-from corral.bridge.a2a.client import Caller, Endpoint
+from corral.bridge.a2a.client import Endpoint, RpcClient
 from corral.bridge.a2a.errors import FULL_CODE, INVALID_PARAMS_CODE, TOO_LARGE_CODE, Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
-from corral.bridge.a2a.responses import BadAnswerError
+from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import Target
-from corral.bridge.ports import (
-    AuthFailed,
-    Canceled,
-    CancelResult,
-    Card,
-    CardResult,
-    FindResult,
-    GetResult,
-    NotCancelable,
-    NotFound,
-    NotSent,
-    PossiblySent,
-    Refused,
-    Reply,
-    SendResult,
-    Submission,
-    Task,
-    TaskGone,
-    TaskState,
-    TaskView,
-    Unreachable,
-    Unsupported,
-)
+from corral.bridge.ports import AuthFailed, Refused, Task, TaskGone, TaskView, Unreachable
+from corral.core.a2a import IDEMPOTENT_URI
 from corral.core.clock import Clock, SystemClock
 
 LIST_PAGES_MAX: Final = 20
@@ -51,166 +29,157 @@ class HttpAgents:
     """
 
     def __init__(self, targets: Mapping[str, Target], *, clock: Clock | None = None) -> None:
-        self._caller = Caller(targets, clock or SystemClock())
+        self._rpc = RpcClient(targets, clock or SystemClock())
 
     async def close(self) -> None:
-        await self._caller.close()
+        await self._rpc.close()
 
-    async def card(self, agent: str) -> CardResult:
+    async def card(self, agent: str) -> ports.CardResult:
         """Return the agent's card, cached for a few minutes.
 
         `idempotent_for_s` is set only if the operator also enabled `idempotent` for this agent.
         """
-        found = await self._caller.endpoint(agent)
-        if isinstance(found, Endpoint):
-            enabled = self._caller.target(agent).idempotent
-            subscribe = self._caller.target(agent).subscribe
+        endpoint = await self._rpc.endpoint(agent)
+        if isinstance(endpoint, Endpoint):
+            enabled = self._rpc.target(agent).idempotent
+            subscribe = self._rpc.target(agent).subscribe
             if subscribe is None:
                 # The Python SDK 0.3 stores each appended chunk again for every subscriber.
                 # Its cards are recognisable by their alphabetical order.
-                subscribe = found.version is Version.V1_0 or not found.card.alphabetical
-            return Card(
-                name=found.card.name,
-                protocol=found.version.value,
-                idempotent_for_s=found.card.idempotent_for_s if enabled else None,
-                lists_tasks=found.version is Version.V1_0,
-                streams=found.card.streaming and subscribe,
+                subscribe = endpoint.version is Version.V1_0 or not endpoint.card.alphabetical
+            return ports.Card(
+                name=endpoint.card.name,
+                protocol=endpoint.version.value,
+                idempotent_for_s=endpoint.card.idempotent_for_s if enabled else None,
+                lists_tasks=endpoint.version is Version.V1_0,
+                streams=endpoint.card.streaming and subscribe,
             )
-        match found.kind:
-            case Kind.AUTH:
-                return AuthFailed(found.code)
-            case Kind.REFUSED:
-                return Refused(found.code)
-        return Unreachable(found.code)
+        refused = endpoint.kind is Kind.REFUSED
+        return Refused(endpoint.code) if refused else _classify_read_fault(endpoint)
 
-    async def send(self, submission: Submission) -> SendResult:
+    async def send(self, submission: ports.Submission) -> ports.SendResult:
         """Send one message, without retries."""
 
         def request(endpoint: Endpoint) -> Request:
-            enabled = self._caller.target(submission.agent).idempotent
+            enabled = self._rpc.target(submission.agent).idempotent
             declared = endpoint.card.idempotent_for_s is not None
-            extensions = (cards.IDEMPOTENT_URI,) if enabled and declared else ()
-            return requests.send(endpoint.version, submission, extensions=extensions)
+            extensions = (IDEMPOTENT_URI,) if enabled and declared else ()
+            return requests.build_send(endpoint.version, submission, extensions=extensions)
 
-        def read(result: dict[str, Any]) -> Task | Reply:
-            answer = responses.sent(result, context_id=submission.context_id or "")
-            if not isinstance(answer, Task) or submission.task_id is None:
-                return answer
+        def read(result: dict[str, Any]) -> Task | ports.Reply:
+            response = responses.parse_send_result(result, context_id=submission.context_id or "")
+            if not isinstance(response, Task) or submission.task_id is None:
+                return response
             # Some servers start a new task for an answer. Its history proves that it is ours.
             if not responses.has_message(result.get("task") or result, submission.message_id):
-                _of_task(answer.view, submission.task_id)
-            return answer
+                _check_task_id(response.view, submission.task_id)
+            return response
 
-        answer = await self._caller.call(submission.agent, request, read, effect=True)
-        if not isinstance(answer, Fault):
-            return answer
-        if answer.kind is Kind.REFUSED:
-            return Refused(answer.code)
-        if answer.kind is Kind.GONE and submission.task_id is not None:
-            return Refused(answer.code)
-        return _uncertain(answer)
+        response = await self._rpc.call(submission.agent, request, read, effect=True)
+        if not isinstance(response, Fault):
+            return response
+        gone = response.kind is Kind.GONE and submission.task_id is not None
+        refused = gone or response.kind is Kind.REFUSED
+        return Refused(response.code) if refused else _classify_write_fault(response)
 
-    async def get(self, agent: str, task_id: str) -> GetResult:
+    async def get(self, agent: str, task_id: str) -> ports.GetResult:
         """Fetch the task. Its history is requested only if the reply may be there."""
-        answer = await self._get(agent, task_id, history=0)
-        if isinstance(answer, Task) and responses.may_stream_text(answer.view):
-            recent = await self._get(agent, task_id, history=requests.RECENT_HISTORY_MESSAGES)
+        response = await self._get_task(agent, task_id, history=0)
+        if isinstance(response, Task) and responses.may_stream_text(response.view):
+            recent = await self._get_task(agent, task_id, history=requests.RECENT_HISTORY_MESSAGES)
             if not isinstance(recent, Task):
-                return answer
-            if recent.view.state is answer.view.state:
+                return response
+            if recent.view.state is response.view.state:
                 return recent
-            answer = await self._get(agent, task_id, history=0)  # its reply may be longer
-        if not isinstance(answer, Task) or not responses.needs_history(answer.view):
-            return answer
-        full = await self._get(agent, task_id, history=requests.REPLY_HISTORY_MESSAGES)
-        view = answer.view
-        usable = view.text.strip() or view.artifacts or view.state is not TaskState.COMPLETED
+            response = await self._get_task(agent, task_id, history=0)  # its reply may be longer
+        if not isinstance(response, Task) or not responses.needs_history(response.view):
+            return response
+        full = await self._get_task(agent, task_id, history=requests.REPLY_HISTORY_MESSAGES)
+        view = response.view
+        usable = view.text.strip() or view.artifacts or view.state is not ports.TaskState.COMPLETED
         refused = full == Unreachable(INVALID_PARAMS_CODE) or isinstance(full, TaskGone)
-        return answer if refused or (usable and full == Unreachable(TOO_LARGE_CODE)) else full
+        return response if refused or (usable and full == Unreachable(TOO_LARGE_CODE)) else full
 
     async def watch(self, agent: str, task_id: str, changed: Callable[[bool], None]) -> None:
         """Implements `corral.bridge.ports.Subscriptions`."""
-        await self._caller.subscribe(agent, task_id, lambda event: changed(responses.stops(event)))
+        await self._rpc.subscribe(
+            agent, task_id, lambda event: changed(responses.reports_stop(event))
+        )
 
-    async def _get(self, agent: str, task_id: str, *, history: int) -> GetResult:
-        answer = await self._caller.call(
+    async def _get_task(self, agent: str, task_id: str, *, history: int) -> ports.GetResult:
+        response = await self._rpc.call(
             agent,
-            lambda endpoint: requests.get(endpoint.version, task_id, history=history),
-            lambda result: Task(_of_task(responses.view(result), task_id)),
+            lambda endpoint: requests.build_get(endpoint.version, task_id, history=history),
+            lambda result: Task(_check_task_id(responses.parse_task(result), task_id)),
             effect=False,
         )
-        if isinstance(answer, Task):
-            return answer
-        return TaskGone(answer.code) if answer.kind is Kind.GONE else _unanswered(answer)
+        if isinstance(response, Task):
+            return response
+        gone = response.kind is Kind.GONE
+        return TaskGone(response.code) if gone else _classify_read_fault(response)
 
-    async def cancel(self, agent: str, task_id: str) -> CancelResult:
+    async def cancel(self, agent: str, task_id: str) -> ports.CancelResult:
         """Request cancellation once. The returned task may be in any state."""
-        answer = await self._caller.call(
+        response = await self._rpc.call(
             agent,
-            lambda endpoint: requests.cancel(endpoint.version, task_id),
-            lambda result: Canceled(_of_task(responses.view(result), task_id)),
+            lambda endpoint: requests.build_cancel(endpoint.version, task_id),
+            lambda result: ports.Canceled(_check_task_id(responses.parse_task(result), task_id)),
             effect=True,
         )
-        if isinstance(answer, Canceled):
-            return answer
-        match answer.kind:
+        if isinstance(response, ports.Canceled):
+            return response
+        match response.kind:
             case Kind.REFUSED | Kind.NOT_CANCELABLE:
-                return NotCancelable(answer.code)
+                return ports.NotCancelable(response.code)
             case Kind.GONE:
-                return TaskGone(answer.code)
-        return _uncertain(answer)
+                return TaskGone(response.code)
+        return _classify_write_fault(response)
 
-    async def find(self, agent: str, context_id: str, message_id: str) -> FindResult:
+    async def find(self, agent: str, context_id: str, message_id: str) -> ports.FindResult:
         """Search the context's tasks for the message, reading at most `LIST_PAGES_MAX` pages."""
-        endpoint = await self._caller.endpoint(agent)
+        endpoint = await self._rpc.endpoint(agent)
         if isinstance(endpoint, Endpoint) and endpoint.version is not Version.V1_0:
-            return Unsupported()
+            return ports.Unsupported()
 
         def read(result: dict[str, Any]) -> tuple[Task | None, str]:
-            tasks, following = responses.listed(result)
+            tasks, next_token = responses.parse_task_list(result)
             for task in tasks:
                 if responses.has_message(task, message_id):
-                    return Task(responses.view(task, context_id=context_id)), ""
-            return None, following
+                    return Task(responses.parse_task(task, context_id=context_id)), ""
+            return None, next_token
+
+        def request(_: Endpoint) -> Request:
+            return requests.build_list(context_id, token)
 
         token = ""
         for _ in range(LIST_PAGES_MAX):
-            page = requests.list_tasks(context_id, token)
-            answer = await self._caller.call(
-                agent, functools.partial(_same, page), read, effect=False
-            )
-            if isinstance(answer, Fault):
-                unsupported = answer.kind is Kind.REFUSED and answer.code.startswith("a2a_rpc_")
-                return Unsupported() if unsupported else _unanswered(answer)
-            task, token = answer
+            response = await self._rpc.call(agent, request, read, effect=False)
+            if isinstance(response, Fault):
+                unsupported = response.kind is Kind.REFUSED and response.code.startswith("a2a_rpc_")
+                return ports.Unsupported() if unsupported else _classify_read_fault(response)
+            task, token = response
             if task is not None:
                 return task
             if not token:
-                return NotFound()
+                return ports.NotFound()
         return Unreachable("a2a_list_too_long")
 
 
-def _same(request: Request, _endpoint: Endpoint) -> Request:
-    return request
-
-
-def _of_task(view: TaskView, task_id: str) -> TaskView:
+def _check_task_id(view: TaskView, task_id: str) -> TaskView:
     """Return the view after checking that it is of the requested task."""
     if view.task_id != task_id:
-        raise BadAnswerError("a2a_answer_wrong_task")
+        raise BadResponseError("a2a_answer_wrong_task")
     return view
 
 
-def _uncertain(fault: Fault) -> NotSent | PossiblySent | AuthFailed:
-    """Classify the failure of a call that has side effects."""
+def _classify_write_fault(fault: Fault) -> ports.NotSent | ports.PossiblySent | AuthFailed:
     match fault.kind:
         case Kind.NEVER_LEFT:
-            return NotSent(fault.code, full=fault.code == FULL_CODE)
+            return ports.NotSent(fault.code, full=fault.code == FULL_CODE)
         case Kind.AUTH:
             return AuthFailed(fault.code)
-    return PossiblySent(fault.code)
+    return ports.PossiblySent(fault.code)
 
 
-def _unanswered(fault: Fault) -> Unreachable | AuthFailed:
-    """Classify the failure of a read-only call."""
+def _classify_read_fault(fault: Fault) -> Unreachable | AuthFailed:
     return AuthFailed(fault.code) if fault.kind is Kind.AUTH else Unreachable(fault.code)

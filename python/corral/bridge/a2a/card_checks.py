@@ -8,11 +8,11 @@ from typing import Final
 
 from corral.bridge.a2a import card as cards
 from corral.bridge.a2a import errors
-from corral.bridge.a2a.card import AgentCard, Interface
-from corral.bridge.a2a.client import Caller
+from corral.bridge.a2a.card import AgentCard
+from corral.bridge.a2a.client import RpcClient
 from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Version
-from corral.bridge.a2a.responses import BadAnswerError
+from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import LOOPBACK, Address, Target
 from corral.core.clock import SystemClock
 from corral.core.errors import ConfigError
@@ -49,7 +49,7 @@ class Examination:
     @property
     def healthy(self) -> bool:
         """Whether messages can be expected to arrive."""
-        return not any(one.severity is Severity.ERROR for one in self.findings)
+        return not any(finding.severity is Severity.ERROR for finding in self.findings)
 
 
 _FETCH_HINTS: Final = {
@@ -63,60 +63,60 @@ _FETCH_HINTS: Final = {
 }
 
 
-def of_fetch(fault: Fault) -> Finding:
+def explain_fetch_fault(fault: Fault) -> Finding:
     """Explain why the card could not be fetched."""
     if fault.kind is Kind.AUTH and fault.code.startswith("a2a_http_"):
         hint = "the agent refuses the bridge's bearer token, or asks for one: see its token file"
-        return Finding(
-            fault.code, Severity.ERROR, "the agent rejects the bridge's credentials", hint
-        )
+        text = "the agent rejects the bridge's credentials"
+        return Finding(fault.code, Severity.ERROR, text, hint)
     hint = _FETCH_HINTS.get(fault.code, "try the card's URL with curl")
     if fault.code.startswith("a2a_http_3"):
         hint = "redirects are not followed: set the URL that it leads to"
     return Finding(fault.code, Severity.ERROR, "the agent's card cannot be fetched", hint)
 
 
-def of_card(target: Target, card: AgentCard) -> Iterator[Finding]:
+def check_card(target: Target, card: AgentCard) -> Iterator[Finding]:
     """Find mismatches between the card and the settings."""
-    interface = card.choose(target.version)
-    if interface is None:
-        offered = ", ".join(f"{one.binding} {one.declared}" for one in card.interfaces)
-        yield from _no_interface(target, card, offered)
-    else:
-        yield from _elsewhere(target, interface)
+    interface = card.choose_interface(target.version)
+    offered = ", ".join(f"{entry.binding} {entry.declared}" for entry in card.interfaces)
+    if interface is None and card.choose_interface(None) is not None:
+        text = f"the setting is {target.version}, the card offers {offered}"
+        hint = "leave the version to the card, unless the card is known to be wrong"
+        yield Finding("card_version_unlike_setting", Severity.WARNING, text, hint)
+    elif interface is None:
+        text = f"the card offers {offered}, and the bridge speaks JSONRPC 1.0 and 0.3"
+        hint = "ask the agent's operator for a JSON-RPC interface"
+        yield Finding("card_no_interface", Severity.ERROR, text, hint)
+    elif target.endpoint is None and Address.parse(target.url).resolve_link(interface.url) is None:
+        text = "the card points to another server"
+        hint = "set the agent's endpoint to that URL if it is trusted with the bearer token"
+        yield Finding("card_other_server", Severity.ERROR, text, hint)
     for uri in card.required:
-        yield Finding(
-            "card_extension_required",
-            Severity.ERROR,
-            f"the agent requires the extension {uri}",
-            "the bridge does not support it: ask the agent's operator",
+        text = f"the agent requires the extension {uri}"
+        hint = "the bridge does not support it: ask the agent's operator"
+        yield Finding("card_extension_required", Severity.ERROR, text, hint)
+    yield from _check_idempotency(target, card)
+    task_s, turn_s = target.task_timeout_s, card.turn_timeout_s
+    if task_s is not None and turn_s is not None and task_s < turn_s:
+        text = (
+            f"the agent allows {turn_s:.0f} s per turn, but the bridge cancels after {task_s:.0f} s"
         )
-    yield from _idempotency(target, card)
-    ours, theirs = target.task_timeout_s, card.turn_timeout_s
-    if ours is not None and theirs is not None and ours < theirs:
-        yield Finding(
-            "card_timeout_mismatch",
-            Severity.WARNING,
-            f"the agent allows {theirs:.0f} s per turn, but the bridge cancels after {ours:.0f} s",
-            f"set agents.{target.agent}.task_timeout_s to more than {theirs:.0f}",
-        )
+        hint = f"set agents.{target.agent}.task_timeout_s to more than {turn_s:.0f}"
+        yield Finding("card_timeout_mismatch", Severity.WARNING, text, hint)
 
 
-def of_target(target: Target) -> Iterator[Finding]:
+def check_target(target: Target) -> Iterator[Finding]:
     """Find unsafe settings."""
     address = Address.parse(target.url)
     host = urllib.parse.urlsplit(address.origin).hostname
     clear = address.origin.startswith("http:") and address.socket is None
     if clear and target.token_file is not None and host not in LOOPBACK:
-        yield Finding(
-            "token_in_the_clear",
-            Severity.WARNING,
-            f"the bearer token travels unencrypted to {host}",
-            "use an https: URL",
-        )
+        text = f"the bearer token travels unencrypted to {host}"
+        hint = "use an https: URL"
+        yield Finding("token_in_the_clear", Severity.WARNING, text, hint)
 
 
-def of_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Finding]:
+def check_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Finding]:
     """Interpret the responses to a test request in each protocol version."""
     fault = tried[said]
     if fault is None:
@@ -128,93 +128,57 @@ def of_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Find
         yield Finding("agent_unhealthy", Severity.ERROR, text, hint)
         return
     if tried.get(said.other, fault) is None:
-        yield Finding(
-            "card_version_mismatch",
-            Severity.WARNING,
-            f"the card declares {said} and the agent speaks {said.other}",
-            "correct the card; the bridge adapts unless the version is set",
-        )
+        text = f"the card declares {said} and the agent speaks {said.other}"
+        hint = "correct the card; the bridge adapts unless the version is set"
+        yield Finding("card_version_mismatch", Severity.WARNING, text, hint)
     else:
         text = f"the agent does not understand {said}, which its card declares"
         yield Finding("card_version_mismatch", Severity.ERROR, text, "check the endpoint's URL")
 
 
-async def examine(target: Target) -> Examination:
+async def check_agent(target: Target) -> Examination:
     """Fetch the card and send one harmless request. Raises only on cancellation."""
     try:
-        caller = Caller({target.agent: target}, SystemClock())
+        caller = RpcClient({target.agent: target}, SystemClock())
     except ConfigError as error:
         finding = Finding("url_invalid", Severity.ERROR, error.message, error.hint)
         return Examination(target.agent, (finding,))
     try:
-        return await _examined(caller, target)
+        return await _check_card_and_endpoint(caller, target)
     finally:
         await caller.close()
 
 
-async def _examined(caller: Caller, target: Target) -> Examination:
+async def _check_card_and_endpoint(caller: RpcClient, target: Target) -> Examination:
     body = await caller.fetch_card(target)
     if isinstance(body, Fault):
-        return Examination(target.agent, (*of_target(target), of_fetch(body)))
+        return Examination(target.agent, (*check_target(target), explain_fetch_fault(body)))
     try:
         card = cards.parse(body)
-    except BadAnswerError:
+    except BadResponseError:
         text = "the response is not a valid agent card"
         finding = Finding("card_invalid", Severity.ERROR, text, "set the full URL of the card")
-        return Examination(target.agent, (*of_target(target), finding))
-    findings = [*of_target(target), *of_card(target, card)]
+        return Examination(target.agent, (*check_target(target), finding))
+    findings = [*check_target(target), *check_card(target, card)]
     endpoint = await caller.endpoint(target.agent)
     if isinstance(endpoint, Fault):
         return Examination(target.agent, tuple(findings), card)
-    said = endpoint.version
-    tried = {said: await caller.probe(target.agent, said)}
-    fault = tried[said]
+    declared = endpoint.version
+    faults = {declared: await caller.probe(target.agent, declared)}
+    fault = faults[declared]
     if fault is not None and fault.code in errors.OTHER_VERSION:
-        tried[said.other] = await caller.probe(target.agent, said.other)
-    findings += of_probe(said, tried)
-    speaks = next((version for version, wrong in tried.items() if wrong is None), said)
-    return Examination(target.agent, tuple(findings), card, endpoint.address.url, speaks.value)
+        faults[declared.other] = await caller.probe(target.agent, declared.other)
+    findings += check_probe(declared, faults)
+    spoken = next((version for version, error in faults.items() if error is None), declared)
+    return Examination(target.agent, tuple(findings), card, endpoint.address.url, spoken.value)
 
 
-def _no_interface(target: Target, card: AgentCard, offered: str) -> Iterator[Finding]:
-    if target.version is not None and card.choose(None) is not None:
-        yield Finding(
-            "card_version_unlike_setting",
-            Severity.WARNING,
-            f"the setting is {target.version}, the card offers {offered}",
-            "leave the version to the card, unless the card is known to be wrong",
-        )
-        return
-    yield Finding(
-        "card_no_interface",
-        Severity.ERROR,
-        f"the card offers {offered}, and the bridge speaks JSONRPC 1.0 and 0.3",
-        "ask the agent's operator for a JSON-RPC interface",
-    )
-
-
-def _elsewhere(target: Target, interface: Interface) -> Iterator[Finding]:
-    if target.endpoint is None and Address.parse(target.url).joined(interface.url) is None:
-        yield Finding(
-            "card_other_server",
-            Severity.ERROR,
-            "the card points to another server",
-            "set the agent's endpoint to that URL if it is trusted with the bearer token",
-        )
-
-
-def _idempotency(target: Target, card: AgentCard) -> Iterator[Finding]:
+def _check_idempotency(target: Target, card: AgentCard) -> Iterator[Finding]:
     if target.idempotent and card.idempotent_for_s is None:
-        yield Finding(
-            "card_not_idempotent",
-            Severity.WARNING,
-            "idempotent is set, and the card declares no retention: messages are sent at most once",
-            "unset it, or have the agent declare the extension with its retention",
-        )
+        text = "idempotent is set, but the card declares no retention: messages are not resent"
+        hint = "unset it, or have the agent declare the extension with its retention"
+        yield Finding("card_not_idempotent", Severity.WARNING, text, hint)
     elif not target.idempotent and card.idempotent_for_s is not None:
-        yield Finding(
-            "card_idempotent",
-            Severity.NOTE,
-            "the card declares idempotency, but idempotent is not set",
-            "set idempotent = true, so that the bridge can retry after a lost response",
-        )
+        text = "the card declares idempotency, but idempotent is not set"
+        hint = "set idempotent = true, so that the bridge can retry after a lost response"
+        yield Finding("card_idempotent", Severity.NOTE, text, hint)

@@ -15,10 +15,10 @@ from corral.bridge.a2a import errors, requests, responses
 from corral.bridge.a2a.card import AgentCard
 from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
-from corral.bridge.a2a.responses import BadAnswerError, RpcError
+from corral.bridge.a2a.responses import BadResponseError, RpcError
 from corral.bridge.a2a.target import Address, Target, read_token
-from corral.bridge.a2a.transport import Answer, Limits, NoAnswer, Transport
-from corral.core import logs
+from corral.bridge.a2a.transport import CallLimits, NoResponse, Response, Transport
+from corral.core import a2a, logs
 from corral.core.clock import Clock
 from corral.core.errors import ConfigError
 from corral.core.ids import new_uuid
@@ -53,7 +53,7 @@ class Peer:
     endpoint: Endpoint | None = None
 
 
-class Caller:
+class RpcClient:
     """Belongs to one event loop. Raises `ConfigError` if a target's URL is invalid."""
 
     def __init__(self, targets: Mapping[str, Target], clock: Clock) -> None:
@@ -78,48 +78,48 @@ class Caller:
         if peer is None:
             return Fault(Kind.REFUSED, "a2a_agent_unknown")
         async with peer.lock:
-            known = peer.endpoint
-            if known and self._clock.mono_s() - known.fetched_s < CARD_FRESH_S:
-                return known
-            found = await self._locate(peer)
-            if isinstance(found, Fault):
+            cached = peer.endpoint
+            if cached and self._clock.mono_s() - cached.fetched_s < CARD_FRESH_S:
+                return cached
+            fetched = await self._fetch_endpoint(peer)
+            if isinstance(fetched, Fault):
                 # Fall back to the stale card: its endpoint may still work.
-                return known if known and found.kind is Kind.NEVER_LEFT else found
-            if known and known.card == found.card:
-                found.version = known.version
-            peer.endpoint = found
-            return found
+                return cached if cached and fetched.kind is Kind.NEVER_LEFT else fetched
+            if cached and cached.card == fetched.card:
+                fetched.version = cached.version
+            peer.endpoint = fetched
+            return fetched
 
-    async def _locate(self, peer: Peer) -> Endpoint | Fault:
+    async def _fetch_endpoint(self, peer: Peer) -> Endpoint | Fault:
         body = await self.fetch_card(peer.target)
         if isinstance(body, Fault):
             return body
         try:
             card = cards.parse(body)
-        except BadAnswerError:
+        except BadResponseError:
             return Fault(Kind.NEVER_LEFT, "a2a_card_invalid")
-        return locate(peer.target, card, self._clock.mono_s())
+        return choose_endpoint(peer.target, card, self._clock.mono_s())
 
     async def fetch_card(self, target: Target) -> bytes | Fault:
         """Fetch the card. Only 404, 405 and 410 lead on to the next well-known path."""
-        headers = await _authorization(target)
+        headers = await _read_credentials(target)
         if isinstance(headers, Fault):
             return headers
-        limits = Limits(target.connect_timeout_s, target.request_timeout_s, CARD_MAX_BYTES)
+        limits = CallLimits(target.connect_timeout_s, target.request_timeout_s, CARD_MAX_BYTES)
         address = Address.parse(target.url)
-        paths = cards.paths(address.path)
+        paths = cards.candidate_paths(address.path)
         if paths != (address.path,):  # the URL may be the RPC endpoint, with the card at the origin
             paths = tuple(dict.fromkeys((*paths, *cards.WELL_KNOWN_PATHS)))
         for path in paths:
-            answer = await self._transport.call(
-                "GET", address.at(path), headers=headers, limits=limits
+            response = await self._transport.call(
+                "GET", address.with_path(path), headers=headers, limits=limits
             )
-            if isinstance(answer, NoAnswer):
-                return Fault(Kind.NEVER_LEFT, answer.code)
-            if answer.status == 200:
-                return answer.body
-            if answer.status not in {404, 405, 410}:
-                fault = errors.of_status(answer.status)
+            if isinstance(response, NoResponse):
+                return Fault(Kind.NEVER_LEFT, response.code)
+            if response.status == 200:
+                return response.body
+            if response.status not in {404, 405, 410}:
+                fault = errors.classify_status(response.status)
                 return fault if fault.kind is Kind.AUTH else replace(fault, kind=Kind.NEVER_LEFT)
         return Fault(Kind.NEVER_LEFT, "a2a_card_missing")
 
@@ -142,29 +142,29 @@ class Caller:
             return endpoint
         target = self._peers[agent].target
         version = endpoint.version
-        answer = await self._ask(target, endpoint, request(endpoint), read, effect=effect)
-        if not isinstance(answer, Fault) or answer.code not in errors.OTHER_VERSION:
-            return answer
+        response = await self._post(target, endpoint, request(endpoint), read, effect=effect)
+        if not isinstance(response, Fault) or response.code not in errors.OTHER_VERSION:
+            return response
         if target.version is not None or endpoint.version is not version:
-            return answer
+            return response
         other = replace(endpoint, version=version.other)
-        again = await self._ask(target, other, request(other), read, effect=effect)
-        if isinstance(again, Fault) and again.code in errors.OTHER_VERSION:
-            return answer
-        if not isinstance(again, Fault) or again.kind in _UNDERSTOOD:
+        retry = await self._post(target, other, request(other), read, effect=effect)
+        if isinstance(retry, Fault) and retry.code in errors.OTHER_VERSION:
+            return response
+        if not isinstance(retry, Fault) or retry.kind in _UNDERSTOOD:
             _log.warning("agent's protocol version differs from its card", agent=agent)
             endpoint.version = other.version
-        return again  # only the second request can have had an effect
+        return retry  # only the second request can have had an effect
 
     async def subscribe(self, agent: str, task_id: str, event: Callable[[bytes], None]) -> None:
         """Pass each event of the task's stream to `event`, until the stream ends or fails."""
         endpoint = await self.endpoint(agent)
         if isinstance(endpoint, Fault):
             return
-        target, request = self.target(agent), requests.subscribe(endpoint.version, task_id)
-        headers = await _headers(target, endpoint, request)
+        target, request = self.target(agent), requests.build_subscribe(endpoint.version, task_id)
+        headers = await _build_headers(target, endpoint, request)
         if not isinstance(headers, Fault):
-            body = _body(request, new_uuid(), endpoint.tenant)
+            body = _build_body(request, new_uuid(), endpoint.tenant)
             await self._transport.stream(
                 endpoint.address, headers, body, target.connect_timeout_s, event
             )
@@ -174,19 +174,14 @@ class Caller:
         endpoint = await self.endpoint(agent)
         if isinstance(endpoint, Fault):
             return endpoint
-        asked = replace(endpoint, version=version)
-        answer = await self._ask(
-            self._peers[agent].target,
-            asked,
-            requests.get(version, f"corral-probe-{new_uuid()}"),
-            responses.view,
-            effect=False,
+        pinned = replace(endpoint, version=version)
+        request = requests.build_get(version, f"corral-probe-{new_uuid()}")
+        response = await self._post(
+            self.target(agent), pinned, request, responses.parse_task, effect=False
         )
-        if isinstance(answer, Fault) and answer.kind is not Kind.GONE:
-            return answer
-        return None
+        return response if isinstance(response, Fault) and response.kind is not Kind.GONE else None
 
-    async def _ask(
+    async def _post(
         self,
         target: Target,
         endpoint: Endpoint,
@@ -195,76 +190,78 @@ class Caller:
         *,
         effect: bool,
     ) -> Result | Fault:
-        headers = await _headers(target, endpoint, request)
+        headers = await _build_headers(target, endpoint, request)
         if isinstance(headers, Fault):
             return headers
         request_id = new_uuid()
-        answer = await self._transport.call(
+        response = await self._transport.call(
             "POST",
             endpoint.address,
             headers=headers,
-            limits=Limits(
+            limits=CallLimits(
                 target.connect_timeout_s, target.request_timeout_s, target.answer_max_bytes
             ),
-            body=_body(request, request_id, endpoint.tenant),
+            body=_build_body(request, request_id, endpoint.tenant),
             fresh=effect,
         )
-        if isinstance(answer, NoAnswer):
-            return Fault(Kind.AMBIGUOUS if answer.left else Kind.NEVER_LEFT, answer.code)
-        return _judged(answer, request_id, read)
+        if isinstance(response, NoResponse):
+            return Fault(Kind.AMBIGUOUS if response.left else Kind.NEVER_LEFT, response.code)
+        return _parse_response(response, request_id, read)
 
 
-def locate(target: Target, card: AgentCard, now_s: float) -> Endpoint | Fault:
+def choose_endpoint(target: Target, card: AgentCard, now_s: float) -> Endpoint | Fault:
     """Choose a target's endpoint from its card. No I/O.
 
     A configured version overrides the card's. A configured endpoint overrides the card's URL.
     """
-    interface = card.choose(target.version) or (card.choose(None) if target.version else None)
+    interface = card.choose_interface(target.version) or card.choose_interface(None)
     if interface is None or interface.version is None:
         return Fault(Kind.REFUSED, "a2a_card_no_interface")
     version = target.version or interface.version
     if target.endpoint is not None:
         address: Address | None = Address.parse(target.endpoint)
     else:
-        address = Address.parse(target.url).joined(interface.url)
+        address = Address.parse(target.url).resolve_link(interface.url)
     if address is None:
         return Fault(Kind.REFUSED, "a2a_card_other_server")
     return Endpoint(card, address, version, interface.tenant, now_s)
 
 
-def _judged(
-    answer: Answer, request_id: str, read: Callable[[dict[str, Any]], Result]
+def _parse_response(
+    response: Response, request_id: str, read: Callable[[dict[str, Any]], Result]
 ) -> Result | Fault:
-    if not errors.body_decides(answer.status):
-        return errors.of_status(answer.status)
+    if not errors.body_decides(response.status):
+        return errors.classify_status(response.status)
     try:
-        found = responses.envelope(answer.body, request_id)
-        if isinstance(found, RpcError):
-            return errors.of_rpc(found.code, found.reason)
-        if answer.status == 200:
-            return read(found)
-    except BadAnswerError as error:
-        if answer.status == 200:
+        result = responses.parse_envelope(response.body, request_id)
+        if isinstance(result, RpcError):
+            return errors.classify_rpc_error(result.code, result.reason)
+        if response.status == 200:
+            return read(result)
+    except BadResponseError as error:
+        if response.status == 200:
             return Fault(Kind.AMBIGUOUS, error.code)
-    return errors.of_status(answer.status)
+    return errors.classify_status(response.status)
 
 
-def _body(request: Request, request_id: str, tenant: str) -> bytes:
+def _build_body(request: Request, request_id: str, tenant: str) -> bytes:
     params = request.params | ({"tenant": tenant} if tenant else {})
     call = {"jsonrpc": "2.0", "id": request_id, "method": request.method, "params": params}
     return json.dumps(call).encode()
 
 
-async def _headers(target: Target, endpoint: Endpoint, request: Request) -> dict[str, str] | Fault:
-    headers = await _authorization(target)
+async def _build_headers(
+    target: Target, endpoint: Endpoint, request: Request
+) -> dict[str, str] | Fault:
+    headers = await _read_credentials(target)
     if isinstance(headers, Fault):
         return headers
     if endpoint.version is Version.V1_0:
-        headers["A2A-Version"] = Version.V1_0.value
+        headers[a2a.VERSION_HEADER] = Version.V1_0.value
     return headers | _JSON | request.headers
 
 
-async def _authorization(target: Target) -> dict[str, str] | Fault:
+async def _read_credentials(target: Target) -> dict[str, str] | Fault:
     """Read the token for each request, so that rotating it needs no restart."""
     if target.token_file is None:
         return {}

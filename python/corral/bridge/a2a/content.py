@@ -74,22 +74,22 @@ def message_text(parts: Sequence[str]) -> str:
 
 def history_text(messages: Sequence[str]) -> str:
     """The reply in consecutive agent messages: all chunks, or else the last message."""
-    pieces = [one for one in messages if one] or [""]
+    pieces = [text for text in messages if text] or [""]
     if _is_cumulative(pieces) or _ends_with_repeat(pieces) or not are_chunks(pieces):
         return pieces[-1]
-    return _concatenated(pieces)
+    return _join_chunks(pieces)
 
 
-def compose(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifact, ...]]:
+def compose_reply(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifact, ...]]:
     """Return the reply's Markdown, and the files and links that follow it, without repeats."""
     sections: list[tuple[str, str]] = []
     files: dict[object, Artifact] = {}
     seen: set[tuple[str, str]] = set()
     space, status = INLINE_TEXT_MAX_BYTES, text.strip()
-    for one in _merged(artifacts):
-        inline = _inline(one)
+    for part in _merge_chunks(artifacts):
+        inline = _inline_text(part)
         if inline is not None:
-            body, name = inline.strip(), "" if one.structured else _name(one)
+            body, name = inline.strip(), "" if part.structured else _display_name(part)
             if not body or _contains(status, body) or seen & {("", body), (name, body)}:
                 continue
             seen.add((name, body))
@@ -97,63 +97,65 @@ def compose(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifa
                 space -= size
                 sections.append((name, inline))
                 continue
-        files.setdefault((one.name, one.data, one.url, one.text), _file(one))
+        files.setdefault((part.name, part.data, part.url, part.text), _name_file(part))
     if any(_contains(body.strip(), status) for _, body in sections):
         text = ""
     titled = len({name for name, _ in sections if name}) > 1
     blocks = [text, *(f"{name}:\n{body}" if titled and name else body for name, body in sections)]
-    return "\n\n".join(one for one in blocks if one.strip()), tuple(files.values())
+    return "\n\n".join(block for block in blocks if block.strip()), tuple(files.values())
 
 
 def status_text(view: TaskView) -> str:
     """The text, data and links of the status message alone. Files are listed by name."""
-    text, files = compose(view.text, [one for one in view.artifacts if _in_status(one)])
-    listed = [one.url or f"[{one.name}]" for one in files]
+    text, files = compose_reply(view.text, [part for part in view.artifacts if _in_status(part)])
+    listed = [part.url or f"[{part.name}]" for part in files]
     return "\n\n".join(filter(None, (text, *listed)))
 
 
-def output(view: TaskView) -> str:
+def partial_output(view: TaskView) -> str:
     """The text of the task's artifacts so far."""
-    return compose("", [one for one in view.artifacts if not _in_status(one)])[0]
+    return compose_reply("", [part for part in view.artifacts if not _in_status(part)])[0]
 
 
-def question(view: TaskView) -> str:
+def question_text(view: TaskView) -> str:
     """The text to post for a task in `input-required`."""
-    return storable(status_text(view) or output(view) or NO_QUESTION)
+    return storable(status_text(view) or partial_output(view) or NO_QUESTION)
 
 
 def question_files(view: TaskView) -> list[Artifact]:
     """The files to post with a question, including its own text if an event may not hold it."""
-    _, files = compose(view.text, [one for one in view.artifacts if _in_status(one)])
-    found = [one for one in files if one.url is None]
-    if len(text := question(view).encode()) > QUESTION_MAX_BYTES:
-        found.append(Artifact("question", "question.txt", data=text))
-    return found
+    _, files = compose_reply(view.text, [part for part in view.artifacts if _in_status(part)])
+    attached = [part for part in files if part.url is None]
+    if len(text := question_text(view).encode()) > QUESTION_MAX_BYTES:
+        attached.append(Artifact("question", "question.txt", data=text))
+    return attached
 
 
 def _in_status(artifact: Artifact) -> bool:
     return artifact.artifact_id.startswith(f"{STATUS}/")
 
 
-def _merged(artifacts: Sequence[Artifact]) -> Iterator[Artifact]:
+def _merge_chunks(artifacts: Sequence[Artifact]) -> Iterator[Artifact]:
     """Join consecutive text artifacts that are chunks of one text."""
-    for (is_text, _), group in itertools.groupby(artifacts, _stream):
+    for (is_text, _), group in itertools.groupby(artifacts, _stream_key):
         run = list(group)
-        pieces = [one.text or "" for one in run]
-        numbered = len({_name(one) for one in run}) > 1  # "Option 1" may well end with a newline
+        pieces = [part.text or "" for part in run]
+        numbered = (
+            len({_display_name(part) for part in run}) > 1
+        )  # "Option 1" may well end with a newline
         if not is_text:
             yield from run
         elif not numbered and _is_cumulative(pieces):
             yield run[-1]
         elif are_chunks(pieces, " " if numbered else " \n") or _have_one_id(run):
-            text = _concatenated(pieces[:-1] if _ends_with_repeat(pieces) else pieces)
+            text = _join_chunks(pieces[:-1] if _ends_with_repeat(pieces) else pieces)
             yield replace(run[0], text=text)
         else:
             yield from run
 
 
 def _have_one_id(artifacts: Sequence[Artifact]) -> bool:
-    return len({one.artifact_id for one in artifacts}) == 1
+    return len({part.artifact_id for part in artifacts}) == 1
 
 
 def _is_cumulative(pieces: Sequence[str]) -> bool:
@@ -165,12 +167,12 @@ def _is_cumulative(pieces: Sequence[str]) -> bool:
 def _ends_with_repeat(pieces: Sequence[str]) -> bool:
     """Whether the last piece repeats several before it. Some frameworks end a stream that way."""
     last = pieces[-1].strip()
-    before = next((one.strip() for one in reversed(pieces[:-1]) if one.strip()), last)
+    before = next((piece.strip() for piece in reversed(pieces[:-1]) if piece.strip()), last)
     longer = len(last) > max(len(before), _TOKEN_MAX_CHARS)
     return longer and "".join(pieces[:-1]).rstrip().endswith(last)
 
 
-def _concatenated(pieces: Sequence[str]) -> str:
+def _join_chunks(pieces: Sequence[str]) -> str:
     """Join chunks. Whole sentences before the first, such as "Let me check.", stay apart."""
     apart = 0
     for left, right in itertools.pairwise(pieces):
@@ -180,11 +182,11 @@ def _concatenated(pieces: Sequence[str]) -> str:
     return "\n\n".join([*pieces[:apart], "".join(pieces[apart:])])
 
 
-def _stream(artifact: Artifact) -> tuple[bool, str]:
-    return artifact.text is not None, _name(artifact).rstrip("0123456789")
+def _stream_key(artifact: Artifact) -> tuple[bool, str]:
+    return artifact.text is not None, _display_name(artifact).rstrip("0123456789")
 
 
-def _name(artifact: Artifact) -> str:
+def _display_name(artifact: Artifact) -> str:
     return "" if _GENERATED_NAME.fullmatch(artifact.name) else artifact.name
 
 
@@ -193,7 +195,7 @@ def _contains(whole: str, part: str) -> bool:
     return whole == part or (searchable and part in whole)
 
 
-def _inline(artifact: Artifact) -> str | None:
+def _inline_text(artifact: Artifact) -> str | None:
     data = artifact.data
     if not artifact.structured or data is None or len(data) > INLINE_DATA_MAX_BYTES:
         return artifact.text
@@ -206,9 +208,9 @@ def _inline(artifact: Artifact) -> str | None:
     return value if isinstance(value, str) else f"```json\n{pretty}\n```"
 
 
-def _file(artifact: Artifact) -> Artifact:
+def _name_file(artifact: Artifact) -> Artifact:
     """Give a file a name that a person can use."""
-    name = _name(artifact)
+    name = _display_name(artifact)
     if artifact.url is not None:
         return replace(artifact, name=name or "link")
     if artifact.structured:

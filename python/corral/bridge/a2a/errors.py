@@ -45,9 +45,10 @@ _RPC: Final = {
     -32008: (Kind.REFUSED, "extension_required"),
     -32009: (Kind.REFUSED, "version_unsupported"),
 }
-_HTTP_AUTH: Final = frozenset({401, 403})
-_HTTP_REFUSED: Final = frozenset({404, 405, 413, 415, 422})
-_HTTP_ALWAYS_AMBIGUOUS: Final = frozenset({408, 429})
+_HTTP: Final = {
+    **dict.fromkeys((401, 403), Kind.AUTH),
+    **dict.fromkeys((404, 405, 413, 415, 422), Kind.REFUSED),
+}
 
 # The errors that mean that the server uses another protocol version.
 OTHER_VERSION: Final = frozenset({"a2a_rpc_method_not_found", "a2a_rpc_version_unsupported"})
@@ -60,7 +61,7 @@ TOO_LARGE_CODE: Final = "a2a_answer_too_large"
 INVALID_PARAMS_CODE: Final = "a2a_rpc_invalid_params"
 
 
-def of_rpc(code: int, reason: str = "") -> Fault:
+def classify_rpc_error(code: int, reason: str = "") -> Fault:
     """Classify a JSON-RPC error by its code and the reason in its data."""
     if (code, reason) == FULL:
         return Fault(Kind.NEVER_LEFT, FULL_CODE)
@@ -68,20 +69,15 @@ def of_rpc(code: int, reason: str = "") -> Fault:
     return Fault(kind, f"a2a_rpc_{name}")
 
 
-def of_status(status: int) -> Fault:
+def classify_status(status: int) -> Fault:
     """Classify an HTTP status other than 200 that has no JSON-RPC error."""
-    if status in _HTTP_AUTH:
-        kind = Kind.AUTH
-    elif status in _HTTP_REFUSED:
-        kind = Kind.REFUSED
-    else:
-        kind = Kind.AMBIGUOUS
+    kind = _HTTP.get(status, Kind.AMBIGUOUS)
     return Fault(kind, f"a2a_http_{status}")
 
 
 def body_decides(status: int) -> bool:
     """Whether a JSON-RPC response in the body takes precedence over this HTTP status."""
-    return status < 500 and status not in _HTTP_AUTH | _HTTP_ALWAYS_AMBIGUOUS
+    return status < 500 and status not in {401, 403, 408, 429}
 
 
 def known_codes() -> tuple[str, ...]:

@@ -1,23 +1,21 @@
 """Build A2A 1.0 and 0.3 requests. No I/O."""
 
 import base64
-import re
 import urllib.parse
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
-from corral.bridge.a2a.responses import clean
 from corral.bridge.ports import Artifact, Submission
+from corral.core import a2a
+from corral.core.a2a import IN_REPLY_TO_KEY
+from corral.core.text import storable
 
 OUTPUT_MODES: Final = ("text/plain", "text/markdown", "application/json", "image/*", "*/*")
 LIST_PAGE_SIZE: Final = 100  # the most that 1.0 allows
 LIST_HISTORY_MESSAGES: Final = 100
 REPLY_HISTORY_MESSAGES: Final = 100_000  # some servers omit the history unless given a length
 RECENT_HISTORY_MESSAGES: Final = 8
-IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"
-
-_TRACEPARENT: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}\Z")
 
 
 class Version(StrEnum):
@@ -40,8 +38,11 @@ class Request:
     headers: dict[str, str] = field(default_factory=dict)
 
 
-def send(version: Version, submission: Submission, *, extensions: tuple[str, ...] = ()) -> Request:
+def build_send(
+    version: Version, submission: Submission, *, extensions: tuple[str, ...] = ()
+) -> Request:
     """Request an immediate response: recovery needs the task id as early as possible."""
+    old = version is Version.V0_3
     message: dict[str, Any] = {"messageId": submission.message_id}
     if submission.context_id is not None:
         message["contextId"] = submission.context_id
@@ -49,60 +50,46 @@ def send(version: Version, submission: Submission, *, extensions: tuple[str, ...
         message["taskId"] = submission.task_id
     if submission.question_id:
         message["metadata"] = {IN_REPLY_TO_KEY: submission.question_id}
-    text = clean(submission.text)
+    message["parts"] = [a2a.to_text_part(storable(submission.text), old=old)]
+    message |= {"role": "user", "kind": "message"} if old else {"role": "ROLE_USER"}
     configuration: dict[str, Any] = {"acceptedOutputModes": list(OUTPUT_MODES)}
-    if version is Version.V1_0:
-        method = "SendMessage"
-        message |= {"role": "ROLE_USER", "parts": [{"text": text}]}
-        configuration["returnImmediately"] = True
-    else:
-        method = "message/send"
-        message |= {
-            "role": "user",
-            "kind": "message",
-            "parts": [{"kind": "text", "text": text}],
-        }
-        configuration["blocking"] = False
+    configuration |= {"blocking": False} if old else {"returnImmediately": True}
     if submission.files:
-        message["parts"] += [_file_part(version, one) for one in submission.files]
+        message["parts"] += [a2a.to_part(_to_item(file), old=old) for file in submission.files]
         configuration["historyLength"] = 0  # or the response echoes the files
-    headers = {"X-User-Id": urllib.parse.quote(clean(submission.user), safe="@:/=+._-~!")}
-    if submission.traceparent and _TRACEPARENT.match(submission.traceparent):
+    headers = {a2a.USER_HEADER: urllib.parse.quote(storable(submission.user), safe="@:/=+._-~!")}
+    if submission.traceparent and a2a.TRACEPARENT.match(submission.traceparent):
         headers["traceparent"] = submission.traceparent
     if extensions:
-        name = "A2A-Extensions" if version is Version.V1_0 else "X-A2A-Extensions"
-        headers[name] = ", ".join(extensions)
+        headers[a2a.EXTENSION_HEADERS[old]] = ", ".join(extensions)
+    method = "message/send" if old else "SendMessage"
     return Request(method, {"message": message, "configuration": configuration}, headers)
 
 
-def _file_part(version: Version, file: Artifact) -> dict[str, Any]:
-    name, media_type = clean(file.name), clean(file.media_type)
-    data = clean(file.text or "").encode() if file.data is None else file.data
-    value = file.url or base64.b64encode(data).decode()
-    if version is Version.V1_0:
-        return {"url" if file.url else "raw": value, "filename": name, "mediaType": media_type}
-    fields = {"uri" if file.url else "bytes": value, "name": name, "mimeType": media_type}
-    return {"kind": "file", "file": fields}
+def _to_item(file: Artifact) -> a2a.Item:
+    data = storable(file.text or "").encode() if file.data is None else file.data
+    body = {"url": file.url} if file.url else {"base64": base64.b64encode(data).decode()}
+    return body | {"name": storable(file.name), "media_type": storable(file.media_type)}
 
 
-def get(version: Version, task_id: str, *, history: int = 0) -> Request:
+def build_get(version: Version, task_id: str, *, history: int = 0) -> Request:
     """Request a task with its artifacts, and its last `history` messages."""
     method = "GetTask" if version is Version.V1_0 else "tasks/get"
     return Request(method, {"id": task_id, "historyLength": history})
 
 
-def subscribe(version: Version, task_id: str) -> Request:
+def build_subscribe(version: Version, task_id: str) -> Request:
     """Request a task's event stream."""
     method = "SubscribeToTask" if version is Version.V1_0 else "tasks/resubscribe"
     return Request(method, {"id": task_id}, {"Accept": "text/event-stream"})
 
 
-def cancel(version: Version, task_id: str) -> Request:
+def build_cancel(version: Version, task_id: str) -> Request:
     method = "CancelTask" if version is Version.V1_0 else "tasks/cancel"
     return Request(method, {"id": task_id})
 
 
-def list_tasks(context_id: str, page_token: str) -> Request:
+def build_list(context_id: str, page_token: str) -> Request:
     """One page of a context's tasks with their messages (1.0 only)."""
     params = {
         "contextId": context_id,

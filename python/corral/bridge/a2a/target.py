@@ -59,11 +59,11 @@ class Address:
     def url(self) -> str:
         return self.origin + self.path
 
-    def at(self, path: str) -> "Address":
+    def with_path(self, path: str) -> "Address":
         """Another path of the same server."""
         return Address(self.origin, path, self.socket)
 
-    def joined(self, named: str) -> "Address | None":
+    def resolve_link(self, named: str) -> "Address | None":
         """Resolve a URL from this server's card. Return None if it points to another server.
 
         A card must not redirect the bearer token. An agent behind a socket is always reached over
@@ -74,14 +74,14 @@ class Address:
         except (ConfigError, ValueError):
             return None
         if self.socket is not None or _same_server(self.origin, there.origin):
-            return self.at(there.path)
+            return self.with_path(there.path)
         return None
 
 
-def _same_server(one: str, other: str) -> bool:
-    if one == other:
+def _same_server(origin: str, other: str) -> bool:
+    if origin == other:
         return True
-    here, there = urllib.parse.urlsplit(one), urllib.parse.urlsplit(other)
+    here, there = urllib.parse.urlsplit(origin), urllib.parse.urlsplit(other)
     both_loopback = here.hostname in LOOPBACK and there.hostname in LOOPBACK
     return both_loopback and (here.scheme, here.port) == (there.scheme, there.port)
 

@@ -27,7 +27,7 @@ _log = logs.get(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class Response:
     """A complete HTTP response."""
 
     status: int
@@ -35,7 +35,7 @@ class Answer:
 
 
 @dataclass(frozen=True, slots=True)
-class NoAnswer:
+class NoResponse:
     """A call without a complete response. `left` means that the request was possibly sent."""
 
     code: str
@@ -43,17 +43,12 @@ class NoAnswer:
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class CallLimits:
     """The timeouts and size limit of one call."""
 
     connect_s: float  # includes waiting for a free connection
     total_s: float
     answer_max_bytes: int
-
-
-@dataclass(slots=True)
-class _Evidence:
-    left: bool = False
 
 
 class Transport:
@@ -75,12 +70,12 @@ class Transport:
         address: Address,
         *,
         headers: dict[str, str],
-        limits: Limits,
+        limits: CallLimits,
         body: bytes | None = None,
         fresh: bool = False,
-    ) -> Answer | NoAnswer:
+    ) -> Response | NoResponse:
         """Make one request. Raises only on cancellation."""
-        evidence = _Evidence()
+        progress = SimpleNamespace(sent=False)
         try:
             async with self._session(address.socket, fresh).request(
                 method,
@@ -89,19 +84,19 @@ class Transport:
                 headers=headers,
                 timeout=ClientTimeout(total=limits.total_s, connect=limits.connect_s),
                 allow_redirects=False,
-                trace_request_ctx=evidence,
+                trace_request_ctx=progress,
             ) as response:
                 if response.headers.get("Content-Encoding", "identity").lower() != "identity":
-                    return NoAnswer("a2a_answer_encoded", evidence.left)
-                found = await _read(response, limits.answer_max_bytes)
-                if found is None:
-                    return NoAnswer("a2a_answer_too_large", evidence.left)
-                return Answer(response.status, found)
-        except Exception as error:  # for any error, `evidence` shows if it was possibly sent
-            code = code_of(error)
+                    return NoResponse("a2a_answer_encoded", progress.sent)
+                content = await _read_body(response, limits.answer_max_bytes)
+                if content is None:
+                    return NoResponse("a2a_answer_too_large", progress.sent)
+                return Response(response.status, content)
+        except Exception as error:  # for any error, `progress` shows if it was possibly sent
+            code = classify_exception(error)
             if code == "a2a_fault":
                 _log.warning("unexpected error in an A2A request", kind=type(error).__name__)
-            return NoAnswer(code, evidence.left)
+            return NoResponse(code, progress.sent)
 
     async def stream(
         self,
@@ -120,18 +115,18 @@ class Transport:
                 headers=headers,
                 timeout=ClientTimeout(connect=connect_s, sock_read=STREAM_IDLE_S),
                 allow_redirects=False,
-                trace_request_ctx=_Evidence(),
+                trace_request_ctx=SimpleNamespace(),
             ) as response:
                 if response.status == 200 and response.content_type == "text/event-stream":
                     await _read_events(response, event)
         except Exception as error:  # polling continues without the stream
-            _log.debug("task subscription failed", code=code_of(error))
+            _log.debug("task subscription failed", code=classify_exception(error))
 
     def _session(
         self, socket: str | None, fresh: bool, *, limited: bool = True
     ) -> aiohttp.ClientSession:
-        key = (socket, fresh, self._connections_max if limited else 0)
-        if key not in self._sessions:
+        limit = self._connections_max if limited else 0
+        if (key := (socket, fresh, limit)) not in self._sessions:
             self._sessions[key] = _new_session(*key)
         return self._sessions[key]
 
@@ -156,7 +151,7 @@ def _new_session(socket: str | None, fresh: bool, limit: int) -> aiohttp.ClientS
     else:
         connector = aiohttp.UnixConnector(socket, limit=limit, force_close=fresh)
     trace = TraceConfig()
-    trace.on_request_headers_sent.append(_header_is_written)
+    trace.on_request_headers_sent.append(_mark_sent)
     return aiohttp.ClientSession(
         connector=connector,
         cookie_jar=aiohttp.DummyCookieJar(),
@@ -169,15 +164,11 @@ def _new_session(socket: str | None, fresh: bool, limit: int) -> aiohttp.ClientS
     )
 
 
-async def _header_is_written(
-    _session: aiohttp.ClientSession,
-    context: SimpleNamespace,
-    _params: aiohttp.TraceRequestHeadersSentParams,
-) -> None:
-    context.trace_request_ctx.left = True
+async def _mark_sent(_session: object, context: SimpleNamespace, _params: object) -> None:
+    context.trace_request_ctx.sent = True
 
 
-async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes | None:
+async def _read_body(response: aiohttp.ClientResponse, max_bytes: int) -> bytes | None:
     """Read the body. Stop and return None once it exceeds the limit."""
     parts, size = [], 0
     async for part in response.content.iter_any():
@@ -189,7 +180,7 @@ async def _read(response: aiohttp.ClientResponse, max_bytes: int) -> bytes | Non
     return b"".join(parts)
 
 
-def code_of(error: Exception) -> str:
+def classify_exception(error: Exception) -> str:
     """Map an aiohttp or system exception to a stable error code."""
     match error:
         case aiohttp.ConnectionTimeoutError():
@@ -202,9 +193,7 @@ def code_of(error: Exception) -> str:
             return "a2a_tls"
         case aiohttp.ClientConnectorError():
             return "a2a_connect"
-        case aiohttp.ClientPayloadError() | aiohttp.ServerConnectionError():
-            return "a2a_disconnected"
-        case aiohttp.ClientOSError() | OSError():
+        case aiohttp.ClientPayloadError() | aiohttp.ServerConnectionError() | OSError():
             return "a2a_disconnected"
         case aiohttp.ClientResponseError():
             return "a2a_bad_http"

@@ -1,5 +1,7 @@
 """`a2a-bridge card AGENT`: show and check an agent's card."""
 
+import dataclasses
+
 import click
 
 from corral.core.cli import Output, json_option
@@ -22,33 +24,30 @@ def card(output: Output, agent: str) -> int:
     import asyncio
 
     from corral.bridge import service
-    from corral.bridge.a2a.card_checks import examine
+    from corral.bridge.a2a.card_checks import check_agent
     from corral.bridge.settings import BridgeSettings
     from corral.core.settings import load
 
     targets = service.agent_targets(load(BridgeSettings))
     if agent not in targets:
         raise UsageError(f"no agent {agent!r} in the settings", hint=f"choose from {list(targets)}")
-    found = asyncio.run(examine(targets[agent]))
-    retention_s = found.card.idempotent_for_s if found.card else None
+    report = asyncio.run(check_agent(targets[agent]))
+    retention_s = report.card.idempotent_for_s if report.card else None
     fields = {
         "agent": agent,
-        "healthy": found.healthy,
-        "name": found.card.name if found.card else None,
-        "protocol": found.protocol or None,
-        "endpoint": found.endpoint or None,
+        "healthy": report.healthy,
+        "name": report.card.name if report.card else None,
+        "protocol": report.protocol or None,
+        "endpoint": report.endpoint or None,
         "idempotent_for_s": retention_s,
-        "findings": [
-            {"code": one.code, "severity": one.severity, "text": one.text, "hint": one.hint}
-            for one in found.findings
-        ],
+        "findings": [dataclasses.asdict(finding) for finding in report.findings],
     }
-    lines = [f"{agent}: {fields['name']!r}, A2A {found.protocol}, at {found.endpoint}"]
-    if found.card is None or not found.endpoint:
+    lines = [f"{agent}: {fields['name']!r}, A2A {report.protocol}, at {report.endpoint}"]
+    if report.card is None or not report.endpoint:
         lines = [f"{agent}: unusable"]
     if retention_s is not None:
         lines.append(f"     idempotent for {retention_s:g} s")
-    for one in found.findings:
-        lines += [f"{one.severity}: {one.text} [{one.code}]", f"     {one.hint}"]
+    for finding in report.findings:
+        lines += [f"{finding.severity}: {finding.text} [{finding.code}]", f"     {finding.hint}"]
     output.show(fields, "\n".join(lines))
-    return 0 if found.healthy else 1
+    return 0 if report.healthy else 1

@@ -29,15 +29,15 @@ def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
     )
 
     async def run() -> T:
-        async with connection(target) as made:
-            await check(made)  # refuse a ledger with an incompatible schema
+        async with connection(target) as database:
+            await check(database)  # refuse a ledger with an incompatible schema
         async with Ledger(target, 1) as ledger:
             return await work(ledger)
 
     return asyncio.run(run())
 
 
-def _change(work: Callable[[Any, str], Awaitable[T]]) -> T:
+def _change_ledger(work: Callable[[Any, str], Awaitable[T]]) -> T:
     """Like `with_ledger`, but pass the operator's name and audit to the system log."""
     from corral.bridge.ledger import admin
     from corral.core import logs
@@ -91,11 +91,11 @@ def show(output: Output, any_id: str) -> None:
     Example:
       a2a-bridge jobs show '$event'
     """
-    row = _found(any_id)
+    row = _load_job(any_id)
     fields = [f"{key}: {value}" for key, value in row.items() if key != "controls"]
     controls = [
-        f"control {one['kind']} {one['control_id']}: {one['state']} {one['error_code'] or ''}"
-        for one in row["controls"]
+        f"control {item['kind']} {item['control_id']}: {item['state']} {item['error_code'] or ''}"
+        for item in row["controls"]
     ]
     output.show(row, "\n".join([*fields, *controls]))
 
@@ -113,22 +113,22 @@ def explain(output: Output, any_id: str) -> None:
     """
     from corral.bridge.ledger import admin
 
-    row = _found(any_id)
+    row = _load_job(any_id)
     lines = admin.explain_job(row)
     output.show({"job_id": row["job_id"], "state": row["state"], "lines": lines}, "\n".join(lines))
 
 
-def _found(any_id: str) -> dict[str, Any]:
+def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
     from corral.bridge.ledger import admin
 
-    async def look(ledger: Any) -> dict[str, Any]:
+    async def fetch_job(ledger: Any) -> dict[str, Any]:
         try:
             return await admin.read_job(ledger, await admin.find_job(ledger, any_id))
         except NoSuchJobError as error:
             raise await explain_event(ledger, any_id) or error from None
 
-    return with_ledger(look)
+    return with_ledger(fetch_job)
 
 
 @click.command()
@@ -145,7 +145,7 @@ def resolve(output: Output, job_id: str, note: str) -> None:
     """
     from corral.bridge.ledger import admin
 
-    _change(lambda ledger, by: admin.resolve(ledger, job_id, note, by=by))
+    _change_ledger(lambda ledger, by: admin.resolve(ledger, job_id, note, by=by))
     output.show({"ok": True, "job_id": job_id}, f"job {job_id} is resolved")
 
 
@@ -162,9 +162,9 @@ def cancel(output: Output, job_id: str) -> None:
     """
     from corral.bridge.ledger import admin
 
-    done = _change(lambda ledger, by: admin.cancel(ledger, job_id, by=by))
-    text = "is cancelled" if done == "ended" else "will be cancelled by its worker"
-    output.show({"ok": True, "job_id": job_id, "cancel": done}, f"job {job_id} {text}")
+    outcome = _change_ledger(lambda ledger, by: admin.cancel(ledger, job_id, by=by))
+    text = "is cancelled" if outcome == "ended" else "will be cancelled by its worker"
+    output.show({"ok": True, "job_id": job_id, "cancel": outcome}, f"job {job_id} {text}")
 
 
 COMMANDS: Final = (jobs, resolve, cancel)

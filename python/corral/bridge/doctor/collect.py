@@ -52,7 +52,7 @@ async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[F
     if settings.encryption and ledger.error is None:
         from corral.bridge.encryption import doctor
 
-        found += await doctor.examine(settings, target)
+        found += await doctor.check_encryption(settings, target)
     return found + agents
 
 
@@ -62,7 +62,7 @@ def _all_of(rooms: Sequence[str], settings: BridgeSettings) -> list[tuple[str, s
 
 async def _agents(settings: BridgeSettings) -> list[Finding]:
     targets = service.agent_targets(settings).values()
-    found = await asyncio.gather(*(card_checks.examine(target) for target in targets))
+    found = await asyncio.gather(*(card_checks.check_agent(target) for target in targets))
     return [finding for one in found for finding in of_agent(one)]
 
 

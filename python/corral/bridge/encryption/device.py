@@ -64,7 +64,7 @@ class DeviceOwner:
                 await self._start()
                 self._receiving_since = time.monotonic()
                 while True:
-                    await self._receive()
+                    await self._receive_keys()
                     backoff.reset()
             except (*REQUEST_ERRORS, CorralError) as error:
                 _log.warning("key sync failed; retrying", ghost=ghost, code=error_code(error))
@@ -75,8 +75,8 @@ class DeviceOwner:
             await asyncio.sleep(backoff.next_s())
 
     @contextlib.asynccontextmanager
-    async def _change(self) -> AsyncIterator[tuple[KeyStore, DeviceState]]:
-        async with self._store.locked(self._state, owner=True) as (store, state):
+    async def _update_state(self) -> AsyncIterator[tuple[KeyStore, DeviceState]]:
+        async with self._store.lock_device(self._state, owner=True) as (store, state):
             yield store, state
         self._state = state
 
@@ -86,31 +86,33 @@ class DeviceOwner:
         ghost = self._client.user_id
         if await self._register() is not None:
             raise MatrixConnectionError("the ghost is not registered")
-        announced = await self._client.revision()  # read first, so it cannot overtake the state
+        announced = (
+            await self._client.fetch_revision()
+        )  # read first, so it cannot overtake the state
         self._state = await self._store.take_ownership(ghost)
         published = await self._client.query_keys([ghost])
-        exists = self._state.identity.device in protocol.devices_in(published, [ghost])
+        exists = self._state.identity.device in protocol.parse_devices(published, [ghost])
         if announced > self._state.revision or (self._state.published and not exists):
-            await self._replace(announced, exists=exists)
+            await self._replace_device(announced, exists=exists)
         if not self._state.published:
             crashpoint(crashpoints.DEVICE)
         self._device = await self._client.as_device(self._state.identity.device_id)
         if self._state.published and self._state.identity.is_cross_signed(published):
             await self._upload_keys()
         else:
-            await self._publish(published)
+            await self._publish_device(published)
 
-    async def _replace(self, announced: int, *, exists: bool) -> None:
+    async def _replace_device(self, announced: int, *, exists: bool) -> None:
         """Replace a device that was deleted or restored: clients send keys again to a new one."""
         if exists:  # save the keys that are waiting for the old device
             self._device = await self._client.as_device(self._state.identity.device_id)
-            while await self._commit(await self._sync(wait=False), outdated=True):
+            while await self._commit_sync(await self._sync(wait=False), outdated=True):
                 pass
-        async with self._change() as (_, state):
+        async with self._update_state() as (_, state):
             state.replace_device(announced)
         _log.warning("replacing an outdated encryption device", ghost=self._client.user_id)
 
-    async def _publish(self, published: Json) -> None:
+    async def _publish_device(self, published: Json) -> None:
         """Every step can be repeated."""
         identity = self._state.identity
         ghost, device_id = identity.user_id, identity.device_id
@@ -118,17 +120,19 @@ class DeviceOwner:
             await self._generate_keys(ONE_TIME_KEYS, fallback=True)
         await self._upload_keys()
         signed = {ghost: {device_id: identity.device_keys(cross_signed=True)}}
-        await self._try(Method.POST, "keys/device_signing/upload", identity.cross_signing_keys())
-        await self._try(Method.POST, "keys/signatures/upload", signed)
+        await self._request_optional(
+            Method.POST, "keys/device_signing/upload", identity.cross_signing_keys()
+        )
+        await self._request_optional(Method.POST, "keys/signatures/upload", signed)
         for old in section(published, "device_keys", ghost):
             if old.startswith(DEVICE_PREFIX) and old != device_id:
-                await self._try(Method.DELETE, f"devices/{old}", {})
+                await self._request_optional(Method.DELETE, f"devices/{old}", {})
         crashpoint(crashpoints.PUBLISHED)
-        async with self._change() as (_, state):
+        async with self._update_state() as (_, state):
             state.published = True
         _log.info("encryption device published", ghost=ghost, device_id=device_id)
 
-    async def _try(self, method: Method, path: str, body: Json) -> None:
+    async def _request_optional(self, method: Method, path: str, body: Json) -> None:
         """Make a request for which older homeservers demand a password, which ghosts lack."""
         try:
             await self._device.request(method, path, body)
@@ -140,7 +144,7 @@ class DeviceOwner:
     async def _generate_keys(self, count: int, *, fallback: bool) -> None:
         if self._state.identity.unpublished_keys():
             return
-        async with self._change() as (_, state):
+        async with self._update_state() as (_, state):
             state.identity.account.generate_one_time_keys(count)
             if fallback:
                 state.identity.account.generate_fallback_key()  # type: ignore[attr-defined]
@@ -155,14 +159,14 @@ class DeviceOwner:
                 keys["device_keys"] = identity.device_keys()
             await self._device.request(Method.POST, "keys/upload", keys)
             crashpoint(crashpoints.UPLOADED)
-            async with self._change() as (_, state):
+            async with self._update_state() as (_, state):
                 state.identity.account.mark_keys_as_published()
 
     # ------------------------------------------------------------ receiving
 
-    async def _receive(self) -> None:
+    async def _receive_keys(self) -> None:
         response = await self._sync(wait=True)
-        if await self._commit(response):
+        if await self._commit_sync(response):
             await self._client.announce_revision(self._state.revision)
         left = section(response, "device_one_time_keys_count").get(ONE_TIME_KEY, 0)
         unused = response.get("device_unused_fallback_key_types")
@@ -179,12 +183,12 @@ class DeviceOwner:
                 raise
         return await self._device.sync(None)  # the homeserver no longer knows the position
 
-    async def _commit(self, response: Json, *, outdated: bool = False) -> bool:
+    async def _commit_sync(self, response: Json, *, outdated: bool = False) -> bool:
         """Store a sync's keys with its position. Returns whether it had to-device messages."""
         events = section(response, "to_device").get("events", [])
         if events:
             crashpoint(crashpoints.SYNCED)
-        async with self._change() as (store, state):
+        async with self._update_state() as (store, state):
             broken = [await _store_event(store, state, event) for event in events]
             state.sync_position = response["next_batch"]
             if events and not outdated:  # an outdated state must never look current

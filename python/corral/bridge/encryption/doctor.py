@@ -16,13 +16,13 @@ STALLED_AFTER_S: Final = 30.0  # beyond encryption_key_wait_s
 _READ_LOG: Final = "check that the bridge is running, and search its log for 'key sync failed'"
 
 
-async def examine(settings: BridgeSettings, target: Target) -> list[Finding]:
+async def check_encryption(settings: BridgeSettings, target: Target) -> list[Finding]:
     """Check the key, each ghost's device and the event queue."""
     try:
         async with Ledger(target, 1) as ledger, key_clients(settings) as clients:
             store = key_store(settings, ledger)
-            devices = [await _device(store, client) for client in clients.values()]
-            return [*devices, await _queue(ledger, settings)]
+            devices = [await _check_device(store, client) for client in clients.values()]
+            return [*devices, await _check_queue(ledger, settings)]
     except CorralError as error:
         return [fault(CHECK, error.code, error.message, error.hint or "")]
     except REQUEST_ERRORS as error:
@@ -30,11 +30,11 @@ async def examine(settings: BridgeSettings, target: Target) -> list[Finding]:
         return [warning(CHECK, "encryption_unchecked", text, "fix the homeserver's findings first")]
 
 
-async def _device(store: KeyStore, client: KeyClient) -> Finding:
+async def _check_device(store: KeyStore, client: KeyClient) -> Finding:
     ghost = client.user_id
-    announced, state = await client.revision(), await store.device(ghost)
+    announced, state = await client.fetch_revision(), await store.load_device(ghost)
     published = await client.query_keys([ghost])
-    if state is None or state.identity.device not in protocol.devices_in(published, [ghost]):
+    if state is None or state.identity.device not in protocol.parse_devices(published, [ghost]):
         return fault(CHECK, "device_unpublished", f"{ghost} has no published device", _READ_LOG)
     name = f"device {state.identity.device_id} of {ghost}"
     if state.revision < announced:
@@ -47,7 +47,7 @@ async def _device(store: KeyStore, client: KeyClient) -> Finding:
     return ok(CHECK, f"{name} is cross-signed; fingerprint {state.identity.device.ed25519}")
 
 
-async def _queue(ledger: Ledger, settings: BridgeSettings) -> Finding:
+async def _check_queue(ledger: Ledger, settings: BridgeSettings) -> Finding:
     row = await ledger.fetchrow(SQL["queue_health"])
     text = f"{row['waiting']} of at most {settings.encryption_queue_capacity} events are queued"
     if row["waiting"] >= settings.encryption_queue_capacity:

@@ -16,9 +16,9 @@ from typing import Any, ClassVar, Final
 from corral.bridge.encryption import crashpoints
 from corral.bridge.encryption.homeserver import REQUEST_ERRORS
 from corral.bridge.encryption.inbound import Failure, event_ids
-from corral.bridge.encryption.metrics import Counts
+from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.outcomes import Outcome
-from corral.bridge.encryption.protocol import ENCRYPTED, Json, identifier, section
+from corral.bridge.encryption.protocol import ENCRYPTED, Json, read_identifier, section
 from corral.bridge.encryption.store import SQL
 from corral.bridge.errors import BridgeError
 from corral.bridge.ledger.database import Ledger
@@ -48,7 +48,7 @@ class QueueFullError(BridgeError):
 
 
 @dataclass(frozen=True)
-class Options:
+class QueueOptions:
     """`skips(sender, room_id)` selects events that need no decrypting, such as our own.
     `receiving_s` returns how long keys have been able to arrive."""
 
@@ -64,21 +64,21 @@ class EventQueue:
     def __init__(
         self,
         ledger: Ledger,
-        options: Options,
+        options: QueueOptions,
         decrypt: Callable[[Json], Awaitable[Json | Failure]],
-        counts: Counts,
+        counts: EncryptionMetrics,
     ) -> None:
         self._ledger = ledger
         self._options = options
         self._decrypt = decrypt
-        self._woken = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._draining: dict[str, bool] = {}  # by room: whether it needs another pass
-        self._at_once = asyncio.Semaphore(ROOMS_AT_ONCE)
+        self._slots = asyncio.Semaphore(ROOMS_AT_ONCE)
         self._started_s = time.monotonic()
         self._counts = counts
 
     def wake(self) -> None:
-        self._woken.set()
+        self._wakeup.set()
 
     # ------------------------------------------------------------ intake
 
@@ -103,7 +103,7 @@ class EventQueue:
             _, room_id, sender = event_ids(event)
         except ValueError:
             return None
-        skipped = self._options.skips(sender, room_id) and _redacts(event) is None
+        skipped = self._options.skips(sender, room_id) and _redaction_target(event) is None
         return None if skipped or "state_key" in event else room_id
 
     async def store(self, events: Sequence[Any]) -> None:
@@ -111,7 +111,9 @@ class EventQueue:
         if not events:
             return
         crashpoint(crashpoints.QUEUING)
-        columns = zip(*[(*event_ids(event), _serialised(event)) for event in events], strict=True)
+        columns = zip(
+            *[(*event_ids(event), _serialise_event(event)) for event in events], strict=True
+        )
         if not await self._ledger.fetchval(SQL["enqueue"], self._options.capacity, *columns):
             raise QueueFullError(
                 f"encrypted event limit reached ({self._options.capacity}, "
@@ -120,7 +122,7 @@ class EventQueue:
             )
         crashpoint(crashpoints.QUEUED)
         for event in events:
-            if target := _redacts(event):
+            if target := _redaction_target(event):
                 await self._finish(event["room_id"], target, Outcome.REDACTED)
         self.wake()
 
@@ -132,7 +134,7 @@ class EventQueue:
         self._draining.clear()
         async with asyncio.TaskGroup() as group:
             while True:
-                self._woken.clear()
+                self._wakeup.clear()
                 with contextlib.suppress(CorralError):
                     rooms = dict(await self._ledger.fetch(SQL["waiting_rooms"]))
                     self._counts.waiting.set(sum(rooms.values()))
@@ -142,14 +144,14 @@ class EventQueue:
                         self._draining[room_id] = True
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(POLL_S):
-                        await self._woken.wait()
+                        await self._wakeup.wait()
 
     async def _drain(self, room_id: str, admit: Admit) -> None:
         try:
             while self._draining[room_id]:
                 self._draining[room_id] = False
-                async with self._at_once:
-                    if await self._advance(room_id, admit):
+                async with self._slots:
+                    if await self._process_next(room_id, admit):
                         self._draining[room_id] = True
         except CorralError as error:
             _log.warning("could not admit an event; retrying", room_id=room_id, code=error.code)
@@ -158,7 +160,7 @@ class EventQueue:
         finally:
             del self._draining[room_id]
 
-    async def _advance(self, room_id: str, admit: Admit) -> bool:
+    async def _process_next(self, room_id: str, admit: Admit) -> bool:
         """Process the room's oldest event. False if there is none, or it has to wait."""
         row = await self._ledger.fetchrow(SQL["next_event"], room_id)
         if row is None:
@@ -168,21 +170,21 @@ class EventQueue:
         if isinstance(unsigned.get("age"), int):
             unsigned["age"] += int(row["waited_s"] * 1_000)
         try:
-            outcome = await self._process(event, admit)
+            outcome = await self._admit_event(event, admit)
         except CorralError:
             raise
         except Exception as error:  # no homeserver has checked this content: do not block the room
             _log.error("internal error in admission", **logs.fault(error))
             outcome = Failure.MALFORMED
         if isinstance(outcome, Failure):
-            if outcome is not Failure.MALFORMED and not self._overdue(row["waited_s"]):
+            if outcome is not Failure.MALFORMED and not self._is_overdue(row["waited_s"]):
                 return False
-            outcome = await self._give_up(event, outcome, admit)
+            outcome = await self._report_undecryptable(event, outcome, admit)
         crashpoint(crashpoints.ADMITTED)
         await self._finish(room_id, event["event_id"], outcome)
         return True
 
-    async def _process(self, event: Json, admit: Admit) -> Outcome | Failure:
+    async def _admit_event(self, event: Json, admit: Admit) -> Outcome | Failure:
         if event.get("type") == ENCRYPTED:
             if not event.get("content"):
                 return Outcome.REDACTED
@@ -199,14 +201,14 @@ class EventQueue:
         await admit(_txn_id("decrypted", event), [event])
         return Outcome.ADMITTED
 
-    def _overdue(self, waited_s: float) -> bool:
+    def _is_overdue(self, waited_s: float) -> bool:
         """The bridge's own downtime does not count as waiting."""
         limit_s = self._options.key_wait_s
         if min(waited_s, self._options.receiving_s()) >= limit_s:
             return True
         return min(waited_s, time.monotonic() - self._started_s) >= limit_s * OUTAGE_WAITS
 
-    async def _give_up(self, event: Json, failure: Failure, admit: Admit) -> Outcome:
+    async def _report_undecryptable(self, event: Json, failure: Failure, admit: Admit) -> Outcome:
         event_id, room_id, sender = event_ids(event)
         _log.warning("could not decrypt", event_id=event_id, room_id=room_id, code=failure.value)
         if await self._ledger.fetchval(SQL["noticed_recently"], room_id, sender, NOTICE_INTERVAL):
@@ -220,7 +222,7 @@ class EventQueue:
             self._counts.outcomes.labels(outcome.value).inc()
 
 
-def _serialised(event: Json) -> str:
+def _serialise_event(event: Json) -> str:
     try:
         return json.dumps(event)
     except RecursionError:  # one bad event must not fail its transaction
@@ -231,10 +233,10 @@ def _txn_id(kind: str, event: Json) -> str:
     return f"{kind}-{hex_id('corral.bridge.decrypted/1', event['event_id'])}"
 
 
-def _redacts(event: Json) -> str | None:
+def _redaction_target(event: Json) -> str | None:
     if event.get("type") == "m.room.redaction":
         # The top-level field is the authorised one up to room version 10.
         for holder in (event, event.get("content")):
             with contextlib.suppress(ValueError):
-                return identifier(holder, "redacts")
+                return read_identifier(holder, "redacts")
     return None

@@ -102,8 +102,8 @@ class KeyClient:
         body = {"device_keys": {user: [] for user in users}, "timeout": FEDERATION_TIMEOUT_MS}
         return await self.request(Method.POST, "keys/query", body)
 
-    async def devices_of(self, user_id: str) -> set[Device]:
-        return protocol.devices_in(await self.query_keys([user_id]), [user_id])
+    async def list_devices(self, user_id: str) -> set[Device]:
+        return protocol.parse_devices(await self.query_keys([user_id]), [user_id])
 
     async def claim_keys(self, devices: Collection[Device]) -> Json:
         if not devices:
@@ -119,7 +119,7 @@ class KeyClient:
         """The content of the room's `m.room.encryption` event; None if it is not encrypted."""
         return await self._state(room_id, "m.room.encryption")
 
-    async def readers(self, room_id: str) -> frozenset[str]:
+    async def list_readers(self, room_id: str) -> frozenset[str]:
         """The joined members, and the invited ones unless the room hides its history from them."""
         path = f"rooms/{quote(room_id, safe='')}/members"
         response = await self.request(Method.GET, path, None, not_membership="leave")
@@ -134,7 +134,7 @@ class KeyClient:
                 allowed.append("invite")
         return frozenset(user for user, membership in members.items() if membership in allowed)
 
-    async def membership(self, room_id: str, user_id: str) -> object:
+    async def fetch_membership(self, room_id: str, user_id: str) -> object:
         """None if the user has never been in the room, nor been invited or banned."""
         return section(await self._state(room_id, "m.room.member", user_id)).get("membership")
 
@@ -142,7 +142,7 @@ class KeyClient:
         room, key = quote(room_id, safe=""), quote(key, safe="")
         return await self._get_optional(f"rooms/{room}/state/{kind}/{key}")
 
-    async def revision(self) -> int:
+    async def fetch_revision(self) -> int:
         """The newest revision of the key state that was announced to the homeserver."""
         revision = section(await self._get_optional(self._revision_path)).get("revision")
         return revision if isinstance(revision, int) else 0

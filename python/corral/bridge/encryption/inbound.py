@@ -43,7 +43,7 @@ async def decrypt(
 def event_ids(event: object) -> tuple[str, str, str]:
     """Return the event id, room id and sender. Raises `ValueError` if one is unusable."""
     return (
-        protocol.identifier(event, "event_id"),
-        protocol.identifier(event, "room_id"),
-        protocol.identifier(event, "sender"),
+        protocol.read_identifier(event, "event_id"),
+        protocol.read_identifier(event, "room_id"),
+        protocol.read_identifier(event, "sender"),
     )

@@ -3,7 +3,7 @@
 from corral.core.metrics import Metrics
 
 
-class Counts:
+class EncryptionMetrics:
     """No label names a room, user or device."""
 
     def __init__(self, metrics: Metrics) -> None:

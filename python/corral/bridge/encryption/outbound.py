@@ -16,7 +16,7 @@ from vodozemac import GroupSession, InboundGroupSession
 
 from corral.bridge.encryption import protocol
 from corral.bridge.encryption.homeserver import KeyClient, error_code
-from corral.bridge.encryption.metrics import Counts
+from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.protocol import Device, Json, RoomKey
 from corral.bridge.encryption.store import DeviceState, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
@@ -97,7 +97,7 @@ class RoomEncryptor:
         store: KeyStore,
         olm: OlmSender,
         own: frozenset[str],
-        counts: Counts,
+        counts: EncryptionMetrics,
     ) -> None:
         self._client = client
         self._store = store
@@ -123,15 +123,15 @@ class RoomEncryptor:
             del self._rooms[next(iter(self._rooms))]
         async with room.lock:
             readers, keys, state = await asyncio.gather(
-                self._client.readers(room_id),
+                self._client.list_readers(room_id),
                 self._client.query_keys(room.members),  # usually the same as last time
-                self._store.device(self._client.user_id),
+                self._store.load_device(self._client.user_id),
             )
             members = readers.union(guests) - self._own
             if members != room.members:
                 room.members = members
                 keys = await self._client.query_keys(room.members)
-            devices = protocol.devices_in(keys, room.members)
+            devices = protocol.parse_devices(keys, room.members)
             session = room.session
             reason = session.rotation_reason(state, devices) if session else "first"
             if session is None or reason:
@@ -144,7 +144,7 @@ class RoomEncryptor:
             return protocol.encrypt_event(sender, session.megolm, room_id, kind, content)
 
     async def _new_session(self, room_id: str) -> OutboundSession:
-        state = await self._olm.ready()
+        state = await self._olm.wait_until_ready()
         session = OutboundSession(state, await self._client.encryption_settings(room_id) or {})
         # Keep the inbound half: people quote the agent's replies.
         ours, inbound = state.identity.device, InboundGroupSession(session.megolm.session_key)

@@ -36,7 +36,7 @@ def section(value: object, *path: str) -> Json:
     return value if isinstance(value, dict) else {}
 
 
-def identifier(value: object, name: str) -> str:
+def read_identifier(value: object, name: str) -> str:
     """Return a field that must be a short string that PostgreSQL can store."""
     text = section(value).get(name)
     if not isinstance(text, str) or not _IDENTIFIER.fullmatch(text):
@@ -68,16 +68,16 @@ class Device:
     curve25519: str
     ed25519: str
 
-    def signed(self, value: Json) -> bool:
+    def has_signed(self, value: Json) -> bool:
         """Whether `value` carries a valid signature of this device."""
-        return verify(value, self.user_id, self.device_id, self.ed25519)
+        return verify_signature(value, self.user_id, self.device_id, self.ed25519)
 
 
-def verify(value: Json, user_id: str, key_name: str, public_key: str) -> bool:
+def verify_signature(value: Json, user_id: str, key_name: str, public_key: str) -> bool:
     """Check one signature of a signed JSON object."""
     try:
-        signature = identifier(section(value, "signatures", user_id), f"ed25519:{key_name}")
-        _verify(public_key, _signable(value), signature)
+        signature = read_identifier(section(value, "signatures", user_id), f"ed25519:{key_name}")
+        _verify(public_key, _canonical_json(value), signature)
     except (ValueError, RecursionError):
         return False
     return True
@@ -89,31 +89,31 @@ def _verify(public_key: str, message: bytes, signature: str) -> None:
     key.verify_signature(message, vodozemac.Ed25519Signature.from_base64(signature))
 
 
-def _signable(value: Json) -> bytes:
+def _canonical_json(value: Json) -> bytes:
     return _encode({name: value[name] for name in value.keys() - {"signatures", "unsigned"}})
 
 
-def devices_in(response: Json, users: Iterable[str]) -> set[Device]:
+def parse_devices(response: Json, users: Iterable[str]) -> set[Device]:
     """Return the correctly self-signed devices of `users` in a `/keys/query` response."""
-    found = set()
+    devices = set()
     for user_id in users:
         for device_id, published in section(response, "device_keys", user_id).items():
             with contextlib.suppress(ValueError):
-                device = _self_signed(section(published))
+                device = _parse_device(section(published))
                 if (device.user_id, device.device_id) == (user_id, device_id):
-                    found.add(device)
-    return found
+                    devices.add(device)
+    return devices
 
 
-def _self_signed(published: Json) -> Device:
-    device_id, keys = identifier(published, "device_id"), section(published, "keys")
+def _parse_device(published: Json) -> Device:
+    device_id, keys = read_identifier(published, "device_id"), section(published, "keys")
     device = Device(
-        identifier(published, "user_id"),
+        read_identifier(published, "user_id"),
         device_id,
-        identifier(keys, f"curve25519:{device_id}"),
-        identifier(keys, f"ed25519:{device_id}"),
+        read_identifier(keys, f"curve25519:{device_id}"),
+        read_identifier(keys, f"ed25519:{device_id}"),
     )
-    if not device.signed(published):
+    if not device.has_signed(published):
         raise ValueError("the device has not signed its keys")
     return device
 
@@ -134,7 +134,7 @@ class Identity:
     @property
     def device(self) -> Device:
         curve25519 = self.account.curve25519_key.to_base64()
-        return Device(self.user_id, self.device_id, curve25519, _public(self.account))
+        return Device(self.user_id, self.device_id, curve25519, _public_key(self.account))
 
     def device_keys(self, *, cross_signed: bool = False) -> Json:
         """The device's public keys, signed by itself."""
@@ -153,28 +153,28 @@ class Identity:
         """The body of `/keys/device_signing/upload`."""
         body = {}
         for usage, key in (("master", self.master), ("self_signing", self.self_signing)):
-            keys = {f"ed25519:{_public(key)}": _public(key)}
+            keys = {f"ed25519:{_public_key(key)}": _public_key(key)}
             public = {"user_id": self.user_id, "usage": [usage], "keys": keys}
             body[f"{usage}_key"] = self._sign(public, self.master)
         return body
 
     def is_cross_signed(self, response: Json) -> bool:
         """Whether a `/keys/query` response shows the device signed by our self-signing key."""
-        key = _public(self.self_signing)
+        key = _public_key(self.self_signing)
         current = section(response, "self_signing_keys", self.user_id, "keys").values()
         device = section(response, "device_keys", self.user_id, self.device_id)
-        return key in current and verify(device, self.user_id, key, key)
+        return key in current and verify_signature(device, self.user_id, key, key)
 
     def unpublished_keys(self) -> Json:
         """The body of `/keys/upload` for new one-time and fallback keys; empty if none is new."""
         fallback = self.account.fallback_key  # type: ignore[attr-defined]
         body = {
-            "one_time_keys": self._offers(self.account.one_time_keys.values(), {}),
-            "fallback_keys": self._offers(fallback.values(), {"fallback": True}),
+            "one_time_keys": self._sign_one_time_keys(self.account.one_time_keys.values(), {}),
+            "fallback_keys": self._sign_one_time_keys(fallback.values(), {"fallback": True}),
         }
         return {kind: keys for kind, keys in body.items() if keys}
 
-    def _offers(self, keys: Iterable[Curve25519PublicKey], extra: Json) -> Json:
+    def _sign_one_time_keys(self, keys: Iterable[Curve25519PublicKey], extra: Json) -> Json:
         # The id comes from the key: vodozemac's counter would repeat after a restore.
         return {
             f"{ONE_TIME_KEY}:{hashlib.sha256(key.to_bytes()).hexdigest()[:16]}": self._sign(
@@ -186,12 +186,12 @@ class Identity:
     def _sign(self, value: Json, *signers: Account) -> Json:
         signatures = {}
         for signer in signers:
-            name = self.device_id if signer is self.account else _public(signer)
-            signatures[f"ed25519:{name}"] = signer.sign(_signable(value)).to_base64()
+            name = self.device_id if signer is self.account else _public_key(signer)
+            signatures[f"ed25519:{name}"] = signer.sign(_canonical_json(value)).to_base64()
         return {**value, "signatures": {self.user_id: signatures}}
 
 
-def _public(account: Account) -> str:
+def _public_key(account: Account) -> str:
     return account.ed25519_key.to_base64()
 
 
@@ -214,11 +214,11 @@ def by_device(values: Mapping[Device, Any]) -> Json:
 def start_session(identity: Identity, peer: Device, claimed: Json) -> Session | None:
     """Start an Olm session, if the `/keys/claim` response has a valid key of `peer`."""
     for offer in section(claimed, "one_time_keys", peer.user_id, peer.device_id).values():
-        if peer.signed(section(offer)):
+        if peer.has_signed(section(offer)):
             with contextlib.suppress(ValueError):
                 return identity.account.create_outbound_session(
                     Curve25519PublicKey.from_base64(peer.curve25519),
-                    Curve25519PublicKey.from_base64(identifier(offer, "key")),
+                    Curve25519PublicKey.from_base64(read_identifier(offer, "key")),
                 )
     return None
 
@@ -264,8 +264,8 @@ class OlmEvent:
         kind, body = ours.get("type"), ours.get("body")
         if content.get("algorithm") != OLM or kind not in (0, 1) or not isinstance(body, str):
             raise ValueError("not an Olm message for this device")
-        self.sender = identifier(event, "sender")
-        self.sender_key = identifier(content, "sender_key")
+        self.sender = read_identifier(event, "sender")
+        self.sender_key = read_identifier(content, "sender_key")
         self._identity = identity
         self._message = vodozemac.AnyOlmMessage.from_parts(int(ours["type"]), from_base64(body))
 
@@ -293,11 +293,11 @@ class OlmEvent:
         if (payload.get("type"), content.get("algorithm")) != (ROOM_KEY, MEGOLM):
             raise ValueError("not a Megolm room key")
         session = InboundGroupSession(vodozemac.SessionKey(str(content.get("session_key"))))
-        ed25519 = identifier(section(payload, "keys"), "ed25519")
-        room_id = identifier(content, "room_id")
+        ed25519 = read_identifier(section(payload, "keys"), "ed25519")
+        room_id = read_identifier(content, "room_id")
         key = RoomKey(room_id, self.sender, self.sender_key, ed25519, session)
         attached = payload.get("sender_device_keys")
-        if attached is not None and not key.came_from(_self_signed(section(attached))):
+        if attached is not None and not key.came_from(_parse_device(section(attached))):
             raise ValueError("the payload carries the keys of another device")
         return key
 
@@ -338,7 +338,7 @@ def megolm_message(event: Json) -> tuple[str, vodozemac.MegolmMessage]:
     if content.get("algorithm") != MEGOLM or not isinstance(content.get("ciphertext"), str):
         raise ValueError("not a Megolm message")
     message = vodozemac.MegolmMessage.from_base64(content["ciphertext"])
-    return identifier(content, "session_id"), message
+    return read_identifier(content, "session_id"), message
 
 
 def decrypt_event(session: InboundGroupSession, room_id: str, event: Json) -> Json:
@@ -349,4 +349,4 @@ def decrypt_event(session: InboundGroupSession, room_id: str, event: Json) -> Js
     content = section(payload, "content")
     if relation := section(event, "content", RELATION):
         content[RELATION] = relation
-    return event | {"type": identifier(payload, "type"), "content": content}
+    return event | {"type": read_identifier(payload, "type"), "content": content}

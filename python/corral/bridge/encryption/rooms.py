@@ -33,31 +33,27 @@ class EncryptingRooms(MatrixRooms):
         super().__init__(replace(options, join_on_demand=False))
         self.encryption = encryption
 
-    async def send(
-        self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
-    ) -> PostResult:
-        """A retry is encrypted afresh. The transaction id still makes it one event."""
-        return await self._send(ghost, room_id, txn_id, event_type, content, None)
-
     async def send_moved(
         self, ghost: str, room_id: str, txn_id: str, content: Content, asked: tuple[str, str]
     ) -> PostResult:
         """The asker gets the key too: they may enter the new room only after the reply."""
-        return await self._send(ghost, room_id, txn_id, "m.room.message", content, asked)
+        return await self.send(ghost, room_id, txn_id, "m.room.message", content, asked)
 
-    async def _send(
+    async def send(
         self,
         ghost: str,
         room_id: str,
         txn_id: str,
         event_type: str,
         content: Content,
-        asked: tuple[str, str] | None,
+        asked: tuple[str, str] | None = None,
     ) -> PostResult:
+        """A retry is encrypted afresh. The transaction id still makes it one event."""
+
         async def encrypt(keys: Ghost) -> tuple[str, Content]:
             if not await keys.rooms.is_encrypted(room_id):
                 return event_type, content
-            guests = await _guests(keys.client, room_id, *asked) if asked else []
+            guests = await _list_guests(keys.client, room_id, *asked) if asked else []
             return ENCRYPTED, await keys.rooms.encrypt(room_id, event_type, content, guests)
 
         event = await self._with_keys(ghost, encrypt)
@@ -90,7 +86,7 @@ class EncryptingRooms(MatrixRooms):
 
     async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinResult:
         """Join only once the device is published, so that clients encrypt for it."""
-        ready = await self._with_keys(ghost, lambda keys: keys.olm.ready())
+        ready = await self._with_keys(ghost, lambda keys: keys.olm.wait_until_ready())
         return ready if isinstance(ready, Problem) else await super().accept(ghost, room_id, via)
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any] | Problem:
@@ -109,7 +105,7 @@ class EncryptingRooms(MatrixRooms):
             return Unreachable(error.code)
 
 
-async def _guests(client: KeyClient, room_id: str, old_room_id: str, asker: str) -> list[str]:
+async def _list_guests(client: KeyClient, room_id: str, old_room_id: str, asker: str) -> list[str]:
     """The asker, if they are still in the old room and have yet to enter the new one."""
-    memberships = [await client.membership(room, asker) for room in (old_room_id, room_id)]
+    memberships = [await client.fetch_membership(room, asker) for room in (old_room_id, room_id)]
     return [asker] if memberships == ["join", None] else []

@@ -16,9 +16,9 @@ import aiohttp
 
 from corral.bridge.encryption import inbound
 from corral.bridge.encryption.device import DeviceOwner
-from corral.bridge.encryption.event_queue import Admit, EventQueue, Options
+from corral.bridge.encryption.event_queue import Admit, EventQueue, QueueOptions
 from corral.bridge.encryption.homeserver import SYNC_WAIT_S, KeyClient
-from corral.bridge.encryption.metrics import Counts
+from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.outbound import RoomEncryptor
 from corral.bridge.encryption.protocol import Json
 from corral.bridge.encryption.store import SQL, KeyStore
@@ -83,20 +83,22 @@ class Encryption:
         self.store = key_store(settings, ledger)
         self._owners: list[DeviceOwner] = []
         own = frozenset(client.user_id for client in clients.values())
-        counts = Counts(metrics)
+        counts = EncryptionMetrics(metrics)
         self.ghosts: dict[str, Ghost] = {}
         for agent, client in clients.items():
             olm = OlmSender(client, self.store)
             rooms = RoomEncryptor(client, self.store, olm, own, counts)
             self.ghosts[agent] = Ghost(client, olm, rooms)
-        options = Options(
+        options = QueueOptions(
             settings.encryption_queue_capacity,
             settings.encryption_key_wait_s,
             lambda sender, room_id: sender in own or bool(ignores(sender, room_id)),
             lambda: min((owner.receiving_s for owner in self._owners), default=0.0),
         )
         self.queue = EventQueue(ledger, options, self.decrypt, counts)
-        counts.devices_down.set_function(lambda: sum(not one.receiving_s for one in self._owners))
+        counts.devices_down.set_function(
+            lambda: sum(not device.receiving_s for device in self._owners)
+        )
 
     async def check_key(self) -> None:
         """Wait for the database. Raises `WrongKeyError` if it was written with another key."""
@@ -107,7 +109,7 @@ class Encryption:
 
     async def decrypt(self, event: Json) -> Json | inbound.Failure:
         client = next(iter(self.ghosts.values())).client  # any user may query device keys
-        return await inbound.decrypt(self.store, client.devices_of, event)
+        return await inbound.decrypt(self.store, client.list_devices, event)
 
     async def run(
         self, leader: asyncio.Event, register: Callable[[str], Awaitable[object]], admit: Admit

@@ -53,7 +53,7 @@ class DeviceState:
 
 
 class KeyStore:
-    """Runs each statement on its own, or all of them in one transaction inside `locked`."""
+    """Runs each statement on its own, or all of them in one transaction inside `lock_device`."""
 
     def __init__(self, ledger: Ledger, secret: str, connection: Any = None) -> None:
         self._ledger = ledger
@@ -64,22 +64,22 @@ class KeyStore:
     async def check_key(self) -> None:
         """Raise `WrongKeyError` unless the secret decrypts the stored state."""
         if row := await self._db.fetchrow(SQL["any_device"]):
-            self._state(row)
+            self._parse_device(row)
 
     # ------------------------------------------------------------ devices
 
-    async def device(self, user_id: str) -> DeviceState | None:
+    async def load_device(self, user_id: str) -> DeviceState | None:
         row = await self._db.fetchrow(SQL["device"], user_id)
-        return self._state(row) if row else None
+        return self._parse_device(row) if row else None
 
     async def take_ownership(self, user_id: str) -> DeviceState:
         """Fence the previous owner of the ghost's device. Creates the device if there is none."""
         keys = [Account().pickle(self._key) for _ in range(3)]
         row = await self._db.fetchrow(SQL["take_ownership"], user_id, _new_device_id(), *keys)
-        return self._state(row)
+        return self._parse_device(row)
 
     @contextlib.asynccontextmanager
-    async def locked(
+    async def lock_device(
         self, known: DeviceState, *, owner: bool
     ) -> AsyncIterator[tuple["KeyStore", DeviceState]]:
         """Lock the device and yield its current state, which is saved when the block ends.
@@ -97,7 +97,7 @@ class KeyStore:
                 or (owner and row["generation"] != known.generation)
             ):
                 raise FencedError(f"the device of {user_id} was changed by another process")
-            state = self._state(row)
+            state = self._parse_device(row)
             yield KeyStore(self._ledger, self._secret, connection), state
             await connection.execute(
                 SQL["save_device"],
@@ -110,7 +110,7 @@ class KeyStore:
                 state.sync_position,
             )
 
-    def _state(self, row: Any) -> DeviceState:
+    def _parse_device(self, row: Any) -> DeviceState:
         try:
             keys = [
                 Account.from_pickle(row[name], self._key)

@@ -45,12 +45,12 @@ class OlmSender:
         self._broken: asyncio.Queue[tuple[str, str]] = asyncio.Queue(REPAIRS_WAITING_MAX)
         self._repaired_at: dict[Device, float] = {}
 
-    async def ready(self) -> DeviceState:
+    async def wait_until_ready(self) -> DeviceState:
         """Wait briefly until the ghost's device is published and up to date."""
         ghost, deadline = self._client.user_id, time.monotonic() + PUBLISH_WAIT_S
-        announced = await self._client.revision()
+        announced = await self._client.fetch_revision()
         while True:
-            state = await self._store.device(ghost)
+            state = await self._store.load_device(ghost)
             if state is not None and state.published and state.revision >= announced:
                 return state
             if time.monotonic() > deadline:
@@ -73,19 +73,21 @@ class OlmSender:
 
     async def _encrypt(self, known: DeviceState, events: dict[Device, Json]) -> dict[Device, Json]:
         """Encrypt and commit. Keys are claimed outside the transaction, which holds a lock."""
-        messages, _ = await self._advance(known, events, {})
+        messages, _ = await self._advance_sessions(known, events, {})
         rest = {peer: event for peer, event in events.items() if peer not in messages}
         if rest:
-            more, state = await self._advance(known, rest, await self._client.claim_keys(rest))
+            more, state = await self._advance_sessions(
+                known, rest, await self._client.claim_keys(rest)
+            )
             await self._client.announce_revision(state.revision)
             messages |= more
         return messages
 
-    async def _advance(
+    async def _advance_sessions(
         self, known: DeviceState, events: dict[Device, Json], claimed: Json
     ) -> tuple[dict[Device, Json], DeviceState]:
         messages = {}
-        async with self._store.locked(known, owner=False) as (store, state):
+        async with self._store.lock_device(known, owner=False) as (store, state):
             identity = state.identity
             tokens = {peer: self._tokens.pop(peer, "") for peer in events}
             sessions = await store.sessions_by_token(identity.device_id, list(tokens.values()))
@@ -120,7 +122,7 @@ class OlmSender:
         while True:
             user_id, curve25519 = await self._broken.get()
             try:
-                for peer in await self._client.devices_of(user_id):
+                for peer in await self._client.list_devices(user_id):
                     if peer.curve25519 == curve25519:
                         await self._repair(peer)
             except Exception as error:  # the next undecryptable message tries again
@@ -134,6 +136,8 @@ class OlmSender:
         if peer in self._repaired_at:
             return
         self._tokens.pop(peer, None)
-        if await self.send(await self.ready(), {peer: {"type": "m.dummy", "content": {}}}):
+        if await self.send(
+            await self.wait_until_ready(), {peer: {"type": "m.dummy", "content": {}}}
+        ):
             self._repaired_at[peer] = now
             _log.info("replaced a broken Olm session", ghost=self._client.user_id)

@@ -50,12 +50,12 @@ def to_html(text: str) -> str | None:
         return None
     parser = _parser()
     blocks = _parse(text)
-    tokens = [one for block in blocks for one in (block, *(block.children or ()))]
+    tokens = [token for block in blocks for token in (block, *(block.children or ()))]
     too_deep = any(block.level >= _NESTING_MAX - 1 for block in blocks)  # the parser drops text
     if too_deep or all(token.type in _PLAIN for token in tokens):
         return None
     for token in tokens:
-        _restrict(token)
+        _restrict_markup(token)
     return str(parser.renderer.render(blocks, parser.options, {})).strip()
 
 
@@ -71,7 +71,7 @@ def _parse(text: str) -> list["Token"]:
     return _parser().parse("\n".join(lines))
 
 
-def _restrict(token: "Token") -> None:
+def _restrict_markup(token: "Token") -> None:
     if token.type == "image":
         source = str(token.attrs["src"])
         label = html.escape(token.content or source)

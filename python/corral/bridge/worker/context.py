@@ -191,7 +191,7 @@ class JobRun:
 
     async def commit_reply(self, response: Reply, together: Sequence[Change] = ()) -> None:
         """Commit a direct reply as the job's result."""
-        text, files = content.compose(response.text, response.artifacts)
+        text, files = content.compose_reply(response.text, response.artifacts)
         await self.commit_result(
             Reason.ANSWERED,
             text=text,

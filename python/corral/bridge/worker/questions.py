@@ -28,7 +28,7 @@ def compare_status(job: Job, controls: Sequence[Control], view: TaskView) -> Ver
     if job.resumed_generation == job.input_generation:
         return Verdict.NEW
     current = [control for control in controls if control.input_generation == job.input_generation]
-    same_text = _was_posted(content.question(view), current)
+    same_text = _was_posted(content.question_text(view), current)
     if not same_text and content.status_text(view):
         return Verdict.NEW
     if job.state is State.AWAITING_INPUT:
@@ -37,7 +37,7 @@ def compare_status(job: Job, controls: Sequence[Control], view: TaskView) -> Ver
     if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other_status(job, view):
         return Verdict.NEW
     same_time = view.status_time == (job.question_time or "")
-    if job.question_time and content.output(view) and not (same_text or same_time):
+    if job.question_time and content.partial_output(view) and not (same_text or same_time):
         return Verdict.NEW  # a later status without a message: the question is in an artifact
     identified = bool(view.status_id or view.status_time)
     certain = ControlState.APPLIED in answers and identified and same_time

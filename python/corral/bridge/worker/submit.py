@@ -199,7 +199,7 @@ async def commit_question(run: JobRun, view: TaskView, note: str = "") -> None:
             view.status_time or None,
             pack_artifacts(files) if files else None,
         ),
-        ("ask", view.task_id, context_id, content.question(view) + note, timeout),
+        ("ask", view.task_id, context_id, content.question_text(view) + note, timeout),
     )
     crashpoint(crashpoints.ASKED)
 
@@ -219,7 +219,7 @@ async def finish_if_done(run: JobRun, view: TaskView, together: Sequence[Change]
     if reason is None:
         return False
     shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
-    text, files = content.compose(view.text, view.artifacts) if shown else ("", ())
+    text, files = content.compose_reply(view.text, view.artifacts) if shown else ("", ())
     if text and reason is Reason.TASK_REJECTED:
         text = f"{DECLINED}\n\n{text}"
     await run.commit_result(

@@ -59,7 +59,7 @@ class EncryptingPerson(Person):
         megolm, messages = GroupSession(), {}
         users = (await self.members(room_id)).keys() - {self.user_id}
         keys = await self.call("POST", "/keys/query", {"device_keys": {user: [] for user in users}})
-        devices = protocol.devices_in(keys, users)
+        devices = protocol.parse_devices(keys, users)
         claimed = await self.call("POST", "/keys/claim", protocol.claim_request(devices))
         for device in devices:
             if olm := protocol.start_session(self._identity, device, claimed):

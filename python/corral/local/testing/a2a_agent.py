@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from corral.bridge.a2a.card import IDEMPOTENT_URI, RETENTION_PARAMETER
+from corral.core.a2a import IDEMPOTENT_URI, RETENTION_PARAMETER
 from corral.core.clock import wall_ms
 from corral.local.servers.wait import until_true
 from corral.local.testing import a2a_script as script

@@ -1,24 +1,35 @@
 """Fixtures: one scriptable agent per module, reached directly or through a proxy."""
 
-from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
-
 import pytest
 
-from tests.harness.a2a.peers import Peer, scripted_agent
+from tests.contract.bridge.a2a.kit import AGENT, agents
+from tests.harness.a2a.peers import scripted_agent
 from tests.harness.fault_proxy import FaultProxy, Place
 
 
 @pytest.fixture(scope="module")
-def peer() -> Iterator[Peer]:
+def peer():
     """Speaks both versions; its card says 1.0."""
-    with scripted_agent() as found:
-        yield found
+    with scripted_agent() as running:
+        yield running
 
 
 @pytest.fixture
-async def proxy(peer: Peer, tmp_path: Path) -> AsyncIterator[tuple[FaultProxy, str]]:
-    """A proxy before `peer`, and its URL."""
-    place = tmp_path / "proxy"
-    async with FaultProxy(Place(path=peer.place), Place(path=place)) as found:
-        yield found, f"unix:{place}:/"
+async def client(peer):
+    async with agents(peer.url) as connected:
+        yield connected
+
+
+@pytest.fixture
+async def proxy(peer, tmp_path):
+    async with FaultProxy(Place(path=peer.place), Place(path=tmp_path / "proxy")) as running:
+        running.url = f"unix:{tmp_path}/proxy:/"
+        yield running
+
+
+@pytest.fixture
+async def proxied(proxy):
+    """A client behind the proxy that has already fetched the card."""
+    async with agents(proxy.url) as connected:
+        await connected.card(AGENT)
+        yield connected

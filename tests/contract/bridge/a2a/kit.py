@@ -2,14 +2,11 @@
 
 import contextlib
 import uuid
-from collections.abc import AsyncIterator
-from pathlib import Path
-from typing import Any
 
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target
-from corral.bridge.ports import TASK_ENDED, Reply, Submission, Task, TaskView
+from corral.bridge.ports import Submission, Task
 from corral.local.servers.wait import until_async
 from corral.local.testing.a2a_agent import Options, serving
 from corral.local.testing.a2a_tasks import Agent
@@ -19,20 +16,20 @@ WAIT_S = 60
 
 
 @contextlib.asynccontextmanager
-async def agents(url: str, **options: Any) -> AsyncIterator[HttpAgents]:
-    """The table with one agent at `url`."""
+async def agents(url, **options):
+    """A client for one agent at `url`."""
     if options.get("version") is not None:
         options["version"] = Version(options["version"])
-    found = HttpAgents({AGENT: Target(AGENT, url, **options)})
+    client = HttpAgents({AGENT: Target(AGENT, url, **options)})
     try:
-        yield found
+        yield client
     finally:
-        await found.close()
+        await client.close()
 
 
 @contextlib.asynccontextmanager
-async def served(folder: Path, **options: Any) -> AsyncIterator[tuple[Agent, str]]:
-    """The scriptable agent in this process, with another presentation; it and its URL."""
+async def serve_agent(folder, **options):
+    """Serve the scriptable agent in this process. Yields it and its URL."""
     agent = Agent(folder / "effects")
     try:
         async with serving(agent, Options(**options), socket=folder / "agent", port=0) as url:
@@ -41,7 +38,7 @@ async def served(folder: Path, **options: Any) -> AsyncIterator[tuple[Agent, str
         agent.close()
 
 
-def submission(text: str, **fields: Any) -> Submission:
+def submission(text, **fields):
     """A first message in a context of its own, unless `fields` say otherwise."""
     given = {
         "agent": AGENT,
@@ -54,31 +51,25 @@ def submission(text: str, **fields: Any) -> Submission:
     return Submission(**(given | fields))
 
 
-def view(answer: object) -> TaskView:
+def view(answer):
     """The view of an answer that must be a task."""
     assert isinstance(answer, Task), answer
     return answer.view
 
 
-async def begun(found: HttpAgents, text: str, **fields: Any) -> TaskView:
-    """Sends a message that must become a task."""
-    return view(await found.send(submission(text, **fields)))
+async def start_task(client, text, **fields):
+    return view(await client.send(submission(text, **fields)))
 
 
-async def settled(found: HttpAgents, text: str) -> TaskView | Reply:
-    """Sends a message and polls until the task needs no more of the agent."""
-    answer = await found.send(submission(text))
-    return answer if isinstance(answer, Reply) else await rested(found, view(answer))
+async def wait_until_stopped(client, task):
+    """Poll until the task has ended or needs input."""
+
+    async def poll():
+        now = view(await client.get(AGENT, task.task_id))
+        return now.state not in {"submitted", "working"} and now
+
+    return await until_async(poll, WAIT_S, "the task to stop")
 
 
-async def rested(found: HttpAgents, task: TaskView) -> TaskView:
-    """The task once it has ended or waits for someone else."""
-    waits = {"input-required", "auth-required"}
-
-    async def looked() -> TaskView | None:
-        now = view(await found.get(AGENT, task.task_id))
-        return now if now.state in TASK_ENDED or now.state.value in waits else None
-
-    now = await until_async(looked, WAIT_S, "the task's rest")
-    assert now is not None
-    return now
+async def run_task(client, text):
+    return await wait_until_stopped(client, await start_task(client, text))

@@ -1,50 +1,40 @@
 """`a2a-bridge card` and doctor find each fault in an agent card, and accept a valid one."""
 
-from pathlib import Path
-from typing import Any
-
 import pytest
 
-from corral.bridge.a2a.card_checks import Examination, Severity, examine
+from corral.bridge.a2a.card_checks import Severity, check_agent, check_target
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import Target
-from tests.contract.bridge.a2a.kit import AGENT, served
+from tests.contract.bridge.a2a.kit import AGENT, serve_agent
 
 
-async def examined(url: str, **options: Any) -> Examination:
-    return await examine(Target(AGENT, url, **options))
+async def check(url, **options):
+    return await check_agent(Target(AGENT, url, **options))
 
 
-def codes(found: Examination) -> list[str]:
-    return [one.code for one in found.findings]
+def codes(report):
+    return [finding.code for finding in report.findings]
 
 
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
-async def test_good_card(tmp_path: Path, version: str) -> None:
-    async with served(tmp_path, card_version=version) as (_, url):
-        found = await examined(url)
-    assert found.findings == ()
-    assert found.healthy
-    assert (found.protocol, found.endpoint) == (version, "http://localhost/rpc")
+async def test_good_card(tmp_path, version):
+    async with serve_agent(tmp_path, card_version=version) as (_, url):
+        report = await check(url)
+    assert report.findings == ()
+    assert report.healthy
+    assert (report.protocol, report.endpoint) == (version, "http://localhost/rpc")
 
 
 @pytest.mark.parametrize(("says", "speaks"), [("1.0", "0.3"), ("0.3", "1.0")])
-async def test_version_mismatch_is_named(tmp_path: Path, says: str, speaks: str) -> None:
-    async with served(tmp_path, card_version=says, wires=(speaks,)) as (agent, url):
-        found = await examined(url)
+async def test_version_mismatch_is_named(tmp_path, says, speaks):
+    async with serve_agent(tmp_path, card_version=says, wires=(speaks,)) as (agent, url):
+        report = await check(url)
         assert not agent.tasks
-    [finding] = found.findings
+    [finding] = report.findings
     assert finding.code == "card_version_mismatch"
     assert finding.severity is Severity.WARNING
     assert f"declares {says} and the agent speaks {speaks}" in finding.text
-    assert found.protocol == speaks
-
-
-async def test_wire_that_is_neither(tmp_path: Path) -> None:
-    async with served(tmp_path, wires=()) as (_, url):
-        found = await examined(url)
-    assert codes(found) == ["card_version_mismatch"]
-    assert not found.healthy
+    assert report.protocol == speaks
 
 
 @pytest.mark.parametrize(
@@ -53,57 +43,52 @@ async def test_wire_that_is_neither(tmp_path: Path) -> None:
         ({"card_version": "2.0"}, "card_no_interface"),
         ({"rpc_url": "ftp://elsewhere.example.org/"}, "card_other_server"),
         ({"card_path": "/other.json"}, "a2a_card_missing"),
+        ({"wires": ()}, "card_version_mismatch"),
         ({"rpc_url": "/nowhere"}, "agent_unhealthy"),
     ],
 )
-async def test_faults(tmp_path: Path, options: dict[str, Any], code: str) -> None:
-    async with served(tmp_path, **options) as (_, url):
-        found = await examined(url)
-    assert codes(found) == [code]
-    assert not found.healthy
-    assert all(one.hint for one in found.findings)
+async def test_faults(tmp_path, options, code):
+    async with serve_agent(tmp_path, **options) as (_, url):
+        report = await check(url)
+    assert codes(report) == [code]
+    assert not report.healthy
+    assert all(finding.hint for finding in report.findings)
 
 
-async def test_agent_that_is_away(tmp_path: Path) -> None:
-    assert codes(await examined(f"unix:{tmp_path / 'none'}:/")) == ["a2a_connect"]
+async def test_an_unreachable_agent_and_an_invalid_url(tmp_path):
+    assert codes(await check(f"unix:{tmp_path / 'none'}:/")) == ["a2a_connect"]
+    assert codes(await check("gopher://x")) == ["url_invalid"]
 
 
-async def test_url_that_is_none() -> None:
-    found = await examined("gopher://x")
-    assert codes(found) == ["url_invalid"]
-
-
-async def test_token(tmp_path: Path) -> None:
+async def test_token(tmp_path):
     token = tmp_path / "token"
     token.write_text("right")
-    async with served(tmp_path, token_file=token) as (_, url):
-        assert codes(await examined(url)) == ["a2a_http_401"]
-        assert codes(await examined(url, token_file=tmp_path / "none")) == ["a2a_token_unreadable"]
-        assert (await examined(url, token_file=token)).healthy
+    async with serve_agent(tmp_path, token_file=token) as (_, url):
+        assert codes(await check(url)) == ["a2a_http_401"]
+        assert codes(await check(url, token_file=tmp_path / "none")) == ["a2a_token_unreadable"]
+        assert (await check(url, token_file=token)).healthy
 
 
-async def test_token_in_the_clear(tmp_path: Path) -> None:
-    from corral.bridge.a2a.card_checks import of_target
+async def test_token_in_the_clear(tmp_path):
+    def check_url(url):
+        return [finding.code for finding in check_target(Target(AGENT, url, token_file=tmp_path))]
 
-    def found(url: str) -> list[str]:
-        return [one.code for one in of_target(Target(AGENT, url, token_file=tmp_path))]
-
-    assert found("http://agent.example.org/") == ["token_in_the_clear"]
-    assert found("https://agent.example.org/") == found("http://127.0.0.1/") == []
+    assert check_url("http://agent.example.org/") == ["token_in_the_clear"]
+    assert check_url("https://agent.example.org/") == check_url("http://127.0.0.1/") == []
 
 
-async def test_idempotency_must_be_on_both_sides(tmp_path: Path) -> None:
-    async with served(tmp_path) as (_, url):
-        assert codes(await examined(url, idempotent=True)) == ["card_not_idempotent"]
+async def test_idempotency_must_be_on_both_sides(tmp_path):
+    async with serve_agent(tmp_path) as (_, url):
+        assert codes(await check(url, idempotent=True)) == ["card_not_idempotent"]
     (tmp_path / "2").mkdir()
-    async with served(tmp_path / "2", idempotent_s=60) as (_, url):
-        assert codes(await examined(url, idempotent=True)) == []
-        assert codes(await examined(url)) == ["card_idempotent"]
+    async with serve_agent(tmp_path / "2", idempotent_s=60) as (_, url):
+        assert codes(await check(url, idempotent=True)) == []
+        assert codes(await check(url)) == ["card_idempotent"]
 
 
-async def test_version_that_the_operator_set(tmp_path: Path) -> None:
-    async with served(tmp_path, card_version="1.0") as (_, url):
-        found = await examined(url, version=Version.V0_3)
-    assert codes(found) == ["card_version_unlike_setting"]
-    assert found.healthy
-    assert found.protocol == "0.3"
+async def test_version_that_the_operator_set(tmp_path):
+    async with serve_agent(tmp_path, card_version="1.0") as (_, url):
+        report = await check(url, version=Version.V0_3)
+    assert codes(report) == ["card_version_unlike_setting"]
+    assert report.healthy
+    assert report.protocol == "0.3"

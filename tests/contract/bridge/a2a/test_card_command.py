@@ -5,10 +5,9 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 from corral.local.stack.topology import base_environment
-from tests.contract.bridge.a2a.kit import served
+from tests.contract.bridge.a2a.kit import serve_agent
 
 MINIMAL = {
     "homeserver_url": "http://127.0.0.1:1",
@@ -19,7 +18,7 @@ MINIMAL = {
 }
 
 
-async def asked(folder: Path, url: str, *words: str) -> tuple[int | None, str, str]:
+async def run_card_command(folder, url, *words):
     config = folder / "bridge.json"
     config.write_text(json.dumps(MINIMAL | {"agents": {"scout": {"url": url}}}))
     process = await asyncio.create_subprocess_exec(
@@ -31,15 +30,15 @@ async def asked(folder: Path, url: str, *words: str) -> tuple[int | None, str, s
     return process.returncode, out.decode(), err.decode()
 
 
-async def test_good_card_and_agents_that_are_not_there(tmp_path: Path) -> None:
-    async with served(tmp_path, card_version="0.3") as (_, url):
-        status, out, err = await asked(tmp_path, url, "scout", "--json")
+async def test_good_card_and_agents_that_are_not_there(tmp_path):
+    async with serve_agent(tmp_path, card_version="0.3") as (_, url):
+        status, out, err = await run_card_command(tmp_path, url, "scout", "--json")
         assert (status, err) == (0, "")
         assert json.loads(out) | {"findings": []} == {
             "agent": "scout", "healthy": True, "name": "scripted", "protocol": "0.3",
             "endpoint": "http://localhost/rpc", "idempotent_for_s": None, "findings": [],
         }  # fmt: skip
-        assert (await asked(tmp_path, url, "nobody"))[0] == 64
-    status, out, _ = await asked(tmp_path, url, "scout")
+        assert (await run_card_command(tmp_path, url, "nobody"))[0] == 64
+    status, out, _ = await run_card_command(tmp_path, url, "scout")
     assert status == 1
     assert "[a2a_connect]" in out

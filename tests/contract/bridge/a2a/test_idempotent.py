@@ -1,76 +1,63 @@
 """A send is retried only if the card declares idempotency and the operator enables it."""
 
-from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
-
 import pytest
 
-from corral.bridge.a2a.card import IDEMPOTENT_URI
-from corral.bridge.ports import Card, PossiblySent
+from corral.bridge.ports import PossiblySent
+from corral.core.a2a import IDEMPOTENT_URI
 from tests.contract.bridge.a2a.kit import AGENT, agents, submission, view
-from tests.harness.a2a.peers import Peer, scripted_agent
-from tests.harness.fault_proxy import Fault, FaultProxy, Place
+from tests.harness.a2a.peers import scripted_agent
+from tests.harness.fault_proxy import Fault
 
 
 @pytest.fixture(scope="module")
-def twice() -> Iterator[Peer]:
-    """An agent that knows messages that come again."""
-    with scripted_agent("--idempotent", "3600") as peer:
-        yield peer
+def peer():
+    with scripted_agent("--idempotent", "3600") as running:
+        yield running
 
 
-@pytest.fixture
-async def front(twice: Peer, tmp_path: Path) -> AsyncIterator[tuple[FaultProxy, str]]:
-    place = tmp_path / "proxy"
-    async with FaultProxy(Place(path=twice.place), Place(path=place)) as found:
-        yield found, f"unix:{place}:/"
-
-
+@pytest.mark.quick
 @pytest.mark.parametrize(("enabled", "kept_s"), [(True, 3600.0), (False, None)])
-async def test_both_sides_must_say_so(twice: Peer, enabled: bool, kept_s: float | None) -> None:
-    async with agents(twice.url, idempotent=enabled) as found:
-        card = await found.card(AGENT)
-    assert isinstance(card, Card)
+async def test_idempotency_needs_the_card_and_the_setting(peer, enabled, kept_s):
+    async with agents(peer.url, idempotent=enabled) as client:
+        card = await client.card(AGENT)
     assert card.idempotent_for_s == kept_s
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
-async def test_message_whose_answer_was_lost_has_the_task_that_it_had(
-    front: tuple[FaultProxy, str], twice: Peer, version: str
-) -> None:
-    proxy, url = front
-    ours = submission("after 60 x")
-    async with agents(url, idempotent=True, version=version) as found:
-        lost = proxy.arm(ours.message_id.encode(), Fault.DROP_ANSWER)
-        assert isinstance(await found.send(ours), PossiblySent)
-        first = view(await found.send(ours))
-        assert view(await found.send(ours)).task_id == first.task_id
+async def test_a_resent_message_returns_its_task(proxy, peer, version):
+    message = submission("after 60 x")
+    async with agents(proxy.url, idempotent=True, version=version) as client:
+        lost = proxy.arm(message.message_id.encode(), Fault.DROP_ANSWER)
+        assert isinstance(await client.send(message), PossiblySent)
+        first = view(await client.send(message))
+        assert view(await client.send(message)).task_id == first.task_id
     assert lost.hits == 1
-    assert twice.starts(ours.message_id) == 1
-    assert len([one for one in twice.effects if one.get("message_id") == ours.message_id]) == 3
+    assert peer.starts(message.message_id) == 1
+    assert (
+        len([effect for effect in peer.effects if effect.get("message_id") == message.message_id])
+        == 3
+    )
 
 
 @pytest.mark.parametrize("version", ["1.0", "0.3"])
 @pytest.mark.parametrize("enabled", [True, False])
-async def test_extension_is_named_when_it_is_relied_on(
-    front: tuple[FaultProxy, str], version: str, enabled: bool
-) -> None:
-    proxy, url = front
-    async with agents(url, idempotent=enabled, version=version) as found:
+async def test_extension_is_named_when_it_is_relied_on(proxy, version, enabled):
+    async with agents(proxy.url, idempotent=enabled, version=version) as client:
         seen = proxy.arm(f"A2A-Extensions: {IDEMPOTENT_URI}".encode(), Fault.HOLD_ANSWER)
         proxy.release()
-        view(await found.send(submission("echo")))
+        view(await client.send(submission("echo")))
     assert seen.hits == (1 if enabled else 0)
 
 
-async def test_killed_agent_still_knows_the_message(tmp_path: Path) -> None:
+async def test_a_killed_agent_still_deduplicates(tmp_path):
     """The scriptable agent keeps the contract across its own death, as the contract asks."""
-    ours = submission("after 60 x")
+    message = submission("after 60 x")
     task_ids, starts = set(), []
     for _ in range(2):
         with scripted_agent("--idempotent", "3600", folder=tmp_path) as peer:  # ends by SIGKILL
-            async with agents(peer.url, idempotent=True) as found:
-                task_ids.add(view(await found.send(ours)).task_id)
-            starts.append(peer.starts(ours.message_id))
+            async with agents(peer.url, idempotent=True) as client:
+                task_ids.add(view(await client.send(message)).task_id)
+            starts.append(peer.starts(message.message_id))
     assert len(task_ids) == 1
     assert starts == [1, 1]

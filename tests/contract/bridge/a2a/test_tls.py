@@ -5,8 +5,6 @@ import contextlib
 import ssl
 import subprocess
 import sys
-from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 from aiohttp import web
@@ -54,7 +52,7 @@ asyncio.run(main())
 
 
 @contextlib.asynccontextmanager
-async def serving(folder: Path) -> AsyncIterator[str]:
+async def serving(folder):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(folder / "cert.pem", folder / "key.pem")
     agent = Agent(folder / "effects")
@@ -68,7 +66,7 @@ async def serving(folder: Path) -> AsyncIterator[str]:
         agent.close()
 
 
-async def asked(url: str, trusted: Path | None) -> str:
+async def send_in_subprocess(url, trusted):
     trust = {"SSL_CERT_FILE": str(trusted)} if trusted else {}
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-P", "-c", ASK, url,
@@ -87,8 +85,8 @@ async def asked(url: str, trusted: Path | None) -> str:
     ],
     ids=["trusted", "unknown issuer", "another name"],
 )
-async def test_certificates(tmp_path: Path, host: str, trusted: bool, answer: str) -> None:
+async def test_certificates(tmp_path, host, trusted, answer):
     subprocess.run([sdk_python("1"), "-P", "-c", MAKE, tmp_path, host], check=True)
     async with serving(tmp_path) as url:
-        found = await asked(url, tmp_path / "cert.pem" if trusted else None)
-    assert found.startswith(answer)
+        output = await send_in_subprocess(url, tmp_path / "cert.pem" if trusted else None)
+    assert output.startswith(answer)

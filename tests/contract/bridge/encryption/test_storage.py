@@ -8,9 +8,9 @@ import pytest
 from vodozemac import Account, GroupSession, InboundGroupSession
 
 from corral.bridge.encryption import protocol
-from corral.bridge.encryption.event_queue import EventQueue, Options, QueueFullError
+from corral.bridge.encryption.event_queue import EventQueue, QueueFullError, QueueOptions
 from corral.bridge.encryption.inbound import Failure
-from corral.bridge.encryption.metrics import Counts
+from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.service import ROOM_KEY_RETENTION
 from corral.bridge.encryption.store import SQL, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
@@ -42,8 +42,8 @@ class Queue(EventQueue):
     """Decrypts every event except those in `keyless`."""
 
     def __init__(self, ledger, *keyless, capacity=10, receiving_s=0):
-        options = Options(capacity, 600, lambda *_: False, lambda: receiving_s)
-        super().__init__(ledger, options, self.decrypt, Counts(Metrics("test")))
+        options = QueueOptions(capacity, 600, lambda *_: False, lambda: receiving_s)
+        super().__init__(ledger, options, self.decrypt, EncryptionMetrics(Metrics("test")))
         self.keyless, self.admitted = set(keyless), []
 
     async def decrypt(self, one):
@@ -118,12 +118,12 @@ async def test_only_a_real_redaction_in_the_same_room_removes_an_event(ledger):
 async def test_a_new_owner_fences_the_previous_one(ledger):
     store = KeyStore(ledger, "secret")
     first, second = [await store.take_ownership("@echo:x") for _ in range(2)]
-    async with store.locked(second, owner=True) as (_, state):
+    async with store.lock_device(second, owner=True) as (_, state):
         state.sync_position = "new"
     with pytest.raises(FencedError):
-        async with store.locked(first, owner=True) as (_, state):
+        async with store.lock_device(first, owner=True) as (_, state):
             state.sync_position = "old"
-    assert (await store.device("@echo:x")).sync_position == "new"
+    assert (await store.load_device("@echo:x")).sync_position == "new"
 
 
 async def test_an_olm_session_that_was_rolled_back_never_sends_again(ledger):

@@ -4,7 +4,7 @@ import pytest
 
 from corral.bridge.a2a import content
 from corral.bridge.ports import Artifact
-from tests.contract.bridge.a2a.kit import agents, begun, rested
+from tests.contract.bridge.a2a.kit import agents, start_task, wait_until_stopped
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import mention
 from tests.contract.bridge.ledger.test_following import ANSWERED, answer, questions
@@ -54,9 +54,9 @@ async def test_each_question_is_posted_once_though_the_status_changes_slowly(one
 
 async def test_files_reach_the_agent(peer):
     async with agents(peer.url) as found:
-        task = await begun(found, "files", files=(Artifact("1", "a.txt", data=b"hello"),))
-        done = await rested(found, task)
-    assert content.compose(done.text, done.artifacts) == ("a.txt=hello", ())
+        task = await start_task(found, "files", files=(Artifact("1", "a.txt", data=b"hello"),))
+        done = await wait_until_stopped(found, task)
+    assert content.compose_reply(done.text, done.artifacts) == ("a.txt=hello", ())
 
 
 async def test_the_stream_wakes_a_worker_that_would_poll_in_an_hour(one_target, peer, monkeypatch):

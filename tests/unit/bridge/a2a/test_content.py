@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from corral.bridge.a2a import card, card_checks, content, responses
 from corral.bridge.a2a.target import Target
+from corral.core import a2a
 
 CHUNKS = ("The cap", "ital is", " Par", "is.")
 WHOLE = "The capital is Paris."
@@ -29,12 +30,12 @@ def apart(*pieces):
 
 
 def view(state="completed", message=None, **task):
-    return responses.view({"id": "t", "status": {"state": state, "message": message}, **task})
+    return responses.parse_task({"id": "t", "status": {"state": state, "message": message}, **task})
 
 
 def reply(**task):
     found = view(**task)
-    return content.compose(found.text, found.artifacts)
+    return content.compose_reply(found.text, found.artifacts)
 
 
 @pytest.mark.parametrize(("task", "text"), [
@@ -115,7 +116,10 @@ def test_a_streamed_token_is_not_progress(earlier, status, shown):
 
 
 def test_tool_use_is_not_partial_output():
-    assert content.output(view("working", artifacts=apart("Let me see.", CALL))) == "Let me see."
+    assert (
+        content.partial_output(view("working", artifacts=apart("Let me see.", CALL)))
+        == "Let me see."
+    )
 
 
 def test_what_does_not_fit_becomes_a_file_with_a_readable_name():
@@ -133,15 +137,15 @@ def test_what_does_not_fit_becomes_a_file_with_a_readable_name():
     {"artifacts": [parts("Which city?")]},
 ])  # fmt: skip
 def test_a_question_is_found_outside_the_status_text(task):
-    assert "Which city?" in content.question(view("input-required", **task))
+    assert "Which city?" in content.question_text(view("input-required", **task))
 
 
 @pytest.mark.parametrize(("ours", "codes"), [(600, ["card_timeout_mismatch"]), (14_400, [])])
 def test_a_timeout_below_the_agents_is_reported(ours, codes):
-    extension = {"uri": card.TURN_TIMEOUT_URI, "params": {"turnTimeoutSeconds": 14_400}}
+    extension = {"uri": a2a.TURN_TIMEOUT_URI, "params": {"turnTimeoutSeconds": 14_400}}
     body = {"name": "a", "url": "/", "capabilities": {"extensions": [extension]}}
     target = Target("a", "unix:/agent:/", task_timeout_s=ours)
-    found = card_checks.of_card(target, card.parse(json.dumps(body).encode()))
+    found = card_checks.check_card(target, card.parse(json.dumps(body).encode()))
     assert [one.code for one in found] == codes
 
 

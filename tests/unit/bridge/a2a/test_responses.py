@@ -9,8 +9,9 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from corral.bridge.a2a import responses
-from corral.bridge.a2a.responses import BadAnswerError, RpcError
+from corral.bridge.a2a.responses import BadResponseError, RpcError
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
+from corral.core.text import is_storable
 
 LEAVES = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text()
 ANY = st.recursive(
@@ -31,24 +32,18 @@ SHAPED = st.recursive(
 OBJECTS = st.dictionaries(KEYS, SHAPED)
 
 
-def task(**fields: Any) -> dict[str, Any]:
+def task(**fields):
     return {"id": "t", "contextId": "c", "status": {"state": "TASK_STATE_WORKING"}} | fields
 
 
-def carried(text: str) -> bool:
-    """Whether PostgreSQL and Matrix can carry the text."""
-    text.encode()
-    return "\0" not in text
-
-
-def assert_carried(found: TaskView | Reply) -> None:
-    texts = [found.text, found.context_id]
-    if isinstance(found, TaskView):
-        texts.append(found.task_id)
-    for one in found.artifacts:
-        texts += [one.artifact_id, one.name, one.text or "", one.url or "", one.media_type]
-        assert (one.text is None) + (one.data is None) + (one.url is None) == 2
-    assert all(carried(text) for text in texts)
+def assert_storable(parsed):
+    texts = [parsed.text, parsed.context_id]
+    if isinstance(parsed, TaskView):
+        texts.append(parsed.task_id)
+    for item in parsed.artifacts:
+        texts += [item.artifact_id, item.name, item.text or "", item.url or "", item.media_type]
+        assert (item.text is None) + (item.data is None) + (item.url is None) == 2
+    assert all(map(is_storable, texts))
 
 
 # ---- anything at all ------------------------------------------------------------------------
@@ -56,48 +51,48 @@ def assert_carried(found: TaskView | Reply) -> None:
 
 @given(OBJECTS)
 @example({"contextId": [], "parts": []})
-def test_sent_is_a_task_a_reply_or_a_bad_answer(result: dict[str, Any]) -> None:
+def test_sent_is_a_task_a_reply_or_a_bad_answer(result):
     try:
-        answer = responses.sent(result, context_id="c")
-    except BadAnswerError:
+        answer = responses.parse_send_result(result, context_id="c")
+    except BadResponseError:
         return
-    assert_carried(answer.view if isinstance(answer, Task) else answer)
+    assert_storable(answer.view if isinstance(answer, Task) else answer)
 
 
 @given(OBJECTS)
-def test_view_is_a_view_or_a_bad_answer(result: dict[str, Any]) -> None:
+def test_view_is_a_view_or_a_bad_answer(result):
     try:
-        found = responses.view(result)
-    except BadAnswerError:
+        parsed = responses.parse_task(result)
+    except BadResponseError:
         return
-    assert_carried(found)
+    assert_storable(parsed)
 
 
 @given(SHAPED, SHAPED)
-def test_parts_of_any_shape_never_cost_the_task(parts: object, artifacts: object) -> None:
+def test_parts_of_any_shape_never_cost_the_task(parts, artifacts):
     status = {"state": "completed", "message": {"parts": parts}}
-    found = responses.view(task(status=status, artifacts=artifacts))
-    assert found.state is TaskState.COMPLETED
-    assert_carried(found)
+    parsed = responses.parse_task(task(status=status, artifacts=artifacts))
+    assert parsed.state is TaskState.COMPLETED
+    assert_storable(parsed)
 
 
 @given(OBJECTS, st.text())
-def test_list_is_a_list_or_a_bad_answer(result: dict[str, Any], ident: str) -> None:
+def test_list_is_a_list_or_a_bad_answer(result, ident):
     try:
-        tasks, token = responses.listed(result)
-    except BadAnswerError:
+        tasks, token = responses.parse_task_list(result)
+    except BadResponseError:
         return
     assert isinstance(token, str)
-    assert all(isinstance(responses.has_message(one, ident), bool) for one in tasks)
+    assert all(isinstance(responses.has_message(item, ident), bool) for item in tasks)
 
 
 @given(st.binary() | ANY.map(lambda value: json.dumps(value).encode()))
-def test_envelope_of_anything(body: bytes) -> None:
+def test_envelope_of_anything(body):
     try:
-        found = responses.envelope(body, "1")
-    except BadAnswerError:
+        parsed = responses.parse_envelope(body, "1")
+    except BadResponseError:
         return
-    assert isinstance(found, dict | RpcError)
+    assert isinstance(parsed, dict | RpcError)
 
 
 # ---- the envelope ---------------------------------------------------------------------------
@@ -125,20 +120,16 @@ def test_envelope_of_anything(body: bytes) -> None:
     ],
     ids=lambda value: str(value)[:40],
 )
-def test_what_is_no_answer_has_a_code(body: bytes, code: str) -> None:
-    with pytest.raises(BadAnswerError) as found:
-        responses.envelope(body, "1")
-    assert found.value.code == code
+def test_malformed_envelopes(body, code):
+    with pytest.raises(BadResponseError) as parsed:
+        responses.parse_envelope(body, "1")
+    assert parsed.value.code == code
 
 
-def test_error_without_an_id_is_ours() -> None:
-    body = b'{"jsonrpc":"2.0","id":null,"error":{"code":-32700,"message":"secret words"}}'
-    assert responses.envelope(body, "1") == RpcError(-32700)
-
-
-def test_error_and_a_null_result_are_an_error() -> None:
-    body = b'{"jsonrpc":"2.0","id":"1","result":null,"error":{"code":-32601}}'
-    assert responses.envelope(body, "1") == RpcError(-32601)
+@pytest.mark.parametrize("fields", [b'"id":null', b'"id":"1","result":null'])
+def test_an_error_may_have_a_null_id_or_result(fields):
+    body = b'{"jsonrpc":"2.0",%s,"error":{"code":-32700,"message":"secret words"}}' % fields
+    assert responses.parse_envelope(body, "1") == RpcError(-32700)
 
 
 @pytest.mark.parametrize(
@@ -154,66 +145,59 @@ def test_error_and_a_null_result_are_an_error() -> None:
     ],
     ids=str,
 )
-def test_reason_of_an_error_is_a_word(data: object, reason: str) -> None:
+def test_reason_of_an_error_is_a_word(data, reason):
     body = {"jsonrpc": "2.0", "id": "1", "error": {"code": -32050, "data": data}}
-    assert responses.envelope(json.dumps(body).encode(), "1") == RpcError(-32050, reason)
+    assert responses.parse_envelope(json.dumps(body).encode(), "1") == RpcError(-32050, reason)
 
 
 # ---- tasks ----------------------------------------------------------------------------------
 
-SPELLINGS = [(f"TASK_STATE_{one.name}", one) for one in TaskState] + [
-    (one.value, one) for one in TaskState
+SPELLINGS = [(f"TASK_STATE_{item.name}", item) for item in TaskState] + [
+    (item.value, item) for item in TaskState
 ]
 
 
 @pytest.mark.parametrize(("name", "state"), SPELLINGS)
-def test_states_of_both_versions(name: str, state: TaskState) -> None:
-    assert responses.view(task(status={"state": name})).state is state
+def test_states_of_both_versions(name, state):
+    assert responses.parse_task(task(status={"state": name})).state is state
 
 
 @pytest.mark.parametrize("state", [None, 7, "", "unknown", "TASK_STATE_UNSPECIFIED", ["working"]])
-def test_state_that_we_do_not_know(state: object) -> None:
-    """Of a new task it is no reason to forget its id; of a poll it is no answer."""
+def test_unknown_states(state):
+    """A new task keeps its id; in a poll, the response is invalid."""
     shown = task(status={"state": state})
-    answer = responses.sent({"task": shown}, context_id="")
+    answer = responses.parse_send_result({"task": shown}, context_id="")
     assert isinstance(answer, Task)
     assert answer.view.state is TaskState.SUBMITTED
-    with pytest.raises(BadAnswerError, match="a2a_answer_bad_state"):
-        responses.view(shown)
+    with pytest.raises(BadResponseError, match="a2a_answer_bad_state"):
+        responses.parse_task(shown)
 
 
 @pytest.mark.parametrize(
     "ident", [None, "", 7, ["t"], "a\0b", "a\nb", "\ud800", "x" * (responses.ID_MAX_CHARS + 1)]
 )
-def test_id_that_cannot_be_kept_is_refused(ident: object) -> None:
-    with pytest.raises(BadAnswerError, match="a2a_answer_bad_id"):
-        responses.view(task(id=ident))
-    assert responses.view(task(id="x" * responses.ID_MAX_CHARS)).state is TaskState.WORKING
+def test_invalid_ids(ident):
+    with pytest.raises(BadResponseError, match="a2a_answer_bad_id"):
+        responses.parse_task(task(id=ident))
+    assert responses.parse_task(task(id="x" * responses.ID_MAX_CHARS)).state is TaskState.WORKING
 
 
-def test_context_that_is_not_named_is_the_one_that_we_chose() -> None:
+def test_a_missing_context_id_defaults_to_ours():
     for named in (None, ""):
-        assert responses.view(task(contextId=named), context_id="ours").context_id == "ours"
-    with pytest.raises(BadAnswerError, match="a2a_answer_bad_id"):
-        responses.view(task(contextId=7), context_id="ours")
+        assert responses.parse_task(task(contextId=named), context_id="ours").context_id == "ours"
+    with pytest.raises(BadResponseError, match="a2a_answer_bad_id"):
+        responses.parse_task(task(contextId=7), context_id="ours")
 
 
-def test_text_that_cannot_be_stored_is_replaced() -> None:
+def test_text_that_cannot_be_stored_is_replaced():
     message = {"parts": [{"text": "a\0b\ud800c"}]}
-    found = responses.view(task(status={"state": "working", "message": message}))
-    assert found.text == "a\N{REPLACEMENT CHARACTER}b\N{REPLACEMENT CHARACTER}c"
+    parsed = responses.parse_task(task(status={"state": "working", "message": message}))
+    assert parsed.text == "a\N{REPLACEMENT CHARACTER}b\N{REPLACEMENT CHARACTER}c"
 
 
-@pytest.mark.parametrize(
-    "result",
-    [
-        {"kind": "task"} | task(),
-        task(),
-        {"task": task()},
-    ],
-)
-def test_both_versions_say_that_it_is_a_task(result: dict[str, Any]) -> None:
-    assert isinstance(responses.sent(result, context_id=""), Task)
+@pytest.mark.parametrize("result", [{"kind": "task"} | task(), task(), {"task": task()}])
+def test_a_task_in_both_versions(result):
+    assert isinstance(responses.parse_send_result(result, context_id=""), Task)
 
 
 @pytest.mark.parametrize(
@@ -223,33 +207,33 @@ def test_both_versions_say_that_it_is_a_task(result: dict[str, Any]) -> None:
         {"message": {"parts": [{"text": "hi"}], "contextId": "c"}},
     ],
 )
-def test_both_versions_say_that_it_is_a_message(result: dict[str, Any]) -> None:
-    assert responses.sent(result, context_id="c") == Reply("hi", "c")
+def test_a_message_in_both_versions(result):
+    assert responses.parse_send_result(result, context_id="c") == Reply("hi", "c")
 
 
 @pytest.mark.parametrize("result", [{}, {"task": None}, {"message": {}}, {"kind": "other"}])
-def test_neither_task_nor_message_is_no_answer(result: dict[str, Any]) -> None:
-    with pytest.raises(BadAnswerError):
-        responses.sent(result, context_id="c")
+def test_neither_task_nor_message_is_no_answer(result):
+    with pytest.raises(BadResponseError):
+        responses.parse_send_result(result, context_id="c")
 
 
 # ---- parts ----------------------------------------------------------------------------------
 
 
-def artifacts(*parts: dict[str, Any]) -> tuple[Artifact, ...]:
-    return responses.view(
+def artifacts(*parts):
+    return responses.parse_task(
         task(artifacts=[{"artifactId": "a", "name": "n", "parts": list(parts)}])
     ).artifacts
 
 
-def test_texts_of_an_artifact_are_one() -> None:
+def test_text_parts_of_an_artifact_are_joined():
     assert artifacts({"text": "one"}, {"kind": "text", "text": "two"}) == (
         Artifact("a", "n", text="onetwo"),
     )
 
 
 @pytest.mark.parametrize("old", [False, True])
-def test_bytes_of_both_versions(old: bool) -> None:
+def test_bytes_of_both_versions(old):
     data = bytes(range(256))
     encoded = base64.b64encode(data).decode()
     part: dict[str, Any] = {"raw": encoded, "mediaType": "image/png", "filename": "f.png"}
@@ -259,13 +243,13 @@ def test_bytes_of_both_versions(old: bool) -> None:
     assert artifacts(part) == (Artifact("a/1", "f.png", None, data, "image/png"),)
 
 
-def test_bytes_in_the_alphabet_of_urls() -> None:
+def test_url_safe_base64():
     encoded = base64.urlsafe_b64encode(b"\xfb\xff\xfe").decode().rstrip("=")
     assert artifacts({"raw": encoded})[0].data == b"\xfb\xff\xfe"
     assert artifacts({"raw": "not base64!"}) == ()
 
 
-def test_links_are_only_web_addresses() -> None:
+def test_links_are_only_web_addresses():
     shown = artifacts(
         {"url": "https://example.org/x"},
         {"kind": "file", "file": {"uri": "file:///etc/passwd"}},
@@ -273,28 +257,28 @@ def test_links_are_only_web_addresses() -> None:
         {"url": "https://example.org/\nx"},
         {"url": "https://" + "x" * responses.URL_MAX_CHARS},
     )
-    assert [one.url for one in shown] == ["https://example.org/x", None, None]
+    assert [item.url for item in shown] == ["https://example.org/x", None, None]
     assert shown[1].text == "file:///etc/passwd"
 
 
-def test_media_type_is_a_media_type() -> None:
+def test_an_invalid_media_type_is_replaced():
     part = {"raw": "aGk=", "mediaType": "text/html\r\nX-Evil: 1"}
     assert artifacts(part)[0].media_type == "application/octet-stream"
 
 
-def test_data_is_a_document() -> None:
-    [found] = artifacts({"kind": "data", "data": {"a": ["\0", "ü"]}})
-    assert found.media_type == "application/json"
-    assert json.loads(found.data or b"") == {"a": ["\0", "ü"]}
+def test_data_is_a_document():
+    [parsed] = artifacts({"kind": "data", "data": {"a": ["\0", "ü"]}})
+    assert parsed.media_type == "application/json"
+    assert json.loads(parsed.data or b"") == {"a": ["\0", "ü"]}
 
 
-def test_part_of_a_later_kind_is_left_out() -> None:
+def test_an_unknown_part_is_skipped():
     assert artifacts({"kind": "hologram", "hologram": {}}, {"text": "here"}) == (
         Artifact("a", "n", text="here"),
     )
 
 
-def test_our_message_in_the_history() -> None:
+def test_our_message_in_the_history():
     history = [{"messageId": "m", "role": "ROLE_AGENT"}, {"messageId": "n", "role": "user"}, 7]
     assert responses.has_message({"history": history}, "n")
     assert not responses.has_message({"history": history}, "m")

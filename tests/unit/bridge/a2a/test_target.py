@@ -1,7 +1,5 @@
 """Agent targets: URLs, the endpoints that a card may name, and tokens."""
 
-from pathlib import Path
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,7 +10,7 @@ from corral.core.errors import ConfigError
 
 
 @given(st.text() | st.text().map(lambda end: f"http://{end}") | st.text().map("unix:/".__add__))
-def test_any_text_is_an_address_or_a_config_error(url: str) -> None:
+def test_any_text_is_an_address_or_a_config_error(url):
     try:
         address = Address.parse(url)
     except ConfigError:
@@ -22,9 +20,9 @@ def test_any_text_is_an_address_or_a_config_error(url: str) -> None:
 
 
 @given(st.text())
-def test_any_url_of_a_card_is_here_or_nowhere(named: str) -> None:
+def test_a_card_url_never_changes_the_origin(named):
     here = Address.parse("https://agent.example.org/a2a/")
-    there = here.joined(named)
+    there = here.resolve_link(named)
     assert there is None or there.origin == here.origin
 
 
@@ -38,7 +36,7 @@ def test_any_url_of_a_card_is_here_or_nowhere(named: str) -> None:
         ("unix:/run/a.sock:/a2a/x/", Address("http://localhost", "/a2a/x/", "/run/a.sock")),
     ],
 )
-def test_addresses(url: str, address: Address) -> None:
+def test_addresses(url, address):
     assert Address.parse(url) == address
 
 
@@ -49,10 +47,10 @@ def test_addresses(url: str, address: Address) -> None:
         "http://h/\nx", "http://h/a b", "unix:", "unix:relative", "http://[::1",
     ],
 )  # fmt: skip
-def test_what_is_no_address(url: str) -> None:
-    with pytest.raises(ConfigError) as found:
+def test_invalid_addresses(url):
+    with pytest.raises(ConfigError) as raised:
         Address.parse(url)
-    assert "p@h" not in str(found.value)
+    assert "p@h" not in str(raised.value)
 
 
 @pytest.mark.parametrize(
@@ -71,13 +69,13 @@ def test_what_is_no_address(url: str) -> None:
         ("https://h/", "", "https://h:443/"),
     ],
 )
-def test_card_leads_to_its_own_server_only(url: str, named: str, leads_to: str | None) -> None:
-    there = Address.parse(url).joined(named)
+def test_card_leads_to_its_own_server_only(url, named, leads_to):
+    there = Address.parse(url).resolve_link(named)
     assert (there.url if there else None) == leads_to
     assert there is None or there.socket == Address.parse(url).socket
 
 
-def test_token_is_one_line(tmp_path: Path) -> None:
+def test_token_is_one_line(tmp_path):
     file = tmp_path / "token"
     file.write_bytes(b"abc.DEF-1\r\n")
     assert read_token(file) == b"abc.DEF-1"
@@ -86,16 +84,16 @@ def test_token_is_one_line(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "held", [b"", b"\n", b"two words", b"two\nlines", b"t\xc3\xbc", b"x" * 8193, b"a\r\nX: 1"]
 )
-def test_what_is_no_token_is_not_quoted(tmp_path: Path, held: bytes) -> None:
+def test_an_invalid_token_is_not_quoted(tmp_path, held):
     file = tmp_path / "token"
     file.write_bytes(held)
-    with pytest.raises(ConfigError, match="holds no bearer token") as found:
+    with pytest.raises(ConfigError, match="holds no bearer token") as raised:
         read_token(file)
-    assert "words" not in str(found.value)
+    assert "words" not in str(raised.value)
     file.write_bytes(b"x" * target.TOKEN_MAX_BYTES)
     assert len(read_token(file)) == target.TOKEN_MAX_BYTES
 
 
-def test_token_file_that_is_not_there(tmp_path: Path) -> None:
+def test_a_missing_token_file(tmp_path):
     with pytest.raises(ConfigError, match="No such file"):
         read_token(tmp_path / "none")

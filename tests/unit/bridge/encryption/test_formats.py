@@ -76,7 +76,7 @@ def test_a_message_is_bound_to_its_room():
 
 def test_devices_and_one_time_keys_need_their_own_signature():
     def devices(keys):
-        return protocol.devices_in({"device_keys": {"@bob:x": {"D": keys}}}, ["@bob:x"])
+        return protocol.parse_devices({"device_keys": {"@bob:x": {"D": keys}}}, ["@bob:x"])
 
     assert devices(BOB.device_keys()) == {BOB.device}
     assert not devices(ALICE.device_keys())
