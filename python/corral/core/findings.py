@@ -1,6 +1,6 @@
-"""Doctor findings: a level, a stable code, a description and a fix."""
+"""The result type of every doctor: a level, a stable code, a description and a fix."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -9,11 +9,31 @@ from corral.core.cli import EXIT_UNHEALTHY, Output
 
 
 class Level(StrEnum):
-    """Only a fault makes a service unhealthy."""
+    """A fault, or a check that could not run, makes a service unhealthy."""
 
     OK = "ok"
     WARNING = "warning"
     FAULT = "fault"
+    UNKNOWN = "unknown"  # the check could not run
+    ABSENT = "absent"  # the check does not apply, or was not requested
+
+
+class Result(StrEnum):
+    """A level in the JSON of `cowboy doctor`."""
+
+    OK = "ok"
+    FAILED = "failed"
+    UNKNOWN = "unknown"
+    ABSENT = "absent"
+    WARNING = "warning"
+
+
+class Severity(StrEnum):
+    """A level in the JSON of `a2a-bridge card`."""
+
+    ERROR = "error"
+    WARNING = "warning"
+    NOTE = "note"
 
 
 MARKS: Final = {Level.OK: "ok  ", Level.WARNING: "warn", Level.FAULT: "FAIL"}
@@ -28,6 +48,20 @@ class Finding:
     code: str
     text: str
     hint: str = ""
+
+    @property
+    def result(self) -> Result:
+        return Result.FAILED if self.level is Level.FAULT else Result(self.level)
+
+    @property
+    def severity(self) -> Severity:
+        if self.level is Level.WARNING:
+            return Severity.WARNING
+        return Severity.NOTE if is_healthy([self]) else Severity.ERROR
+
+    @property
+    def fix(self) -> str:
+        return self.hint
 
     def as_dict(self) -> dict[str, Any]:
         return {
@@ -48,13 +82,30 @@ def warning(check: str, code: str, text: str, hint: str) -> Finding:
     return Finding(check, Level.WARNING, code, text, hint)
 
 
+def failed(check: str, text: str, hint: str) -> Finding:
+    """Return a fault that has no code of its own."""
+    return fault(check, "failed", text, hint)
+
+
+def unknown(check: str, reason: str, hint: str, *, verb: str = "checked") -> Finding:
+    return Finding(check, Level.UNKNOWN, "unknown", f"could not be {verb}: {reason}", hint)
+
+
+def absent(check: str, text: str) -> Finding:
+    return Finding(check, Level.ABSENT, "absent", text)
+
+
+def is_healthy(findings: Iterable[Finding]) -> bool:
+    return all(finding.level not in {Level.FAULT, Level.UNKNOWN} for finding in findings)
+
+
 def show(output: Output, found: Sequence[Finding]) -> int:
     """Print the findings and return the program's exit status."""
     lines = []
-    for one in found:
-        lines.append(f"{MARKS[one.level]} {one.check}: {one.text}")
-        if one.hint and one.level is not Level.OK:
-            lines.append(f"     {one.hint} [{one.code}]")
-    healthy = all(one.level is not Level.FAULT for one in found)
-    output.show({"healthy": healthy, "checks": [one.as_dict() for one in found]}, "\n".join(lines))
+    for finding in found:
+        lines.append(f"{MARKS[finding.level]} {finding.check}: {finding.text}")
+        if finding.hint and finding.level is not Level.OK:
+            lines.append(f"     {finding.hint} [{finding.code}]")
+    healthy, checks = is_healthy(found), [finding.as_dict() for finding in found]
+    output.show({"healthy": healthy, "checks": checks}, "\n".join(lines))
     return 0 if healthy else EXIT_UNHEALTHY

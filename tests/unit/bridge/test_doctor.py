@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from corral.bridge.a2a.card_checks import Examination, Severity
-from corral.bridge.a2a.card_checks import Finding as AgentFinding
+from corral.bridge.a2a.card_checks import Examination
 from corral.bridge.doctor.checks import (
     CLOCK_OFF_MAX_S,
     HomeserverFacts,
@@ -16,7 +15,7 @@ from corral.bridge.doctor.checks import (
 )
 from corral.bridge.errors import LedgerError
 from corral.core.errors import CorralError, ForeignDatabaseError
-from corral.core.findings import Finding, Level
+from corral.core.findings import Finding, Level, fault
 
 WELL = LedgerFacts(workers_alive=1)
 SENDER = "@bridge:corral.test"
@@ -112,7 +111,7 @@ def test_each_fault_of_the_homeserver_is_found_alone(wrong: dict[str, object], c
 
 
 def test_what_is_wrong_with_an_agent_keeps_its_code() -> None:
-    problem = AgentFinding("card_version_mismatch", Severity.ERROR, "it differs", "look")
+    problem = fault("card", "card_version_mismatch", "it differs", "look")
     assert codes(list(of_agent(Examination("scout", (problem,))))) == {
         "card_version_mismatch": Level.FAULT
     }

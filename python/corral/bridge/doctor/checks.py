@@ -4,10 +4,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from corral.bridge.a2a import card_checks
 from corral.bridge.a2a.card_checks import Examination
 from corral.core.errors import CorralError
-from corral.core.findings import Finding, Level, fault, ok, warning
+from corral.core.findings import Finding, fault, ok, warning
 
 NO_PING: Final = "m_unrecognized"
 CLOCK_OFF_MAX_S: Final = 60.0
@@ -57,7 +56,7 @@ def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Itera
     else:
         hint = "connect to the primary, or turn off default_transaction_read_only"
         yield fault("database", "database_read_only", "the database is read-only", hint)
-    yield from _clock("clock", facts.clock_off_s, "the database's")
+    yield from _clock(facts.clock_off_s)
     yield from _workers(facts)
     yield from _queue(facts, room_capacity, capacity)
     yield from _wedge(facts)
@@ -79,14 +78,14 @@ def of_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> Ite
         yield ok("access", "set by allowed_senders")
 
 
-def _clock(check: str, off_s: float, whose: str) -> Iterator[Finding]:
+def _clock(off_s: float) -> Iterator[Finding]:
     if abs(off_s) > CLOCK_OFF_MAX_S:
         side = "ahead of" if off_s > 0 else "behind"
-        text = f"this machine's clock is {abs(off_s):.0f} s {side} {whose}"
+        text = f"this machine's clock is {abs(off_s):.0f} s {side} the database's"
         hint = "synchronise the clocks; jobs use the database's clock and are not affected"
-        yield fault(check, "clock_off", text, hint)
+        yield fault("clock", "clock_off", text, hint)
     else:
-        yield ok(check, f"within {CLOCK_OFF_MAX_S:.0f} s of {whose}")
+        yield ok("clock", f"within {CLOCK_OFF_MAX_S:.0f} s of the database's")
 
 
 def _workers(facts: LedgerFacts) -> Iterator[Finding]:
@@ -242,12 +241,7 @@ def _rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
 
 def of_agent(found: Examination) -> Iterator[Finding]:
     check = f"agent {found.agent}"
-    levels = {
-        card_checks.Severity.ERROR: Level.FAULT,
-        card_checks.Severity.WARNING: Level.WARNING,
-        card_checks.Severity.NOTE: Level.OK,
-    }
-    for one in found.findings:
-        yield Finding(check, levels[one.severity], one.code, one.text, one.hint)
+    for finding in found.findings:
+        yield Finding(check, finding.level, finding.code, finding.text, finding.hint)
     if found.healthy and not found.findings:
         yield ok(check, f"speaks {found.protocol} at {found.endpoint}")

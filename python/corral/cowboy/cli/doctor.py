@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
@@ -15,7 +15,7 @@ from corral.cowboy.cli.common import (
 )
 
 if TYPE_CHECKING:
-    from corral.cowboy.doctor.facts import Finding
+    from corral.core.findings import Finding
 
 
 @click.command()
@@ -45,11 +45,11 @@ def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: 
 
     settings = settings_of_host()
     names = [agent] if agent else settings.agents()
-    found = {name: _findings(name, probe_acl) for name in names}
-    healthy = bool(found) and all(doctor_output.is_green(one) for one in found.values())
-    reports = [doctor_output.fields(name, findings) for name, findings in found.items()]
+    by_agent = {name: _findings(name, probe_acl) for name in names}
+    reports = [doctor_output.fields(name, findings) for name, findings in by_agent.items()]
+    healthy = bool(reports) and all(report["healthy"] for report in reports)
     text = "\n\n".join(
-        doctor_output.text(name, findings, show_all=show_all) for name, findings in found.items()
+        doctor_output.text(name, findings, show_all=show_all) for name, findings in by_agent.items()
     )
     output.show(
         {"healthy": healthy, "agents": reports}, text or f"no agents in {settings.config_dir}"
@@ -59,20 +59,17 @@ def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: 
 
 def _findings(agent: str, secrets: Path | None) -> "Sequence[Finding]":
     from corral.core.errors import CorralError
+    from corral.core.findings import absent, unknown
     from corral.cowboy.doctor import acl_probe
     from corral.cowboy.doctor.checks import diagnose
     from corral.cowboy.doctor.collect import examine
-    from corral.cowboy.doctor.facts import Finding, Result
 
     settings = settings_of_host()
     findings = diagnose(examine(settings, agent))
     if secrets is None:
-        asked = "skipped without --probe-acl"
-        return [*findings, Finding("acl", Result.ABSENT, asked)]
-    sources: Any = {}
+        return [*findings, absent("acl", "skipped without --probe-acl")]
     try:
         sources = settings.load_sources(agent).sources
     except CorralError as error:
-        text = f"could not be probed: {error.message}"
-        return [*findings, Finding("acl", Result.UNKNOWN, text, "fix the configuration")]
+        return [*findings, unknown("acl", error.message, "fix the configuration", verb="probed")]
     return [*findings, *acl_probe.probe_all(settings, agent, sources, secrets)]

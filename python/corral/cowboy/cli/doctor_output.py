@@ -4,27 +4,22 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
+from corral.core.findings import Finding, Result, is_healthy
 from corral.cowboy.cli import tables
-from corral.cowboy.doctor.facts import Finding, Result
 
 GREEN: Final = frozenset({Result.OK, Result.ABSENT})
-
-
-def is_green(findings: Sequence[Finding]) -> bool:
-    """Whether nothing failed and everything that applies was checked."""
-    return all(finding.result in {*GREEN, Result.WARNING} for finding in findings)
 
 
 def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
     return {
         "agent": agent,
-        "healthy": is_green(findings),
+        "healthy": is_healthy(findings),
         "checks": [
             {
                 "check": finding.check,
                 "result": finding.result,
                 "text": finding.text,
-                "fix": finding.fix or None,
+                "fix": finding.hint or None,
             }
             for finding in findings
         ],
@@ -47,8 +42,8 @@ def text(agent: str, findings: Sequence[Finding], *, show_all: bool) -> str:
             continue
         mark = _MARKS[finding.result]
         lines.append(f"{mark} {finding.check}: {tables.printable(finding.text)}")
-        if finding.fix and finding.result not in GREEN:
-            lines.append(f"        fix: {tables.printable(finding.fix)}")
+        if finding.hint and finding.result not in GREEN:
+            lines.append(f"        fix: {tables.printable(finding.hint)}")
     return "\n".join(lines)
 
 

@@ -12,8 +12,8 @@ from typing import Final
 
 from corral.core import files
 from corral.core.errors import CorralError
+from corral.core.findings import Finding, failed, ok, unknown
 from corral.cowboy.config import GROUP, SourceConfig
-from corral.cowboy.doctor.facts import Finding, Result
 from corral.cowboy.settings import CowboySettings, RedisEndpoint, agent_username
 from corral.cowboy.streams.admin import is_absence, open_wire
 from corral.cowboy.streams.admin_access import OPERATOR, operator_endpoint
@@ -95,7 +95,7 @@ def probe_all(
         endpoint = operator_endpoint(settings)
     except CorralError as error:
         fix = "set COWBOY_REDIS_URL, or run this as root"
-        return [Finding("acl", Result.UNKNOWN, f"could not be probed: {error.message}", fix)]
+        return [unknown("acl", error.message, fix, verb="probed")]
     return [_finding(probe, endpoint, folder) for probe in probes(agent, sources)]
 
 
@@ -104,21 +104,19 @@ def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
     try:
         secret = files.read_secret(path, SECRET_MAX_BYTES)
     except files.FileError as error:
-        text = f"could not be probed: {error.message}"
-        return Finding(
-            check, Result.UNKNOWN, text, "pass the folder with the secrets, and run this as root"
-        )
+        fix = "pass the folder with the secrets, and run this as root"
+        return unknown(check, error.message, fix, verb="probed")
     identity = replace(endpoint, username=probe.identity, password=secret)
     try:
         faults = asyncio.run(_try(identity, probe))
     except RedisFault as fault:
         fix = "compare its secret with the ACL; restart Redis after a change"
-        return Finding(check, Result.FAILED, fault.message, fix)
+        return failed(check, fault.message, fix)
     if faults:
         fix = "render the ACL again (docs/reference/identities.md) and restart Redis"
-        return Finding(check, Result.FAILED, "; ".join(faults), fix)
+        return failed(check, "; ".join(faults), fix)
     tried = f"{len(probe.allowed)} commands allowed, {len(probe.denied)} denied"
-    return Finding(check, Result.OK, tried)
+    return ok(check, tried)
 
 
 async def _try(endpoint: RedisEndpoint, probe: Probe) -> list[str]:

@@ -6,8 +6,9 @@ A check that could not run is `unknown`, never `ok`. Every problem comes with a 
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
+from corral.core.findings import Finding, absent, failed, ok, unknown, warning
 from corral.cowboy.doctor import storage
-from corral.cowboy.doctor.facts import Examined, Finding, Result
+from corral.cowboy.doctor.facts import Examined
 from corral.cowboy.domain import pack_id
 
 CLOCK_AHEAD_MAX_MS: Final = 60_000  # how far a stream id's time may be ahead of this host
@@ -17,9 +18,9 @@ ANOMALIES_WINDOW_MS: Final = 24 * 3_600_000
 SERVER_FLOOR: Final = (7, 0)
 
 # the daemon has claimed the stream
-_AT_WORK: Final = ("running", "redis_full", "not_now", "stalled")
-_ASK_AGAIN: Final = "start the daemon, then run 'cowboy doctor' again"
-_REACH: Final = "fix the check 'redis' first"
+_CLAIMED: Final = ("running", "redis_full", "not_now", "stalled")
+_START_DAEMON: Final = "start the daemon, then run 'cowboy doctor' again"
+_FIX_REDIS: Final = "fix the check 'redis' first"
 
 ANOMALIES: Final = {
     "ack_short": (
@@ -54,25 +55,13 @@ def diagnose(facts: Examined) -> list[Finding]:
     return [finding for check in CHECKS for finding in check(facts)]
 
 
-def _ok(check: str, text: str) -> Finding:
-    return Finding(check, Result.OK, text)
-
-
-def _failed(check: str, text: str, fix: str) -> Finding:
-    return Finding(check, Result.FAILED, text, fix)
-
-
-def _unknown(check: str, why: str, fix: str) -> Finding:
-    return Finding(check, Result.UNKNOWN, f"could not be checked: {why}", fix)
-
-
 def configuration(facts: Examined) -> Iterator[Finding]:
     if facts.config_error:
         fix = "fix sources.json or its generator; 'cowboy check-config' lists every error"
-        yield _failed("configuration", facts.config_error, fix)
+        yield failed("configuration", facts.config_error, fix)
     else:
-        yield _ok("configuration", f"{len(facts.consumers)} sources")
-    yield from map(Finding.of, facts.commands)
+        yield ok("configuration", f"{len(facts.consumers)} sources")
+    yield from facts.commands
 
 
 def files(facts: Examined) -> Iterator[Finding]:
@@ -80,12 +69,12 @@ def files(facts: Examined) -> Iterator[Finding]:
     for file in facts.files:
         if file.error:
             fix = "run this as root"
-            yield _unknown("files", f"{file.path}: {file.error}", fix)
+            yield unknown("files", f"{file.path}: {file.error}", fix)
         elif file.missing and not file.optional:
-            yield _failed("files", f"{file.path} is missing", "start the unit that creates it")
+            yield failed("files", f"{file.path} is missing", "start the unit that creates it")
         elif file.mode is not None and file.mode & file.forbidden:
             good_mode = file.mode & ~file.forbidden
-            yield _failed(
+            yield failed(
                 "files",
                 f"{file.path} has mode {file.mode:04o}: others may use it",
                 f"chmod {good_mode:04o} {file.path}",
@@ -93,58 +82,58 @@ def files(facts: Examined) -> Iterator[Finding]:
         else:
             good += 1
     if good == len(facts.files):
-        yield _ok("files", f"{good} files and folders are private")
+        yield ok("files", f"{good} files and folders are private")
 
 
 def disk(facts: Examined) -> Iterator[Finding]:
     for one in facts.disks:
         if one.free_bytes is None:
-            yield _unknown("disk", f"{one.path}: {one.error}", "run this as root")
+            yield unknown("disk", f"{one.path}: {one.error}", "run this as root")
         elif one.free_bytes < DISK_FREE_MIN_BYTES:
             free = f"{one.free_bytes // (1024 * 1024)} MiB free"
-            yield _failed(
+            yield failed(
                 "disk", f"{one.path}: {free}", "free some space; work resumes automatically"
             )
         elif one.free_inodes == 0:
-            yield _failed(
+            yield failed(
                 "disk",
                 f"{one.path}: no inodes free",
                 "delete files, or use a file system with more inodes",
             )
         else:
-            yield _ok("disk", f"{one.path}: {one.free_bytes // (1024 * 1024)} MiB free")
+            yield ok("disk", f"{one.path}: {one.free_bytes // (1024 * 1024)} MiB free")
 
 
 def daemon(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
         unit = f"'systemctl status cowboy-{facts.agent}'"
-        yield _failed(
+        yield failed(
             "daemon", facts.daemon.error, f"start it; see {unit} and its journal for the cause"
         )
         return
     version = str(facts.daemon.status.get("version"))
     if version != facts.version:
         text = f"the daemon is {version}, this program is {facts.version}"
-        yield _failed("daemon", text, "restart the daemon after the upgrade")
+        yield failed("daemon", text, "restart the daemon after the upgrade")
     else:
-        yield _ok("daemon", f"answers, version {version}")
+        yield ok("daemon", f"answers, version {version}")
 
 
 def poll(facts: Examined) -> Iterator[Finding]:
     for source, status in _sources(facts):
         check = f"poll {source}"
         if status is None:
-            yield _unknown(check, "the daemon is unavailable", _ASK_AGAIN)
+            yield unknown(check, "the daemon is unavailable", _START_DAEMON)
         elif status.get("healthy") is not True:
             state = str(status.get("state"))
             fix = _POLL_FIXES.get(state, "read the daemon's log")
             if state == "disconnected":
                 fix = _CONNECTION_FIXES.get(status.get("error_code", ""), fix)
-            yield _failed(check, f"{state}: {status.get('reason')}", fix)
+            yield failed(check, f"{state}: {status.get('reason')}", fix)
         elif status.get("last_poll_age_s") is None:
-            yield _unknown(check, "no poll has completed yet", "retry in a moment")
+            yield unknown(check, "no poll has completed yet", "retry in a moment")
         else:
-            yield _ok(check, f"last response {status['last_poll_age_s']:.1f} s ago")
+            yield ok(check, f"last response {status['last_poll_age_s']:.1f} s ago")
 
 
 _CONNECTION_FIXES: Final = {
@@ -167,52 +156,52 @@ _POLL_FIXES: Final = {
 
 def runner(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
-        yield _unknown("runner", "the daemon is unavailable", _ASK_AGAIN)
+        yield unknown("runner", "the daemon is unavailable", _START_DAEMON)
         return
     found = facts.daemon.status.get("runner")
     if found is None:
-        yield Finding("runner", Result.ABSENT, "no source needs one")
+        yield absent("runner", "no source needs one")
     elif not found.get("connected"):
         unit = f"cowboy-runner-{facts.agent}"
         fix = f"start 'cowboy runner {facts.agent}'; 'journalctl -u {unit}' shows why it stopped"
-        yield _failed("runner", "the runner is unreachable: no turn can start", fix)
+        yield failed("runner", "the runner is unreachable: no turn can start", fix)
     else:
-        yield _ok("runner", "connected")
+        yield ok("runner", "connected")
 
 
 def session(facts: Examined) -> Iterator[Finding]:
     for one in facts.sessions:
         check, where = f"session {one.source}", f"at {one.socket}"
         if one.hidden:
-            yield _unknown(check, f"no permission to query {where}", "run this as root")
+            yield unknown(check, f"no permission to query {where}", "run this as root")
         elif one.error:
             fix = "start the TAMQ of the runner's user: its unit, or 'tamq serve'; turns wait"
-            yield _failed(check, f"{one.error} {where}", fix)
+            yield failed(check, f"{one.error} {where}", fix)
         elif one.foreign:
             fix = "run the runner as the user who owns the sessions"
-            yield _failed(check, f"the TAMQ {where} does not belong to the runner's user", fix)
+            yield failed(check, f"the TAMQ {where} does not belong to the runner's user", fix)
         elif one.live == 0:
             fix = f"start one: tamq run --repo {one.repo} -- COMMAND; until then turns wait"
-            yield _failed(check, f"no live session serves {one.repo}", fix)
+            yield failed(check, f"no live session serves {one.repo}", fix)
         elif (one.live or 0) > 1:
             fix = "end or 'tamq detach' all but one; until then turns wait"
-            yield _failed(check, f"{one.live} live sessions serve {one.repo}", fix)
+            yield failed(check, f"{one.live} live sessions serve {one.repo}", fix)
         else:
             seen = "only its user sees its sessions" if one.live is None else "one live session"
-            yield _ok(check, f"TAMQ answers; {seen}")
+            yield ok(check, f"TAMQ answers; {seen}")
 
 
 def ledger_integrity(facts: Examined) -> Iterator[Finding]:
     found = facts.daemon.integrity
     if found is None:
         why = facts.daemon.integrity_error or "the daemon is unavailable"
-        yield _unknown("ledger integrity", why, _ASK_AGAIN)
+        yield unknown("ledger integrity", why, _START_DAEMON)
     elif found != "ok":
-        yield _failed(
+        yield failed(
             "ledger integrity", found, "stop the daemon, restore: docs/runbooks/lost-ledger.md"
         )
     else:
-        yield _ok("ledger integrity", "integrity check passed")
+        yield ok("ledger integrity", "integrity check passed")
 
 
 def ledger_schema(facts: Examined) -> Iterator[Finding]:
@@ -223,26 +212,26 @@ def ledger_schema(facts: Examined) -> Iterator[Finding]:
     of_daemon = usable or (running is not None and running < want) or file.schema is None
     found = running if of_daemon else file.schema
     if file.application_id not in (None, facts.application_id) and file.application_id != 0:
-        yield _failed(check, "the file belongs to another program", "restore the agent's ledger")
+        yield failed(check, "the file belongs to another program", "restore the agent's ledger")
     elif found is None and not file.exists and not file.error:
-        yield _failed(
+        yield failed(
             check,
             "there is no ledger",
             "start the daemon; if the ledger was lost, see the check 'ledger'",
         )
     elif found is None:
-        yield _unknown(check, file.error or "the file has no header", "run this as root")
+        yield unknown(check, file.error or "the file has no header", "run this as root")
     elif usable:
-        yield _ok(check, f"schema {found} is newer, but compatible with this version")
+        yield ok(check, f"schema {found} is newer, but compatible with this version")
     elif found > want:
         text = f"schema {found}, this program supports {want}"
         hint = "start the daemon; if it refuses the schema, run the version that wrote it"
-        yield _failed(check, text, hint)
+        yield failed(check, text, hint)
     elif found < want:
         text = f"schema {found} is older than {want}"
-        yield _failed(check, text, "start the daemon of this version: it migrates the ledger")
+        yield failed(check, text, "start the daemon of this version: it migrates the ledger")
     else:
-        yield _ok(check, f"schema {found}")
+        yield ok(check, f"schema {found}")
 
 
 def ledger_owner(facts: Examined) -> Iterator[Finding]:
@@ -252,35 +241,35 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
         adopt = "find the right ledger, or 'cowboy adopt': docs/runbooks/lost-ledger.md"
         if stream is None or stream.refused:
             why = facts.redis.error or "; ".join(stream.refused if stream else ())
-            yield _unknown(check, why or "Redis was not read", _REACH)
+            yield unknown(check, why or "Redis was not read", _FIX_REDIS)
         elif stream.ledger_uuid is None:
             text = "no ledger has served this stream yet"
-            if ours and status is not None and status.get("state") in _AT_WORK:
+            if ours and status is not None and status.get("state") in _CLAIMED:
                 lost = "Redis has lost the source's ledger key"
-                yield _unknown(
+                yield unknown(
                     check, lost, "if this persists, see docs/runbooks/redis-lost-data.md"
                 )
             else:
-                yield _ok(check, text) if ours else _unknown(check, text, _ASK_AGAIN)
+                yield ok(check, text) if ours else unknown(check, text, _START_DAEMON)
         elif not facts.ledger.exists and not facts.ledger.error and not ours:
-            yield _failed(check, f"lost: Redis names ledger {stream.ledger_uuid}", adopt)
+            yield failed(check, f"lost: Redis names ledger {stream.ledger_uuid}", adopt)
         elif status is None or not ours:
-            yield _unknown(check, "the daemon is unavailable", _ASK_AGAIN)
+            yield unknown(check, "the daemon is unavailable", _START_DAEMON)
         elif stream.ledger_uuid != ours:
             text = f"Redis names ledger {stream.ledger_uuid}, the daemon has {ours}"
-            yield _failed(check, text, adopt)
+            yield failed(check, text, adopt)
         elif (stream.ledger_sequence or 0) > int(status.get("sequence") or 0):
             text = f"Redis has seen commit {stream.ledger_sequence}: this is an older copy"
-            yield _failed(check, text, adopt)
+            yield failed(check, text, adopt)
         else:
-            yield _ok(check, f"{ours}, commit {status.get('sequence')}")
+            yield ok(check, f"{ours}, commit {status.get('sequence')}")
 
 
 def anomalies(facts: Examined) -> Iterator[Finding]:
     found = facts.daemon.anomalies
     if found is None:
         why = facts.daemon.anomalies_error or "the daemon is unavailable"
-        yield _unknown("anomalies", why, _ASK_AGAIN)
+        yield unknown("anomalies", why, _START_DAEMON)
         return
     bad = 0
     for source, rows in found.items():
@@ -290,34 +279,34 @@ def anomalies(facts: Examined) -> Iterator[Finding]:
                 bad += 1
                 ago_min = max(facts.now_ms - int(row["last_ms"]), 0) // 60_000
                 text = f"{row['kind']}: {row['count']} in 24 h, the last {ago_min} min ago"
-                yield _failed(f"anomalies {source}", text, fix)
+                yield failed(f"anomalies {source}", text, fix)
     if not bad:
-        yield _ok("anomalies", "none in 24 h")
+        yield ok("anomalies", "none in 24 h")
 
 
 def clock(facts: Examined) -> Iterator[Finding]:
     step_s = facts.daemon.status.get("clock_step_s")
     newest = [s.newest_id for s in facts.redis.sources.values() if s.newest_id is not None]
     if step_s is None and not newest:
-        yield _unknown("clock", "no timestamps from the daemon or Redis to compare", _ASK_AGAIN)
+        yield unknown("clock", "no timestamps from the daemon or Redis to compare", _START_DAEMON)
         return
     ahead_ms = max((_ms(each) - facts.now_ms for each in newest), default=0)
     if ahead_ms > CLOCK_AHEAD_MAX_MS:
-        yield _failed(
+        yield failed(
             "clock",
             f"a stream has an id {ahead_ms / 1000:.0f} s in the future of this host",
             "set the clock (timedatectl); if it is right, a producer chose ids of its own",
         )
     elif step_s is not None and abs(step_s) > CLOCK_STEP_MAX_S:
-        yield _failed(
+        yield failed(
             "clock",
             f"the clock jumped by {step_s:+.0f} s while the daemon ran",
             "check it (timedatectl); when it is right, restart the daemon",
         )
     elif step_s is None:
-        yield _unknown("clock", "the daemon is unavailable", _ASK_AGAIN)
+        yield unknown("clock", "the daemon is unavailable", _START_DAEMON)
     else:
-        yield _ok("clock", "no clock jump, and no id is in the future")
+        yield ok("clock", "no clock jump, and no id is in the future")
 
 
 def _ms(entry: str) -> int:
@@ -330,39 +319,38 @@ def redis(facts: Examined) -> Iterator[Finding]:
             fix = "start Redis, or correct redis_url, the namespace or the TLS certificates"
             if facts.redis.error_code == "redis_denied":
                 fix = "correct the operator's credential, or install the ACL on this server"
-            yield _failed("redis", facts.redis.error, fix)
+            yield failed("redis", facts.redis.error, fix)
         else:
             fix = "run this as root, or set COWBOY_REDIS_URL and the operator's credential"
-            yield _unknown("redis", facts.redis.error, fix)
+            yield unknown("redis", facts.redis.error, fix)
         return
     numbers = tuple(int(part) for part in facts.redis.version.split(".")[:2] if part.isdigit())
     name = f"{facts.redis.server} {facts.redis.version}"
     if facts.redis.server == "redis" and numbers < SERVER_FLOOR:
-        yield _failed("redis", f"{name} is too old", "install Redis 7.0 or newer, or Valkey")
+        yield failed("redis", f"{name} is too old", "install Redis 7.0 or newer, or Valkey")
     else:
-        yield _ok("redis", f"{name} accepts the operator")
+        yield ok("redis", f"{name} accepts the operator")
     if facts.redis.info_error:
         text = f"persistence, eviction and memory were not checked: {facts.redis.info_error}"
         fix = "set COWBOY_REDIS_METRICS_PASSWORD_FILE to the password of the user 'metrics'"
         if facts.redis.info_error_code == "redis_refused":  # only the operator's login is set up
-            yield Finding("redis storage", Result.WARNING, text, fix)
+            yield warning("redis storage", "not_checked", text, fix)
         else:
-            yield _unknown("redis storage", facts.redis.info_error, fix)
+            yield unknown("redis storage", facts.redis.info_error, fix)
     elif facts.redis.info:
-        found = storage.check(facts.redis.info, facts.message_max_bytes, facts.min_replicas)
-        yield from map(Finding.of, found)
+        yield from storage.check(facts.redis.info, facts.message_max_bytes, facts.min_replicas)
 
 
 def anonymous(facts: Examined) -> Iterator[Finding]:
     if facts.redis.anonymous == "refused":
-        yield _ok("anonymous access", "refused")
+        yield ok("anonymous access", "refused")
     elif facts.redis.anonymous == "admitted":
         fix = "add the generated line 'user default off …' to the ACL file and restart Redis"
         text = "Redis accepts unauthenticated clients: its user 'default' is on"
-        yield _failed("anonymous access", text, fix)
+        yield failed("anonymous access", text, fix)
     else:
         why = facts.redis.anonymous_error or facts.redis.error or "Redis was not queried"
-        yield _unknown("anonymous access", why, _REACH)
+        yield unknown("anonymous access", why, _FIX_REDIS)
 
 
 def group(facts: Examined) -> Iterator[Finding]:
@@ -370,25 +358,25 @@ def group(facts: Examined) -> Iterator[Finding]:
         check, stream = f"group {source}", facts.redis.sources.get(source)
         if stream is None or stream.has_group is None:
             why = facts.redis.error or "; ".join(stream.refused if stream else ())
-            yield _unknown(check, why or "Redis was not read", _REACH)
+            yield unknown(check, why or "Redis was not read", _FIX_REDIS)
         elif not stream.has_group:
             fix = "start or restart the daemon, which creates the group at the start of the stream"
             what = "the stream has no group 'cowboy'" if stream.has_stream else "no stream yet"
-            yield _failed(check, what, fix)
+            yield failed(check, what, fix)
         elif stream.skipped is None:
             why = "the daemon is unavailable"
             if status is not None:
                 why = "the source is not running, or has too many pending entries"
-            yield _unknown(check, why, _ASK_AGAIN)
+            yield unknown(check, why, _START_DAEMON)
         elif stream.skipped:
             text = f"{len(stream.skipped)} entries were skipped, starting with {stream.skipped[0]}"
             fix = (
                 "the group was set to '$' or moved by hand: run 'cowboy explain' on each entry, "
                 "then resend it"
             )
-            yield _failed(check, text, fix)
+            yield failed(check, text, fix)
         else:
-            yield _ok(check, "exists, and has skipped no entries")
+            yield ok(check, "exists, and has skipped no entries")
 
 
 def consumers(facts: Examined) -> Iterator[Finding]:
@@ -396,49 +384,49 @@ def consumers(facts: Examined) -> Iterator[Finding]:
         check, stream = f"consumers {source}", facts.redis.sources.get(source)
         if stream is None or stream.consumers is None:
             if stream is not None and not stream.refused:
-                yield _unknown(check, "there is no group", "see the check 'group'")
+                yield unknown(check, "there is no group", "see the check 'group'")
                 continue
             why = facts.redis.error or "; ".join(stream.refused if stream else ())
-            yield _unknown(check, why or "Redis was not read", _REACH)
+            yield unknown(check, why or "Redis was not read", _FIX_REDIS)
             continue
-        ghosts = [c for c in stream.consumers if c.name != own]
-        for ghost in ghosts:
-            text = f"{ghost.name!r} is a foreign consumer with {ghost.pending} entries pending"
+        foreign = [c for c in stream.consumers if c.name != own]
+        for consumer in foreign:
+            text = f"{consumer.name!r} is a foreign consumer with {consumer.pending} entries pending"
             fix = "stop that reader; once its entries are reclaimed, XGROUP DELCONSUMER it"
-            yield _failed(check, text, fix)
-        if not ghosts:
-            yield _ok(check, f"only {own}")
+            yield failed(check, text, fix)
+        if not foreign:
+            yield ok(check, f"only {own}")
 
 
 def namespace(facts: Examined) -> Iterator[Finding]:
     found = facts.namespace
     if found.name is None:
-        yield Finding("namespace", Result.ABSENT, "none is configured")
+        yield absent("namespace", "none is configured")
     elif found.missing:
         text = f"there is no network namespace {found.name}"
-        yield _failed("namespace", text, "start cowboy-ns, which creates it")
+        yield failed("namespace", text, "start cowboy-ns, which creates it")
     elif found.same is None:
         why = found.error or "the daemon is unavailable"
-        yield _unknown("namespace", why, "run this as root, with the daemon running")
+        yield unknown("namespace", why, "run this as root, with the daemon running")
     elif not found.same:
         text = f"the daemon is not in {found.name}"
-        yield _failed("namespace", text, "restart the daemon: its unit joins at the start")
+        yield failed("namespace", text, "restart the daemon: its unit joins at the start")
     else:
-        yield _ok("namespace", f"the daemon is in {found.name}")
+        yield ok("namespace", f"the daemon is in {found.name}")
 
 
 def egress(facts: Examined) -> Iterator[Finding]:
     found = facts.namespace
     if found.egress_error:
-        yield _unknown("egress", found.egress_error, "run this as root")
+        yield unknown("egress", found.egress_error, "run this as root")
     elif not found.egress:
-        yield Finding("egress", Result.ABSENT, "no destination is allowed, or no namespace is used")
+        yield absent("egress", "no destination is allowed, or no namespace is used")
     for target, problem in found.egress:
         if problem:
             fix = "restart the namespace's unit; check its veth pair and the host's NAT"
-            yield _failed("egress", f"{target}: {problem}", fix)
+            yield failed("egress", f"{target}: {problem}", fix)
         else:
-            yield _ok("egress", f"{target} can be reached")
+            yield ok("egress", f"{target} can be reached")
 
 
 def _sources(facts: Examined) -> Iterator[tuple[str, dict[str, Any] | None]]:

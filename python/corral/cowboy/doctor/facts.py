@@ -5,36 +5,9 @@ A fact that could not be collected is None, and a neighbouring field gives the r
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import StrEnum
 from typing import Any, NamedTuple
 
 from corral.core import findings
-
-
-class Result(StrEnum):
-    """The result of a check. `failed` and `unknown` make an agent unhealthy."""
-
-    OK = "ok"
-    FAILED = "failed"
-    UNKNOWN = "unknown"  # it could not run
-    ABSENT = "absent"  # not applicable to this host, or not requested
-    WARNING = "warning"
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """One check with its result, what was found, and the fix in one line."""
-
-    check: str
-    result: Result
-    text: str
-    fix: str = ""
-
-    @classmethod
-    def of(cls, shared: findings.Finding) -> "Finding":
-        """Convert a finding of the shared type to cowboy's JSON vocabulary."""
-        result = Result.FAILED if shared.level is findings.Level.FAULT else Result(shared.level)
-        return cls(shared.check, result, shared.text, shared.hint)
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from corral.cowboy.cli.doctor_output import is_green
+from corral.core.findings import Result, is_healthy
 from corral.cowboy.doctor import checks as diagnosis
 from corral.cowboy.doctor.checks import (
     ANOMALIES,
@@ -25,7 +25,6 @@ from corral.cowboy.doctor.facts import (
     LedgerFile,
     NamespaceFacts,
     RedisFacts,
-    Result,
     StreamFacts,
     TamqFacts,
 )
@@ -209,7 +208,7 @@ FAULTS: dict[str, tuple[Change, str, str]] = {
 def test_a_healthy_host_has_no_finding() -> None:
     findings = diagnose(HEALTHY)
     assert {finding.result for finding in findings} == {Result.OK}
-    assert is_green(findings)
+    assert is_healthy(findings)
     assert len(findings) == len(CHECKS)
 
 
@@ -219,9 +218,9 @@ def test_each_fault_is_found_by_its_check(name: str) -> None:
     findings = diagnose(change(HEALTHY))
     (found,) = [one for one in findings if one.result is Result.FAILED and one.check == check]
     assert words in found.text
-    assert found.fix
-    assert "\n" not in found.text + found.fix
-    assert not is_green(findings)
+    assert found.hint
+    assert "\n" not in found.text + found.hint
+    assert not is_healthy(findings)
 
 
 @pytest.mark.parametrize("kind", ANOMALIES)
@@ -234,7 +233,7 @@ def test_each_anomaly_is_named(kind: str) -> None:
     (found,) = [one for one in diagnose(facts) if one.result is not Result.OK]
     assert (found.check, found.result) == ("anomalies a2a", Result.FAILED)
     assert found.text == f"{kind}: 3 in 24 h, the last 2 min ago"
-    assert found.fix == ANOMALIES[kind]
+    assert found.hint == ANOMALIES[kind]
 
 
 # What could not be looked at, and the checks that must then not be green.
@@ -284,17 +283,17 @@ def test_what_could_not_be_checked_is_not_green(name: str) -> None:
     findings = diagnose(change(HEALTHY))
     unknown = {one.check for one in findings if one.result is Result.UNKNOWN}
     assert checks <= unknown
-    assert not is_green(findings)
+    assert not is_healthy(findings)
     for one in findings:
         if one.result is Result.UNKNOWN:
             assert one.text.startswith("could not be checked: ")
-            assert one.fix
+            assert one.hint
 
 
 def test_a_newer_schema_that_the_daemon_works_with_is_no_finding() -> None:
     works = told({"ledger": {"uuid": UUID, "schema": 2}})
     findings = diagnose(of(ledger=LedgerFile(True, APPLICATION_ID, 2))(works(HEALTHY)))
-    assert is_green(findings)
+    assert is_healthy(findings)
     assert any("schema 2 is newer" in finding.text for finding in findings)
 
 
@@ -303,7 +302,7 @@ def test_what_does_not_apply_is_said_to_be_absent() -> None:
     findings = diagnose(facts)
     absent = {one.check for one in findings if one.result is Result.ABSENT}
     assert absent == {"runner", "namespace", "egress"}
-    assert is_green(findings)
+    assert is_healthy(findings)
 
 
 def test_limits() -> None:
@@ -319,7 +318,7 @@ def test_limits() -> None:
         of(redis=replace(REDIS, server="valkey", version="8.0.0")),
         lambda facts: told(state="draining")(stream(ledger_uuid=None)(facts)),  # it has just begun
     ):
-        assert is_green(diagnose(change(HEALTHY)))
+        assert is_healthy(diagnose(change(HEALTHY)))
 
 
 def test_every_check_is_in_the_list() -> None:
