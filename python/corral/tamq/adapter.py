@@ -50,29 +50,22 @@ class WakeReceipt:
     fields: Mapping[str, Any]
 
 
-def _ping() -> dict[str, object]:
-    return {"op": "ping"}
-
-
 def _endpoints(request: WakeRequest) -> dict[str, object]:
     return {"op": "endpoints", "repo": request.target_repo}
 
 
-def _choose(request: WakeRequest, endpoints: list[Any]) -> str:
-    """Return the named session or the only live one."""
-    if request.endpoint_id is not None:
-        return request.endpoint_id
-    found = [str(one["endpoint_id"]) for one in endpoints]
+def _only_endpoint(request: WakeRequest, page: Mapping[str, Any]) -> str:
+    live = [str(session["endpoint_id"]) for session in page["endpoints"]]
     ids = {"target_repo": request.target_repo}
-    if not found:
+    if not live:
         raise UnavailableTamqError(f"no live session serves {request.target_repo}", ids=ids)
-    if len(found) > 1:
+    if len(live) > 1:
         raise AmbiguousEndpointError(
-            f"{len(found)} live sessions serve {request.target_repo}: name one",
-            hint=f"endpoint_id is one of {', '.join(found[:4])}",
+            f"{len(live)} live sessions serve {request.target_repo}: name one",
+            hint=f"endpoint_id is one of {', '.join(live[:4])}",
             ids=ids,
         )
-    return found[0]
+    return live[0]
 
 
 def _send(request: WakeRequest, endpoint_id: str) -> dict[str, object]:
@@ -112,19 +105,15 @@ class CoordinationEngineAdapter:
 
     def wake(self, request: WakeRequest) -> WakeReceipt:
         """Check the protocol version, find the session and queue the prompt."""
-        frames.check_peer(self._client.request(_ping()))
-        endpoint_id = _choose(request, self._live(request))
+        frames.check_peer(self._client.request({"op": "ping"}))
+        endpoint_id = request.endpoint_id
+        if endpoint_id is None:
+            endpoint_id = _only_endpoint(request, self._client.request(_endpoints(request)))
         return _receipt(request, self._client.request(_send(request, endpoint_id)))
 
     def receipt(self, message_id: str) -> dict[str, Any]:
         """Return the message's current receipt."""
         return self._client.request({"op": "message", "message_id": message_id})
-
-    def _live(self, request: WakeRequest) -> list[Any]:
-        if request.endpoint_id is not None:
-            return []
-        page = self._client.request(_endpoints(request))
-        return list(page["endpoints"])
 
 
 class AsyncCoordinationEngineAdapter:
@@ -135,16 +124,12 @@ class AsyncCoordinationEngineAdapter:
 
     async def wake(self, request: WakeRequest) -> WakeReceipt:
         """As `CoordinationEngineAdapter.wake`."""
-        frames.check_peer(await self._client.request(_ping()))
-        endpoint_id = _choose(request, await self._live(request))
+        frames.check_peer(await self._client.request({"op": "ping"}))
+        endpoint_id = request.endpoint_id
+        if endpoint_id is None:
+            endpoint_id = _only_endpoint(request, await self._client.request(_endpoints(request)))
         return _receipt(request, await self._client.request(_send(request, endpoint_id)))
 
     async def receipt(self, message_id: str) -> dict[str, Any]:
         """As `CoordinationEngineAdapter.receipt`."""
         return await self._client.request({"op": "message", "message_id": message_id})
-
-    async def _live(self, request: WakeRequest) -> list[Any]:
-        if request.endpoint_id is not None:
-            return []
-        page = await self._client.request(_endpoints(request))
-        return list(page["endpoints"])

@@ -112,21 +112,7 @@ class BusyError(TamqError):
 
 
 CODES: Final[Mapping[str, type[TamqError]]] = {
-    kind.code: kind
-    for kind in (
-        IncompatibleProtocolError,
-        UnauthorizedError,
-        InvalidRequestError,
-        BodyTooLargeError,
-        MetadataTooLargeError,
-        UnknownRepoError,
-        UnavailableTamqError,
-        AmbiguousEndpointError,
-        IdempotencyConflictError,
-        NotFoundError,
-        InvalidStateError,
-        BusyError,
-    )
+    kind.code: kind for kind in TamqError.__subclasses__()
 }
 
 

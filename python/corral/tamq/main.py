@@ -11,7 +11,7 @@ from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 from corral.core.findings import MARKS
 from corral.tamq import host_config
 from corral.tamq.cli import agents, messages, screen, sessions
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Place, client_command
 
 
 class TamqGroup(ProgramGroup):
@@ -63,16 +63,13 @@ def serve(context: click.Context, log_level: str) -> None:
     from corral.tamq.delivery.open_terminal import Sessions
     from corral.tamq.settings import TamqSettings
 
-    place: Place = context.meta[Place.KEY]
-    settings = load(TamqSettings, socket=place.socket)
+    settings = load(TamqSettings, socket=Place.of(context).socket)
     terminals = Sessions(settings.profiles)
     asyncio.run(Daemon(settings, terminals.open, terminals.check).run())
 
 
 @cli.command()
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def ping(context: click.Context, output: Output) -> None:
     """Show the service's protocol and capabilities.
 
@@ -86,9 +83,7 @@ def ping(context: click.Context, output: Output) -> None:
 
 
 @cli.command()
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def doctor(context: click.Context, output: Output) -> int:
     """Diagnose problems.
 
@@ -109,9 +104,7 @@ def doctor(context: click.Context, output: Output) -> int:
 
 
 @cli.command()
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def backup(context: click.Context, output: Output) -> None:
     """Back up the queue and print the copy's path.
 
@@ -164,9 +157,8 @@ def check_config(output: Output, file: Path) -> None:
     except ConfigError as error:
         if error.ids.get("key") != host_config.CONFIG:
             raise
-        text = error.message.removeprefix(
-            f"{host_config.CONFIG}: "
-        )  # FILE came from the command line, not from this variable
+        # FILE came from the command line, not from this variable.
+        text = error.message.removeprefix(f"{host_config.CONFIG}: ")
         raise ConfigError(text, ids={"path": str(file)}) from None
     sockets.check_path(settings.socket, "socket")
     known = settings.profiles if settings.profiles and settings.profiles.exists() else None
@@ -193,9 +185,7 @@ def schema() -> None:
 @cli.command()
 @click.argument("file", type=click.File("rb"))
 @click.option("--endpoint", metavar="ID", help="Send every message to this session.")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def replay(context: click.Context, output: Output, file: Any, endpoint: str | None = None) -> int:
     """Resend the messages in a JSONL file.
 

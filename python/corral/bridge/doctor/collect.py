@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from itertools import product
 from typing import Any, Final
 
 from corral.bridge import service
@@ -36,15 +37,10 @@ async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[F
     """Return all findings, in order. `rooms` are checked in addition to those with open jobs."""
     target = Target(settings.database.get_secret_value(), settings.database_pooled)
     ledger, agents = await asyncio.gather(ledger_facts(target), _agents(settings))
-    asked = list(dict.fromkeys([*ledger.rooms, *_all_of(rooms, settings)]))
-    homeserver = await homeserver_facts(settings, asked)
-    found = list(
-        of_ledger(
-            ledger,
-            room_capacity=settings.room_queue_capacity,
-            capacity=settings.global_queue_capacity,
-        )
-    )
+    checked = dict.fromkeys([*ledger.rooms, *product(rooms, settings.agents)])
+    homeserver = await homeserver_facts(settings, list(checked))
+    per_room, total = settings.room_queue_capacity, settings.global_queue_capacity
+    found = list(of_ledger(ledger, room_capacity=per_room, capacity=total))
     if ledger.error is None:
         found += of_access(ledger, settings.unset_access, settings.server_name)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
@@ -54,10 +50,6 @@ async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[F
 
         found += await doctor.check_encryption(settings, target)
     return found + agents
-
-
-def _all_of(rooms: Sequence[str], settings: BridgeSettings) -> list[tuple[str, str]]:
-    return [(room_id, agent) for room_id in rooms for agent in settings.agents]
 
 
 async def _agents(settings: BridgeSettings) -> list[Finding]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from corral.core.findings import Finding, absent, failed, ok, unknown, warning
 from corral.cowboy.doctor import storage
-from corral.cowboy.doctor.facts import Examined
+from corral.cowboy.doctor.facts import Examined, StreamFacts
 from corral.cowboy.domain import pack_id
 
 CLOCK_AHEAD_MAX_MS: Final = 60_000  # how far a stream id's time may be ahead of this host
@@ -240,8 +240,7 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
         check, stream = f"ledger {source}", facts.redis.sources.get(source)
         adopt = "find the right ledger, or 'cowboy adopt': docs/runbooks/lost-ledger.md"
         if stream is None or stream.refused:
-            why = facts.redis.error or "; ".join(stream.refused if stream else ())
-            yield unknown(check, why or "Redis was not read", _FIX_REDIS)
+            yield _stream_unread(check, facts, stream)
         elif stream.ledger_uuid is None:
             text = "no ledger has served this stream yet"
             if ours and status is not None and status.get("state") in _CLAIMED:
@@ -357,8 +356,7 @@ def group(facts: Examined) -> Iterator[Finding]:
     for source, status in _sources(facts):
         check, stream = f"group {source}", facts.redis.sources.get(source)
         if stream is None or stream.has_group is None:
-            why = facts.redis.error or "; ".join(stream.refused if stream else ())
-            yield unknown(check, why or "Redis was not read", _FIX_REDIS)
+            yield _stream_unread(check, facts, stream)
         elif not stream.has_group:
             fix = "start or restart the daemon, which creates the group at the start of the stream"
             what = "the stream has no group 'cowboy'" if stream.has_stream else "no stream yet"
@@ -386,8 +384,7 @@ def consumers(facts: Examined) -> Iterator[Finding]:
             if stream is not None and not stream.refused:
                 yield unknown(check, "there is no group", "see the check 'group'")
                 continue
-            why = facts.redis.error or "; ".join(stream.refused if stream else ())
-            yield unknown(check, why or "Redis was not read", _FIX_REDIS)
+            yield _stream_unread(check, facts, stream)
             continue
         foreign = [c for c in stream.consumers if c.name != own]
         for consumer in foreign:
@@ -427,6 +424,11 @@ def egress(facts: Examined) -> Iterator[Finding]:
             yield failed("egress", f"{target}: {problem}", fix)
         else:
             yield ok("egress", f"{target} can be reached")
+
+
+def _stream_unread(check: str, facts: Examined, stream: StreamFacts | None) -> Finding:
+    reason = facts.redis.error or "; ".join(stream.refused if stream else ())
+    return unknown(check, reason or "Redis was not read", _FIX_REDIS)
 
 
 def _sources(facts: Examined) -> Iterator[tuple[str, dict[str, Any] | None]]:

@@ -60,7 +60,6 @@ def secrets(settings: GatewaySettings) -> list[SecretFacts]:
     """Inspect the token and password files. Blocks."""
     found, known = [], set[str]()
     for name, path in settings.clients.items():
-        trouble = ""
         try:
             token = tokens.read_token(name, path)
         except ConfigError as error:
@@ -70,13 +69,10 @@ def secrets(settings: GatewaySettings) -> list[SecretFacts]:
             known.add(token)
         found.append(_secret(f"client {name}", path, trouble))
     for agent, entry in settings.agents.items():
-        trouble = ""
         try:
-            empty = not settings.stream(agent).password()
+            trouble = "" if settings.stream(agent).password() else f"{entry.password_file} is empty"
         except ConfigError as error:
             trouble = error.message
-        else:
-            trouble = f"{entry.password_file} is empty" if empty else ""
         found.append(_secret(f"credential {agent}", entry.password_file, trouble))
     return found
 

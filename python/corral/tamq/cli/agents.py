@@ -6,7 +6,7 @@ import click
 
 from corral.core.cli import Output, json_option
 from corral.core.errors import UsageError
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Place, client_command
 
 
 @click.command()
@@ -33,9 +33,7 @@ def mcp(context: click.Context) -> None:
 @click.command()
 @click.argument("agent", type=click.Choice(["codex", "claude", "gemini", "opencode"]))
 @click.option("--write", is_flag=True, help="Merge it into the agent's files.")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def setup(context: click.Context, output: Output, agent: str, write: bool) -> None:
     """Print or write an agent's configuration.
 

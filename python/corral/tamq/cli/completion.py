@@ -71,6 +71,16 @@ def message_argument(state: str | None = None) -> Callable[[CommandT], CommandT]
     return click.argument("message_id", shell_complete=messages(state))
 
 
+def repo_option(*names: str, **attributes: Any) -> Callable[[CommandT], CommandT]:
+    """The option `--repo NAME`, completed from the registry."""
+    return click.option("--repo", *names, metavar="NAME", shell_complete=repos, **attributes)
+
+
+def endpoint_option() -> Callable[[CommandT], CommandT]:
+    text = "Target session, if several serve the repository."
+    return click.option("--endpoint", metavar="ID", help=text, shell_complete=endpoints)
+
+
 def _place(context: click.Context) -> Place:
     """Build the `Place` here, because click skips the group's callback during completion."""
     given = context.find_root().params

@@ -2,13 +2,14 @@
 
 import os
 import pwd
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
 import click
 
+from corral.core.cli import json_option
 from corral.core.errors import UsageError
 from corral.tamq import host_config
 from corral.tamq.client import TIMEOUT_S, Client, default_socket
@@ -56,25 +57,25 @@ class Place:
     def become_owner(self) -> Path:
         """As root, permanently switch to the socket's owner. Return the socket's path."""
         path = self.path
-        self._become(path)
-        return path
-
-    def _become(self, path: Path) -> None:
-        if self.user is not None and os.geteuid() != 0:
-            if _account(self.user).pw_uid != os.geteuid():
-                raise UsageError("--user is for root: TAMQ serves its own user only")
-            return
         if os.geteuid() != 0:
-            return
+            if self.user is not None and _account(self.user).pw_uid != os.geteuid():
+                raise UsageError("--user is for root: TAMQ serves its own user only")
+            return path
         try:
             uid = _account(self.user).pw_uid if self.user else path.lstat().st_uid
             account = pwd.getpwuid(uid)
         except (OSError, KeyError):
-            return  # no owner to switch to: the request reports the error
+            return path  # no owner to switch to: the request reports the error
         if uid != 0:
             os.initgroups(account.pw_name, account.pw_gid)
             os.setresgid(account.pw_gid, account.pw_gid, account.pw_gid)
             os.setresuid(uid, uid, uid)
+        return path
+
+
+def client_command(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add `--json`, and pass the click context and the `Output` as the first arguments."""
+    return json_option(click.pass_obj(click.pass_context(command)))
 
 
 def _account(name: str) -> pwd.struct_passwd:

@@ -25,7 +25,10 @@ async def keep_registered(client: AsyncClient, fields: Mapping[str, object]) -> 
     try:
         while True:
             try:
-                endpoint_id = await _once(client, fields, endpoint_id)
+                if endpoint_id is None:
+                    endpoint_id = str((await client.request(fields))["endpoint_id"])
+                else:
+                    await client.request({"op": "heartbeat", "endpoint_id": endpoint_id})
                 pause.reset()
                 await asyncio.sleep(HEARTBEAT_S)
             except NotFoundError:
@@ -43,10 +46,3 @@ async def keep_registered(client: AsyncClient, fields: Mapping[str, object]) -> 
         if endpoint_id is not None:
             with contextlib.suppress(TamqError):
                 await client.request({"op": "unregister", "endpoint_id": endpoint_id})
-
-
-async def _once(client: AsyncClient, fields: Mapping[str, object], known: str | None) -> str:
-    if known is None:
-        return str((await client.request(fields))["endpoint_id"])
-    await client.request({"op": "heartbeat", "endpoint_id": known})
-    return known

@@ -14,7 +14,7 @@ from corral.core.errors import UsageError
 from corral.core.text import printable
 from corral.tamq.cli import completion
 from corral.tamq.cli.completion import message_argument
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Place, client_command
 from corral.tamq.domain import State
 from corral.tamq.errors import BodyTooLargeError
 from corral.tamq.protocol import frames
@@ -44,14 +44,7 @@ def line(receipt: dict[str, Any]) -> str:
 
 @click.command()
 @click.argument("text", metavar="TEXT|-")
-@click.option(
-    "--repo",
-    "target",
-    required=True,
-    metavar="NAME",
-    help="Target repository.",
-    shell_complete=completion.repos,
-)
+@completion.repo_option("target", required=True, help="Target repository.")
 @click.option(
     "--sender",
     default=LOCAL_SENDER,
@@ -59,12 +52,7 @@ def line(receipt: dict[str, Any]) -> str:
     help="Sending repository.",
     shell_complete=completion.repos,
 )
-@click.option(
-    "--endpoint",
-    metavar="ID",
-    help="Target session, if several serve the repository.",
-    shell_complete=completion.endpoints,
-)
+@completion.endpoint_option()
 @click.option("--key", metavar="KEY", help="Idempotency key. Default: a random one.")
 @click.option("--correlation", metavar="ID", help="Correlation id, returned in receipts.")
 @click.option("--metadata", metavar="JSON", help="A JSON object, returned in receipts.")
@@ -73,9 +61,7 @@ def line(receipt: dict[str, Any]) -> str:
     help="Wait until it is acknowledged (written, in a session with '--ack-mode injected') or "
     "failed; exit status 75 when it is neither in time.",
 )  # fmt: skip
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def send(
     context: click.Context,
     output: Output,
@@ -123,9 +109,7 @@ def send(
 
 @click.command()
 @message_argument()
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def message(context: click.Context, output: Output, message_id: str) -> int:
     """Show a message and its attempts.
 
@@ -156,13 +140,7 @@ def message(context: click.Context, output: Output, message_id: str) -> int:
 
 
 @click.command()
-@click.option(
-    "--repo",
-    "target",
-    metavar="NAME",
-    help="Filter by target repository.",
-    shell_complete=completion.repos,
-)
+@completion.repo_option("target", help="Filter by target repository.")
 @click.option("--client", metavar="ID", help="Filter by client id.")
 @click.option("--correlation", metavar="ID", help="Filter by correlation id.")
 @click.option(
@@ -174,9 +152,7 @@ def message(context: click.Context, output: Output, message_id: str) -> int:
     help="Page size.",
 )  # fmt: skip
 @click.option("--cursor", metavar="CURSOR", help="Continue from an earlier page.")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def history(
     context: click.Context,
     output: Output,
@@ -213,9 +189,7 @@ def history(
 
 @click.command()
 @message_argument("awaiting_ack")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def ack(context: click.Context, output: Output, message_id: str) -> None:
     """Acknowledge a message.
 
@@ -233,9 +207,7 @@ def ack(context: click.Context, output: Output, message_id: str) -> None:
 @message_argument("failed")
 @click.option("--why", help="Reason to record.")
 @click.option("--actor", help="Name to record. Default: the user's.")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def retry(
     context: click.Context, output: Output, message_id: str, why: str | None, actor: str | None
 ) -> None:
@@ -259,14 +231,9 @@ def retry(
     shell_complete=completion.messages("pending"),
 )  # fmt: skip
 @click.option("--why", required=True, help="Reason to record.")
-@click.option(
-    "--endpoint", metavar="ID", help="Target session, if several serve the repository.",
-    shell_complete=completion.endpoints,
-)  # fmt: skip
+@completion.endpoint_option()
 @click.option("--actor", help="Name to record. Default: the user's.")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def rebind(
     context: click.Context,
     output: Output,

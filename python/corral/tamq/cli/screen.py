@@ -8,7 +8,7 @@ import click
 from corral.core.cli import Output, json_option
 from corral.core.text import without_control
 from corral.tamq.cli import completion
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Place, client_command
 from corral.tamq.client import Client
 from corral.tamq.errors import (
     AmbiguousEndpointError,
@@ -31,13 +31,8 @@ _MEANINGS: Final = {
 
 @click.command()
 @click.argument("endpoint_id", required=False, shell_complete=completion.endpoints)
-@click.option(
-    "--repo", metavar="NAME", help="Select the session by repository.",
-    shell_complete=completion.repos,
-)  # fmt: skip
-@json_option
-@click.pass_obj
-@click.pass_context
+@completion.repo_option(help="Select the session by repository.")
+@client_command
 def screen(
     context: click.Context, output: Output, endpoint_id: str | None, repo: str | None
 ) -> None:

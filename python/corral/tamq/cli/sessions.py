@@ -7,7 +7,7 @@ import click
 from corral.core.cli import Output, json_option
 from corral.core.text import printable
 from corral.tamq.cli import completion
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Place, client_command
 from corral.tamq.domain import ATTEMPTS_DEFAULT, ATTEMPTS_MAX, ATTEMPTS_MIN, AckMode
 from corral.tamq.errors import TamqError
 from corral.tamq.protocol.requests import LOCAL_SENDER
@@ -16,10 +16,9 @@ from corral.tamq.protocol.requests import LOCAL_SENDER
 def session_options(command: Any) -> Any:
     """Add the registration options to a command."""
     options = (
-        click.option(
-            "--repo", "repos", multiple=True, required=True, metavar="NAME",
+        completion.repo_option(
+            "repos", multiple=True, required=True,
             help="A repository that the session serves; may be repeated.",
-            shell_complete=completion.repos,
         ),
         click.option(
             "--profile", show_default="detected from the program",
@@ -72,13 +71,8 @@ def _warn(text: str, hint: str) -> None:
 
 
 @click.command()
-@click.option(
-    "--repo", metavar="NAME", help="Filter by repository.",
-    shell_complete=completion.repos,
-)  # fmt: skip
-@json_option
-@click.pass_obj
-@click.pass_context
+@completion.repo_option(help="Filter by repository.")
+@client_command
 def endpoints(context: click.Context, /, output: Output, repo: str | None) -> None:
     """List live sessions and their readiness.
 
@@ -101,9 +95,7 @@ def endpoints(context: click.Context, /, output: Output, repo: str | None) -> No
 @session_options
 @click.option("--pane", metavar="%N", help="The tmux pane. Default: the current one.")
 @click.option("--tmux-socket", metavar="PATH", help="The tmux socket. Default: from $TMUX.")
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def attach(
     context: click.Context,
     output: Output,
@@ -193,9 +185,7 @@ def run(
 
 @click.command()
 @click.argument("endpoint_id", shell_complete=completion.endpoints)
-@json_option
-@click.pass_obj
-@click.pass_context
+@client_command
 def detach(context: click.Context, output: Output, endpoint_id: str) -> None:
     """Unregister a session.
 

@@ -191,7 +191,7 @@ class Operations:
         return {"existing": existing, **rows.endpoint_fields(endpoint)}
 
     async def heartbeat(self, fields: Fields, _: Peer) -> Answer:
-        endpoint_id = _endpoint_id(fields)
+        endpoint_id = requests.text(fields, "endpoint_id", frames.ID_MAX_BYTES)
         now_ms = self._clock.wall_ms()
         endpoint: Endpoint = await self._writer.submit(
             lambda conn: endpoints.heartbeat(conn, endpoint_id, now_ms)
@@ -200,7 +200,7 @@ class Operations:
         return {"endpoint_id": endpoint_id}
 
     async def unregister(self, fields: Fields, _: Peer) -> Answer:
-        endpoint_id = _endpoint_id(fields)
+        endpoint_id = requests.text(fields, "endpoint_id", frames.ID_MAX_BYTES)
         await self._deliverer.endpoint_gone(endpoint_id, endpoints.UNREGISTERED)
         return {"endpoint_id": endpoint_id}
 
@@ -209,10 +209,6 @@ def _check_protocol(fields: Fields) -> None:
     if "protocol" not in fields:
         raise InvalidRequestError("protocol: is missing", hint=f'set it to "{frames.PROTOCOL}"')
     frames.check_protocol(fields["protocol"])
-
-
-def _endpoint_id(fields: Fields) -> str:
-    return requests.text(fields, "endpoint_id", frames.ID_MAX_BYTES)
 
 
 def _page(

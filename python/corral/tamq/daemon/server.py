@@ -338,11 +338,8 @@ class Connection:
         if self._timer is None:
             self._server.working.add(self)
             self._unwatch()
-            loop.add_writer(self._socket.fileno(), self._writable)
+            loop.add_writer(self._socket.fileno(), lambda: self._answer(self._unsent))
             self._timer = loop.call_later(WRITE_TIMEOUT_S, self._close)
-
-    def _writable(self) -> None:
-        self._answer(self._unsent)
 
     def _watch(self, callback: Callable[[], None]) -> None:
         self._watched = True

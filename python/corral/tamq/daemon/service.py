@@ -5,10 +5,10 @@ import gc
 import os
 import resource
 import signal
-from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from corral.core import logs, sockets
 from corral.core.clock import SystemClock
@@ -23,7 +23,6 @@ from corral.tamq.delivery.endpoint_worker import Opener, Pace
 from corral.tamq.registry import Registry
 from corral.tamq.settings import TamqSettings
 from corral.tamq.storage import endpoints, messages
-from corral.tamq.storage.messages import Peer
 
 PURGE_INTERVAL_S: Final = 600.0
 PURGE_BATCH_ROWS: Final = 200
@@ -170,7 +169,10 @@ class Daemon:
         )
         limits = Limits(self._connections_max, self.settings.read_timeout_s)
         quick = None if self.capture.enabled else operations.quick
-        server = Server(self._captured(operations), limits, quick)
+        handle: Handler = operations.handle
+        if self.capture.enabled:
+            handle = partial(self.capture.around, handle)
+        server = Server(handle, limits, quick)
         path = self.settings.socket
         listener, self._inode = await asyncio.to_thread(listen, path)
         await server.start(listener)
@@ -200,15 +202,6 @@ class Daemon:
             self.notifier.stopping()
             for task in tasks:
                 task.cancel()
-
-    def _captured(self, operations: Operations) -> Handler:
-        if not self.capture.enabled:
-            return operations.handle
-
-        async def handle(fields: dict[str, Any], peer: Peer) -> Mapping[str, object]:
-            return await self.capture.around(operations.handle, fields, peer)
-
-        return handle
 
     async def _watchdog(self) -> None:
         interval_s = self.notifier.watchdog_interval_s
@@ -240,11 +233,8 @@ class Daemon:
         while True:
             before_ms = self.clock.wall_ms() - keep_ms
             try:
-                purged = await self.writer.submit(
-                    lambda conn, before_ms=before_ms: messages.purge(  # type: ignore[misc]
-                        conn, before_ms, PURGE_BATCH_ROWS
-                    )
-                )
+                purge = partial(messages.purge, before_ms=before_ms, limit=PURGE_BATCH_ROWS)
+                purged = await self.writer.submit(purge)
             except StorageError as error:
                 _log.warning("purge failed", **error.as_dict())
                 purged = 0

@@ -6,7 +6,9 @@ deadline on the monotonic clock.
 
 import asyncio
 import contextlib
+import sqlite3
 from collections.abc import Callable, Coroutine, Mapping
+from functools import partial
 from typing import Any, Final
 
 from corral.core import logs
@@ -183,8 +185,9 @@ class Deliverer:
             await wait(self._timer_changed, left_s, self.clock)
 
     async def _expire(self, known: Known) -> None:
+        now_ms = self.clock.wall_ms()
         try:
-            message = await self._expired(known)
+            message = await self.writer.submit(partial(self._record_expiry, known, now_ms))
         except StaleError:  # just acknowledged, or its result just recorded
             await self.refresh(known.id)
             return
@@ -198,13 +201,8 @@ class Deliverer:
         reason = message.progress.last_failure_reason
         _log.warning("expired", message_id=str(message.id), attempt=known.serial, reason=reason)
 
-    async def _expired(self, known: Known) -> Message:
-        now_ms, serial = self.clock.wall_ms(), known.serial
+    def _record_expiry(self, known: Known, now_ms: int, conn: sqlite3.Connection) -> Message:
         if known.due is Due.ACK:
-            return await self.writer.submit(
-                lambda conn: store.ack_timed_out(conn, known.id, serial, now_ms)
-            )
+            return store.ack_timed_out(conn, known.id, known.serial, now_ms)
         failure = Failure(domain.LEASE_EXPIRED)
-        return await self.writer.submit(
-            lambda conn: store.attempt_failed(conn, known.id, serial, failure, self.times, now_ms)
-        )
+        return store.attempt_failed(conn, known.id, known.serial, failure, self.times, now_ms)

@@ -8,8 +8,10 @@ it succeeds or the lease expires.
 import asyncio
 import json
 import os
+import sqlite3
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, Protocol
 
 from corral.core import logs, procfs
@@ -243,19 +245,17 @@ class Lane:
         if injection.outcome is Outcome.GONE:
             await self._gone(injection.reason)
             return
+
+        def record(now_ms: int, conn: sqlite3.Connection) -> Message:
+            if injection.outcome is Outcome.INJECTED:
+                return messages.written(conn, message.id, serial, owner.times, now_ms)
+            failure = Failure(injection.reason, injection.typed)
+            return messages.attempt_failed(conn, message.id, serial, failure, owner.times, now_ms)
+
         while True:
-            now_ms = owner.clock.wall_ms()
             try:
-                after = await owner.writer.submit(
-                    lambda conn, now_ms=now_ms: (  # type: ignore[misc]
-                        messages.written(conn, message.id, serial, owner.times, now_ms)
-                        if injection.outcome is Outcome.INJECTED
-                        else messages.attempt_failed(
-                            conn, message.id, serial,
-                            Failure(injection.reason, injection.typed), owner.times, now_ms,
-                        )
-                    )
-                )  # fmt: skip
+                after = await owner.writer.submit(partial(record, owner.clock.wall_ms()))
+                break
             except StaleError:
                 _log.info(
                     "result ignored: the lease is closed",
@@ -266,8 +266,6 @@ class Lane:
             except StorageError as error:
                 _log.error("cannot record the result; retrying", **error.as_dict())
                 await owner.clock.sleep(STORAGE_RETRY_S)
-                continue
-            break
         crashpoint(crashpoints.RECORDED)
         owner.note(after)
         owner.attempt_ended(after, injection)

@@ -224,12 +224,7 @@ def _metadata(fields: Fields) -> str | None:
     value = fields.get("metadata")
     if value is None:
         return None
-    if not isinstance(value, dict):
-        raise InvalidRequestError("metadata: must be a JSON object")
-    try:
-        encoded = frames.compact(value)
-    except (ValueError, RecursionError):
-        raise InvalidRequestError("metadata: must be valid JSON and Unicode") from None
+    encoded = _encode_object("metadata", value)
     size = len(encoded.encode())
     if size > frames.METADATA_MAX_BYTES:
         raise MetadataTooLargeError(
@@ -257,16 +252,18 @@ def _repos(fields: Fields) -> tuple[str, ...]:
 
 
 def _terminal(fields: Fields) -> dict[str, Any]:
-    value = fields.get("terminal")
-    if not isinstance(value, dict):
-        raise InvalidRequestError("terminal: must be a JSON object")
-    try:
-        size = len(frames.compact(value).encode())
-    except (ValueError, RecursionError):
-        raise InvalidRequestError("terminal: must be valid JSON and Unicode") from None
-    if size > TERMINAL_MAX_BYTES:
+    if len(_encode_object("terminal", fields.get("terminal")).encode()) > TERMINAL_MAX_BYTES:
         raise InvalidRequestError(f"terminal: is longer than {TERMINAL_MAX_BYTES} bytes")
-    return value
+    return dict(fields["terminal"])
+
+
+def _encode_object(name: str, value: object) -> str:
+    if not isinstance(value, dict):
+        raise InvalidRequestError(f"{name}: must be a JSON object")
+    try:
+        return frames.compact(value)
+    except (ValueError, RecursionError):
+        raise InvalidRequestError(f"{name}: must be valid JSON and Unicode") from None
 
 
 def _policy(fields: Fields) -> Policy:

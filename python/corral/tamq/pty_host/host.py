@@ -21,13 +21,7 @@ from corral.tamq.pty_host.spawn import Size, Spawned, set_size
 from corral.tamq.pty_host.streams import NOT_STARTED, Inlet, Outlet
 from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal import hostwire, process
-from corral.tamq.terminal.base import (
-    Injection,
-    Outcome,
-    Readiness,
-    Ready,
-    Wake,
-)
+from corral.tamq.terminal.base import Injection, Outcome, Readiness, Ready, Wake
 from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Sight
 from corral.tamq.terminal.profiles import Profile
 from corral.tamq.terminal.text import Paste

@@ -107,10 +107,10 @@ class Inlet:
         if self._reading or self._ended or self._pauses:
             return
         try:
-            asyncio.get_running_loop().add_reader(self._fd, self._ready)
+            asyncio.get_running_loop().add_reader(self._fd, self._read, CHUNK_BYTES)
             self._reading = True
         except PermissionError:  # a plain file, or /dev/null: always ready
-            self._ready(CHUNK_BYTES * 16)
+            self._read(CHUNK_BYTES * 16)
             self._end()
 
     def pause(self, reason: str) -> None:
@@ -126,9 +126,6 @@ class Inlet:
         """Read all data that is available now."""
         while not self._ended and self._read(CHUNK_BYTES):
             pass
-
-    def _ready(self, most: int = CHUNK_BYTES) -> None:
-        self._read(most)
 
     def _read(self, most: int) -> bool:
         try:

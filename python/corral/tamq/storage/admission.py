@@ -55,7 +55,7 @@ def send(
         check()
         return Admitted(_admit(conn, request, peer, now_ms), deduplicated=False)
     message = rows.message_of(known)
-    if message.digest != _digest(request):
+    if message.digest != rows.digest_of(request.sender_repo, request.target_repo, request.body):
         raise _conflict(message, "sender, target or body")
     if _same_endpoint(conn, message, request.endpoint_id):
         return Admitted(message, deduplicated=True)
@@ -137,7 +137,7 @@ def _admit(conn: sqlite3.Connection, request: Send, peer: Peer, now_ms: int) -> 
         "token": token,
         "client_id": request.client_id,
         "idempotency_key": request.idempotency_key,
-        "digest": _digest(request),
+        "digest": rows.digest_of(request.sender_repo, request.target_repo, request.body),
         "endpoint": endpoint.row,
         "sender_repo": request.sender_repo,
         "target_repo": request.target_repo,
@@ -208,10 +208,6 @@ def _rebind(
     if conn.execute(_SQL["rebind"], params).rowcount != 1:
         raise guard(message)
     return get(conn, message.id)
-
-
-def _digest(request: Send) -> bytes:
-    return rows.digest_of(request.sender_repo, request.target_repo, request.body)
 
 
 def _conflict(message: Message, what: str) -> TamqError:

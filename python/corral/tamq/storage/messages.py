@@ -16,10 +16,7 @@ from corral.core.ids import new_uuid
 from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql, migrations
 from corral.tamq import domain
 from corral.tamq.domain import AttemptOutcome, Progress, StaleError, State, Times, TransitionError
-from corral.tamq.errors import (
-    InvalidStateError,
-    NotFoundError,
-)
+from corral.tamq.errors import InvalidStateError, NotFoundError
 from corral.tamq.protocol.requests import MessageId, Page, Retry
 from corral.tamq.storage import rows
 from corral.tamq.storage.rows import Endpoint, Message

@@ -23,10 +23,10 @@ def as_dict(address: Address) -> dict[str, object]:
     fields: dict[str, object] = {"socket": address.socket}
     match address:
         case TmuxAddress():
-            fields |= {"kind": "tmux", "pane": address.pane, "server": _process(address.server)}
+            fields |= {"kind": "tmux", "pane": address.pane, "server": address.server._asdict()}
         case PtyAddress():
-            fields |= {"kind": "pty", "host": _process(address.host)}
-    return fields | {"process": _process(address.process)}
+            fields |= {"kind": "pty", "host": address.host._asdict()}
+    return fields | {"process": address.process._asdict()}
 
 
 def parse(fields: Mapping[str, object]) -> Address:
@@ -34,12 +34,12 @@ def parse(fields: Mapping[str, object]) -> Address:
     kind = fields.get("kind")
     if kind == "tmux":
         _only(fields, {"kind", "socket", "pane", "server", "process"})
-        return TmuxAddress(
-            _path(fields), _parse_process(fields, "server"), _pane(fields), _target(fields)
-        )
+        path, server = _path(fields), _parse_process(fields, "server")
+        return TmuxAddress(path, server, _pane(fields), _parse_process(fields, "process"))
     if kind == "pty":
         _only(fields, {"kind", "socket", "host", "process"})
-        return PtyAddress(_path(fields), _parse_process(fields, "host"), _target(fields))
+        path, host = _path(fields), _parse_process(fields, "host")
+        return PtyAddress(path, host, _parse_process(fields, "process"))
     raise AddressError("terminal.kind: must be tmux or pty")
 
 
@@ -49,14 +49,6 @@ def of_boot(address: Address, boot_id: str) -> Address:
     if isinstance(address, TmuxAddress):
         return replace(address, process=target, server=address.server._replace(boot_id=boot_id))
     return replace(address, process=target, host=address.host._replace(boot_id=boot_id))
-
-
-def _target(fields: Mapping[str, object]) -> ProcessId:
-    return _parse_process(fields, "process")
-
-
-def _process(process: ProcessId) -> dict[str, object]:
-    return dict(process._asdict())
 
 
 def _only(fields: Mapping[str, object], known: set[str], at: str = "terminal") -> None:

@@ -37,26 +37,20 @@ class PtyTerminal(Terminal):
         return self._address
 
     async def readiness(self, wake: Wake | None = None) -> Readiness:
-        try:
-            gone = self._gone()
-        except OSError:
-            return Readiness(Ready.UNREACHABLE, "cannot_look")
-        if gone is not None:
-            return Readiness(Ready.GONE, gone)
+        if blocker := self._check_processes():
+            return blocker
         asked = None if wake is None else hostwire.wake_as_dict(wake)
         try:
             answer = await self._looking.request({"op": "readiness", "wake": asked})
             return hostwire.parse_readiness(answer)
         except (TamqError, ValueError, KeyError):
-            return self._silent()
+            # The session may have ended during the request.
+            return self._check_processes() or Readiness(Ready.UNREACHABLE, "host_silent")
 
     async def inject(self, wake: Wake) -> Injection:
-        try:
-            gone = self._gone()
-        except OSError:
-            return Injection(Outcome.NOT_READY, "cannot_look")
-        if gone is not None:
-            return Injection(Outcome.GONE, gone)
+        if blocker := self._check_processes():
+            outcome = Outcome.GONE if blocker.state is Ready.GONE else Outcome.NOT_READY
+            return Injection(outcome, blocker.reason)
         request: dict[str, Any] = {"op": "inject", "wake": hostwire.wake_as_dict(wake)}
         if not self._is_private():
             return Injection(Outcome.NOT_READY, "socket_not_private")
@@ -78,19 +72,16 @@ class PtyTerminal(Terminal):
     async def close(self) -> None:
         return None
 
-    def _gone(self) -> str | None:
-        if process.find(self._address.process) is None:
-            return "process_gone"
-        return "host_gone" if process.find(self._address.host) is None else None
-
-    def _silent(self) -> Readiness:
+    def _check_processes(self) -> Readiness | None:
+        """Return None if both the program and its host are running."""
         try:
-            gone = self._gone()
+            if process.find(self._address.process) is None:
+                return Readiness(Ready.GONE, "process_gone")
+            if process.find(self._address.host) is None:
+                return Readiness(Ready.GONE, "host_gone")
         except OSError:
             return Readiness(Ready.UNREACHABLE, "cannot_look")
-        if gone is not None:  # it exited during the request
-            return Readiness(Ready.GONE, gone)
-        return Readiness(Ready.UNREACHABLE, "host_silent")
+        return None
 
     def _is_private(self) -> bool:
         """Whether our user owns the socket. The client does not check peer credentials."""

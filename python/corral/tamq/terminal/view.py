@@ -71,9 +71,8 @@ def look(screen: Screen, profile: Profile, *, echoed: bool = False) -> View:
     `echoed`: the terminal is in canonical mode, so the kernel echoes input.
     """
     if profile.layout is Layout.LINE:
-        return replace(
-            _line(screen, profile, echoed=echoed), rows=range(screen.row, screen.row + 1)
-        )
+        view = _line(screen, profile, echoed=echoed)
+        return replace(view, rows=range(screen.row, screen.row + 1))
     found = composer.find(screen, profile)
     view = _in_composer(screen, profile, found) if found else _without_composer(screen, profile)
     if asks := _match(profile, "title_dialog", [screen.title]):
