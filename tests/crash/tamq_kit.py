@@ -55,31 +55,37 @@ class Armed(Process):
     def dies_at_a_point(self, victim: str, pid: int) -> None:
         (self.folder / victim).write_text(str(pid))
 
-    def dies(self) -> None:
+    def wait_for_kill(self) -> None:
         assert self.running is not None
         assert self.running.wait(PATIENCE_S) == -signal.SIGKILL
 
-    def start_again(self) -> None:
-        self.dies()
+    def restart(self) -> None:
+        self.wait_for_kill()
         self.point = ""
         self.start()
 
-    def told(self, *arguments: str) -> dict[str, object]:
+    def expire_lease(self) -> None:
+        """After a kill, expire the open lease at once, and die when that is committed."""
+        self.wait_for_kill()
+        lease_ms, self.environ["TAMQ_LEASE_MS"] = self.environ["TAMQ_LEASE_MS"], "100"
+        self.point = of_queue.EXPIRED
+        self.launch()
+        self.environ["TAMQ_LEASE_MS"] = lease_ms
+
+    def run_json(self, *arguments: str) -> dict[str, object]:
         done = self.run(*arguments, "--json")
         assert done.returncode == 0, done.stderr.decode()
-        answer: dict[str, object] = json.loads(done.stdout)
-        return answer
+        return json.loads(done.stdout)
 
     def state(self, message_id: str) -> str:
-        return str(self.client.request({"op": "message", "message_id": message_id})["state"])
+        return str(self.receipt(message_id)["state"])
 
     def receipt(self, message_id: str) -> dict[str, Any]:
         return self.client.request({"op": "message", "message_id": message_id})
 
     @property
     def endpoints(self) -> list[dict[str, Any]]:
-        found: list[dict[str, Any]] = self.client.request({"op": "endpoints"})["endpoints"]
-        return found
+        return self.client.request({"op": "endpoints"})["endpoints"]
 
     def wait_for(self, message_id: str, state: str) -> None:
         until(lambda: self.state(message_id) == state, PATIENCE_S, f"state {state}")
@@ -123,13 +129,13 @@ def send(tamq: Armed) -> str:
     command = ("send", "--repo", "shop", "--key", "k1", "--json", BODY)
     done = tamq.run(*command)
     if done.returncode:
-        tamq.start_again()
+        tamq.restart()
         done = tamq.run(*command)
     assert done.returncode == 0, done.stderr.decode()
     return str(json.loads(done.stdout)["message_id"])
 
 
-def acknowledged(tamq: Armed, message_id: str) -> None:
-    tamq.told("ack", message_id)
+def acknowledge(tamq: Armed, message_id: str) -> None:
+    tamq.run_json("ack", message_id)
     assert tamq.state(message_id) == "acknowledged"
     assert send(tamq) == message_id  # the same key is the same message for ever

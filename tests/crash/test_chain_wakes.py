@@ -82,13 +82,13 @@ class Victim:
 
     async def dies(self) -> None:
         if self.of_tamq:
-            await asyncio.to_thread(self.world.live.tamq.dies)
+            await asyncio.to_thread(self.world.live.tamq.wait_for_kill)
         else:
             await self.world.chain.killed(owner(self.point))
 
     async def start(self) -> None:
         if self.of_tamq:
-            await asyncio.to_thread(self.world.live.tamq.start_again)
+            await asyncio.to_thread(self.world.live.tamq.restart)
         else:
             await self.world.chain.start(owner(self.point))
 

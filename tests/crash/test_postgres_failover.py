@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from corral.bridge.doctor.checks import of_ledger
+from corral.bridge.doctor.checks import check_ledger
 from corral.bridge.doctor.collect import ledger_facts
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger, Target, connection, migrate
@@ -105,7 +105,7 @@ def test_the_doctor_reports_commits_that_wait_for_a_standby(nodes):
         async with connection(standby_first(nodes)) as made:
             await migrate(made)
         facts = await ledger_facts(standby_first(nodes))
-        return next(of_ledger(facts, room_capacity=1, capacity=1)).code
+        return next(check_ledger(facts, room_capacity=1, capacity=1)).code
 
     assert asyncio.run(database_check()) == "ok"
     nodes[1].stop()

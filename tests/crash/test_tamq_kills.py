@@ -25,12 +25,12 @@ from tests.crash.tamq_kit import (
     PATIENCE_S,
     Armed,
     Pane,
-    acknowledged,
+    acknowledge,
     in_a_pty,
     send,
 )
 
-# At these the text was submitted, and the daemon that knew is dead.
+# At these points the text was submitted, but that was not recorded.
 SUBMITTED_UNKNOWN = {of_terminal.SUBMITTED, of_queue.INJECTED}
 AT_OTHER_TIMES = [
     of_queue.REGISTERED,
@@ -66,15 +66,19 @@ def test_killed_while_a_message_goes_into_a_pane(tamq: Armed, pane: Pane, point:
     tamq.start_armed(point)
     assert pane.attach() == 0
     message_id = send(tamq)
+    leased = point not in (of_queue.ADMITTED, of_queue.RECORDED)
+    if leased:
+        tamq.expire_lease()
     if tamq.point:
-        tamq.start_again()
+        tamq.restart()
     tamq.wait_for(message_id, "awaiting_ack")
+    assert tamq.receipt(message_id)["attempt_count"] == (2 if leased else 1)
     shown = [text for text in pane.submitted if message_id in text]
     assert shown == pane.submitted
     assert len(shown) == (2 if point in SUBMITTED_UNKNOWN else 1)
     assert ["may repeat" in text for text in shown[1:]] == [True] * (len(shown) - 1)
     assert all(BODY in text for text in shown)
-    acknowledged(tamq, message_id)
+    acknowledge(tamq, message_id)
 
 
 @pytest.mark.parametrize("point", [of_queue.LEASED, of_queue.INJECTED, of_queue.RECORDED])
@@ -86,11 +90,11 @@ def test_killed_while_a_message_goes_into_a_pty_it_is_shown_once(
     with in_a_pty(tamq, tmp_path) as (hosted, agent):
         message_id = send(tamq)
         if tamq.point:
-            tamq.start_again()
+            tamq.restart()
         tamq.wait_for(message_id, "awaiting_ack")
         assert len(agent.submitted) == 1
         assert hosted.program.poll() is None
-        acknowledged(tamq, message_id)
+        acknowledge(tamq, message_id)
 
 
 @pytest.mark.parametrize("point", [of_queue.INJECTED, of_queue.RECORDED])
@@ -103,10 +107,10 @@ def test_killed_while_it_waits_for_the_acknowledgement_it_is_delivered_again(
     with in_a_pty(tamq, tmp_path) as (hosted, agent):
         message_id = send(tamq)
         if tamq.point:
-            tamq.start_again()
+            tamq.restart()
         until(lambda: len(agent.submitted) > 1, PATIENCE_S, "the redelivery")
         assert hosted.program.poll() is None
-        acknowledged(tamq, message_id)
+        acknowledge(tamq, message_id)
         shown = [str(text) for text in agent.submitted]
         assert all(message_id in text and BODY in text for text in shown)
         assert ["may repeat" in text for text in shown] == [False] + [True] * (len(shown) - 1)
@@ -115,9 +119,9 @@ def test_killed_while_it_waits_for_the_acknowledgement_it_is_delivered_again(
 def test_killed_before_the_registration_is_answered(tamq: Armed, pane: Pane) -> None:
     tamq.start_armed(of_queue.REGISTERED)
     assert pane.attach() != 0
-    tamq.start_again()
+    tamq.restart()
     assert pane.attach() == 0
-    assert len(tamq.client.request({"op": "endpoints"})["endpoints"]) == 1
+    assert len(tamq.endpoints) == 1
 
 
 def test_killed_before_the_acknowledgement_is_answered(tamq: Armed, pane: Pane) -> None:
@@ -126,32 +130,17 @@ def test_killed_before_the_acknowledgement_is_answered(tamq: Armed, pane: Pane) 
     message_id = send(tamq)
     tamq.wait_for(message_id, "awaiting_ack")
     assert tamq.run("ack", message_id).returncode != 0
-    tamq.start_again()
+    tamq.restart()
     assert tamq.state(message_id) == "acknowledged"
     assert len(pane.submitted) == 1
-
-
-def test_killed_when_a_lease_has_expired(tamq: Armed, pane: Pane) -> None:
-    tamq.start_armed(of_queue.LEASED)
-    assert pane.attach() == 0
-    message_id = send(tamq)
-    tamq.dies()
-    tamq.point = of_queue.EXPIRED
-    tamq.launch()  # after a start that outlasts the lease it dies before it answers anybody
-    tamq.start_again()
-    tamq.wait_for(message_id, "awaiting_ack")
-    assert len(pane.submitted) == 1
-    assert tamq.client.request({"op": "message", "message_id": message_id})["attempt_count"] == 2
 
 
 def test_killed_when_the_session_has_ended(tamq: Armed, pane: Pane) -> None:
     tamq.start_armed(of_queue.GONE)
     assert pane.attach() == 0
-    found = tamq.client.request({"op": "endpoints"})["endpoints"]
-    pid = found[0]["terminal"]["process"]["pid"]
-    os.kill(pid, signal.SIGKILL)
-    tamq.start_again()
-    assert tamq.client.request({"op": "endpoints"})["endpoints"] == []
+    os.kill(tamq.endpoints[0]["terminal"]["process"]["pid"], signal.SIGKILL)
+    tamq.restart()
+    assert tamq.endpoints == []
 
 
 def test_killed_before_a_retry_is_answered(tamq: Armed, tmp_path: Path) -> None:
@@ -162,7 +151,7 @@ def test_killed_before_a_retry_is_answered(tamq: Armed, tmp_path: Path) -> None:
         message_id = send(tamq)
         tamq.wait_for(message_id, "failed")
         assert tamq.run("retry", message_id, "--why", "tested").returncode != 0
-        tamq.start_again()
+        tamq.restart()
         tamq.wait_for(message_id, "awaiting_ack")
         assert len(pane.submitted) == 1
     finally:
@@ -183,12 +172,12 @@ def test_killed_before_a_rebinding_is_answered(tamq: Armed, pane: Pane, tmp_path
     until(lambda: not tamq.endpoints, PATIENCE_S, "the end of the old session")
     assert pane.attach() == 0
     assert tamq.run("rebind", message_id, "--why", "tested").returncode != 0
-    tamq.start_again()
+    tamq.restart()
     tamq.wait_for(message_id, "awaiting_ack")
     assert len(pane.submitted) == 1
     [decision] = tamq.receipt(message_id)["rebindings"]
     assert decision["why"] == "tested"
-    again = tamq.told("rebind", message_id, "--why", "nobody answered")
+    again = tamq.run_json("rebind", message_id, "--why", "nobody answered")
     assert "'rebound': False" in str(again)  # nothing to do, and nothing to record
     assert len(tamq.receipt(message_id)["rebindings"]) == 1
 
@@ -201,9 +190,9 @@ def test_the_tmux_server_is_killed_while_a_message_waits(tamq: Armed, pane: Pane
     message_id = send(tamq)
     os.kill(pane.tmux.pid, signal.SIGKILL)
     until(lambda: processes.read(pane.tmux.pid) is None, PATIENCE_S, "its end")
-    until(lambda: not tamq.client.request({"op": "endpoints"})["endpoints"], PATIENCE_S, "gone")
+    until(lambda: not tamq.endpoints, PATIENCE_S, "gone")
     assert tamq.state(message_id) == "pending"
-    assert tamq.client.request({"op": "message", "message_id": message_id})["attempt_count"] == 0
+    assert tamq.receipt(message_id)["attempt_count"] == 0
 
 
 def test_every_point_of_tamq_is_killed_at() -> None:
@@ -213,9 +202,7 @@ def test_every_point_of_tamq_is_killed_at() -> None:
     assert registered == {*AT_SEND, *AT_OTHER_TIMES}
 
 
-def test_a_text_that_stands_half_submitted_goes_before_an_older_message(
-    tamq: Armed, pane: Pane
-) -> None:
+def test_a_half_submitted_text_goes_before_an_older_message(tamq: Armed, pane: Pane) -> None:
     """Killed between paste and Enter of the second, while the first waits to be acknowledged.
 
     To the first, written again, the second one's text would be a draft, and the session stuck.
@@ -227,10 +214,10 @@ def test_a_text_that_stands_half_submitted_goes_before_an_older_message(
     tamq.wait_for(first, "awaiting_ack")
     assert tamq.stop() == 0
     tamq.start_armed(of_terminal.PASTED)
-    second = str(tamq.told("send", "--repo", "shop", "--key", "k2", "look again")["message_id"])
-    tamq.dies()
+    second = str(tamq.run_json("send", "--repo", "shop", "--key", "k2", "look again")["message_id"])
+    tamq.wait_for_kill()
     tamq.environ["TAMQ_ACK_DEADLINE_MS"] = "3000"  # counts from the start now
-    tamq.start_again()
+    tamq.restart()
 
     def order() -> list[str]:
         return [one for text in pane.submitted for one in (first, second) if one in text]
@@ -238,4 +225,4 @@ def test_a_text_that_stands_half_submitted_goes_before_an_older_message(
     until(lambda: order()[1:].count(first), PATIENCE_S, "the first message, again")
     assert order()[:3] == [first, second, first]
     for one in (first, second):
-        tamq.told("ack", one)
+        tamq.run_json("ack", one)

@@ -19,7 +19,7 @@ from corral.local.servers.wait import until
 from corral.tamq import crashpoints as of_queue
 from corral.tamq.terminal import address
 from corral.tamq.terminal import crashpoints as of_terminal
-from corral.tamq.terminal.attach import discover
+from corral.tamq.terminal.attach import resolve_pane
 from tests.contract.tamq.terminal.panes import Agent, Tmux
 from tests.crash.tamq_kit import AT_SEND, BODY, PATIENCE_S, Armed, in_a_pty
 
@@ -51,7 +51,7 @@ class Session:
         self.agent = Agent(folder, "codex")
         self.tmux = Tmux(folder, self.agent.command)
         self.tmux.see("? for shortcuts")
-        self.address = asyncio.run(discover(self.tmux.socket, self.tmux.pane))
+        self.address = asyncio.run(resolve_pane(self.tmux.socket, self.tmux.pane))
 
     def register(self, tamq: Armed) -> None:
         fields = {"op": "register", "repos": ["shop"], "profile": "codex"}
@@ -169,7 +169,7 @@ def test_tamq_is_killed_during_a_replay(tamq: Armed, tmp_path: Path) -> None:
         status, report = replayed(tamq, file)
         assert (status, report["error"]["code"]) == (69, "unavailable")
         assert "line 1" in report["error"]["message"]
-        tamq.start_again()
+        tamq.restart()
         nothing_twice(tamq, file, before=1)
 
 

@@ -112,10 +112,10 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     """
     import asyncio
 
-    from corral.bridge.doctor.collect import examine
+    from corral.bridge.doctor.collect import diagnose
     from corral.core import findings
 
-    return findings.show(output, asyncio.run(examine(_load_settings(), rooms)))
+    return findings.show(output, asyncio.run(diagnose(_load_settings(), rooms)))
 
 
 for _command in (*jobs.COMMANDS, card.card, encryption.reset_encryption):

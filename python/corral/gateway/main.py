@@ -91,10 +91,10 @@ def doctor(output: Output) -> int:
     """
     from corral.core import findings
     from corral.core.settings import load
-    from corral.gateway.doctor.collect import examine
+    from corral.gateway.doctor.collect import diagnose
     from corral.gateway.settings import GatewaySettings
 
-    return findings.show(output, asyncio.run(examine(load(GatewaySettings))))
+    return findings.show(output, asyncio.run(diagnose(load(GatewaySettings))))
 
 
 @cli.command()

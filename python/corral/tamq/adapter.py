@@ -50,7 +50,7 @@ class WakeReceipt:
     fields: Mapping[str, Any]
 
 
-def _endpoints(request: WakeRequest) -> dict[str, object]:
+def _endpoints_request(request: WakeRequest) -> dict[str, object]:
     return {"op": "endpoints", "repo": request.target_repo}
 
 
@@ -68,7 +68,7 @@ def _only_endpoint(request: WakeRequest, page: Mapping[str, Any]) -> str:
     return live[0]
 
 
-def _send(request: WakeRequest, endpoint_id: str) -> dict[str, object]:
+def _send_request(request: WakeRequest, endpoint_id: str) -> dict[str, object]:
     own = {"lease_id": request.lease_id, "trigger_id": request.trigger_id}
     return {
         "op": "send",
@@ -84,7 +84,7 @@ def _send(request: WakeRequest, endpoint_id: str) -> dict[str, object]:
     }
 
 
-def _receipt(request: WakeRequest, answer: Mapping[str, Any]) -> WakeReceipt:
+def _parse_receipt(request: WakeRequest, answer: Mapping[str, Any]) -> WakeReceipt:
     return WakeReceipt(
         message_id=str(answer["message_id"]),
         endpoint_id=str(answer["endpoint_id"]),
@@ -108,8 +108,8 @@ class CoordinationEngineAdapter:
         frames.check_peer(self._client.request({"op": "ping"}))
         endpoint_id = request.endpoint_id
         if endpoint_id is None:
-            endpoint_id = _only_endpoint(request, self._client.request(_endpoints(request)))
-        return _receipt(request, self._client.request(_send(request, endpoint_id)))
+            endpoint_id = _only_endpoint(request, self._client.request(_endpoints_request(request)))
+        return _parse_receipt(request, self._client.request(_send_request(request, endpoint_id)))
 
     def receipt(self, message_id: str) -> dict[str, Any]:
         """Return the message's current receipt."""
@@ -127,8 +127,12 @@ class AsyncCoordinationEngineAdapter:
         frames.check_peer(await self._client.request({"op": "ping"}))
         endpoint_id = request.endpoint_id
         if endpoint_id is None:
-            endpoint_id = _only_endpoint(request, await self._client.request(_endpoints(request)))
-        return _receipt(request, await self._client.request(_send(request, endpoint_id)))
+            endpoint_id = _only_endpoint(
+                request, await self._client.request(_endpoints_request(request))
+            )
+        return _parse_receipt(
+            request, await self._client.request(_send_request(request, endpoint_id))
+        )
 
     async def receipt(self, message_id: str) -> dict[str, Any]:
         """As `CoordinationEngineAdapter.receipt`."""

@@ -31,8 +31,8 @@ class NoResponseError(UnavailableTamqError):
 def default_socket() -> Path:
     """Return this user's socket path."""
     given = os.environ.get("TAMQ_SOCKET")
-    found = Path(given).absolute() if given else host_config.socket_of(host_config.own_name())
-    return found or host_config.runtime_dir() / "tamq.sock"
+    path = Path(given).absolute() if given else host_config.socket_of(host_config.own_name())
+    return path or host_config.runtime_dir() / "tamq.sock"
 
 
 class Client:
@@ -52,15 +52,15 @@ class Client:
                 connection.settimeout(self.timeout_s)
                 connection.connect(os.fspath(self.path))
             except OSError as error:
-                raise _not_there(self.path, error) from error
+                raise _connect_error(self.path, error) from error
             try:
                 # A server that refuses early may close mid-request. Still read its response.
                 with suppress(BrokenPipeError, ConnectionResetError):
                     connection.sendall(frame)
-                line = _read(connection, deadline)
+                line = _read_line(connection, deadline)
             except OSError as error:
-                raise _no_answer(self.path, self.timeout_s) from error
-        return _checked(line, self.path, self.timeout_s)
+                raise _no_response_error(self.path, self.timeout_s) from error
+        return _parse_response(line, self.path, self.timeout_s)
 
 
 class AsyncClient:
@@ -80,7 +80,7 @@ class AsyncClient:
                         self.path, limit=frames.FRAME_MAX_BYTES
                     )
                 except OSError as error:
-                    raise _not_there(self.path, error) from error
+                    raise _connect_error(self.path, error) from error
                 try:
                     with suppress(BrokenPipeError, ConnectionResetError):
                         writer.write(frame)
@@ -89,11 +89,11 @@ class AsyncClient:
                 finally:
                     writer.close()
         except (OSError, ValueError) as error:  # TimeoutError is an OSError
-            raise _no_answer(self.path, self.timeout_s) from error
-        return _checked(line, self.path, self.timeout_s)
+            raise _no_response_error(self.path, self.timeout_s) from error
+        return _parse_response(line, self.path, self.timeout_s)
 
 
-def _read(connection: socket.socket, deadline: float) -> bytes:
+def _read_line(connection: socket.socket, deadline: float) -> bytes:
     data = bytearray()
     while not data.endswith(b"\n") and len(data) <= frames.FRAME_MAX_BYTES:
         left_s = deadline - time.monotonic()
@@ -107,20 +107,20 @@ def _read(connection: socket.socket, deadline: float) -> bytes:
     return bytes(data)
 
 
-def _checked(line: bytes, path: Path, timeout_s: float) -> dict[str, Any]:
+def _parse_response(line: bytes, path: Path, timeout_s: float) -> dict[str, Any]:
     if not line.endswith(b"\n"):
-        raise _no_answer(path, timeout_s)
+        raise _no_response_error(path, timeout_s)
     try:
-        return frames.answer(line)
+        return frames.parse_response(line)
     except InvalidRequestError:
         try:
             frames.decode(line)
         except InvalidRequestError as garbled:  # not a refusal: the request may have succeeded
-            raise _no_answer(path, timeout_s) from garbled
+            raise _no_response_error(path, timeout_s) from garbled
         raise
 
 
-def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
+def _connect_error(path: Path, error: OSError) -> UnavailableTamqError:
     if isinstance(error, FileNotFoundError | ConnectionRefusedError):
         return UnavailableTamqError(
             f"no TAMQ listens at {path}", hint="start it: tamq serve; or set TAMQ_SOCKET"
@@ -139,7 +139,7 @@ def _not_there(path: Path, error: OSError) -> UnavailableTamqError:
     )
 
 
-def _no_answer(path: Path, timeout_s: float) -> UnavailableTamqError:
+def _no_response_error(path: Path, timeout_s: float) -> UnavailableTamqError:
     return NoResponseError(
         f"TAMQ at {path} did not respond within {timeout_s:g} s",
         hint="the outcome is unknown: repeat the request with the same idempotency_key",

@@ -146,7 +146,7 @@ class Progress:
         return self.state in OPEN
 
 
-def admitted(policy: Policy, now_ms: int) -> Progress:
+def new_progress(policy: Policy, now_ms: int) -> Progress:
     """Return the state of a new message, which is eligible immediately."""
     return Progress(State.PENDING, 1, policy, next_attempt_at_ms=now_ms)
 
@@ -160,7 +160,7 @@ def lease(was: Progress, times: Times, now_ms: int) -> Progress:
         raise TransitionError(was.state)
     if was.attempt_count >= was.policy.max_attempts:
         raise TransitionError(was.state)
-    return _to(
+    return _transition(
         was, State.PENDING,
         attempt_count=was.attempt_count + 1,
         serial=was.serial + 1,
@@ -168,44 +168,44 @@ def lease(was: Progress, times: Times, now_ms: int) -> Progress:
     )  # fmt: skip
 
 
-def written(was: Progress, serial: int, times: Times, now_ms: int) -> Progress:
+def record_write(was: Progress, serial: int, times: Times, now_ms: int) -> Progress:
     """Record a verified write to the terminal. Raise `StaleError` if the lease is closed."""
-    _fence(was, serial)
+    _require_open_lease(was, serial)
     if was.policy.ack_mode is AckMode.INJECTED:
-        return _to(was, State.INJECTED, terminal_at_ms=now_ms)
+        return _transition(was, State.INJECTED, terminal_at_ms=now_ms)
     deadline_ms = now_ms + times.ack_deadline_ms
-    return _to(was, State.AWAITING_ACK, ack_deadline_at_ms=deadline_ms)
+    return _transition(was, State.AWAITING_ACK, ack_deadline_at_ms=deadline_ms)
 
 
 def attempt_failed(was: Progress, serial: int, reason: str, times: Times, now_ms: int) -> Progress:
     """Schedule a retry, or fail the message. Raise `StaleError` if the lease is closed."""
-    _fence(was, serial)
+    _require_open_lease(was, serial)
     delay_ms = times.retry_delay_ms(was.attempt_count)
-    return _again(was, reason, now_ms + delay_ms, now_ms)
+    return _retry_or_fail(was, reason, now_ms + delay_ms, now_ms)
 
 
 def ack_timed_out(was: Progress, serial: int, now_ms: int) -> Progress:
     """Redeliver now, or fail the message. Raise `StaleError` if it no longer awaits this ack."""
     if was.state is not State.AWAITING_ACK or was.serial != serial:
         raise StaleError
-    return _again(was, ACK_TIMEOUT, now_ms, now_ms)
+    return _retry_or_fail(was, ACK_TIMEOUT, now_ms, now_ms)
 
 
-def acknowledged(was: Progress, now_ms: int) -> Progress:
+def record_ack(was: Progress, now_ms: int) -> Progress:
     """Record an explicit acknowledgement. It applies in every state, even if late."""
     if was.state is State.ACKNOWLEDGED:
         return was
-    return _to(was, State.ACKNOWLEDGED, acknowledged_at_ms=now_ms, terminal_at_ms=now_ms)
+    return _transition(was, State.ACKNOWLEDGED, acknowledged_at_ms=now_ms, terminal_at_ms=now_ms)
 
 
-def retried(was: Progress, now_ms: int) -> Progress:
+def reset_for_retry(was: Progress, now_ms: int) -> Progress:
     """Reset a failed message to pending. Raise `TransitionError` in any other state."""
     if was.state is not State.FAILED:
         raise TransitionError(was.state)
-    return _to(was, State.PENDING, attempt_count=0, next_attempt_at_ms=now_ms)
+    return _transition(was, State.PENDING, attempt_count=0, next_attempt_at_ms=now_ms)
 
 
-def rebound(was: Progress, policy: Policy, times: Times, now_ms: int) -> Progress:
+def apply_rebinding(was: Progress, policy: Policy, times: Times, now_ms: int) -> Progress:
     """Apply a new endpoint's policy, keeping the attempts. Raise `TransitionError` if terminal.
 
     An open lease ends as a failed attempt. An acknowledgement deadline stays.
@@ -218,22 +218,22 @@ def rebound(was: Progress, policy: Policy, times: Times, now_ms: int) -> Progres
     now = replace(now, policy=policy, generation=was.generation + 1)
     if now.state is State.PENDING and now.attempt_count >= policy.max_attempts:
         reason = now.last_failure_reason or ATTEMPTS_EXHAUSTED
-        now = replace(_again(now, reason, now_ms, now_ms), generation=was.generation + 1)
+        now = replace(_retry_or_fail(now, reason, now_ms, now_ms), generation=was.generation + 1)
     return now
 
 
-def due(progress: Progress, times: Times) -> tuple[Due, int, int] | None:
+def next_deadline(progress: Progress, times: Times) -> tuple[Due, int, int] | None:
     """Return the next deadline's kind, wall time and original interval in ms."""
     if progress.lease_until_ms is not None:
         return Due.LEASE, progress.lease_until_ms, times.lease_ms
     if progress.ack_deadline_at_ms is not None:
         return Due.ACK, progress.ack_deadline_at_ms, times.ack_deadline_ms
     if progress.next_attempt_at_ms is not None:
-        return Due.ATTEMPT, progress.next_attempt_at_ms, _pause_ms(progress, times)
+        return Due.ATTEMPT, progress.next_attempt_at_ms, _backoff_ms(progress, times)
     return None
 
 
-def _pause_ms(was: Progress, times: Times) -> int:
+def _backoff_ms(was: Progress, times: Times) -> int:
     """Return the backoff that precedes the next attempt."""
     at_once = was.attempt_count == 0 or was.last_failure_reason == ACK_TIMEOUT
     return 0 if at_once else times.retry_delay_ms(was.attempt_count)
@@ -244,18 +244,18 @@ def left_ms(at_ms: int, longest_ms: int, now_ms: int) -> int:
     return max(0, min(at_ms - now_ms, longest_ms))
 
 
-def _fence(was: Progress, serial: int) -> None:
+def _require_open_lease(was: Progress, serial: int) -> None:
     if was.state is not State.PENDING or not was.leased or was.serial != serial:
         raise StaleError
 
 
-def _again(was: Progress, reason: str, at_ms: int, now_ms: int) -> Progress:
+def _retry_or_fail(was: Progress, reason: str, at_ms: int, now_ms: int) -> Progress:
     if was.attempt_count >= was.policy.max_attempts:
-        return _to(was, State.FAILED, last_failure_reason=reason, terminal_at_ms=now_ms)
-    return _to(was, State.PENDING, last_failure_reason=reason, next_attempt_at_ms=at_ms)
+        return _transition(was, State.FAILED, last_failure_reason=reason, terminal_at_ms=now_ms)
+    return _transition(was, State.PENDING, last_failure_reason=reason, next_attempt_at_ms=at_ms)
 
 
-def _to(was: Progress, state: State, **changes: object) -> Progress:
+def _transition(was: Progress, state: State, **changes: object) -> Progress:
     """Return the next generation, clearing the deadlines and timestamps not in `changes`."""
     if state not in TRANSITIONS[was.state]:
         raise TransitionError(was.state)

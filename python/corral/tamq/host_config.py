@@ -49,7 +49,7 @@ def socket_of(user: str | None) -> Path | None:
         return None  # the service itself reports errors in its file
 
 
-def adopt(user: str | None) -> None:
+def select_settings_file(user: str | None) -> None:
     """Select the user's system-wide settings file, unless the environment names another."""
     file = settings_file(user or own_name())
     if file is not None:

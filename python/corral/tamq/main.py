@@ -11,7 +11,7 @@ from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 from corral.core.findings import MARKS
 from corral.tamq import host_config
 from corral.tamq.cli import agents, messages, screen, sessions
-from corral.tamq.cli.connect import Place, client_command
+from corral.tamq.cli.connect import Target, client_command
 
 
 class TamqGroup(ProgramGroup):
@@ -39,8 +39,8 @@ def cli(context: click.Context, socket: Path | None, user: str | None) -> None:
 
     Settings come from TAMQ_* variables or from /etc/tamq/USER/settings.json.
     """
-    host_config.adopt(user)
-    context.meta[Place.KEY] = Place(socket, user)
+    host_config.select_settings_file(user)
+    context.meta[Target.KEY] = Target(socket, user)
 
 
 @cli.command()
@@ -63,7 +63,7 @@ def serve(context: click.Context, log_level: str) -> None:
     from corral.tamq.delivery.open_terminal import Sessions
     from corral.tamq.settings import TamqSettings
 
-    settings = load(TamqSettings, socket=Place.of(context).socket)
+    settings = load(TamqSettings, socket=Target.of(context).socket)
     terminals = Sessions(settings.profiles)
     asyncio.run(Daemon(settings, terminals.open, terminals.check).run())
 
@@ -77,7 +77,7 @@ def ping(context: click.Context, output: Output) -> None:
     Example:
       tamq ping --json
     """
-    answer = Place.of(context).ask({"op": "ping"})
+    answer = Target.of(context).ask({"op": "ping"})
     text = f"TAMQ {answer['instance']}, protocol {answer['protocol']}"
     output.show(answer, f"{text}: {', '.join(answer['capabilities'])}")
 
@@ -96,10 +96,10 @@ def doctor(context: click.Context, output: Output) -> int:
     """
     from corral.tamq.cli import doctor as checks
 
-    found = checks.run(Place.of(context))
-    lines = [f"{MARKS[one['level']]} {one['check']}: {one['text']}" for one in found]
-    healthy = all(one["ok"] for one in found)
-    output.show({"healthy": healthy, "checks": found}, "\n".join(lines))
+    results = checks.run(Target.of(context))
+    lines = [f"{MARKS[one['level']]} {one['check']}: {one['text']}" for one in results]
+    healthy = all(one["ok"] for one in results)
+    output.show({"healthy": healthy, "checks": results}, "\n".join(lines))
     return 0 if healthy else 1
 
 
@@ -120,12 +120,12 @@ def backup(context: click.Context, output: Output) -> None:
     from corral.core.sqlite.files import back_up
     from corral.tamq.settings import TamqSettings
 
-    Place.of(context).become_owner()
+    Target.of(context).become_owner()
     path = load(TamqSettings).database
     if not path.exists():
         raise UnavailableError(f"there is no {path}", hint="'tamq serve' creates it")
-    made = back_up(path)
-    output.show({"path": str(made)}, str(made))
+    copy = back_up(path)
+    output.show({"path": str(copy)}, str(copy))
 
 
 @cli.command("check-config")
@@ -200,9 +200,9 @@ def replay(context: click.Context, output: Output, file: Any, endpoint: str | No
       tamq replay /var/log/tamq/capture.jsonl
     """
     from corral.core.text import printable
-    from corral.tamq.cli.replay import lines_of, replay
+    from corral.tamq.cli.replay import read_lines, replay
 
-    report = replay(lines_of(file), Place.of(context).ask, endpoint)
+    report = replay(read_lines(file), Target.of(context).ask, endpoint)
     lines = [
         f"line {line}: {error['code']}: {error['message']}"
         for line, error in report.refused.items()

@@ -41,11 +41,11 @@ class Registry:
     def refresh(self) -> None:
         """Reload the file if it changed. Raise `UnavailableTamqError` on failure."""
         try:
-            found = self.path.stat()
-            seen = (found.st_mtime_ns, found.st_size, found.st_ino)
-            if seen != self._seen:
+            status = self.path.stat()
+            stamp = (status.st_mtime_ns, status.st_size, status.st_ino)
+            if stamp != self._seen:
                 self._paths = _parse(self.path)
-                self._seen = seen
+                self._seen = stamp
         except FileNotFoundError:
             self._seen, self._paths = None, {}
         except (OSError, ValueError, csv.Error) as error:
@@ -65,7 +65,7 @@ class Registry:
         if paths is None:
             raise UnknownRepoError(
                 f"{field}: {name} is not in the gita registry",
-                hint=f"gita add PATH; the registry is {self.path}, {self._content()}",
+                hint=f"gita add PATH; the registry is {self.path}, {self._describe()}",
                 ids=ids,
             )
         if len(paths) > 1:
@@ -75,7 +75,7 @@ class Registry:
                 ids=ids,
             )
 
-    def _content(self) -> str:
+    def _describe(self) -> str:
         if self._seen is None:
             return "a file that does not exist"
         count = len(self.names())
@@ -93,12 +93,12 @@ def _parse(path: Path) -> dict[str, list[str]]:
         content = file.read(FILE_MAX_BYTES + 1)
     if len(content) > FILE_MAX_BYTES:
         raise ValueError(f"is longer than {FILE_MAX_BYTES} bytes")
-    found: dict[str, list[str]] = {}
+    paths: dict[str, list[str]] = {}
     lines = files.decode(content, "surrogateescape").split("\n")
     for number, cells in enumerate(csv.reader(lines, skipinitialspace=True), 1):
         row = [cell.strip() for cell in cells]
         if len(row) == 1 and not row[0].startswith("#") and set(row[0]) & set(";\t|"):
             raise ValueError(f"line {number} must separate its columns with commas")
-        if len(row) > 1 and row[1] and row[0] not in found.setdefault(row[1], []):
-            found[row[1]].append(row[0])
-    return found
+        if len(row) > 1 and row[1] and row[0] not in paths.setdefault(row[1], []):
+            paths[row[1]].append(row[0])
+    return paths

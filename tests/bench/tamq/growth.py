@@ -39,7 +39,7 @@ async def _register(writer: SqliteWriter) -> Endpoint:
 async def _fill(path: Path, count: int) -> None:
     """Messages that were acknowledged long ago, with their attempts."""
     async with store.open_writer(path) as writer:
-        await writer.submit(lambda conn: store.instance(conn, wall_ms()))
+        await writer.submit(lambda conn: store.ensure_instance_id(conn, wall_ms()))
         endpoint = await _register(writer)
         values = {
             "count": count, "endpoint": endpoint.row, "now_ms": wall_ms(), "body": BODY,
@@ -54,7 +54,7 @@ async def _fill(path: Path, count: int) -> None:
 
 async def _gone(writer: SqliteWriter, endpoint: Endpoint) -> None:
     await writer.submit(
-        lambda conn: endpoints.gone(conn, endpoint.endpoint_id, "done", TIMES, wall_ms())
+        lambda conn: endpoints.mark_gone(conn, endpoint.endpoint_id, "done", TIMES, wall_ms())
     )
 
 

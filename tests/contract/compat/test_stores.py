@@ -41,14 +41,14 @@ def test_tamq_keeps_receipts_keys_and_sessions(release, tmp_path):
     current, tamq.environ["PYTHONPATH"] = tamq.environ["PYTHONPATH"], release
 
     def send(key):
-        return tamq.told("send", "--repo", "shop", "--key", key, f"body {key}")["message_id"]
+        return tamq.run_json("send", "--repo", "shop", "--key", key, f"body {key}")["message_id"]
 
     try:
         tamq.start()
         assert pane.attach() == 0
         done = send("done")
         tamq.wait_for(done, "awaiting_ack")
-        tamq.told("ack", done)
+        tamq.run_json("ack", done)
         receipt = tamq.receipt(done)
         copy_mode = ["tmux", "-S", pane.tmux.socket, "copy-mode", "-t", pane.tmux.pane]
         subprocess.run(copy_mode, check=True)

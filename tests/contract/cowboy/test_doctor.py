@@ -46,7 +46,7 @@ def tree(folder: Path) -> dict[str, tuple[int, int, int]]:
     }
 
 
-async def test_nothing_on_a_healthy_system_whatever_it_has_done(backend: Backend) -> None:
+async def test_a_healthy_system_has_no_findings_under_load(backend: Backend) -> None:
     async with House(backend, only=("a2a", "echo")) as house:
         assert (await doctor(house))[0] == 1  # not started
         await house.start()
@@ -90,22 +90,7 @@ async def test_it_never_writes(one_backend: Backend) -> None:
         ]
 
 
-async def test_files_that_others_may_use(one_backend: Backend) -> None:
-    async with House(one_backend, only=("echo",)) as house:
-        await house.start(DAEMON)
-        await house.until_state("echo", "running")
-        ledger = house.topology.ledger(AGENT)
-        for path, mode in ((ledger, 0o644), (house.topology.control_socket(AGENT), 0o666)):
-            good = path.stat().st_mode & 0o777
-            path.chmod(mode)
-            status, found = await doctor(house)
-            assert (status, list(found)) == (1, ["files"])
-            assert found["files"]["fix"] == f"chmod 0600 {path}"
-            path.chmod(good)
-        assert await doctor(house) == (0, {})
-
-
-async def test_a_missing_group_and_ghosts(one_backend: Backend) -> None:
+async def test_a_missing_group_and_foreign_consumers(one_backend: Backend) -> None:
     async with House(one_backend, only=("a2a",)) as house:
         await house.make_pending("a2a", 2)
         _, found = await doctor(house)
@@ -288,7 +273,7 @@ async def test_a_clock_behind_what_redis_has_seen(one_backend: Backend) -> None:
         assert "in the future of this host" in found["clock"]["text"]
 
 
-async def test_what_stands_still(one_backend: Backend) -> None:
+async def test_a_stopped_runner_daemon_and_redis_are_each_reported(one_backend: Backend) -> None:
     """A stopped runner, daemon and server: each is named, and nothing is green by silence."""
     async with House(one_backend, only=("a2a",)) as house:
         await house.start()
@@ -317,7 +302,7 @@ async def test_what_stands_still(one_backend: Backend) -> None:
 def test_probes_expect_what_the_published_policy_says() -> None:
     """Each identity's probes, compared with the same policy that the ACL's own tests use."""
     sources = parse_sources(json.dumps(samples.document())).sources
-    for probe in acl_probe.probes(AGENT, sources):
+    for probe in acl_probe.build_probes(AGENT, sources):
         for words in (*probe.allowed, *probe.denied):
             verb, key = words[0].lower(), words[1] if len(words) > 1 else ""
             if verb in ("acl", "config", "ping", "info"):

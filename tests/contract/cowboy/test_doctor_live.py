@@ -53,7 +53,7 @@ async def until_healthy(house: House) -> None:
     await house.until_async(healthy, "the doctor to find nothing", 60)
 
 
-async def test_a_program_that_is_not_there(one_backend: Backend, tmp_path: Path) -> None:
+async def test_a_missing_program_is_reported(one_backend: Backend, tmp_path: Path) -> None:
     program = tmp_path / "sh"
     changes = {"a2a": {"runner": {"kind": "exec", "command": [str(program), "-c", "echo here"]}}}
     async with House(one_backend, only=("a2a",), changes=changes) as house:
@@ -156,7 +156,7 @@ async def test_a_schema_of_another_version(pragma: str, says: str, one_backend: 
             assert await doctor(house) == (0, {})
 
 
-async def test_a_disk_that_takes_nothing_more(one_backend: Backend) -> None:
+async def test_refused_writes_are_reported(one_backend: Backend) -> None:
     """The kernel refuses the daemon's writes, as a full disk or a quota would."""
     async with House(one_backend, only=("a2a",)) as house:
         await at_work(house)
@@ -263,11 +263,13 @@ async def test_a_verb_of_the_clients_handshake_is_missing(backend: Backend) -> N
 # ------------------------------------------------------------ files
 
 
-async def test_folders_in_which_others_may_replace_a_file(one_backend: Backend) -> None:
+async def test_files_and_folders_that_others_may_use(one_backend: Backend) -> None:
     async with House(one_backend, only=("echo",)) as house:
         await at_work(house, "echo")
         topology = house.topology
         for path, mode in (
+            (topology.ledger(AGENT), 0o644),
+            (topology.control_socket(AGENT), 0o666),
             (topology.config_dir, 0o777),
             (topology.config_dir / AGENT, 0o722),
             (topology.state_dir, 0o777),
@@ -282,6 +284,7 @@ async def test_folders_in_which_others_may_replace_a_file(one_backend: Backend) 
             status, found = await doctor(house)
             assert (status, list(found)) == (1, ["files"]), path
             assert found["files"]["fix"].endswith(f" {path}")
+            assert mode not in (0o644, 0o640) or found["files"]["fix"] == f"chmod 0600 {path}"
             path.chmod(good)
         assert await doctor(house) == (0, {})
 

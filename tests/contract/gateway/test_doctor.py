@@ -86,7 +86,7 @@ async def serving(given: GatewaySettings) -> AsyncIterator[None]:
     )  # fmt: skip
 
     async def ready() -> bool:
-        found = await collect.service(given)
+        found = await collect.collect_service(given)
         return not found.trouble and not found.legs
 
     try:
@@ -99,7 +99,7 @@ async def serving(given: GatewaySettings) -> AsyncIterator[None]:
 
 async def found(given: GatewaySettings) -> set[str]:
     """The codes of what is wrong."""
-    return {one.code for one in await collect.examine(given)} - {"ok"}
+    return {one.code for one in await collect.diagnose(given)} - {"ok"}
 
 
 async def test_green_while_it_serves(house: House, tmp_path: Path) -> None:

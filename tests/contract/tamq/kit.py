@@ -77,7 +77,7 @@ class Service:
 
     async def __aenter__(self) -> Self:
         await self._stack.enter_async_context(self.queue)
-        instance = await self.queue.writer.submit(lambda conn: messages.instance(conn, 1))
+        instance = await self.queue.writer.submit(lambda conn: messages.ensure_instance_id(conn, 1))
         operations = Operations(
             self.queue.writer, self.queue.deliverer, Registry(self.repos), self.queue.clock,
             check_scripted, instance,

@@ -11,7 +11,7 @@ import pytest
 
 from corral.core.ids import hex_id
 from corral.local.servers.wait import until_true
-from corral.tamq.cli.replay import LINE_MAX_BYTES, lines_of, replay, request_of
+from corral.tamq.cli.replay import LINE_MAX_BYTES, read_lines, replay, request_of
 from corral.tamq.daemon.capture import Capture
 from corral.tamq.errors import (
     AmbiguousEndpointError,
@@ -29,7 +29,9 @@ SEND: dict[str, Any] = {
 
 
 def lines(folder: Path) -> list[dict[str, Any]]:
-    return [json.loads(one) for one in (folder / "capture.jsonl").read_text().splitlines()]
+    return [
+        json.loads(splitline) for splitline in (folder / "capture.jsonl").read_text().splitlines()
+    ]
 
 
 def taken(capture: Capture, count: int) -> bool:
@@ -46,7 +48,7 @@ async def refuse(fields: dict[str, Any], peer: Peer) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("bodies", [False, True])
-async def test_content_is_there_only_when_it_was_asked_for(tmp_path: Path, bodies: bool) -> None:
+async def test_bodies_are_captured_only_on_request(tmp_path: Path, bodies: bool) -> None:
     folder = tmp_path / "capture"
     async with Capture(folder, bodies=bodies, file_max_bytes=100_000, files=3) as capture:
         await capture.around(answer, dict(SEND), PEER)
@@ -69,8 +71,14 @@ async def test_files_rotate_at_their_size_and_the_oldest_goes(tmp_path: Path) ->
     names = sorted(path.name for path in tmp_path.iterdir())
     assert names == ["capture.jsonl", "capture.jsonl.1", "capture.jsonl.2"]
     assert all(path.stat().st_size <= 300 for path in tmp_path.iterdir())
-    newest = [json.loads(one)["number"] for one in (tmp_path / names[0]).read_text().splitlines()]
-    before = [json.loads(one)["number"] for one in (tmp_path / names[1]).read_text().splitlines()]
+    newest = [
+        json.loads(splitline)["number"]
+        for splitline in (tmp_path / names[0]).read_text().splitlines()
+    ]
+    before = [
+        json.loads(splitline)["number"]
+        for splitline in (tmp_path / names[1]).read_text().splitlines()
+    ]
     assert newest[-1] == 39
     assert before[-1] == newest[0] - 1
 
@@ -83,7 +91,7 @@ async def test_a_record_cut_by_a_kill_does_not_damage_the_next(tmp_path):
     assert request_of(whole)["body"] == SEND["body"]
 
 
-async def test_a_disk_that_refuses_is_counted_and_nobody_waits(tmp_path: Path) -> None:
+async def test_a_failed_write_is_counted_and_does_not_block(tmp_path: Path) -> None:
     blocked = tmp_path / "file"
     blocked.touch()
     async with Capture(blocked / "in", bodies=False, file_max_bytes=300, files=3) as capture:
@@ -144,7 +152,7 @@ def test_the_key_is_the_original_id_or_a_digest() -> None:
         exchange(answer={"ok": False, "error": {}}),
     ],
 )
-def test_what_is_no_admitted_send_is_skipped(line: bytes) -> None:
+def test_records_without_an_accepted_send_are_skipped(line: bytes) -> None:
     assert request_of(line) is None
 
 
@@ -195,9 +203,9 @@ def test_written_lines_are_neither_merged_nor_skipped(encoding, end):
         {}, {}, {"kind": "wake"}, {"kind": "attempt"}, {"message_id": 1}, {"message_id": 2},
         {"idempotency_key": "a"}, {"idempotency_key": "b"}, {"id": 1}, {"endpoint_id": "e"},
     ]  # fmt: skip
-    text = end.join([*(json.dumps(SEND | one) for one in extras), '{"kind": "wake"}'])
+    text = end.join([*(json.dumps(SEND | extra) for extra in extras), '{"kind": "wake"}'])
     queue = Queue()
-    first, again = (replay(lines_of(io.BytesIO(text.encode(encoding))), queue.ask) for _ in "12")
+    first, again = (replay(read_lines(io.BytesIO(text.encode(encoding))), queue.ask) for _ in "12")
     assert first.sent == again.deduplicated == list(range(1, 11))
     assert list(first.refused) == [11]
     assert [one.get("endpoint_id") for one in queue.values()] == [None] * 9 + ["e"]
@@ -222,7 +230,7 @@ def test_a_huge_line_is_refused_without_being_held_in_memory(tmp_path):
         file.write(b"\n" + line.ljust(LINE_MAX_BYTES) + b"\n" + line.ljust(LINE_MAX_BYTES))
         file.seek(0)
         tracemalloc.start()
-        report = replay(lines_of(file), Queue().ask)
+        report = replay(read_lines(file), Queue().ask)
         _, peak = tracemalloc.get_traced_memory()
         tracemalloc.stop()
     assert (list(report.refused), report.sent) == ([1, 2], [3])

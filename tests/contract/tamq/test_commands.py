@@ -55,7 +55,7 @@ def test_a_message_arrives_and_is_acknowledged(desk: Desk) -> None:
     assert desk.json("history")["messages"][0]["message_id"] == ident
 
 
-def test_what_is_printed_is_what_is_certain(desk: Desk) -> None:
+def test_send_prints_the_committed_state(desk: Desk) -> None:
     desk.process.stop()
     desk.process.start(TAMQ_ACK_DEADLINE_MS="400")
     desk.attach("--max-attempts", "2")
@@ -105,7 +105,7 @@ def test_a_backup_is_a_private_copy_of_the_queue(desk: Desk) -> None:
     assert desk.json("message", ident)["message_id"] == ident
 
 
-def test_waiting_ends_with_what_is_known(desk: Desk) -> None:
+def test_send_wait_exits_with_the_last_state(desk: Desk) -> None:
     desk.attach("--ack-mode", "injected")
     done = desk.json("send", "--repo", "shop", "--wait", "60", "one")
     assert done["state"] == "injected"
@@ -218,8 +218,10 @@ def test_a_capture_is_replayed_once(desk: Desk, tmp_path: Path) -> None:
     desk.attach("--ack-mode", "injected")
     first = desk.json("send", "--repo", "shop", "--wait", "60", "replay this")
     desk.process.stop()
-    lines = [json.loads(one) for one in (capture / "capture.jsonl").read_text().splitlines()]
-    assert {"exchange", "attempt"} == {one["kind"] for one in lines}
+    lines = [
+        json.loads(splitline) for splitline in (capture / "capture.jsonl").read_text().splitlines()
+    ]
+    assert {"exchange", "attempt"} == {line["kind"] for line in lines}
     file = tmp_path / "replay.jsonl"
     with (capture / "capture.jsonl").open("rb") as captured:
         own = b'{"sender_repo":"local","target_repo":"shop","body":"by hand"}\n'
@@ -236,7 +238,7 @@ def test_a_capture_is_replayed_once(desk: Desk, tmp_path: Path) -> None:
     assert len(history) == 2
 
 
-def test_what_cannot_be_used_is_named(process: Process) -> None:
+def test_unusable_settings_are_named(process: Process) -> None:
     """The wrong thing, and not what a remedy elsewhere would be."""
     long = process.run("ping", TAMQ_SOCKET=f"/tmp/{'s' * 120}")
     assert long.returncode == 69
@@ -303,7 +305,9 @@ def test_a_session_of_tamq_run_outlives_the_service_and_ends_with_its_program(
             assert done.returncode == 0, done.stdout
             process.kill()
             process.start()
-            assert [one["endpoint_id"] for one in _endpoints(process)] == [first["endpoint_id"]]
+            assert [endpoint["endpoint_id"] for endpoint in _endpoints(process)] == [
+                first["endpoint_id"]
+            ]
             assert process.run("send", "--repo", "shop", "--wait", "60", "two").returncode == 0
             assert session.poll() is None
             shutil.rmtree(process.folder / "state")
@@ -355,9 +359,7 @@ def _endpoints(process: Process) -> list[dict[str, Any]]:
     return found
 
 
-def test_doctor_names_what_waits_for_an_ended_session_and_rebind_moves_it(
-    desk: Desk, tmp_path: Path
-) -> None:
+def test_doctor_reports_orphaned_messages_and_rebind_moves_them(desk: Desk, tmp_path: Path) -> None:
     """The session had a draft; it ends. Its successor is ready, and gets nothing by itself."""
     desk.attach()
     desk.tmux.type("-l", "a draft")

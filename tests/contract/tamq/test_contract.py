@@ -59,7 +59,7 @@ def test_there_is_no_network_listener(process: Process) -> None:
 def test_no_secret_is_given_on_the_command_line_or_by_a_setting() -> None:
     names = set(TamqSettings.model_fields)
     for _, command in leaves(("tamq",), cli):
-        names |= {str(one.name) for one in command.params}
+        names |= {str(param.name) for param in command.params}
     assert {"socket", "message_id"} <= names  # the positive control
     assert not {name for name in names if SECRET.search(name)}
 

@@ -67,7 +67,9 @@ def test_sessions_outlive_a_service_without_descriptors(process: Process) -> Non
         resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
         assert len(endpoints(process)) == 2
         until(
-            lambda: all(one["ready"] == "ready" for one in endpoints(process)), PATIENCE_S, "ready"
+            lambda: all(endpoint["ready"] == "ready" for endpoint in endpoints(process)),
+            PATIENCE_S,
+            "ready",
         )
         process.client.request(SEND)
         tmux.see("[end of TAMQ message")
@@ -75,7 +77,7 @@ def test_sessions_outlive_a_service_without_descriptors(process: Process) -> Non
     assert "endpoint gone" not in log
 
 
-def test_a_crowd_is_busy_before_descriptors_run_out(limited: Limited) -> None:
+def test_connections_are_refused_before_descriptors_run_out(limited: Limited) -> None:
     """Readers are few, however many ask; connections leave room for looks at sessions."""
     limited.start()
     tmux = Tmux(limited.folder, "exec cat")
@@ -83,7 +85,7 @@ def test_a_crowd_is_busy_before_descriptors_run_out(limited: Limited) -> None:
         attach(limited, tmux, "--ack-mode", "injected")
         with ThreadPoolExecutor(ALLOWED // 2) as pool:
             pages = [pool.submit(limited.client.request, {"op": "history"}) for _ in range(CROWD)]
-            assert all(one.result()["messages"] == [] for one in pages)
+            assert all(page.result()["messages"] == [] for page in pages)
         with ExitStack() as stack:
             for _ in range(CROWD):
                 one = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
@@ -91,7 +93,7 @@ def test_a_crowd_is_busy_before_descriptors_run_out(limited: Limited) -> None:
                 one.connect(str(limited.socket))
                 one.sendall(b"{")
             until(lambda: answered(limited), PATIENCE_S, "an answer in the crowd")
-            assert [one["ready"] for one in endpoints(limited)] == ["ready"]
+            assert [endpoint["ready"] for endpoint in endpoints(limited)] == ["ready"]
         limited.client.request(SEND)
         tmux.see("[end of TAMQ message")
     finally:

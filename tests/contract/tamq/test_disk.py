@@ -28,7 +28,7 @@ def sends(process: Process, first: int, count: int) -> tuple[dict[str, Any], lis
     return answered, refused
 
 
-def test_a_disk_that_is_full_refuses_and_heals_by_itself(process: Process, tmux: Tmux) -> None:
+def test_a_full_disk_refuses_sends_and_recovers(process: Process, tmux: Tmux) -> None:
     """The limit on the size of files stands for the disk: the kernel refuses to write more."""
     process.start()
     attach(process, tmux, "--ack-mode", "injected")
@@ -56,7 +56,7 @@ def test_a_disk_that_is_full_refuses_and_heals_by_itself(process: Process, tmux:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount")
-def test_a_disk_that_only_reads_is_refused_at_the_start(process: Process) -> None:
+def test_a_read_only_disk_is_refused_at_the_start(process: Process) -> None:
     state = process.folder / "state"
     state.mkdir(mode=0o700)
     script = 'mount -t tmpfs none "$0" && mount -o remount,ro "$0" && exec "$@"'
@@ -117,7 +117,7 @@ def test_a_disk_that_is_really_full_and_has_room_again(tmp_path: Path, tmux: Tmu
 
 @pytest.mark.parametrize("damage", ["zeros", "noise", "one letter", "half"])
 @pytest.mark.parametrize("acknowledged", [True, False])
-def test_a_damaged_queue_says_so_and_never_another_text(
+def test_a_damaged_queue_is_reported_and_returns_no_wrong_body(
     process: Process, tmux: Tmux, damage: str, acknowledged: bool
 ) -> None:
     """Whatever the damage: refused at the start, or at the message that it fell on."""
@@ -147,7 +147,7 @@ def test_a_damaged_queue_says_so_and_never_another_text(
             {"op": "message", "message_id": ids[key]},
             {**SEND, "idempotency_key": key, "body": body},
         ):
-            found, problem = told(process, fields)
+            found, problem = try_request(process, fields)
             refused += problem is not None
             if problem is None:
                 assert found["message_id"] == ids[key]
@@ -158,8 +158,9 @@ def test_a_damaged_queue_says_so_and_never_another_text(
     assert refused
 
 
-def told(process: Process, fields: dict[str, Any]) -> tuple[dict[str, Any], TamqError | None]:
-    """The answer, or what was said in its place."""
+def try_request(
+    process: Process, fields: dict[str, Any]
+) -> tuple[dict[str, Any], TamqError | None]:
     try:
         return process.client.request(fields), None
     except TamqError as error:
@@ -187,10 +188,10 @@ def test_a_queue_that_is_truncated_while_it_is_used_answers_no_more_sends(
 ) -> None:
     process.start()
     attach(process, tmux, "--ack-mode", "injected")
-    assert told(process, {**SEND, "idempotency_key": "before"})[1] is None
+    assert try_request(process, {**SEND, "idempotency_key": "before"})[1] is None
     os.truncate(process.folder / "state" / "queue.db", 0)
     for key in ("first", "second", "third"):
-        _, error = told(process, {**SEND, "idempotency_key": key})
+        _, error = try_request(process, {**SEND, "idempotency_key": key})
         assert error is not None
         assert error.code == "unavailable"
         assert "truncated" in str(error)

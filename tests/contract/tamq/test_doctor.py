@@ -7,7 +7,7 @@ import pytest
 from corral.local.servers.wait import until
 from corral.overview import lines
 from corral.tamq.cli import doctor
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Target
 from corral.tamq.daemon import metrics
 from corral.tamq.domain import OVERDUE_S
 from corral.tamq.terminal.base import Readiness, Ready
@@ -15,7 +15,7 @@ from tests.contract.tamq.kit import attach
 
 
 def checks(socket):
-    return {one["check"]: one for one in doctor.run(Place(socket, None))}
+    return {one["check"]: one for one in doctor.run(Target(socket, None))}
 
 
 @pytest.mark.parametrize("removed", ["queue.db-wal", "queue.db"])

@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import socket
+import sqlite3
 import stat
 import subprocess
 import sys
@@ -15,7 +16,7 @@ import pytest
 
 from corral.local.servers.wait import until
 from corral.tamq.errors import UnavailableTamqError
-from tests.contract.tamq.kit import SEND, Process
+from tests.contract.tamq.kit import SEND, Process, attach
 from tests.contract.tamq.terminal.panes import Tmux
 from tests.lint.repository import ROOT
 
@@ -87,7 +88,9 @@ def test_a_stale_socket_is_replaced_and_a_live_service_is_not(process: Process) 
     assert process.socket.exists()
     process.start()
     first = process.client.request({"op": "ping"})["instance"]
+    process.running.send_signal(signal.SIGSTOP)  # a stalled daemon still holds its lock
     other = process.run("serve")
+    process.running.send_signal(signal.SIGCONT)
     assert other.returncode == 69
     assert b"another TAMQ serves" in other.stderr
     elsewhere = process.run("serve", TAMQ_STATE_DIR=str(process.folder / "other"))
@@ -95,20 +98,7 @@ def test_a_stale_socket_is_replaced_and_a_live_service_is_not(process: Process) 
     assert process.client.request({"op": "ping"})["instance"] == first
 
 
-def test_a_service_that_is_too_slow_to_answer_is_still_the_only_one(process: Process) -> None:
-    process.start()
-    assert process.running is not None
-    process.running.send_signal(signal.SIGSTOP)
-    try:
-        other = process.run("serve")
-        assert other.returncode == 69
-        assert process.socket.exists()
-    finally:
-        process.running.send_signal(signal.SIGCONT)
-    assert process.client.request({"op": "ping"})
-
-
-def test_of_many_starters_one_serves(process: Process) -> None:
+def test_only_one_of_many_concurrent_daemons_starts(process: Process) -> None:
     """They start at once, over a stale socket; the losers unlink nothing."""
     process.start()
     process.kill()
@@ -117,14 +107,16 @@ def test_of_many_starters_one_serves(process: Process) -> None:
         for _ in range(4)
     ]
     try:
-        until(lambda: sum(one.poll() is not None for one in starters) == 3, 60, "three losers")
+        until(
+            lambda: sum(starter.poll() is not None for starter in starters) == 3, 60, "three losers"
+        )
         until(lambda: _answers(process), 60, "the winner's answer")
-        assert sorted(one.poll() or 0 for one in starters) == [0, 69, 69, 69]
+        assert sorted(starter.poll() or 0 for starter in starters) == [0, 69, 69, 69]
         assert process.client.request({"op": "ping"})
     finally:
-        for one in starters:
-            one.kill()
-            one.communicate()
+        for starter in starters:
+            starter.kill()
+            starter.communicate()
 
 
 def _answers(process: Process) -> bool:
@@ -135,7 +127,7 @@ def _answers(process: Process) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["file", "folder", "link"])
-def test_what_is_no_socket_is_never_removed(process: Process, kind: str) -> None:
+def test_a_file_at_the_socket_path_is_never_removed(process: Process, kind: str) -> None:
     other = process.folder / "precious"
     other.write_text("precious")
     match kind:
@@ -207,43 +199,25 @@ def test_the_documented_line_without_python(process: Process) -> None:
         assert json.loads(done.stdout)["ok"] is True
 
 
-def test_what_was_answered_survives_a_kill(process: Process, tmp_path: Path) -> None:
-    tmux = Tmux(tmp_path, "exec cat")
-    try:
-        process.start()
-        attach = ("attach", "--repo", "shop", "--pane", tmux.pane, "--tmux-socket", tmux.socket)
-        assert process.run(*attach, "--ack-mode", "injected").returncode == 0
-        first = process.client.request(SEND)
+def test_accepted_sends_survive_kills_and_the_log_stays_small(process: Process, tmux: Tmux) -> None:
+    process.start()
+    attach(process, tmux)
+    tmux.run("copy-mode", "-t", tmux.pane)  # messages stay queued
+    wal = process.folder / "state" / "queue.db-wal"
+    for turn in range(4):
+        for number in range(50):
+            request = {**SEND, "idempotency_key": f"{turn}-{number}"}
+            first = process.client.request(request)
         process.kill()
         process.start()
-        again = process.client.request(SEND)
-        assert again["message_id"] == first["message_id"]
-        assert again["deduplicated"] is True
-        shown = process.client.request({"op": "endpoints"})["endpoints"]
-        assert len(shown) == 1  # the session is found again
-        assert tmux.tell("#{pane_dead}") == "0"
-    finally:
-        tmux.close()
-
-
-def test_kills_do_not_let_the_log_grow(process: Process, tmp_path: Path) -> None:
-    tmux = Tmux(tmp_path, "exec sleep 600")  # nothing takes the text: messages stay
-    try:
-        process.start()
-        attach = ("attach", "--repo", "shop", "--pane", tmux.pane, "--tmux-socket", tmux.socket)
-        assert process.run(*attach).returncode == 0
-        wal = process.folder / "state" / "queue.db-wal"
-        for turn in range(4):
-            for number in range(50):
-                process.client.request({**SEND, "idempotency_key": f"{turn}-{number}"})
-            process.kill()
-            process.start()
-            assert not wal.exists() or wal.stat().st_size < 1_000_000
-        history = process.client.request({"op": "history", "limit": 100})
-        assert len(history["messages"]) == 100
-        assert history["cursor"] is not None
-    finally:
-        tmux.close()
+        assert not wal.exists() or wal.stat().st_size < 1_000_000
+        again = process.client.request(request)
+        assert (again["message_id"], again["deduplicated"]) == (first["message_id"], True)
+    assert len(process.client.request({"op": "endpoints"})["endpoints"]) == 1
+    assert tmux.tell("#{pane_dead}") == "0"
+    history = process.client.request({"op": "history", "limit": 100})
+    assert len(history["messages"]) == 100
+    assert history["cursor"] is not None
 
 
 def test_a_damaged_database_is_refused_with_what_to_do(process: Process) -> None:
@@ -258,8 +232,6 @@ def test_a_damaged_database_is_refused_with_what_to_do(process: Process) -> None
 
 
 def test_another_program_s_database_is_refused(process: Process) -> None:
-    import sqlite3
-
     (process.folder / "state").mkdir()
     connection = sqlite3.connect(process.folder / "state" / "queue.db")
     connection.execute("CREATE TABLE other (x)")
@@ -280,7 +252,7 @@ def test_a_socket_without_service_says_so(process: Process) -> None:
     assert process.run("ping").returncode == 69
 
 
-def test_a_socket_that_was_removed_is_there_again(process: Process) -> None:
+def test_a_removed_socket_is_recreated(process: Process) -> None:
     process.start()
     assert process.running is not None
     first = process.client.request({"op": "ping"})["instance"]
@@ -296,7 +268,7 @@ def test_a_socket_that_was_removed_is_there_again(process: Process) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o777, 0o770, 0o755])
-def test_a_state_folder_of_others_is_refused_or_said(process: Process, mode: int) -> None:
+def test_a_shared_state_folder_is_refused_or_logged(process: Process, mode: int) -> None:
     """Who can write there can put another queue in its place."""
     state = process.folder / "state"
     state.mkdir()
@@ -310,7 +282,7 @@ def test_a_state_folder_of_others_is_refused_or_said(process: Process, mode: int
     assert f"chmod 700 {state}" in process.log.read_text()
 
 
-def test_an_empty_file_of_the_queue_is_a_new_queue_and_said(process: Process) -> None:
+def test_an_empty_database_file_starts_a_new_queue_with_a_warning(process: Process) -> None:
     state = process.folder / "state"
     state.mkdir(mode=0o700)
     (state / "queue.db").touch(mode=0o600)
@@ -318,7 +290,7 @@ def test_an_empty_file_of_the_queue_is_a_new_queue_and_said(process: Process) ->
     assert "starting a new queue" in process.log.read_text()
 
 
-def test_a_queue_that_only_reads_is_named_and_leaves_nothing_beside_it(process: Process) -> None:
+def test_a_read_only_queue_is_refused_and_leaves_no_files(process: Process) -> None:
     process.start()
     assert process.stop() == 0
     queue = process.folder / "state" / "queue.db"

@@ -12,7 +12,7 @@ import pytest
 
 from corral.local.servers.wait import until
 from corral.tamq.terminal import process
-from corral.tamq.terminal.profiles import usual
+from corral.tamq.terminal.profiles import default_profile
 from tests.contract.kit import PAIRS, House, only_answer
 from tests.contract.live import Live
 from tests.contract.tamq.terminal.panes import Tmux
@@ -103,7 +103,10 @@ class Session:
             raise
 
     def becomes(self, reason):
-        self.until(lambda: [one["ready_reason"] for one in self.tamq.endpoints] == [reason], reason)
+        self.until(
+            lambda: [endpoint["ready_reason"] for endpoint in self.tamq.endpoints] == [reason],
+            reason,
+        )
 
     def send(self, body):
         fields = {"client_id": "test", "sender_repo": "local", "target_repo": "shop", "body": body}
@@ -136,7 +139,7 @@ def started(services, agent, how, *, setup):
 
 
 @pytest.fixture(
-    scope="class", params=[f"{one}-{how}" for one in AGENTS for how in ("attach", "run")]
+    scope="class", params=[f"{agent}-{how}" for agent in AGENTS for how in ("attach", "run")]
 )
 def session(services, request):
     agent, how = request.param.split("-")
@@ -147,8 +150,8 @@ def session(services, request):
 
 class TestEveryAgent:
     def test_the_profile_is_detected_and_explained(self, session):
-        reading = session.tamq.told("screen")
-        assert reading["profile"] == usual(session.agent) != "plain"
+        reading = session.tamq.run_json("screen")
+        assert reading["profile"] == default_profile(session.agent) != "plain"
         composer = "".join(reading["lines"][row] for row in reading["composer_rows"])
         assert PROMPTS[session.agent] in composer
 

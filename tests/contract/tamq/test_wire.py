@@ -5,7 +5,6 @@ import json
 import os
 import socket
 import sqlite3
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -35,7 +34,7 @@ def code(answer: dict[str, Any]) -> str:
     return str(answer["error"]["code"])
 
 
-async def test_ping_says_who_and_what(service: Service) -> None:
+async def test_ping_returns_the_instance_and_capabilities(service: Service) -> None:
     pong = await service.ask("ping")
     assert pong["protocol"] == "0.1"
     assert {"bounded_delivery_ack_v1", "idempotent_send_v1"} <= set(pong["capabilities"])
@@ -94,7 +93,7 @@ async def test_a_frame_at_the_limit_and_one_past_it(service: Service) -> None:
         assert (await service.raw(frame))["ok"] is ok
 
 
-async def test_a_client_that_stalls_is_told_and_disturbs_nobody(services: Starter) -> None:
+async def test_a_stalled_client_times_out_and_blocks_no_other(services: Starter) -> None:
     service = await services.start(read_timeout_s=0.3)
     reader, writer = await asyncio.open_unix_connection(service.path)
     writer.write(PING[:10])
@@ -131,7 +130,7 @@ async def test_connections_at_the_limit_and_one_past_it(services: Starter) -> No
         writer.close()
 
 
-async def test_a_client_that_leaves_has_still_asked(service: Service) -> None:
+async def test_a_request_runs_after_its_client_disconnects(service: Service) -> None:
     await service.register()
     service.queue.terminals["a"].looks = BUSY
     for number in range(20):
@@ -149,33 +148,30 @@ async def test_a_client_that_leaves_has_still_asked(service: Service) -> None:
 # ---- peers and the socket's file ----
 
 
+@pytest.mark.quick
 def test_another_user_is_refused_with_the_reason() -> None:
-    assert server.admitted(1000, 5, 1000) == Peer(1000, 5)
-    assert server.admitted(1000, 0, 1000).pid == 0
+    assert server.authorize_peer(1000, 5, 1000) == Peer(1000, 5)
+    assert server.authorize_peer(1000, 0, 1000).pid == 0
     for uid, own in ((1001, 1000), (0, 1000), (1000, 0), (65_534, 1000), (65_534, 65_534)):
         with pytest.raises(UnauthorizedError, match=str(uid)):
-            server.admitted(uid, 5, own)
+            server.authorize_peer(uid, 5, own)
 
 
-def test_a_peer_is_who_the_kernel_says(tmp_path: Path) -> None:
+@pytest.mark.quick
+def test_the_peer_comes_from_kernel_credentials() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         peer = server.peer_of(ours, os.getuid())
         assert (peer.uid, peer.pid) == (os.getuid(), os.getpid())
-    with socket.socket(socket.AF_UNIX) as nobody, pytest.raises(UnauthorizedError):
-        server.peer_of(nobody, os.getuid())
-
-
-@pytest.mark.skipif(not hasattr(socket, "SO_PEERCRED"), reason="it has peer credentials or none")
-def test_an_unreadable_credential_is_refused_where_there_are_some(tmp_path: Path) -> None:
-    with socket.socket(socket.AF_INET) as other, pytest.raises(UnauthorizedError):
-        server.peer_of(other, os.getuid())
+    for family in (socket.AF_UNIX, socket.AF_INET):  # neither has credentials
+        with socket.socket(family) as unconnected, pytest.raises(UnauthorizedError):
+            server.peer_of(unconnected, os.getuid())
 
 
 # ---- every code of the contract ----
 
 
-async def test_what_is_refused_and_how(service: Service) -> None:
+async def test_invalid_requests_get_their_error_codes(service: Service) -> None:
     assert await service.refusal("send") == "unavailable"
     await service.register()
     assert await service.refusal("send", body="x" * 8193) == "body_too_large"
@@ -217,8 +213,8 @@ async def test_a_full_queue_is_busy_and_still_knows_its_keys(services: Starter) 
 async def test_64_concurrent_identical_sends(service: Service) -> None:
     await service.register()
     answers = await asyncio.gather(*(service.send() for _ in range(64)))
-    assert len({one["message_id"] for one in answers}) == 1
-    assert sum(not one["deduplicated"] for one in answers) == 1
+    assert len({answer["message_id"] for answer in answers}) == 1
+    assert sum(not answer["deduplicated"] for answer in answers) == 1
     assert len((await service.ask("history"))["messages"]) == 1
     others = await asyncio.gather(
         *(service.send(body=f"other {n}") for n in range(16)), return_exceptions=True
@@ -306,7 +302,7 @@ async def test_an_acknowledgement_waits_for_a_locked_database(service: Service) 
         other.close()
 
 
-async def test_what_waits_for_an_ended_session_says_so_and_an_operator_binds_it(
+async def test_an_orphaned_message_is_reported_and_can_be_rebound(
     service: Service,
 ) -> None:
     first = await service.register("a")

@@ -38,13 +38,13 @@ def main(argv: Sequence[str]) -> int:
     points = sorted(known_points("tamq"))
     trials = [draw((first + number) % SEED_MAX, points) for number in range(options.seeds)]
     began, results = time.monotonic(), played(trials, options.jobs)
-    failed = [one for one in results if not one.ok]
-    killed_at = {point for one in results for point in one.killed_at}
-    kills = sum(one.kills for one in results)
+    failed = [result for result in results if not result.ok]
+    killed_at = {point for result in results for point in result.killed_at}
+    kills = sum(result.kills for result in results)
     print(
         f"{len(results)} seeds in {time.monotonic() - began:.0f} s: "
-        f"{sum(one.messages for one in results)} messages, "
-        f"{sum(one.attempts for one in results)} attempts, {kills} kills, "
+        f"{sum(result.messages for result in results)} messages, "
+        f"{sum(result.attempts for result in results)} attempts, {kills} kills, "
         f"at {len(killed_at)} of {len(points)} points; {len(failed)} failed"
     )
     if len(results) < len(trials):
@@ -69,7 +69,9 @@ def played(trials: Sequence[Trial], jobs: int) -> list[Result]:
         except KeyboardInterrupt:
             print("interrupted: waiting for the trials that run", file=sys.stderr, flush=True)
             pool.shutdown(cancel_futures=True)
-            ended = [one.result() for one in futures if one.done() and not one.cancelled()]
+            ended = [
+                future.result() for future in futures if future.done() and not future.cancelled()
+            ]
             for late in [one for one in ended if one not in results]:
                 results.append(late)
                 tell(late)

@@ -45,7 +45,7 @@ def violations(database: Path, sent: Mapping[str, Mapping[str, Any]], shown: Sho
         if row is None:
             found.append(f"{key} was answered and is lost")
             continue
-        made = [one for one in attempts if one["message"] == row["id"]]
+        made = [attempt for attempt in attempts if attempt["message"] == row["id"]]
         ident = answer["message_id"]
         problems = of_message(row, made, retries[row["id"]], shown.get(ident, []))
         if ids.get(ident) is not row:
@@ -58,7 +58,7 @@ def of_message(row: Row, attempts: Sequence[Row], retried: int, shown: list[int]
     """Return the violations for one message."""
     found = []
     state, most = State(row["state"]), row["max_attempts"]
-    serials = [one["serial"] for one in attempts]
+    serials = [attempt["serial"] for attempt in attempts]
     if state in {State.PENDING, State.AWAITING_ACK} or not TRANSITIONS[state] <= set(State):
         found.append(f"is {state} in the end")
     if len(serials) != row["serial"] or serials != list(range(1, len(serials) + 1)):
@@ -67,7 +67,7 @@ def of_message(row: Row, attempts: Sequence[Row], retried: int, shown: list[int]
         found.append(f"{len(serials)} attempts, at most {most} were allowed")
     if retried > 1:
         found.append("was retried twice")
-    outcomes = Counter(one["outcome"] for one in attempts)
+    outcomes = Counter(attempt["outcome"] for attempt in attempts)
     if outcomes["open"]:
         found.append("an attempt is open in the end")
     if state is State.INJECTED and outcomes["written"] != 1:
@@ -78,7 +78,10 @@ def of_message(row: Row, attempts: Sequence[Row], retried: int, shown: list[int]
         found.append("its body changed")
     if len(set(shown)) != len(shown) or not set(shown) <= set(serials):
         found.append(f"attempts {serials} were made, {shown} were shown")
-    written = sum(one["outcome"] == "written" or one["reason"] == "ack_timeout" for one in attempts)
+    written = sum(
+        attempt["outcome"] == "written" or attempt["reason"] == "ack_timeout"
+        for attempt in attempts
+    )
     if written > len(shown):
         found.append(f"{written} attempts are recorded as written, {len(shown)} were shown")
     return found

@@ -350,12 +350,12 @@ def address_of(tmux: Tmux) -> dict[str, object] | None:
     """The address of the pane's program as `tamq attach` finds it, or None if it is absent."""
     from corral.core.errors import CorralError
     from corral.tamq.terminal import address
-    from corral.tamq.terminal.attach import discover
+    from corral.tamq.terminal.attach import resolve_pane
 
     try:
         import asyncio
 
-        return address.as_dict(asyncio.run(discover(tmux.socket, tmux.pane)))
+        return address.as_dict(asyncio.run(resolve_pane(tmux.socket, tmux.pane)))
     except CorralError:
         return None
 

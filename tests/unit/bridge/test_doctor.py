@@ -9,9 +9,9 @@ from corral.bridge.doctor.checks import (
     CLOCK_OFF_MAX_S,
     HomeserverFacts,
     LedgerFacts,
-    of_agent,
-    of_homeserver,
-    of_ledger,
+    check_agent,
+    check_homeserver,
+    check_ledger,
 )
 from corral.bridge.errors import LedgerError
 from corral.core.errors import CorralError, ForeignDatabaseError
@@ -23,11 +23,11 @@ GOOD = HomeserverFacts(sender=SENDER, ghosts={"scout": ""}, rooms=(("!r", "scout
 
 
 def ledger(facts: LedgerFacts) -> dict[str, Level]:
-    return codes(list(of_ledger(facts, room_capacity=4, capacity=10)))
+    return codes(list(check_ledger(facts, room_capacity=4, capacity=10)))
 
 
 def homeserver(facts: HomeserverFacts) -> dict[str, Level]:
-    return codes(list(of_homeserver(facts, url="http://hs", sender=SENDER)))
+    return codes(list(check_homeserver(facts, url="http://hs", sender=SENDER)))
 
 
 def codes(findings: list[Finding]) -> dict[str, Level]:
@@ -38,7 +38,7 @@ def codes(findings: list[Finding]) -> dict[str, Level]:
     return {one.code: one.level for one in findings if one.level is not Level.OK}
 
 
-def test_where_all_is_well_nothing_is_found() -> None:
+def test_a_healthy_bridge_has_no_findings() -> None:
     assert ledger(WELL) == {}
     assert homeserver(GOOD) == {}
 
@@ -50,7 +50,7 @@ def test_where_all_is_well_nothing_is_found() -> None:
         (ForeignDatabaseError("schema 1", hint="start the bridge once"), "schema_wrong"),
     ],
 )
-def test_without_a_database_nothing_else_is_said_of_it(error: CorralError, code: str) -> None:
+def test_a_database_error_is_the_only_ledger_finding(error: CorralError, code: str) -> None:
     assert ledger(LedgerFacts(error)) == {code: Level.FAULT}
 
 
@@ -84,8 +84,8 @@ def test_behind_a_pooler_no_worker_has_a_session() -> None:
     assert ledger(LedgerFacts(pooled=True)) == {}
 
 
-def test_the_cure_of_the_wedge_is_named() -> None:
-    found = list(of_ledger(replace(WELL, wedged_txn="1"), room_capacity=4, capacity=10))
+def test_the_transaction_conflict_hint_names_the_setting() -> None:
+    found = list(check_ledger(replace(WELL, wedged_txn="1"), room_capacity=4, capacity=10))
     [wedge] = [one for one in found if one.code == "txn_id_wedge"]
     assert "BRIDGE_TXN_CONFLICT=epoch" in wedge.hint
 
@@ -110,9 +110,9 @@ def test_each_fault_of_the_homeserver_is_found_alone(wrong: dict[str, object], c
     assert homeserver(replace(GOOD, **wrong)) == {code: Level.FAULT}  # type: ignore[arg-type]
 
 
-def test_what_is_wrong_with_an_agent_keeps_its_code() -> None:
+def test_an_agent_finding_keeps_its_code() -> None:
     problem = fault("card", "card_version_mismatch", "it differs", "look")
-    assert codes(list(of_agent(Examination("scout", (problem,))))) == {
+    assert codes(list(check_agent(Examination("scout", (problem,))))) == {
         "card_version_mismatch": Level.FAULT
     }
-    assert codes(list(of_agent(Examination("scout", (), None, "http://x", "1.0")))) == {}
+    assert codes(list(check_agent(Examination("scout", (), None, "http://x", "1.0")))) == {}

@@ -43,7 +43,7 @@ def codes(found: list[Finding]) -> list[str]:
     ],
 )
 def test_secrets(facts: SecretFacts, code: str) -> None:
-    assert checks.of_secret(facts).code == code
+    assert checks.check_secret(facts).code == code
 
 
 @pytest.mark.parametrize(
@@ -62,7 +62,7 @@ def test_secrets(facts: SecretFacts, code: str) -> None:
     ],
 )
 def test_tasks(facts: TaskFacts, found: list[str]) -> None:
-    assert codes(list(checks.of_tasks(facts, LIMITS))) == found
+    assert codes(list(checks.check_tasks(facts, LIMITS))) == found
 
 
 @pytest.mark.parametrize(
@@ -76,7 +76,7 @@ def test_tasks(facts: TaskFacts, found: list[str]) -> None:
     ],
 )
 def test_service(facts: ServiceFacts, found: list[str]) -> None:
-    assert codes(list(checks.of_service(facts))) == found
+    assert codes(list(checks.check_service(facts))) == found
 
 
 @pytest.mark.parametrize(
@@ -92,4 +92,4 @@ def test_service(facts: ServiceFacts, found: list[str]) -> None:
     ],
 )
 def test_redis(facts: RedisFacts, found: list[str]) -> None:
-    assert codes(list(checks.of_redis(facts))) == found
+    assert codes(list(checks.check_redis(facts))) == found

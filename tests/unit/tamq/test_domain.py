@@ -31,11 +31,11 @@ ACKED = Policy(3, AckMode.ACKNOWLEDGED)
 
 
 def leased(policy: Policy = ACKED) -> Progress:
-    return domain.lease(domain.admitted(policy, NOW), TIMES, NOW)
+    return domain.lease(domain.new_progress(policy, NOW), TIMES, NOW)
 
 
 def awaiting() -> Progress:
-    return domain.written(leased(), 1, TIMES, NOW)
+    return domain.record_write(leased(), 1, TIMES, NOW)
 
 
 def failed() -> Progress:
@@ -57,15 +57,15 @@ def test_the_table_is_the_code() -> None:
 
 
 def test_a_write_completes_or_awaits_as_the_policy_says() -> None:
-    done = domain.written(leased(INJECTED), 1, TIMES, NOW + 7)
+    done = domain.record_write(leased(INJECTED), 1, TIMES, NOW + 7)
     assert (done.state, done.terminal_at_ms) == (State.INJECTED, NOW + 7)
-    waits = domain.written(leased(ACKED), 1, TIMES, NOW)
+    waits = domain.record_write(leased(ACKED), 1, TIMES, NOW)
     assert (waits.state, waits.ack_deadline_at_ms) == (State.AWAITING_ACK, NOW + 30_000)
     assert not waits.leased
 
 
 def test_the_delays_are_5_15_60_300_and_the_last_repeats() -> None:
-    progress, delays = domain.admitted(Policy(9), NOW), []
+    progress, delays = domain.new_progress(Policy(9), NOW), []
     for serial in range(1, 10):
         progress = domain.lease(progress, TIMES, NOW)
         progress = domain.attempt_failed(progress, serial, "busy", TIMES, NOW)
@@ -92,7 +92,7 @@ def test_an_interval_must_be_positive(times: tuple[tuple[int, ...], int, int]) -
         Times(*times)
 
 
-def test_nobody_acknowledged_in_time() -> None:
+def test_an_acknowledgement_timeout_redelivers() -> None:
     """The same message again at once; after the last attempt it is failed."""
     again = domain.ack_timed_out(awaiting(), 1, NOW + 30_000)
     assert (again.state, again.next_attempt_at_ms) == (State.PENDING, NOW + 30_000)
@@ -104,17 +104,17 @@ def test_nobody_acknowledged_in_time() -> None:
 
 @pytest.mark.parametrize(
     "progress",
-    [domain.admitted(ACKED, NOW), leased(), awaiting(), failed(),
-     domain.written(leased(INJECTED), 1, TIMES, NOW)],
+    [domain.new_progress(ACKED, NOW), leased(), awaiting(), failed(),
+     domain.record_write(leased(INJECTED), 1, TIMES, NOW)],
     ids=["pending", "leased", "awaiting_ack", "failed", "injected"],
 )  # fmt: skip
 def test_an_acknowledgement_wins_in_every_state(progress: Progress) -> None:
-    done = domain.acknowledged(progress, NOW + 9)
+    done = domain.record_ack(progress, NOW + 9)
     assert (done.state, done.acknowledged_at_ms) == (State.ACKNOWLEDGED, NOW + 9)
-    assert domain.due(done, TIMES) is None
-    assert domain.acknowledged(done, NOW + 10) is done
+    assert domain.next_deadline(done, TIMES) is None
+    assert domain.record_ack(done, NOW + 10) is done
     with pytest.raises(StaleError):
-        domain.written(done, done.serial, TIMES, NOW)
+        domain.record_write(done, done.serial, TIMES, NOW)
     with pytest.raises(StaleError):
         domain.attempt_failed(done, done.serial, "x", TIMES, NOW)
     with pytest.raises(StaleError):
@@ -122,22 +122,22 @@ def test_an_acknowledgement_wins_in_every_state(progress: Progress) -> None:
 
 
 def test_only_a_failed_message_is_retried_and_its_attempts_begin_again() -> None:
-    again = domain.retried(failed(), NOW + 5)
+    again = domain.reset_for_retry(failed(), NOW + 5)
     assert (again.state, again.attempt_count, again.serial) == (State.PENDING, 0, 1)
     assert (again.next_attempt_at_ms, again.terminal_at_ms) == (NOW + 5, None)
-    for other in (domain.admitted(ACKED, NOW), leased(), awaiting(),
-                  domain.acknowledged(failed(), NOW)):  # fmt: skip
+    for other in (domain.new_progress(ACKED, NOW), leased(), awaiting(),
+                  domain.record_ack(failed(), NOW)):  # fmt: skip
         with pytest.raises(TransitionError):
-            domain.retried(other, NOW)
+            domain.reset_for_retry(other, NOW)
 
 
-def test_a_result_is_heard_only_while_its_own_lease_is_open() -> None:
+def test_a_result_counts_only_during_its_own_lease() -> None:
     expired = domain.attempt_failed(leased(), 1, LEASE_EXPIRED, TIMES, NOW)
     second = domain.lease(expired, TIMES, NOW + 5_000)
     assert second.serial == 2
     for stale in (expired, second):
         with pytest.raises(StaleError):
-            domain.written(stale, 1, TIMES, NOW)
+            domain.record_write(stale, 1, TIMES, NOW)
         with pytest.raises(StaleError):
             domain.attempt_failed(stale, 1, "late", TIMES, NOW)
     with pytest.raises(StaleError):
@@ -149,25 +149,25 @@ def test_a_lease_needs_a_pending_message_without_one() -> None:
         with pytest.raises(TransitionError):
             domain.lease(progress, TIMES, NOW)
     with pytest.raises(TransitionError):
-        domain.lease(replace(domain.admitted(ACKED, NOW), attempt_count=3), TIMES, NOW)
+        domain.lease(replace(domain.new_progress(ACKED, NOW), attempt_count=3), TIMES, NOW)
 
 
 def test_rebinding_keeps_attempts_ends_the_lease_and_takes_the_policy() -> None:
-    moved = domain.rebound(leased(), Policy(7), TIMES, NOW)
+    moved = domain.apply_rebinding(leased(), Policy(7), TIMES, NOW)
     assert (moved.state, moved.attempt_count) == (State.PENDING, 1)
     assert (moved.leased, moved.last_failure_reason) == (False, ENDPOINT_GONE)
     assert moved.policy == Policy(7)
     assert moved.generation == leased().generation + 1
-    waits = domain.rebound(awaiting(), Policy(7), TIMES, NOW)
+    waits = domain.apply_rebinding(awaiting(), Policy(7), TIMES, NOW)
     assert (waits.state, waits.ack_deadline_at_ms) == (State.AWAITING_ACK, NOW + 30_000)
 
 
 def test_rebinding_to_a_policy_whose_attempts_are_used_up_ends_it() -> None:
     used = domain.attempt_failed(leased(), 1, "busy", TIMES, NOW)
-    assert domain.rebound(used, Policy(1), TIMES, NOW).state is State.FAILED
-    assert domain.rebound(used, Policy(2), TIMES, NOW).state is State.PENDING
+    assert domain.apply_rebinding(used, Policy(1), TIMES, NOW).state is State.FAILED
+    assert domain.apply_rebinding(used, Policy(2), TIMES, NOW).state is State.PENDING
     with pytest.raises(TransitionError):
-        domain.rebound(failed(), Policy(5), TIMES, NOW)
+        domain.apply_rebinding(failed(), Policy(5), TIMES, NOW)
 
 
 @given(at=st.integers(0, 2**45), now=st.integers(0, 2**45), longest=st.integers(1, 10**9))
@@ -189,8 +189,10 @@ STEPS = st.lists(
 
 
 @given(steps=STEPS, attempts=st.integers(1, 9), mode=st.sampled_from(AckMode))
-def test_whatever_happens_the_rules_hold(steps: list[str], attempts: int, mode: AckMode) -> None:
-    progress = domain.admitted(Policy(attempts, mode), NOW)
+def test_random_transitions_keep_the_invariants(
+    steps: list[str], attempts: int, mode: AckMode
+) -> None:
+    progress = domain.new_progress(Policy(attempts, mode), NOW)
     for step in steps:
         was = progress
         try:
@@ -202,9 +204,9 @@ def test_whatever_happens_the_rules_hold(steps: list[str], attempts: int, mode: 
         assert progress.serial >= was.serial
         assert 0 <= progress.attempt_count <= progress.policy.max_attempts
         kinds = (progress.next_attempt_at_ms, progress.lease_until_ms, progress.ack_deadline_at_ms)
-        assert sum(one is not None for one in kinds) == progress.is_open
+        assert sum(kind is not None for kind in kinds) == progress.is_open
         assert (progress.terminal_at_ms is None) == progress.is_open
-        coming = domain.due(progress, TIMES)
+        coming = domain.next_deadline(progress, TIMES)
         assert (coming is None) == (not progress.is_open)
         if coming is not None:
             assert 0 <= domain.left_ms(coming[1], coming[2], NOW) <= 300_000
@@ -215,22 +217,22 @@ def take(step: str, was: Progress) -> Progress:
         case "lease":
             return domain.lease(was, TIMES, NOW)
         case "written":
-            return domain.written(was, was.serial, TIMES, NOW)
+            return domain.record_write(was, was.serial, TIMES, NOW)
         case "failed":
             return domain.attempt_failed(was, was.serial, "busy", TIMES, NOW)
         case "stale":
-            return domain.written(was, was.serial - 1, TIMES, NOW)
+            return domain.record_write(was, was.serial - 1, TIMES, NOW)
         case "ack":
-            return domain.acknowledged(was, NOW)
+            return domain.record_ack(was, NOW)
         case "ack_timeout":
             return domain.ack_timed_out(was, was.serial, NOW)
         case "retry":
-            return domain.retried(was, NOW)
-    return domain.rebound(was, Policy(2), TIMES, NOW)
+            return domain.reset_for_retry(was, NOW)
+    return domain.apply_rebinding(was, Policy(2), TIMES, NOW)
 
 
-def test_what_a_message_waits_for() -> None:
-    assert domain.due(domain.admitted(ACKED, NOW), TIMES) == (Due.ATTEMPT, NOW, 0)
-    assert domain.due(leased(), TIMES) == (Due.LEASE, NOW + 30_000, 30_000)
-    assert domain.due(awaiting(), TIMES) == (Due.ACK, NOW + 30_000, 30_000)
-    assert domain.due(failed(), TIMES) is None
+def test_each_state_has_its_next_deadline() -> None:
+    assert domain.next_deadline(domain.new_progress(ACKED, NOW), TIMES) == (Due.ATTEMPT, NOW, 0)
+    assert domain.next_deadline(leased(), TIMES) == (Due.LEASE, NOW + 30_000, 30_000)
+    assert domain.next_deadline(awaiting(), TIMES) == (Due.ACK, NOW + 30_000, 30_000)
+    assert domain.next_deadline(failed(), TIMES) is None

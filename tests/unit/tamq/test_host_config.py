@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from corral.core.settings import load
 from corral.tamq import client, host_config
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Target
 from corral.tamq.main import cli
 from corral.tamq.settings import TamqSettings
 
@@ -36,30 +36,30 @@ def configured(etc: Path, user: str, text: str = "") -> Path:
     return file
 
 
-def test_without_a_file_of_the_host_it_is_the_user_s_own(etc: Path) -> None:
+def test_the_default_socket_is_in_the_runtime_directory(etc: Path) -> None:
     configured(etc, OTHER)
     assert client.default_socket() == Path("/run/user/7/tamq/tamq.sock")
-    host_config.adopt(None)
+    host_config.select_settings_file(None)
     assert host_config.CONFIG not in os.environ
 
 
-def test_the_host_s_file_says_where(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_system_settings_name_the_socket(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     configured(etc, ME)
     assert client.default_socket() == Path(SOCKET)
-    assert Place(None, None).path == Path(SOCKET)
+    assert Target(None, None).path == Path(SOCKET)
     monkeypatch.setenv("TAMQ_SOCKET", "/run/s")
     assert client.default_socket() == Path("/run/s")
 
 
-def test_another_user_s_place_is_the_host_s_or_that_user_s_runtime_directory(etc: Path) -> None:
+def test_another_users_socket_is_found(etc: Path) -> None:
     uid = pwd.getpwnam(OTHER).pw_uid
-    assert Place(None, OTHER).path == Path(f"/run/user/{uid}/tamq/tamq.sock")
+    assert Target(None, OTHER).path == Path(f"/run/user/{uid}/tamq/tamq.sock")
     configured(etc, OTHER)
-    assert Place(None, OTHER).path == Path(SOCKET)
+    assert Target(None, OTHER).path == Path(SOCKET)
 
 
 @pytest.mark.parametrize("text", ["{", "[]", "{}", '{"socket": 7}', "\0"])
-def test_a_file_that_says_nothing_is_none(etc: Path, text: str) -> None:
+def test_a_settings_file_without_a_socket_is_ignored(etc: Path, text: str) -> None:
     configured(etc, ME, text)
     assert client.default_socket() == Path("/run/user/7/tamq/tamq.sock")
 
@@ -71,18 +71,18 @@ def test_no_name_leads_out_of_the_folder(etc: Path, name: str | None) -> None:
     assert host_config.settings_file(name) is None
 
 
-def test_settings_come_from_it_unless_the_environment_names_another(
+def test_the_environment_overrides_the_system_settings_file(
     etc: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(host_config.CONFIG, "")  # so that it is put back
     monkeypatch.delenv(host_config.CONFIG)
     configured(etc, ME)
-    host_config.adopt(None)
+    host_config.select_settings_file(None)
     assert load(TamqSettings).state_dir == Path("/var/lib/tamq/somebody")
     other = etc / "mine.json"
     other.write_text('{"state_dir": "/srv/mine"}')
     monkeypatch.setenv(host_config.CONFIG, str(other))
-    host_config.adopt(None)
+    host_config.select_settings_file(None)
     assert load(TamqSettings).state_dir == Path("/srv/mine")
 
 

@@ -36,7 +36,7 @@ def test_only_the_exact_name_counts(path: Path, name: str) -> None:
         Registry(path).check("local", name)
 
 
-def test_two_clones_of_one_name_are_an_error_and_no_guess(path: Path) -> None:
+def test_a_duplicate_name_is_an_error(path: Path) -> None:
     path.write_text("/a/shop,shop,,\n/b/shop,shop,,\n/src/lib,lib,,\n")
     known = Registry(path)
     for sender, target in (("local", "shop"), ("shop", "lib")):
@@ -45,7 +45,7 @@ def test_two_clones_of_one_name_are_an_error_and_no_guess(path: Path) -> None:
     known.check("local", "lib")
 
 
-def test_one_clone_listed_twice_is_one(path: Path) -> None:
+def test_a_clone_listed_twice_counts_once(path: Path) -> None:
     path.write_text("/a/shop,shop,,\n/a/shop,shop,,\n")
     Registry(path).check("local", "shop")
 
@@ -60,7 +60,7 @@ def test_a_group_that_keeps_an_old_name_does_not_count(path: Path) -> None:
         known.check("local", "shop")
 
 
-def test_it_is_read_again_when_it_changes_and_only_then(path: Path) -> None:
+def test_the_registry_reloads_only_after_a_change(path: Path) -> None:
     known = Registry(path)
     known.check("local", "shop")
     before = path.stat()
@@ -75,7 +75,7 @@ def test_it_is_read_again_when_it_changes_and_only_then(path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "\n", "x", "only\n\n", "/a,,,\n"])
-def test_lines_without_a_name_are_none(path: Path, text: str) -> None:
+def test_lines_without_a_name_are_ignored(path: Path, text: str) -> None:
     path.write_text(text)
     known = Registry(path)
     known.refresh()
@@ -88,7 +88,7 @@ def test_names_and_paths_may_hold_anything(path: Path) -> None:
     known.check("a,b", "café")
 
 
-def test_a_file_that_cannot_be_read_is_no_verdict(path: Path, tmp_path: Path) -> None:
+def test_an_unreadable_registry_is_unavailable(path: Path, tmp_path: Path) -> None:
     """Nothing is called unknown on the word of a file that was not read."""
     with pytest.raises(UnavailableTamqError, match="cannot be read") as caught:
         Registry(tmp_path).check("local", "shop")
@@ -100,7 +100,7 @@ def test_a_file_that_cannot_be_read_is_no_verdict(path: Path, tmp_path: Path) ->
     Registry(path).check("local", "b")
 
 
-def test_where_gita_keeps_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_default_path_matches_gita(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     for name in ("GITA_PROJECT_HOME", "XDG_CONFIG_HOME"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -111,7 +111,7 @@ def test_where_gita_keeps_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) ->
     assert registry.default_path() == Path("/g/gita/repos.csv")
 
 
-def test_a_refusal_says_what_the_registry_is(path: Path) -> None:
+def test_a_refusal_describes_the_registry(path: Path) -> None:
     with pytest.raises(UnknownRepoError, match=r"repos\.csv, which has 2 names"):
         Registry(path).check("local", "other")
     path.write_bytes(b"garbage\x00\xff\n")

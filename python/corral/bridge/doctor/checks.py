@@ -39,7 +39,7 @@ class LedgerFacts:
     commit_stalled: bool = False
 
 
-def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
+def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
     if facts.error is not None:
         code = {
             "ledger_unavailable": "database_unreachable",
@@ -56,17 +56,17 @@ def of_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Itera
     else:
         hint = "connect to the primary, or turn off default_transaction_read_only"
         yield fault("database", "database_read_only", "the database is read-only", hint)
-    yield from _clock(facts.clock_off_s)
-    yield from _workers(facts)
-    yield from _queue(facts, room_capacity, capacity)
-    yield from _wedge(facts)
+    yield from _check_clock(facts.clock_off_s)
+    yield from _check_workers(facts)
+    yield from _check_queue(facts, room_capacity, capacity)
+    yield from _check_transactions(facts)
     if facts.ambiguous or facts.dead:
         text = f"{facts.ambiguous} jobs ended ambiguous and {facts.dead} dead, and are not resolved"
         hint = "compare the agents' logs with their message ids, then: a2a-bridge resolve JOB"
         yield warning("outcomes", "jobs_unresolved", text, hint)
 
 
-def of_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> Iterator[Finding]:
+def check_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> Iterator[Finding]:
     """`unset` names the access settings that the operator has not chosen."""
     if unset and facts.open_by_default:
         text = "access is open to users of any server, as it was before the upgrade"
@@ -78,7 +78,7 @@ def of_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> Ite
         yield ok("access", "set by allowed_senders")
 
 
-def _clock(off_s: float) -> Iterator[Finding]:
+def _check_clock(off_s: float) -> Iterator[Finding]:
     if abs(off_s) > CLOCK_OFF_MAX_S:
         side = "ahead of" if off_s > 0 else "behind"
         text = f"this machine's clock is {abs(off_s):.0f} s {side} the database's"
@@ -88,7 +88,7 @@ def _clock(off_s: float) -> Iterator[Finding]:
         yield ok("clock", f"within {CLOCK_OFF_MAX_S:.0f} s of the database's")
 
 
-def _workers(facts: LedgerFacts) -> Iterator[Finding]:
+def _check_workers(facts: LedgerFacts) -> Iterator[Finding]:
     if not facts.workers_alive and not facts.pooled:
         text = "no worker has a session with the database"
         hint = "start it with a2a-bridge run; if it is running, see its log and GET /readyz"
@@ -101,21 +101,21 @@ def _workers(facts: LedgerFacts) -> Iterator[Finding]:
         yield ok("worker", f"{facts.workers_alive} running; no job is overdue")
 
 
-def _queue(facts: LedgerFacts, room_capacity: int, capacity: int) -> Iterator[Finding]:
-    said = f"{facts.open_jobs} of {capacity} open jobs, {facts.fullest_room} of {room_capacity} in "
-    said += f"the fullest room, the oldest {facts.oldest_s:.0f} s old"
+def _check_queue(facts: LedgerFacts, room_capacity: int, capacity: int) -> Iterator[Finding]:
+    text = f"{facts.open_jobs} of {capacity} open jobs, {facts.fullest_room} of {room_capacity} in "
+    text += f"the fullest room, the oldest {facts.oldest_s:.0f} s old"
     hint = "look for a slow agent with a2a-bridge jobs list; a full queue rejects requests"
     if facts.open_jobs >= capacity:
-        yield fault("queue", "queue_full", said, hint)
+        yield fault("queue", "queue_full", text, hint)
     elif facts.fullest_room >= room_capacity:
-        yield fault("queue", "room_queue_full", said, hint)
+        yield fault("queue", "room_queue_full", text, hint)
     elif facts.open_jobs >= QUEUE_WARN_SHARE * capacity:
-        yield warning("queue", "queue_nearly_full", said, hint)
+        yield warning("queue", "queue_nearly_full", text, hint)
     else:
-        yield ok("queue", said)
+        yield ok("queue", text)
 
 
-def _wedge(facts: LedgerFacts) -> Iterator[Finding]:
+def _check_transactions(facts: LedgerFacts) -> Iterator[Finding]:
     if facts.wedged_txn is None:
         yield ok("transactions", "no transaction id conflict")
         return
@@ -145,7 +145,7 @@ class HomeserverFacts:
     rooms: Sequence[tuple[str, str, str]] = ()  # room, agent, code
 
 
-def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[Finding]:
+def check_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[Finding]:
     """Check the homeserver. `sender` is the user that the settings expect."""
     if facts.reachable:
         hint = "check that the homeserver is running and that homeserver_url is correct"
@@ -163,7 +163,7 @@ def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[
         yield fault("homeserver", "registration_differs", text, hint)
     else:
         yield ok("homeserver", f"{url} accepts the bridge as {facts.sender}")
-    yield from _ping(facts.ping)
+    yield from _check_ping(facts.ping)
     for agent, code in facts.ghosts.items():
         if code:
             text = f"the user of {agent} cannot be used ({code})"
@@ -171,7 +171,7 @@ def of_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[
             yield fault("ghosts", "ghost_not_ours", text, hint)
     if facts.ghosts and not any(facts.ghosts.values()):
         yield ok("ghosts", f"{len(facts.ghosts)} have their accounts and devices")
-    yield from _rooms(facts.rooms)
+    yield from _check_rooms(facts.rooms)
 
 
 _PINGS: Final = {
@@ -203,15 +203,15 @@ _PINGS: Final = {
 }
 
 
-def _ping(code: str) -> Iterator[Finding]:
+def _check_ping(code: str) -> Iterator[Finding]:
     if not code:
         yield ok("delivery", "the homeserver reaches the bridge, and hs_token matches")
         return
     if code == NO_PING:
         yield ok("delivery", "not checked: the homeserver has no appservice ping")
         return
-    known = (f"ping_{code}", f"the appservice ping failed ({code})", "see the server log")
-    name, text, hint = _PINGS.get(code, known)
+    default = (f"ping_{code}", f"the appservice ping failed ({code})", "see the server log")
+    name, text, hint = _PINGS.get(code, default)
     yield fault("delivery", name, text, hint)
 
 
@@ -224,14 +224,14 @@ _ROOMS: Final = {
 }
 
 
-def _rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
+def _check_rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
     for room_id, agent, code in rooms:
         if code:
-            said, hint = _ROOMS.get(
+            text, hint = _ROOMS.get(
                 code, (f"could not read the room ({code})", "see the server log")
             )
             name = f"ghost_{code}" if code in _ROOMS else "room_unknown"
-            yield fault("rooms", name, f"the user of {agent} {said}: {room_id}", hint)
+            yield fault("rooms", name, f"the user of {agent} {text}: {room_id}", hint)
     if rooms and not any(code for _, _, code in rooms):
         yield ok("rooms", f"in {len(rooms)} rooms with open jobs the agents may post")
 
@@ -239,7 +239,7 @@ def _rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
 # ---- the agents -----------------------------------------------------------------------------
 
 
-def of_agent(found: Examination) -> Iterator[Finding]:
+def check_agent(found: Examination) -> Iterator[Finding]:
     check = f"agent {found.agent}"
     for finding in found.findings:
         yield Finding(check, finding.level, finding.code, finding.text, finding.hint)

@@ -14,10 +14,10 @@ from corral.bridge.doctor.checks import (
     WAITING_S,
     HomeserverFacts,
     LedgerFacts,
-    of_access,
-    of_agent,
-    of_homeserver,
-    of_ledger,
+    check_access,
+    check_agent,
+    check_homeserver,
+    check_ledger,
 )
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import Target, check, check_sessions, connection, faults_named
@@ -33,29 +33,29 @@ SQL: Final = load_sql("corral.bridge", "sql/doctor.sql")
 ROOMS_MAX: Final = 20
 
 
-async def examine(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[Finding]:
+async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[Finding]:
     """Return all findings, in order. `rooms` are checked in addition to those with open jobs."""
     target = Target(settings.database.get_secret_value(), settings.database_pooled)
-    ledger, agents = await asyncio.gather(ledger_facts(target), _agents(settings))
+    ledger, agents = await asyncio.gather(ledger_facts(target), _check_agents(settings))
     checked = dict.fromkeys([*ledger.rooms, *product(rooms, settings.agents)])
     homeserver = await homeserver_facts(settings, list(checked))
     per_room, total = settings.room_queue_capacity, settings.global_queue_capacity
-    found = list(of_ledger(ledger, room_capacity=per_room, capacity=total))
+    findings = list(check_ledger(ledger, room_capacity=per_room, capacity=total))
     if ledger.error is None:
-        found += of_access(ledger, settings.unset_access, settings.server_name)
+        findings += check_access(ledger, settings.unset_access, settings.server_name)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
-    found += of_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
+    findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
     if settings.encryption and ledger.error is None:
         from corral.bridge.encryption import doctor
 
-        found += await doctor.check_encryption(settings, target)
-    return found + agents
+        findings += await doctor.check_encryption(settings, target)
+    return findings + agents
 
 
-async def _agents(settings: BridgeSettings) -> list[Finding]:
+async def _check_agents(settings: BridgeSettings) -> list[Finding]:
     targets = service.agent_targets(settings).values()
-    found = await asyncio.gather(*(card_checks.check_agent(target) for target in targets))
-    return [finding for one in found for finding in of_agent(one)]
+    examinations = await asyncio.gather(*(card_checks.check_agent(target) for target in targets))
+    return [finding for result in examinations for finding in check_agent(result)]
 
 
 # ---- the ledger -----------------------------------------------------------------------------
@@ -63,26 +63,26 @@ async def _agents(settings: BridgeSettings) -> list[Finding]:
 
 async def ledger_facts(target: Target) -> LedgerFacts:
     try:
-        async with connection(target) as made:
-            await check(made)
+        async with connection(target) as conn:
+            await check(conn)
             await check_sessions(target)
-            return await _ledger(made, pooled=target.pooled)
+            return await _query_ledger(conn, pooled=target.pooled)
     except CorralError as error:
         return LedgerFacts(error)
 
 
-async def _ledger(made: Any, *, pooled: bool) -> LedgerFacts:
+async def _query_ledger(conn: Any, *, pooled: bool) -> LedgerFacts:
     with faults_named():
         before = datetime.now(UTC)
-        now = await made.fetchrow(SQL["now"])
+        now = await conn.fetchrow(SQL["now"])
         middle = before + (datetime.now(UTC) - before) / 2
-        workers = await made.fetchrow(SQL["workers"])
-        jobs = await made.fetchrow(SQL["jobs"], timedelta(seconds=WAITING_S))
-        uncertain = await made.fetchrow(SQL["uncertain"])
-        wedge = await made.fetchrow(SQL["wedge"])
-        rooms = await made.fetch(SQL["rooms"], ROOMS_MAX)
-        open_by_default = await made.fetchval(conversations.SQL["open_by_default"])
-        stalled = now["writable"] and await _commit_stalls(made)
+        workers = await conn.fetchrow(SQL["workers"])
+        jobs = await conn.fetchrow(SQL["jobs"], timedelta(seconds=WAITING_S))
+        uncertain = await conn.fetchrow(SQL["uncertain"])
+        wedge = await conn.fetchrow(SQL["wedge"])
+        rooms = await conn.fetch(SQL["rooms"], ROOMS_MAX)
+        open_by_default = await conn.fetchval(conversations.SQL["open_by_default"])
+        stalled = now["writable"] and await _commit_stalls(conn)
     return LedgerFacts(
         writable=now["writable"],
         commit_stalled=stalled,
@@ -101,9 +101,9 @@ async def _ledger(made: Any, *, pooled: bool) -> LedgerFacts:
     )
 
 
-async def _commit_stalls(made: Any) -> bool:
+async def _commit_stalls(conn: Any) -> bool:
     try:
-        await made.execute(SQL["commit"], timeout=COMMIT_TIMEOUT_S)
+        await conn.execute(SQL["commit"], timeout=COMMIT_TIMEOUT_S)
     except TimeoutError:
         return True
     return False
@@ -118,30 +118,30 @@ async def homeserver_facts(
     async with MatrixRooms(service.rooms_options(settings)) as client:
         who = await client.whoami()
         if not isinstance(who, str):
-            code = _code(who)
+            code = _error_code(who)
             refused = code in {"m_unknown_token", "m_missing_token", "http_401", "m_forbidden"}
             return HomeserverFacts(token=code) if refused else HomeserverFacts(reachable=code)
         pinged = await client.ping(new_uuid())
-        ghosts = {agent: _code(await client.prepare(agent)) for agent in settings.agents}
-        seen = [
-            (room_id, agent, await _in_room(client, agent, room_id))
+        ghosts = {agent: _error_code(await client.prepare(agent)) for agent in settings.agents}
+        room_codes = [
+            (room_id, agent, await _probe_room(client, agent, room_id))
             for room_id, agent in rooms
             if not ghosts.get(agent, "unknown")
         ]
-        ping = "" if isinstance(pinged, Pinged) else _code(pinged)
+        ping = "" if isinstance(pinged, Pinged) else _error_code(pinged)
         if ping in UNSUPPORTED:  # whoami worked, so a bare 404 is no outage
             ping = NO_PING
-        return HomeserverFacts(sender=who, ping=ping, ghosts=ghosts, rooms=seen)
+        return HomeserverFacts(sender=who, ping=ping, ghosts=ghosts, rooms=room_codes)
 
 
-async def _in_room(client: MatrixRooms, agent: str, room_id: str) -> str:
+async def _probe_room(client: MatrixRooms, agent: str, room_id: str) -> str:
     answer = await client.may_speak(agent, room_id)
     if isinstance(answer, bool):
         return "" if answer else "may_not_speak"
-    return "not_in_room" if isinstance(answer, Forbidden) else _code(answer)
+    return "not_in_room" if isinstance(answer, Forbidden) else _error_code(answer)
 
 
-def _code(problem: Problem | None) -> str:
+def _error_code(problem: Problem | None) -> str:
     if problem is None:
         return ""
     return "limited" if isinstance(problem, Limited) else problem.code

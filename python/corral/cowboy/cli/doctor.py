@@ -45,11 +45,12 @@ def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: 
 
     settings = settings_of_host()
     names = [agent] if agent else settings.agents()
-    by_agent = {name: _findings(name, probe_acl) for name in names}
-    reports = [doctor_output.fields(name, findings) for name, findings in by_agent.items()]
+    by_agent = {name: _diagnose_agent(name, probe_acl) for name in names}
+    reports = [doctor_output.format_json(name, findings) for name, findings in by_agent.items()]
     healthy = bool(reports) and all(report["healthy"] for report in reports)
     text = "\n\n".join(
-        doctor_output.text(name, findings, show_all=show_all) for name, findings in by_agent.items()
+        doctor_output.format_text(name, findings, show_all=show_all)
+        for name, findings in by_agent.items()
     )
     output.show(
         {"healthy": healthy, "agents": reports}, text or f"no agents in {settings.config_dir}"
@@ -57,15 +58,15 @@ def doctor(output: Output, agent: str | None, probe_acl: Path | None, show_all: 
     return 0 if healthy else EXIT_UNHEALTHY
 
 
-def _findings(agent: str, secrets: Path | None) -> "Sequence[Finding]":
+def _diagnose_agent(agent: str, secrets: Path | None) -> "Sequence[Finding]":
     from corral.core.errors import CorralError
     from corral.core.findings import absent, unknown
     from corral.cowboy.doctor import acl_probe
     from corral.cowboy.doctor.checks import diagnose
-    from corral.cowboy.doctor.collect import examine
+    from corral.cowboy.doctor.collect import collect_facts
 
     settings = settings_of_host()
-    findings = diagnose(examine(settings, agent))
+    findings = diagnose(collect_facts(settings, agent))
     if secrets is None:
         return [*findings, absent("acl", "skipped without --probe-acl")]
     try:

@@ -10,7 +10,7 @@ from corral.cowboy.cli import tables
 GREEN: Final = frozenset({Result.OK, Result.ABSENT})
 
 
-def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
+def format_json(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
     return {
         "agent": agent,
         "healthy": is_healthy(findings),
@@ -26,7 +26,7 @@ def fields(agent: str, findings: Sequence[Finding]) -> dict[str, Any]:
     }
 
 
-def text(agent: str, findings: Sequence[Finding], *, show_all: bool) -> str:
+def format_text(agent: str, findings: Sequence[Finding], *, show_all: bool) -> str:
     """Format a summary line, then each problem (or every finding) with its fix."""
     counts = Counter(finding.result for finding in findings)
     parts = [f"{counts[Result.OK]} checks ok"]

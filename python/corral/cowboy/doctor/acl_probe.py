@@ -35,13 +35,13 @@ class Probe:
     denied: Sequence[Words]
 
 
-def probes(agent: str, sources: Mapping[str, SourceConfig]) -> list[Probe]:
+def build_probes(agent: str, sources: Mapping[str, SourceConfig]) -> list[Probe]:
     """Return the probes for every identity that an agent uses."""
-    found = [_agent(agent, list(sources.values()))]
-    found += [_source(agent, source) for source in sources.values()]
+    probes = [_agent_probe(agent, list(sources.values()))]
+    probes += [_source_probe(agent, source) for source in sources.values()]
     inboxes = [source.stream for source in sources.values()]
     return [
-        *found,
+        *probes,
         Probe(
             OPERATOR,
             [("PING",), *(("XLEN", inbox) for inbox in inboxes)],
@@ -59,7 +59,7 @@ def probes(agent: str, sources: Mapping[str, SourceConfig]) -> list[Probe]:
     ]
 
 
-def _agent(agent: str, sources: Sequence[SourceConfig]) -> Probe:
+def _agent_probe(agent: str, sources: Sequence[SourceConfig]) -> Probe:
     allowed: list[Words] = [("PING",)]
     for source in sources:
         allowed += [
@@ -73,7 +73,7 @@ def _agent(agent: str, sources: Sequence[SourceConfig]) -> Probe:
     return Probe(agent_username(agent), allowed, denied)
 
 
-def _source(agent: str, source: SourceConfig) -> Probe:
+def _source_probe(agent: str, source: SourceConfig) -> Probe:
     return Probe(
         f"source.{agent}.{source.source}",
         [("PING",), ("HGET", source.sent_key, _NO_FIELD), ("XACK", source.outbox, "source", "0-0")],
@@ -96,10 +96,10 @@ def probe_all(
     except CorralError as error:
         fix = "set COWBOY_REDIS_URL, or run this as root"
         return [unknown("acl", error.message, fix, verb="probed")]
-    return [_finding(probe, endpoint, folder) for probe in probes(agent, sources)]
+    return [_check_identity(probe, endpoint, folder) for probe in build_probes(agent, sources)]
 
 
-def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
+def _check_identity(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
     check, path = f"acl {probe.identity}", folder / f"redis-{probe.identity}"
     try:
         secret = files.read_secret(path, SECRET_MAX_BYTES)
@@ -108,7 +108,7 @@ def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
         return unknown(check, error.message, fix, verb="probed")
     identity = replace(endpoint, username=probe.identity, password=secret)
     try:
-        faults = asyncio.run(_try(identity, probe))
+        faults = asyncio.run(_run_probe(identity, probe))
     except RedisFault as fault:
         fix = "compare its secret with the ACL; restart Redis after a change"
         return failed(check, fault.message, fix)
@@ -119,7 +119,7 @@ def _finding(probe: Probe, endpoint: RedisEndpoint, folder: Path) -> Finding:
     return ok(check, tried)
 
 
-async def _try(endpoint: RedisEndpoint, probe: Probe) -> list[str]:
+async def _run_probe(endpoint: RedisEndpoint, probe: Probe) -> list[str]:
     faults = []
     async with open_wire(endpoint) as wire:
         replies = await wire.pipeline([*probe.allowed, *probe.denied])

@@ -55,7 +55,7 @@ def diagnose(facts: Examined) -> list[Finding]:
     return [finding for check in CHECKS for finding in check(facts)]
 
 
-def configuration(facts: Examined) -> Iterator[Finding]:
+def check_configuration(facts: Examined) -> Iterator[Finding]:
     if facts.config_error:
         fix = "fix sources.json or its generator; 'cowboy check-config' lists every error"
         yield failed("configuration", facts.config_error, fix)
@@ -64,7 +64,7 @@ def configuration(facts: Examined) -> Iterator[Finding]:
     yield from facts.commands
 
 
-def files(facts: Examined) -> Iterator[Finding]:
+def check_files(facts: Examined) -> Iterator[Finding]:
     good = 0
     for file in facts.files:
         if file.error:
@@ -85,26 +85,26 @@ def files(facts: Examined) -> Iterator[Finding]:
         yield ok("files", f"{good} files and folders are private")
 
 
-def disk(facts: Examined) -> Iterator[Finding]:
-    for one in facts.disks:
-        if one.free_bytes is None:
-            yield unknown("disk", f"{one.path}: {one.error}", "run this as root")
-        elif one.free_bytes < DISK_FREE_MIN_BYTES:
-            free = f"{one.free_bytes // (1024 * 1024)} MiB free"
+def check_disk(facts: Examined) -> Iterator[Finding]:
+    for disk in facts.disks:
+        if disk.free_bytes is None:
+            yield unknown("disk", f"{disk.path}: {disk.error}", "run this as root")
+        elif disk.free_bytes < DISK_FREE_MIN_BYTES:
+            free = f"{disk.free_bytes // (1024 * 1024)} MiB free"
             yield failed(
-                "disk", f"{one.path}: {free}", "free some space; work resumes automatically"
+                "disk", f"{disk.path}: {free}", "free some space; work resumes automatically"
             )
-        elif one.free_inodes == 0:
+        elif disk.free_inodes == 0:
             yield failed(
                 "disk",
-                f"{one.path}: no inodes free",
+                f"{disk.path}: no inodes free",
                 "delete files, or use a file system with more inodes",
             )
         else:
-            yield ok("disk", f"{one.path}: {one.free_bytes // (1024 * 1024)} MiB free")
+            yield ok("disk", f"{disk.path}: {disk.free_bytes // (1024 * 1024)} MiB free")
 
 
-def daemon(facts: Examined) -> Iterator[Finding]:
+def check_daemon(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
         unit = f"'systemctl status cowboy-{facts.agent}'"
         yield failed(
@@ -119,8 +119,8 @@ def daemon(facts: Examined) -> Iterator[Finding]:
         yield ok("daemon", f"answers, version {version}")
 
 
-def poll(facts: Examined) -> Iterator[Finding]:
-    for source, status in _sources(facts):
+def check_poll(facts: Examined) -> Iterator[Finding]:
+    for source, status in _source_statuses(facts):
         check = f"poll {source}"
         if status is None:
             yield unknown(check, "the daemon is unavailable", _START_DAEMON)
@@ -154,14 +154,14 @@ _POLL_FIXES: Final = {
 }
 
 
-def runner(facts: Examined) -> Iterator[Finding]:
+def check_runner(facts: Examined) -> Iterator[Finding]:
     if facts.daemon.error:
         yield unknown("runner", "the daemon is unavailable", _START_DAEMON)
         return
-    found = facts.daemon.status.get("runner")
-    if found is None:
+    status = facts.daemon.status.get("runner")
+    if status is None:
         yield absent("runner", "no source needs one")
-    elif not found.get("connected"):
+    elif not status.get("connected"):
         unit = f"cowboy-runner-{facts.agent}"
         fix = f"start 'cowboy runner {facts.agent}'; 'journalctl -u {unit}' shows why it stopped"
         yield failed("runner", "the runner is unreachable: no turn can start", fix)
@@ -169,74 +169,76 @@ def runner(facts: Examined) -> Iterator[Finding]:
         yield ok("runner", "connected")
 
 
-def session(facts: Examined) -> Iterator[Finding]:
-    for one in facts.sessions:
-        check, where = f"session {one.source}", f"at {one.socket}"
-        if one.hidden:
+def check_sessions(facts: Examined) -> Iterator[Finding]:
+    for session in facts.sessions:
+        check, where = f"session {session.source}", f"at {session.socket}"
+        if session.hidden:
             yield unknown(check, f"no permission to query {where}", "run this as root")
-        elif one.error:
+        elif session.error:
             fix = "start the TAMQ of the runner's user: its unit, or 'tamq serve'; turns wait"
-            yield failed(check, f"{one.error} {where}", fix)
-        elif one.foreign:
+            yield failed(check, f"{session.error} {where}", fix)
+        elif session.foreign:
             fix = "run the runner as the user who owns the sessions"
             yield failed(check, f"the TAMQ {where} does not belong to the runner's user", fix)
-        elif one.live == 0:
-            fix = f"start one: tamq run --repo {one.repo} -- COMMAND; until then turns wait"
-            yield failed(check, f"no live session serves {one.repo}", fix)
-        elif (one.live or 0) > 1:
+        elif session.live == 0:
+            fix = f"start one: tamq run --repo {session.repo} -- COMMAND; until then turns wait"
+            yield failed(check, f"no live session serves {session.repo}", fix)
+        elif (session.live or 0) > 1:
             fix = "end or 'tamq detach' all but one; until then turns wait"
-            yield failed(check, f"{one.live} live sessions serve {one.repo}", fix)
+            yield failed(check, f"{session.live} live sessions serve {session.repo}", fix)
         else:
-            seen = "only its user sees its sessions" if one.live is None else "one live session"
-            yield ok(check, f"TAMQ answers; {seen}")
+            detail = (
+                "only its user sees its sessions" if session.live is None else "one live session"
+            )
+            yield ok(check, f"TAMQ answers; {detail}")
 
 
-def ledger_integrity(facts: Examined) -> Iterator[Finding]:
-    found = facts.daemon.integrity
-    if found is None:
-        why = facts.daemon.integrity_error or "the daemon is unavailable"
-        yield unknown("ledger integrity", why, _START_DAEMON)
-    elif found != "ok":
+def check_ledger_integrity(facts: Examined) -> Iterator[Finding]:
+    integrity = facts.daemon.integrity
+    if integrity is None:
+        reason = facts.daemon.integrity_error or "the daemon is unavailable"
+        yield unknown("ledger integrity", reason, _START_DAEMON)
+    elif integrity != "ok":
         yield failed(
-            "ledger integrity", found, "stop the daemon, restore: docs/runbooks/lost-ledger.md"
+            "ledger integrity", integrity, "stop the daemon, restore: docs/runbooks/lost-ledger.md"
         )
     else:
         yield ok("ledger integrity", "integrity check passed")
 
 
-def ledger_schema(facts: Examined) -> Iterator[Finding]:
+def check_ledger_schema(facts: Examined) -> Iterator[Finding]:
     check, file, want = "ledger schema", facts.ledger, facts.schema
     running = facts.daemon.status.get("ledger", {}).get("schema")
     # A running daemon has already verified that it can use the schema.
     usable = running is not None and running > want and file.schema in (None, running)
     of_daemon = usable or (running is not None and running < want) or file.schema is None
-    found = running if of_daemon else file.schema
+    schema = running if of_daemon else file.schema
     if file.application_id not in (None, facts.application_id) and file.application_id != 0:
         yield failed(check, "the file belongs to another program", "restore the agent's ledger")
-    elif found is None and not file.exists and not file.error:
+    elif schema is None and not file.exists and not file.error:
         yield failed(
             check,
             "there is no ledger",
             "start the daemon; if the ledger was lost, see the check 'ledger'",
         )
-    elif found is None:
+    elif schema is None:
         yield unknown(check, file.error or "the file has no header", "run this as root")
     elif usable:
-        yield ok(check, f"schema {found} is newer, but compatible with this version")
-    elif found > want:
-        text = f"schema {found}, this program supports {want}"
+        yield ok(check, f"schema {schema} is newer, but compatible with this version")
+    elif schema > want:
+        text = f"schema {schema}, this program supports {want}"
         hint = "start the daemon; if it refuses the schema, run the version that wrote it"
         yield failed(check, text, hint)
-    elif found < want:
-        text = f"schema {found} is older than {want}"
+    elif schema < want:
+        text = f"schema {schema} is older than {want}"
         yield failed(check, text, "start the daemon of this version: it migrates the ledger")
     else:
-        yield ok(check, f"schema {found}")
+        yield ok(check, f"schema {schema}")
 
 
-def ledger_owner(facts: Examined) -> Iterator[Finding]:
+def check_ledger_owner(facts: Examined) -> Iterator[Finding]:
     ours = facts.daemon.status.get("ledger", {}).get("uuid")
-    for source, status in _sources(facts):
+    for source, status in _source_statuses(facts):
         check, stream = f"ledger {source}", facts.redis.sources.get(source)
         adopt = "find the right ledger, or 'cowboy adopt': docs/runbooks/lost-ledger.md"
         if stream is None or stream.refused:
@@ -245,9 +247,7 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
             text = "no ledger has served this stream yet"
             if ours and status is not None and status.get("state") in _CLAIMED:
                 lost = "Redis has lost the source's ledger key"
-                yield unknown(
-                    check, lost, "if this persists, see docs/runbooks/redis-lost-data.md"
-                )
+                yield unknown(check, lost, "if this persists, see docs/runbooks/redis-lost-data.md")
             else:
                 yield ok(check, text) if ours else unknown(check, text, _START_DAEMON)
         elif not facts.ledger.exists and not facts.ledger.error and not ours:
@@ -264,14 +264,14 @@ def ledger_owner(facts: Examined) -> Iterator[Finding]:
             yield ok(check, f"{ours}, commit {status.get('sequence')}")
 
 
-def anomalies(facts: Examined) -> Iterator[Finding]:
-    found = facts.daemon.anomalies
-    if found is None:
-        why = facts.daemon.anomalies_error or "the daemon is unavailable"
-        yield unknown("anomalies", why, _START_DAEMON)
+def check_anomalies(facts: Examined) -> Iterator[Finding]:
+    by_source = facts.daemon.anomalies
+    if by_source is None:
+        reason = facts.daemon.anomalies_error or "the daemon is unavailable"
+        yield unknown("anomalies", reason, _START_DAEMON)
         return
     bad = 0
-    for source, rows in found.items():
+    for source, rows in by_source.items():
         for row in rows:
             fix = ANOMALIES.get(str(row["kind"]))
             if fix is not None:
@@ -283,13 +283,13 @@ def anomalies(facts: Examined) -> Iterator[Finding]:
         yield ok("anomalies", "none in 24 h")
 
 
-def clock(facts: Examined) -> Iterator[Finding]:
+def check_clock(facts: Examined) -> Iterator[Finding]:
     step_s = facts.daemon.status.get("clock_step_s")
     newest = [s.newest_id for s in facts.redis.sources.values() if s.newest_id is not None]
     if step_s is None and not newest:
         yield unknown("clock", "no timestamps from the daemon or Redis to compare", _START_DAEMON)
         return
-    ahead_ms = max((_ms(each) - facts.now_ms for each in newest), default=0)
+    ahead_ms = max((_entry_time_ms(each) - facts.now_ms for each in newest), default=0)
     if ahead_ms > CLOCK_AHEAD_MAX_MS:
         yield failed(
             "clock",
@@ -308,11 +308,11 @@ def clock(facts: Examined) -> Iterator[Finding]:
         yield ok("clock", "no clock jump, and no id is in the future")
 
 
-def _ms(entry: str) -> int:
+def _entry_time_ms(entry: str) -> int:
     return int.from_bytes(pack_id(entry.encode())[:8], "big")
 
 
-def redis(facts: Examined) -> Iterator[Finding]:
+def check_redis(facts: Examined) -> Iterator[Finding]:
     if facts.redis.error:
         if facts.redis.down:
             fix = "start Redis, or correct redis_url, the namespace or the TLS certificates"
@@ -340,7 +340,7 @@ def redis(facts: Examined) -> Iterator[Finding]:
         yield from storage.check(facts.redis.info, facts.message_max_bytes, facts.min_replicas)
 
 
-def anonymous(facts: Examined) -> Iterator[Finding]:
+def check_anonymous_access(facts: Examined) -> Iterator[Finding]:
     if facts.redis.anonymous == "refused":
         yield ok("anonymous access", "refused")
     elif facts.redis.anonymous == "admitted":
@@ -348,12 +348,12 @@ def anonymous(facts: Examined) -> Iterator[Finding]:
         text = "Redis accepts unauthenticated clients: its user 'default' is on"
         yield failed("anonymous access", text, fix)
     else:
-        why = facts.redis.anonymous_error or facts.redis.error or "Redis was not queried"
-        yield unknown("anonymous access", why, _FIX_REDIS)
+        reason = facts.redis.anonymous_error or facts.redis.error or "Redis was not queried"
+        yield unknown("anonymous access", reason, _FIX_REDIS)
 
 
-def group(facts: Examined) -> Iterator[Finding]:
-    for source, status in _sources(facts):
+def check_group(facts: Examined) -> Iterator[Finding]:
+    for source, status in _source_statuses(facts):
         check, stream = f"group {source}", facts.redis.sources.get(source)
         if stream is None or stream.has_group is None:
             yield _stream_unread(check, facts, stream)
@@ -362,10 +362,10 @@ def group(facts: Examined) -> Iterator[Finding]:
             what = "the stream has no group 'cowboy'" if stream.has_stream else "no stream yet"
             yield failed(check, what, fix)
         elif stream.skipped is None:
-            why = "the daemon is unavailable"
+            reason = "the daemon is unavailable"
             if status is not None:
-                why = "the source is not running, or has too many pending entries"
-            yield unknown(check, why, _START_DAEMON)
+                reason = "the source is not running, or has too many pending entries"
+            yield unknown(check, reason, _START_DAEMON)
         elif stream.skipped:
             text = f"{len(stream.skipped)} entries were skipped, starting with {stream.skipped[0]}"
             fix = (
@@ -377,7 +377,7 @@ def group(facts: Examined) -> Iterator[Finding]:
             yield ok(check, "exists, and has skipped no entries")
 
 
-def consumers(facts: Examined) -> Iterator[Finding]:
+def check_consumers(facts: Examined) -> Iterator[Finding]:
     for source, own in facts.consumers.items():
         check, stream = f"consumers {source}", facts.redis.sources.get(source)
         if stream is None or stream.consumers is None:
@@ -388,37 +388,39 @@ def consumers(facts: Examined) -> Iterator[Finding]:
             continue
         foreign = [c for c in stream.consumers if c.name != own]
         for consumer in foreign:
-            text = f"{consumer.name!r} is a foreign consumer with {consumer.pending} entries pending"
+            text = (
+                f"{consumer.name!r} is a foreign consumer with {consumer.pending} entries pending"
+            )
             fix = "stop that reader; once its entries are reclaimed, XGROUP DELCONSUMER it"
             yield failed(check, text, fix)
         if not foreign:
             yield ok(check, f"only {own}")
 
 
-def namespace(facts: Examined) -> Iterator[Finding]:
-    found = facts.namespace
-    if found.name is None:
+def check_namespace(facts: Examined) -> Iterator[Finding]:
+    netns = facts.namespace
+    if netns.name is None:
         yield absent("namespace", "none is configured")
-    elif found.missing:
-        text = f"there is no network namespace {found.name}"
+    elif netns.missing:
+        text = f"there is no network namespace {netns.name}"
         yield failed("namespace", text, "start cowboy-ns, which creates it")
-    elif found.same is None:
-        why = found.error or "the daemon is unavailable"
-        yield unknown("namespace", why, "run this as root, with the daemon running")
-    elif not found.same:
-        text = f"the daemon is not in {found.name}"
+    elif netns.same is None:
+        reason = netns.error or "the daemon is unavailable"
+        yield unknown("namespace", reason, "run this as root, with the daemon running")
+    elif not netns.same:
+        text = f"the daemon is not in {netns.name}"
         yield failed("namespace", text, "restart the daemon: its unit joins at the start")
     else:
-        yield ok("namespace", f"the daemon is in {found.name}")
+        yield ok("namespace", f"the daemon is in {netns.name}")
 
 
-def egress(facts: Examined) -> Iterator[Finding]:
-    found = facts.namespace
-    if found.egress_error:
-        yield unknown("egress", found.egress_error, "run this as root")
-    elif not found.egress:
+def check_egress(facts: Examined) -> Iterator[Finding]:
+    netns = facts.namespace
+    if netns.egress_error:
+        yield unknown("egress", netns.egress_error, "run this as root")
+    elif not netns.egress:
         yield absent("egress", "no destination is allowed, or no namespace is used")
-    for target, problem in found.egress:
+    for target, problem in netns.egress:
         if problem:
             fix = "restart the namespace's unit; check its veth pair and the host's NAT"
             yield failed("egress", f"{target}: {problem}", fix)
@@ -431,30 +433,30 @@ def _stream_unread(check: str, facts: Examined, stream: StreamFacts | None) -> F
     return unknown(check, reason or "Redis was not read", _FIX_REDIS)
 
 
-def _sources(facts: Examined) -> Iterator[tuple[str, dict[str, Any] | None]]:
+def _source_statuses(facts: Examined) -> Iterator[tuple[str, dict[str, Any] | None]]:
     """Yield each configured source with its status from the daemon, if available."""
-    told = {of["source"]: of for of in facts.daemon.status.get("sources", ())}
+    statuses = {of["source"]: of for of in facts.daemon.status.get("sources", ())}
     for source in facts.consumers:
-        yield source, told.get(source)
+        yield source, statuses.get(source)
 
 
 CHECKS: Final[tuple[Callable[[Examined], Iterator[Finding]], ...]] = (
-    configuration,
-    files,
-    disk,
-    clock,
-    namespace,
-    egress,
-    redis,
-    anonymous,
-    daemon,
-    runner,
-    session,
-    poll,
-    group,
-    consumers,
-    ledger_owner,
-    ledger_schema,
-    ledger_integrity,
-    anomalies,
+    check_configuration,
+    check_files,
+    check_disk,
+    check_clock,
+    check_namespace,
+    check_egress,
+    check_redis,
+    check_anonymous_access,
+    check_daemon,
+    check_runner,
+    check_sessions,
+    check_poll,
+    check_group,
+    check_consumers,
+    check_ledger_owner,
+    check_ledger_schema,
+    check_ledger_integrity,
+    check_anomalies,
 )

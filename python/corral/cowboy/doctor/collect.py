@@ -34,7 +34,7 @@ PENDING_MAX: Final = 1_000  # per stream; beyond it, skipped entries are not det
 PASSED_MAX: Final = 100  # entries read per page, with content; up to two pages per source
 
 
-def examine(settings: CowboySettings, agent: str) -> Examined:
+def collect_facts(settings: CowboySettings, agent: str) -> Examined:
     """Collect all facts about one agent. Raises UsageError for an invalid agent name."""
     settings = collect_host.unit_settings(settings, agent)
     sources: Mapping[str, SourceConfig] = {}
@@ -43,10 +43,10 @@ def examine(settings: CowboySettings, agent: str) -> Examined:
         sources = settings.load_sources(agent).sources
     except CorralError as error:
         config_error = str(error)
-    disks = collect_host.disks(settings, agent)
-    files = collect_host.files(settings, agent)
+    disks = collect_host.collect_disks(settings, agent)
+    files = collect_host.collect_files(settings, agent)
     name = configured_namespace(settings)
-    redis, marks, endpoint = _redis(settings, sources)
+    redis, marks, endpoint = _collect_redis(settings, sources)
     daemon = ask_daemon(settings, agent)
     if endpoint is not None:
         redis = _with_skipped(redis, settings, agent, endpoint, sources, marks, daemon)
@@ -59,14 +59,16 @@ def examine(settings: CowboySettings, agent: str) -> Examined:
         ledger=collect_host.ledger_file(settings.ledger_path(agent)),
         daemon=daemon,
         redis=redis,
-        namespace=collect_host.namespace(settings, name, daemon.status.get("pid")),
+        namespace=collect_host.collect_namespace(settings, name, daemon.status.get("pid")),
         consumers={name: source.consumer for name, source in sources.items()},
         schema=len(migrations("corral.cowboy")),
         application_id=APPLICATION_ID,
         version=__version__,
-        sessions=collect_tamq.sessions(sources, settings.runner_socket(agent)),
+        sessions=collect_tamq.collect_sessions(sources, settings.runner_socket(agent)),
         commands=tuple(commands.check(sources, collect_host.search_path(settings, agent))),
-        message_max_bytes=max((one.content_limit_bytes for one in sources.values()), default=0),
+        message_max_bytes=max(
+            (source.content_limit_bytes for source in sources.values()), default=0
+        ),
         min_replicas=daemon.status.get("min_replicas", endpoint.min_replicas if endpoint else 0),
     )
 
@@ -88,8 +90,8 @@ def ask_daemon(settings: CowboySettings, agent: str) -> DaemonFacts:
         facts = replace(facts, integrity_error=error.message)
     try:
         since_ms = wall_ms() - ANOMALIES_WINDOW_MS
-        found = ask(socket, {"op": "anomalies", "since_ms": since_ms}, ASK_TIMEOUT_S)["sources"]
-        return replace(facts, anomalies=found)
+        anomalies = ask(socket, {"op": "anomalies", "since_ms": since_ms}, ASK_TIMEOUT_S)["sources"]
+        return replace(facts, anomalies=anomalies)
     except CorralError as error:
         return replace(facts, anomalies_error=error.message)
 
@@ -97,43 +99,43 @@ def ask_daemon(settings: CowboySettings, agent: str) -> DaemonFacts:
 # ---------------------------------------------------------------- Redis
 
 Mark = tuple[str | None, frozenset[str] | None]  # last delivered id, ids pending (None: too many)
-Looked = tuple[dict[str, Any], dict[str, Mark]]  # fields of `RedisFacts`, marks by source
+SourcesRead = tuple[dict[str, Any], dict[str, Mark]]  # fields of `RedisFacts`, marks by source
 
 
-def _redis(
+def _collect_redis(
     settings: CowboySettings, sources: Mapping[str, SourceConfig]
 ) -> tuple[RedisFacts, dict[str, Mark], RedisEndpoint | None]:
     try:
         endpoint = operator_endpoint(settings)
     except CorralError as error:
         return RedisFacts(error=error.message), {}, None
-    (anonymous, anonymous_error), looked = asyncio.run(_both(endpoint, sources))
+    (anonymous, anonymous_error), result = asyncio.run(_query_redis(endpoint, sources))
     facts = RedisFacts(anonymous=anonymous, anonymous_error=anonymous_error)
-    if isinstance(looked, RedisFault):
-        return replace(facts, error=looked.message, error_code=looked.code, down=True), {}, None
-    found, marks = looked
+    if isinstance(result, RedisFault):
+        return replace(facts, error=result.message, error_code=result.code, down=True), {}, None
+    fields, marks = result
     try:
-        found["info"] = asyncio.run(_info(info_endpoint(settings, endpoint)))
+        fields["info"] = asyncio.run(_read_info(info_endpoint(settings, endpoint)))
     except CorralError as error:
-        found |= {"info_error": error.message, "info_error_code": error.code}
-    return replace(facts, **found), marks, endpoint
+        fields |= {"info_error": error.message, "info_error_code": error.code}
+    return replace(facts, **fields), marks, endpoint
 
 
-async def _both(
+async def _query_redis(
     endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]
-) -> tuple[tuple[str, str], Looked | RedisFault]:
+) -> tuple[tuple[str, str], SourcesRead | RedisFault]:
     """Query concurrently, because a stalled server makes each query wait for its timeout."""
 
-    async def looked() -> Looked | RedisFault:
+    async def looked() -> SourcesRead | RedisFault:
         try:
-            return await _look(endpoint, sources)
+            return await _read_sources(endpoint, sources)
         except RedisFault as fault:
             return fault
 
-    return await asyncio.gather(_anonymous(endpoint), looked())
+    return await asyncio.gather(_probe_anonymous(endpoint), looked())
 
 
-async def _anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
+async def _probe_anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
     """Whether Redis accepts an unauthenticated client."""
     nobody = replace(endpoint, username="", password=None, protocol=2)
     try:
@@ -148,27 +150,29 @@ async def _anonymous(endpoint: RedisEndpoint) -> tuple[str, str]:
     return "admitted", ""
 
 
-async def _look(endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]) -> Looked:
+async def _read_sources(
+    endpoint: RedisEndpoint, sources: Mapping[str, SourceConfig]
+) -> SourcesRead:
     async with open_wire(endpoint) as wire:
         hello = pairs_of(await wire.call("HELLO"))
-        server = _text(hello.get("server")) or "unknown"
-        found, marks = {}, {}
+        server = _decode(hello.get("server")) or "unknown"
+        streams, marks = {}, {}
         for name, source in sources.items():
-            found[name], marks[name] = await _stream(wire, source)
-    version = _text(hello.get("version")) or ""
-    return {"server": server, "version": version, "sources": found}, marks
+            streams[name], marks[name] = await _read_stream(wire, source)
+    version = _decode(hello.get("version")) or ""
+    return {"server": server, "version": version, "sources": streams}, marks
 
 
-async def _info(endpoint: RedisEndpoint) -> dict[str, str]:
+async def _read_info(endpoint: RedisEndpoint) -> dict[str, str]:
     async with open_wire(endpoint) as wire:
-        return storage.parse_info(_text(await wire.call("INFO")) or "")
+        return storage.parse_info(_decode(await wire.call("INFO")) or "")
 
 
-def _text(value: object) -> str | None:
+def _decode(value: object) -> str | None:
     return value.decode(errors="replace") if isinstance(value, bytes) else None
 
 
-async def _stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, Mark]:
+async def _read_stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, Mark]:
     streams = (source.stream, source.outbox, source.dead_stream)
     groups, consumers, pending, ledger, *infos = await wire.pipeline(
         [
@@ -181,7 +185,7 @@ async def _stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, Mark]:
     )
     replies = (groups, consumers, pending, ledger, *infos)
     faults = [r for r in replies if isinstance(r, RedisFault) and not is_absence(r)]
-    newest = [_text(pairs_of(info).get("last-generated-id")) for info in infos]
+    newest = [_decode(pairs_of(info).get("last-generated-id")) for info in infos]
     mark = pairs_of(ledger)
     group = groups_of(groups).get(GROUP)
     facts = StreamFacts(
@@ -189,27 +193,27 @@ async def _stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, Mark]:
         if isinstance(groups, RedisFault) and not is_absence(groups)
         else bool(group),
         has_stream=isinstance(groups, list),
-        consumers=_consumers(consumers),
-        newest_id=max((one for one in newest if one), key=_packed, default=None),
-        ledger_uuid=_text(mark.get("uuid")),
+        consumers=_parse_consumers(consumers),
+        newest_id=max((one for one in newest if one), key=_sort_key, default=None),
+        ledger_uuid=_decode(mark.get("uuid")),
         ledger_sequence=int(mark["sequence"]) if "sequence" in mark else None,
         skipped=None,
         refused=tuple(sorted({fault.message for fault in faults})),
     )
-    waiting = [] if isinstance(pending, RedisFault) else [_text(row[0]) or "" for row in pending]
+    waiting = [] if isinstance(pending, RedisFault) else [_decode(row[0]) or "" for row in pending]
     ids = frozenset(waiting) if len(waiting) < PENDING_MAX else None
-    return facts, (_text(group["last-delivered-id"]) if group else None, ids)
+    return facts, (_decode(group["last-delivered-id"]) if group else None, ids)
 
 
-def _packed(entry: str) -> bytes:
+def _sort_key(entry: str) -> bytes:
     return pack_id(entry.encode())
 
 
-def _consumers(reply: Any) -> tuple[Consumer, ...] | None:
+def _parse_consumers(reply: Any) -> tuple[Consumer, ...] | None:
     if isinstance(reply, RedisFault):
         return None
     rows = [pairs_of(row) for row in reply]
-    return tuple(Consumer(_text(row["name"]) or "", int(row["pending"])) for row in rows)
+    return tuple(Consumer(_decode(row["name"]) or "", int(row["pending"])) for row in rows)
 
 
 def _with_skipped(
@@ -225,25 +229,27 @@ def _with_skipped(
 
     It checks the oldest stored entries, and those between the daemon's position and the group's.
     """
-    told = {of["source"]: of for of in daemon.status.get("sources", ())}
-    found = dict(redis.sources)
+    statuses = {of["source"]: of for of in daemon.status.get("sources", ())}
+    streams = dict(redis.sources)
     for name, (delivered, pending) in marks.items():
-        status = told.get(name)
+        status = statuses.get(name)
         # Until a source is running, its last entry may belong to another ledger.
-        at_work = status is not None and status["state"] in ("running", "redis_full", "stalled")
-        if not at_work or status is None or delivered is None or pending is None:
+        is_claimed = status is not None and status["state"] in ("running", "redis_full", "stalled")
+        if not is_claimed or status is None or delivered is None or pending is None:
             continue
         taken = str(status["last_taken"])
         try:
-            passed = asyncio.run(_passed(endpoint, sources[name], taken, delivered))
+            passed = asyncio.run(_read_passed_entries(endpoint, sources[name], taken, delivered))
             adopted_ms = _adopted_ms(daemon, name)
-            entries = [one for one in passed if one not in pending and _ms(one) >= adopted_ms]
+            entries = [
+                one for one in passed if one not in pending and _entry_time_ms(one) >= adopted_ms
+            ]
             request = {"op": "unknown", "source": name, "entries": entries}
             answer = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)
         except CorralError:
             continue  # not inspected, which the check reports
-        found[name] = replace(found[name], skipped=tuple(answer["unknown"]))
-    return replace(redis, sources=found)
+        streams[name] = replace(streams[name], skipped=tuple(answer["unknown"]))
+    return replace(redis, sources=streams)
 
 
 def _adopted_ms(daemon: DaemonFacts, source: str) -> int:
@@ -252,16 +258,16 @@ def _adopted_ms(daemon: DaemonFacts, source: str) -> int:
     return max((int(row["last_ms"]) for row in rows if row["kind"] == "adopted"), default=0)
 
 
-def _ms(entry: str) -> int:
+def _entry_time_ms(entry: str) -> int:
     return int(entry.partition("-")[0])
 
 
-async def _passed(
+async def _read_passed_entries(
     endpoint: RedisEndpoint, source: SourceConfig, taken: str, delivered: str
 ) -> list[str]:
     """Entries at or below the group's position: the oldest, and the first after the daemon's."""
     commands = [("XRANGE", source.stream, "-", delivered, "COUNT", PASSED_MAX)]
-    if _packed(delivered) > _packed(taken):
+    if _sort_key(delivered) > _sort_key(taken):
         commands.append(("XRANGE", source.stream, f"({taken}", delivered, "COUNT", PASSED_MAX))
     async with open_wire(endpoint) as wire:
         pages = await wire.pipeline(commands)

@@ -32,8 +32,8 @@ def unit_settings(settings: CowboySettings, agent: str) -> CowboySettings:
     This command's own environment takes precedence. An unreadable file is ignored.
     """
     try:
-        found = read_config(settings.config_dir / agent / "settings.json")
-        given = {name: Path(found[name]) for name in _UNIT_SETTINGS if found.get(name)}
+        config = read_config(settings.config_dir / agent / "settings.json")
+        given = {name: Path(config[name]) for name in _UNIT_SETTINGS if config.get(name)}
     except (ConfigError, TypeError):
         return settings
     new = {name: path for name, path in given.items() if name not in settings.model_fields_set}
@@ -49,12 +49,12 @@ def search_path(settings: CowboySettings, agent: str) -> str | None:
 # ---------------------------------------------------------------- files and disks
 
 
-def files(settings: CowboySettings, agent: str) -> tuple[FileFact, ...]:
+def collect_files(settings: CowboySettings, agent: str) -> tuple[FileFact, ...]:
     """Collect the modes of all files that must have restricted permissions."""
-    return tuple(_fact(*wanted) for wanted in _wanted(settings, agent))
+    return tuple(_stat_file(*wanted) for wanted in _restricted_paths(settings, agent))
 
 
-def _wanted(settings: CowboySettings, agent: str) -> Iterator[tuple[Path, int, bool]]:
+def _restricted_paths(settings: CowboySettings, agent: str) -> Iterator[tuple[Path, int, bool]]:
     """Yield each path, its forbidden mode bits, and whether it may be missing."""
     state, ledger = settings.state_path(agent), settings.ledger_path(agent)
     # Anyone who can write to a directory can replace a private file in it.
@@ -76,18 +76,18 @@ def _wanted(settings: CowboySettings, agent: str) -> Iterator[tuple[Path, int, b
     for path in (ledger, Path(f"{ledger}-wal"), Path(f"{ledger}-shm"), settings.lock_path(agent)):
         yield path, _PRIVATE, True
     for folder in (secrets, state / "backups"):
-        for path in _inside(folder):
+        for path in _list_folder(folder):
             yield path, _PRIVATE, True
 
 
-def _inside(folder: Path) -> list[Path]:
+def _list_folder(folder: Path) -> list[Path]:
     try:
         return sorted(folder.iterdir())
     except OSError:
         return []  # the directory's own mode check reports the cause
 
 
-def _fact(path: Path, forbidden: int, optional: bool) -> FileFact:
+def _stat_file(path: Path, forbidden: int, optional: bool) -> FileFact:
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
     except (FileNotFoundError, NotADirectoryError):
@@ -97,25 +97,25 @@ def _fact(path: Path, forbidden: int, optional: bool) -> FileFact:
     return FileFact(str(path), forbidden, mode, optional=optional)
 
 
-def disks(settings: CowboySettings, agent: str) -> tuple[DiskFact, ...]:
+def collect_disks(settings: CowboySettings, agent: str) -> tuple[DiskFact, ...]:
     """Collect the free space for the ledger and, if enabled, the metrics."""
     folders = [settings.state_path(agent)]
     if settings.metrics_dir is not None:
         folders.append(settings.metrics_dir)
-    return tuple(_disk(folder) for folder in folders)
+    return tuple(_stat_disk(folder) for folder in folders)
 
 
-def _disk(folder: Path) -> DiskFact:
+def _stat_disk(folder: Path) -> DiskFact:
     # If the directory is inaccessible, use its nearest accessible ancestor's file system.
     for place in (folder, *folder.parents):
         try:
-            found = os.statvfs(place)
+            usage = os.statvfs(place)
         except (FileNotFoundError, PermissionError):
             continue
         except OSError as error:
             return DiskFact(str(folder), None, None, error.strerror or "")
-        inodes = found.f_favail if found.f_files else None
-        return DiskFact(str(folder), found.f_bavail * found.f_frsize, inodes)
+        inodes = usage.f_favail if usage.f_files else None
+        return DiskFact(str(folder), usage.f_bavail * usage.f_frsize, inodes)
     return DiskFact(str(folder), None, None, "it is not there")
 
 
@@ -153,7 +153,7 @@ def _first_page(wal: Path) -> bytes | None:
         if len(head) < 32:
             return None
         page_size = struct.unpack_from(">I", head, 8)[0] or 65_536
-        found = waiting = None
+        committed_page = waiting = None
         at = 32
         for _ in range(WAL_FRAMES_MAX):
             file.seek(at)
@@ -164,15 +164,15 @@ def _first_page(wal: Path) -> bytes | None:
             if number == 1:
                 waiting = frame[24:]
             if committed and waiting is not None:
-                found, waiting = waiting, None
+                committed_page, waiting = waiting, None
             at += 24 + page_size
-        return found
+        return committed_page
 
 
 # ---------------------------------------------------------------- namespaces
 
 
-def namespace(
+def collect_namespace(
     settings: CowboySettings, name: str | None, daemon_pid: int | None, folder: Path | None = None
 ) -> NamespaceFacts:
     """Check that the namespace exists, that the daemon is in it, and what it can reach.
@@ -188,21 +188,21 @@ def namespace(
         return NamespaceFacts(name, missing=True)
     except OSError as error:
         return NamespaceFacts(name, error=error.strerror or "")
-    same, why = _same(wanted, daemon_pid)
+    same, reason = _is_in_namespace(wanted, daemon_pid)
     targets = _egress_targets(settings)
     problem = ""
     tried: list[tuple[str, str]] = []
     if targets:
         try:
             netns.enter(name, folder)
-            tried = [(f"{address}:{port}/{protocol}", _try(address, protocol, port))
+            tried = [(f"{address}:{port}/{protocol}", _probe_destination(address, protocol, port))
                      for address, protocol, port in targets]  # fmt: skip
         except CorralError as error:
             problem = error.message
-    return NamespaceFacts(name, False, same, why, tuple(tried), problem)
+    return NamespaceFacts(name, False, same, reason, tuple(tried), problem)
 
 
-def _same(wanted: tuple[int, int], pid: int | None) -> tuple[bool | None, str]:
+def _is_in_namespace(wanted: tuple[int, int], pid: int | None) -> tuple[bool | None, str]:
     if pid is None:
         return None, "the daemon is unreachable"
     try:
@@ -217,11 +217,13 @@ def _egress_targets(settings: CowboySettings) -> list[tuple[str, str, int]]:
         rules = (settings.config_dir / "namespace.nft").read_text()
     except OSError:
         return []
-    found = _EGRESS.finditer(rules)
-    return [(one["address"].split("/")[0], one["protocol"], int(one["port"])) for one in found]
+    rules_matched = _EGRESS.finditer(rules)
+    return [
+        (one["address"].split("/")[0], one["protocol"], int(one["port"])) for one in rules_matched
+    ]
 
 
-def _try(address: str, protocol: str, port: int) -> str:
+def _probe_destination(address: str, protocol: str, port: int) -> str:
     """Return why a destination is unreachable, or "". A refused connection counts as reachable."""
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
     family = socket.AF_INET6 if ":" in address else socket.AF_INET

@@ -9,7 +9,9 @@ from corral.cowboy.doctor.facts import TamqFacts
 from corral.cowboy.runner.tamq_client import RequestError, send_request
 
 
-def sessions(sources: Mapping[str, SourceConfig], runner_socket: Path) -> tuple[TamqFacts, ...]:
+def collect_sessions(
+    sources: Mapping[str, SourceConfig], runner_socket: Path
+) -> tuple[TamqFacts, ...]:
     """Collect facts for each `tamq` source. The runner's user is the owner of its socket."""
     wakers = {
         name: source.runner
@@ -17,18 +19,19 @@ def sessions(sources: Mapping[str, SourceConfig], runner_socket: Path) -> tuple[
         if isinstance(source.runner, TamqRunner)
     }
     return tuple(
-        asyncio.run(_asked(name, runner, _owner(runner_socket))) for name, runner in wakers.items()
+        asyncio.run(_query_tamq(name, runner, _owner_uid(runner_socket)))
+        for name, runner in wakers.items()
     )
 
 
-async def _asked(source: str, runner: TamqRunner, user: int | None) -> TamqFacts:
+async def _query_tamq(source: str, runner: TamqRunner, user: int | None) -> TamqFacts:
     facts = TamqFacts(source, runner.socket, runner.repo)
     try:
         await send_request(runner.socket, {"op": "ping"})
         page = await send_request(runner.socket, {"op": "endpoints", "repo": runner.repo})
     except RequestError as error:
         if error.code == "unauthorized":  # it is up, but serves only its own user
-            owner = await asyncio.to_thread(_owner, Path(runner.socket))
+            owner = await asyncio.to_thread(_owner_uid, Path(runner.socket))
             return facts._replace(foreign=None not in (owner, user) and owner != user)
         if isinstance(error.__cause__, PermissionError):
             return facts._replace(hidden=True)
@@ -36,7 +39,7 @@ async def _asked(source: str, runner: TamqRunner, user: int | None) -> TamqFacts
     return facts._replace(live=len(page["endpoints"]))
 
 
-def _owner(path: Path) -> int | None:
+def _owner_uid(path: Path) -> int | None:
     try:
         return path.stat().st_uid
     except OSError:

@@ -19,13 +19,13 @@ def parse_info(text: str) -> dict[str, str]:
 
 def check(info: Info, message_max_bytes: int, min_replicas: int) -> Iterator[Finding]:
     """Yield one finding for each of the four subjects."""
-    yield _persistence(info)
-    yield _eviction(info)
-    yield _memory(info, message_max_bytes)
-    yield _replication(info, min_replicas)
+    yield _check_persistence(info)
+    yield _check_eviction(info)
+    yield _check_memory(info, message_max_bytes)
+    yield _check_replication(info, min_replicas)
 
 
-def _persistence(info: Info) -> Finding:
+def _check_persistence(info: Info) -> Finding:
     name = "redis persistence"
     if info.get("aof_enabled") != "1":
         text = "appendonly no: a restart loses every message since the last snapshot"
@@ -37,7 +37,7 @@ def _persistence(info: Info) -> Finding:
     return ok(name, "appendonly yes (appendfsync cannot be checked)")
 
 
-def _eviction(info: Info) -> Finding:
+def _check_eviction(info: Info) -> Finding:
     name, policy = "redis eviction", info.get("maxmemory_policy", "unknown")
     # The volatile-* policies evict only keys with an expiry, and Corral sets none.
     if policy == "noeviction" or policy.startswith("volatile-"):
@@ -46,7 +46,7 @@ def _eviction(info: Info) -> Finding:
     return fault(name, "eviction_on", text, "set maxmemory-policy noeviction")
 
 
-def _memory(info: Info, message_max_bytes: int) -> Finding:
+def _check_memory(info: Info, message_max_bytes: int) -> Finding:
     name, limit = "redis memory", int(info.get("maxmemory", 0))
     used = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
     if not limit:
@@ -59,7 +59,7 @@ def _memory(info: Info, message_max_bytes: int) -> Finding:
     return ok(name, text)
 
 
-def _replication(info: Info, required: int) -> Finding:
+def _check_replication(info: Info, required: int) -> Finding:
     name = "redis replication"
     if info.get("cluster_enabled") == "1":
         return fault(name, "cluster", "Redis Cluster is not supported", f"shard by agent: {_GUIDE}")

@@ -26,7 +26,7 @@ class SecretFacts:
     trouble: str = ""
 
 
-def of_secret(facts: SecretFacts) -> Finding:
+def check_secret(facts: SecretFacts) -> Finding:
     check, path = facts.check, facts.path
     if facts.missing:
         hint = "write the secret there as one line, readable only by the gateway"
@@ -57,7 +57,7 @@ class TaskFacts:
     waiting_s: Mapping[str, float] = field(default_factory=dict)
 
 
-def of_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:
+def check_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:
     if facts.error is not None:
         code = "foreign_database" if facts.error.code == "foreign_database" else "database_unusable"
         yield fault("database", code, facts.error.message, facts.error.hint)
@@ -68,8 +68,8 @@ def of_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:
         return
     yield ok("database", "readable, with a supported schema")
     for client, count in facts.open_tasks.items():
-        yield _room(f"client {client}", count, limits.open_tasks_max, "open tasks")
-    yield _room("known tasks", facts.known, limits.tasks_max, "stored tasks")
+        yield _check_capacity(f"client {client}", count, limits.open_tasks_max, "open tasks")
+    yield _check_capacity("known tasks", facts.known, limits.tasks_max, "stored tasks")
     for agent, seconds in facts.waiting_s.items():
         if seconds > WAITING_S:
             text = f"a message for {agent} has been unpublished for {seconds:.0f} s"
@@ -77,7 +77,7 @@ def of_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:
             yield warning(f"deliveries {agent}", "deliveries_wait", text, hint)
 
 
-def _room(check: str, count: int, most: int, what: str) -> Finding:
+def _check_capacity(check: str, count: int, most: int, what: str) -> Finding:
     text = f"{count} of {most} {what}"
     if count >= most:
         hint = "new messages are refused; list the tasks with corral-gateway tasks"
@@ -102,7 +102,7 @@ class ServiceFacts:
     commit_failed: bool = False
 
 
-def of_service(facts: ServiceFacts) -> Iterator[Finding]:
+def check_service(facts: ServiceFacts) -> Iterator[Finding]:
     if facts.trouble:
         hint = "start it: corral-gateway run; accepted messages are safe"
         text = f"no response at {facts.socket}: {facts.trouble}"
@@ -112,9 +112,9 @@ def of_service(facts: ServiceFacts) -> Iterator[Finding]:
     if facts.commit_failed:
         hint = "its log names the cause; check the disk and the state directory, then restart it"
         yield fault("commit", "commit_failed", "the service cannot use its database", hint)
-    for leg, word in facts.legs.items():
+    for role, error in facts.legs.items():
         hint = "it retries automatically; see the redis checks"
-        yield fault(f"leg {leg}", "leg_in_trouble", f"failing: {word}", hint)
+        yield fault(f"leg {role}", "leg_in_trouble", f"failing: {error}", hint)
     for client in facts.refused:
         text = "the running service rejects the token in the file"
         hint = "restart it: tokens are read at the start"
@@ -138,7 +138,7 @@ class RedisFacts:
     replicas_missing: int = 0
 
 
-def of_redis(facts: RedisFacts) -> Iterator[Finding]:
+def check_redis(facts: RedisFacts) -> Iterator[Finding]:
     check = f"redis {facts.agent}"
     if facts.unreachable:
         text = f"cannot connect to {facts.where}: {facts.unreachable}"

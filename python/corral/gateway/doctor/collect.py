@@ -26,10 +26,10 @@ from corral.gateway.doctor.checks import (
     SecretFacts,
     ServiceFacts,
     TaskFacts,
-    of_redis,
-    of_secret,
-    of_service,
-    of_tasks,
+    check_redis,
+    check_secret,
+    check_service,
+    check_tasks,
 )
 from corral.gateway.redis_connection import Stream, connect, run_command
 from corral.gateway.relay import ADD, CONSUMER, GROUP
@@ -43,41 +43,41 @@ NO_SCRIPT: Final = "0" * 40
 NOTHING: Final = "corral-gateway-doctor"  # a hash field that does not exist
 
 
-async def examine(settings: GatewaySettings) -> list[Finding]:
+async def diagnose(settings: GatewaySettings) -> list[Finding]:
     """Run every check."""
-    found = [of_secret(one) for one in await asyncio.to_thread(secrets, settings)]
-    found += of_tasks(await tasks(settings), settings.limits)
-    found += of_service(await service(settings))
+    findings = [check_secret(one) for one in await asyncio.to_thread(collect_secrets, settings)]
+    findings += check_tasks(await collect_tasks(settings), settings.limits)
+    findings += check_service(await collect_service(settings))
     for agent in settings.agents:
-        found += of_redis(await redis_of(settings.stream(agent)))
-    return found
+        findings += check_redis(await collect_redis(settings.stream(agent)))
+    return findings
 
 
 # ---- secrets --------------------------------------------------------------------------------
 
 
-def secrets(settings: GatewaySettings) -> list[SecretFacts]:
+def collect_secrets(settings: GatewaySettings) -> list[SecretFacts]:
     """Inspect the token and password files. Blocks."""
-    found, known = [], set[str]()
+    facts, seen_tokens = [], set[str]()
     for name, path in settings.clients.items():
         try:
             token = tokens.read_token(name, path)
         except ConfigError as error:
-            trouble = error.message
+            problem = error.message
         else:
-            trouble = f"{path} holds another client's token" if token in known else ""
-            known.add(token)
-        found.append(_secret(f"client {name}", path, trouble))
+            problem = f"{path} holds another client's token" if token in seen_tokens else ""
+            seen_tokens.add(token)
+        facts.append(_stat_secret(f"client {name}", path, problem))
     for agent, entry in settings.agents.items():
         try:
-            trouble = "" if settings.stream(agent).password() else f"{entry.password_file} is empty"
+            problem = "" if settings.stream(agent).password() else f"{entry.password_file} is empty"
         except ConfigError as error:
-            trouble = error.message
-        found.append(_secret(f"credential {agent}", entry.password_file, trouble))
-    return found
+            problem = error.message
+        facts.append(_stat_secret(f"credential {agent}", entry.password_file, problem))
+    return facts
 
 
-def _secret(check: str, path: Path, trouble: str) -> SecretFacts:
+def _stat_secret(check: str, path: Path, trouble: str) -> SecretFacts:
     try:
         mode = path.stat().st_mode & 0o777
     except FileNotFoundError:
@@ -90,7 +90,7 @@ def _secret(check: str, path: Path, trouble: str) -> SecretFacts:
 # ---- tasks ----------------------------------------------------------------------------------
 
 
-async def tasks(settings: GatewaySettings) -> TaskFacts:
+async def collect_tasks(settings: GatewaySettings) -> TaskFacts:
     path = settings.database
     try:
         if not await asyncio.to_thread(path.exists):
@@ -115,7 +115,7 @@ async def tasks(settings: GatewaySettings) -> TaskFacts:
 # ---- the service ----------------------------------------------------------------------------
 
 
-async def service(settings: GatewaySettings) -> ServiceFacts:
+async def collect_service(settings: GatewaySettings) -> ServiceFacts:
     socket = str(settings.socket)
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S)
     connector = aiohttp.UnixConnector(socket)
@@ -125,14 +125,18 @@ async def service(settings: GatewaySettings) -> ServiceFacts:
                 body: dict[str, Any] = await answer.json()
             rpc = f"/a2a/{next(iter(settings.agents))}/"
             statuses = {name: await _post(http, settings, name, rpc) for name in settings.clients}
-            known = next((name for name, got in statuses.items() if got not in {None, 401}), None)
-            commit_failed = bool(known and await _post(http, settings, known, "/probe") == 503)
+            accepted = next(
+                (name for name, got in statuses.items() if got not in {None, 401}), None
+            )
+            commit_failed = bool(
+                accepted and await _post(http, settings, accepted, "/probe") == 503
+            )
     except (aiohttp.ClientError, OSError, ValueError) as error:
-        told = getattr(error, "strerror", None) or type(error).__name__
-        return ServiceFacts(socket, trouble=str(told))
-    trouble = {str(leg): str(word) for leg, word in body.get("trouble", {}).items()}
+        reason = getattr(error, "strerror", None) or type(error).__name__
+        return ServiceFacts(socket, trouble=str(reason))
+    errors = {str(role): str(word) for role, word in body.get("trouble", {}).items()}
     refused = [name for name, status in statuses.items() if status == 401]
-    return ServiceFacts(socket, legs=trouble, refused=refused, commit_failed=commit_failed)
+    return ServiceFacts(socket, legs=errors, refused=refused, commit_failed=commit_failed)
 
 
 async def _post(
@@ -169,7 +173,7 @@ def probes(stream: Stream) -> dict[str, Sequence[str | int]]:
     }
 
 
-async def redis_of(stream: Stream) -> RedisFacts:
+async def collect_redis(stream: Stream) -> RedisFacts:
     where = stream.server.where
     try:
         async with asyncio.timeout(ASK_TIMEOUT_S):
@@ -184,7 +188,7 @@ async def redis_of(stream: Stream) -> RedisFacts:
         return RedisFacts(stream.agent, where, unreachable=str(error) or type(error).__name__)
     try:
         async with asyncio.timeout(ASK_TIMEOUT_S):
-            return await _asked(client, stream)
+            return await _probe_commands(client, stream)
     except (RedisError, OSError, TimeoutError) as error:
         return RedisFacts(stream.agent, where, unreachable=type(error).__name__)
     finally:
@@ -192,7 +196,7 @@ async def redis_of(stream: Stream) -> RedisFacts:
             await client.aclose()
 
 
-async def _asked(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
+async def _probe_commands(client: "redis.asyncio.Redis", stream: Stream) -> RedisFacts:
     denied, full, group = [], False, True
     reading = ("XREADGROUP", "GROUP", GROUP, CONSUMER, "COUNT", 1, "STREAMS", stream.outbox, "0")
     for verb, words in {**probes(stream), "XREADGROUP": reading}.items():

@@ -61,7 +61,11 @@ def write(fragments: Sequence[Fragment]) -> list[Path]:
 
     All files are parsed before the first is replaced. Raises `ConfigError`.
     """
-    changes = {one.path: text for one in fragments if (text := _changed_text(one)) is not None}
+    changes = {
+        fragment.path: text
+        for fragment in fragments
+        if (text := _changed_text(fragment)) is not None
+    }
     for path, text in changes.items():
         try:
             _replace(path.resolve(), text)  # a dotfile manager's symlink stays a symlink
@@ -86,7 +90,7 @@ def _merge(theirs: Any, ours: Any, key: str) -> object:
     if not isinstance(ours, dict | list):
         return theirs  # the user's own choice stands
     if isinstance(ours, list) and isinstance(theirs, list):
-        return theirs + [one for one in ours if one not in theirs]
+        return theirs + [our for our in ours if our not in theirs]
     if isinstance(ours, dict) and isinstance(theirs, dict):
         return theirs | {name: _merge(theirs.get(name), one, name) for name, one in ours.items()}
     raise ValueError(f"{key} is not {'a list' if isinstance(ours, list) else 'an object'}")

@@ -132,7 +132,7 @@ def _call(client: Client, name: str, arguments: dict[str, Any]) -> object:
         case "history":
             page = client.request({**arguments, "op": "history"})
             return page | {"messages": [_summary(one) for one in page["messages"]]}
-    raise UsageError(f"unknown tool {name!r}", hint=f"use {', '.join(one.name for one in TOOLS)}")
+    raise UsageError(f"unknown tool {name!r}", hint=f"use {', '.join(tool.name for tool in TOOLS)}")
 
 
 def _send(client: Client, arguments: dict[str, Any]) -> dict[str, Any]:

@@ -45,7 +45,11 @@ def with_options(command: Sequence[str], server: Sequence[str]) -> list[str]:
     else:
         return list(command)
     known = _help(program)
-    return [*program, *(one for one in options if one.partition("=")[0] in known), *arguments]
+    return [
+        *program,
+        *(option for option in options if option.partition("=")[0] in known),
+        *arguments,
+    ]
 
 
 def _help(program: Sequence[str]) -> str:

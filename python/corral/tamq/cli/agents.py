@@ -4,9 +4,9 @@ from typing import Final
 
 import click
 
-from corral.core.cli import Output, json_option
+from corral.core.cli import Output
 from corral.core.errors import UsageError
-from corral.tamq.cli.connect import Place, client_command
+from corral.tamq.cli.connect import Target, client_command
 
 
 @click.command()
@@ -27,7 +27,7 @@ def mcp(context: click.Context) -> None:
     from corral.tamq.agents.mcp_server import serve
 
     logging.disable()  # the SDK's log lines quote requests
-    asyncio.run(serve(Place.of(context).become_owner()))
+    asyncio.run(serve(Target.of(context).become_owner()))
 
 
 @click.command()
@@ -48,11 +48,11 @@ def setup(context: click.Context, output: Output, agent: str, write: bool) -> No
     from corral.tamq.agents import commands, config_files
     from corral.tamq.agents.setup import FRAGMENTS
 
-    place = Place.of(context)
+    place = Target.of(context)
     if write and place.user is not None:
         raise UsageError("--write cannot be used with --user", hint="run it as that user")
     fragments = FRAGMENTS[agent](commands.mcp_command(place.path))
-    files = {str(one.path): one.merged_into("") for one in fragments}
+    files = {str(fragment.path): fragment.merged_into("") for fragment in fragments}
     if write:
         written = [str(path) for path in config_files.write(fragments)]
         lines = [f"{'wrote' if path in written else 'unchanged'} {path}" for path in files]

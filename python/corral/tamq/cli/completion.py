@@ -8,7 +8,7 @@ from click.shell_completion import CompletionItem
 
 from corral.core.errors import CorralError
 from corral.tamq import host_config
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Target
 from corral.tamq.protocol.requests import PAGE_DEFAULT
 
 TIMEOUT_S: Final = 1.0
@@ -29,7 +29,7 @@ def repos(context: click.Context, _: click.Parameter, start: str) -> list[Comple
         registry.refresh()
     except CorralError:
         return []
-    return _items(registry.names(), start)
+    return _matching_items(registry.names(), start)
 
 
 def profiles(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
@@ -40,17 +40,17 @@ def profiles(context: click.Context, _: click.Parameter, start: str) -> list[Com
 
     _place(context)
     try:
-        return _items(sorted(Sessions(load(TamqSettings).profiles).profiles), start)
+        return _matching_items(sorted(Sessions(load(TamqSettings).profiles).profiles), start)
     except CorralError:
         return []
 
 
 def endpoints(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
     """Ids of live sessions."""
-    found = _asked(context, {"op": "endpoints"}).get("endpoints", [])
+    sessions = _request(context, {"op": "endpoints"}).get("endpoints", [])
     return [
         CompletionItem(one["endpoint_id"], help=",".join(one["repos"]))
-        for one in found
+        for one in sessions
         if one["endpoint_id"].startswith(start)
     ]
 
@@ -60,8 +60,8 @@ def messages(state: str | None = None) -> Complete:
 
     def complete(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
         page = {"op": "history", "state": state, "limit": PAGE_DEFAULT}
-        found = _asked(context, page).get("messages", [])
-        return _items((str(one["message_id"]) for one in found), start)
+        receipts = _request(context, page).get("messages", [])
+        return _matching_items((str(one["message_id"]) for one in receipts), start)
 
     return complete
 
@@ -81,19 +81,19 @@ def endpoint_option() -> Callable[[CommandT], CommandT]:
     return click.option("--endpoint", metavar="ID", help=text, shell_complete=endpoints)
 
 
-def _place(context: click.Context) -> Place:
+def _place(context: click.Context) -> Target:
     """Build the `Place` here, because click skips the group's callback during completion."""
     given = context.find_root().params
-    host_config.adopt(given.get("user"))
-    return Place(given.get("socket"), given.get("user"))
+    host_config.select_settings_file(given.get("user"))
+    return Target(given.get("socket"), given.get("user"))
 
 
-def _asked(context: click.Context, fields: Mapping[str, object]) -> dict[str, Any]:
+def _request(context: click.Context, fields: Mapping[str, object]) -> dict[str, Any]:
     try:
         return _place(context).ask(fields, TIMEOUT_S)
     except CorralError:
         return {}
 
 
-def _items(names: Iterable[str], start: str) -> list[CompletionItem]:
+def _matching_items(names: Iterable[str], start: str) -> list[CompletionItem]:
     return [CompletionItem(name) for name in names if name.startswith(start)]

@@ -16,7 +16,7 @@ from corral.tamq.client import TIMEOUT_S, Client, default_socket
 
 
 @dataclass(frozen=True)
-class Place:
+class Target:
     """The global options that select a TAMQ."""
 
     KEY: ClassVar[str] = "corral.tamq.place"
@@ -25,8 +25,8 @@ class Place:
     user: str | None
 
     @classmethod
-    def of(cls, context: click.Context) -> "Place":
-        place: Place = context.meta[cls.KEY]
+    def of(cls, context: click.Context) -> "Target":
+        place: Target = context.meta[cls.KEY]
         return place
 
     @property
@@ -36,9 +36,9 @@ class Place:
             return self.socket.absolute()
         if self.user is None:
             return default_socket()
-        account = _account(self.user)
-        found = host_config.socket_of(account.pw_name)
-        return found or host_config.runtime_dir(account.pw_uid) / "tamq.sock"
+        account = _find_account(self.user)
+        configured = host_config.socket_of(account.pw_name)
+        return configured or host_config.runtime_dir(account.pw_uid) / "tamq.sock"
 
     def ask(self, fields: Mapping[str, object], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
         """Send a request and return the response's fields. Raises `TamqError`."""
@@ -47,22 +47,22 @@ class Place:
 
     def endpoints(self, repo: str | None = None) -> list[dict[str, Any]]:
         """Return all live sessions, or those that serve `repo`."""
-        found, cursor = [], None
+        sessions, cursor = [], None
         while True:
             page = self.ask({"op": "endpoints", "repo": repo, "cursor": cursor})
-            found += page["endpoints"]
+            sessions += page["endpoints"]
             if (cursor := page["cursor"]) is None:
-                return found
+                return sessions
 
     def become_owner(self) -> Path:
         """As root, permanently switch to the socket's owner. Return the socket's path."""
         path = self.path
         if os.geteuid() != 0:
-            if self.user is not None and _account(self.user).pw_uid != os.geteuid():
+            if self.user is not None and _find_account(self.user).pw_uid != os.geteuid():
                 raise UsageError("--user is for root: TAMQ serves its own user only")
             return path
         try:
-            uid = _account(self.user).pw_uid if self.user else path.lstat().st_uid
+            uid = _find_account(self.user).pw_uid if self.user else path.lstat().st_uid
             account = pwd.getpwuid(uid)
         except (OSError, KeyError):
             return path  # no owner to switch to: the request reports the error
@@ -78,7 +78,7 @@ def client_command(command: Callable[..., Any]) -> Callable[..., Any]:
     return json_option(click.pass_obj(click.pass_context(command)))
 
 
-def _account(name: str) -> pwd.struct_passwd:
+def _find_account(name: str) -> pwd.struct_passwd:
     try:
         return pwd.getpwnam(name)
     except KeyError:

@@ -8,7 +8,7 @@ from corral.core import findings
 from corral.core.errors import CorralError
 from corral.core.settings import load
 from corral.core.text import printable
-from corral.tamq.cli.connect import Place
+from corral.tamq.cli.connect import Target
 from corral.tamq.domain import ENDPOINT_GONE
 from corral.tamq.protocol import frames
 from corral.tamq.protocol.requests import PAGE_MAX
@@ -28,18 +28,18 @@ class FindingError(CorralError):
     code = "unhealthy"
 
 
-def run(place: Place) -> list[Finding]:
+def run(place: Target) -> list[Finding]:
     """Run the checks in order. Stop early if the service does not respond."""
-    found = []
+    results = []
     for name, check in _CHECKS.items():
         try:
             result = check(place)
         except CorralError as error:
             result = findings.fault(name, error.code, error.message, error.hint)
-        found.append(_as_dict(findings.ok(name, result) if isinstance(result, str) else result))
-        if name == "service" and not found[-1]["ok"]:
+        results.append(_as_dict(findings.ok(name, result) if isinstance(result, str) else result))
+        if name == "service" and not results[-1]["ok"]:
             break
-    return found
+    return results
 
 
 def _as_dict(finding: findings.Finding) -> Finding:
@@ -52,7 +52,7 @@ def _as_dict(finding: findings.Finding) -> Finding:
     return fields if finding.level is findings.Level.OK else fields | {"code": finding.code}
 
 
-def _registry(_: Place) -> str:
+def _check_registry(_: Target) -> str:
     registry = Registry(load(TamqSettings).gita_repos)
     registry.refresh()
     names = registry.names()
@@ -61,7 +61,7 @@ def _registry(_: Place) -> str:
     return f"{len(names)} repositories in {registry.path}"
 
 
-def _socket(place: Place) -> str:
+def _check_socket(place: Target) -> str:
     path = place.path
     try:
         mode = path.lstat().st_mode
@@ -74,13 +74,13 @@ def _socket(place: Place) -> str:
     return f"{path}, mode 0600"
 
 
-def _service(place: Place) -> str:
+def _check_service(place: Target) -> str:
     pong = place.ask({"op": "ping"})
     frames.check_peer(pong)
     return f"TAMQ {pong['instance']} speaks protocol {pong['protocol']}"
 
 
-def _send(place: Place) -> str | findings.Finding:
+def _check_send(place: Target) -> str | findings.Finding:
     if frames.SEND_PROBE not in place.ask({"op": "ping"})["capabilities"]:
         text = "not checked: the running TAMQ is an older release"
         return findings.warning("send", "not_checked", text, "restart TAMQ")
@@ -88,21 +88,21 @@ def _send(place: Place) -> str | findings.Finding:
     return "a test message was committed and removed"
 
 
-def _sessions(place: Place) -> str | findings.Finding:
+def _check_sessions(place: Target) -> str | findings.Finding:
     sessions = place.endpoints()
     if not sessions:
         raise FindingError("no live session", hint="use 'tamq run' or 'tamq attach'")
-    if blocked := [one for one in sessions if _is_blocked(one)]:
+    if blocked := [session for session in sessions if _is_blocked(session)]:
         shown = [
             f"{one['endpoint_id']} is {one['ready']} ({one['ready_reason']}), with "
             f"{one['open_messages']} open and the next deferred for {one.get('deferred_s', '?')} s"
             for one in blocked[:SESSIONS_SHOWN_MAX]
         ]
         raise FindingError("; ".join(shown), hint=f"run 'tamq screen {blocked[0]['endpoint_id']}'")
-    for one in sessions:
-        codex = one["profile"] == profiles.CODEX.name
-        if codex and detect.outlives_terminal(one["terminal"]["process"]["pid"]):
-            text = f"{one['endpoint_id']}: {detect.CODEX_DAEMON_WARNING}"
+    for session in sessions:
+        codex = session["profile"] == profiles.CODEX.name
+        if codex and detect.outlives_terminal(session["terminal"]["process"]["pid"]):
+            text = f"{session['endpoint_id']}: {detect.CODEX_DAEMON_WARNING}"
             return findings.warning("sessions", "codex_daemon", text, detect.CODEX_DAEMON_HINT)
     return f"{len(sessions)} live"
 
@@ -113,7 +113,7 @@ def _is_blocked(session: Mapping[str, Any]) -> bool:
     return bool(session.get("overdue") or (needs_person and session["open_messages"]))
 
 
-def _messages(place: Place) -> str:
+def _check_failed(place: Target) -> str:
     failed = place.ask({"op": "history", "state": "failed", "limit": PAGE_MAX})
     if count := len(failed["messages"]):
         more = "at least " if failed["cursor"] else ""
@@ -124,19 +124,19 @@ def _messages(place: Place) -> str:
     return "none failed"
 
 
-def _waiting(place: Place) -> str:
+def _check_orphans(place: Target) -> str:
     """Find messages whose session ended. They stay pending until they are rebound."""
-    cursor, found = None, []
+    cursor, orphans = None, []
     for _ in range(WAITING_PAGES_MAX):
         page = place.ask({"op": "history", "state": "pending", "limit": PAGE_MAX, "cursor": cursor})
-        found += [one for one in page["messages"] if one["waiting_reason"] == ENDPOINT_GONE]
+        orphans += [one for one in page["messages"] if one["waiting_reason"] == ENDPOINT_GONE]
         cursor = page["cursor"]
         if cursor is None:
             break
-    if found:
-        newest = found[0]
+    if orphans:
+        newest = orphans[0]
         raise FindingError(
-            f"{len(found)} pending for a session that has ended; the newest, to "
+            f"{len(orphans)} pending for a session that has ended; the newest, to "
             f"{newest['target_repo']}, since {newest['waiting_since']}",
             hint=f"start a new session, then run 'tamq rebind {newest['message_id']} --why …'; "
             "'tamq history --state pending' lists the others",
@@ -144,12 +144,12 @@ def _waiting(place: Place) -> str:
     return "none for a session that has ended"
 
 
-_CHECKS: Final[Mapping[str, Callable[[Place], str | findings.Finding]]] = {
-    "registry": _registry,
-    "socket": _socket,
-    "service": _service,
-    "send": _send,
-    "sessions": _sessions,
-    "messages": _messages,
-    "waiting": _waiting,
+_CHECKS: Final[Mapping[str, Callable[[Target], str | findings.Finding]]] = {
+    "registry": _check_registry,
+    "socket": _check_socket,
+    "service": _check_service,
+    "send": _check_send,
+    "sessions": _check_sessions,
+    "messages": _check_failed,
+    "waiting": _check_orphans,
 }

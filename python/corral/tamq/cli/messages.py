@@ -9,12 +9,12 @@ from typing import Any, Final
 
 import click
 
-from corral.core.cli import Output, json_option
+from corral.core.cli import Output
 from corral.core.errors import UsageError
 from corral.core.text import printable
 from corral.tamq.cli import completion
 from corral.tamq.cli.completion import message_argument
-from corral.tamq.cli.connect import Place, client_command
+from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.domain import State
 from corral.tamq.errors import BodyTooLargeError
 from corral.tamq.protocol import frames
@@ -31,7 +31,7 @@ def exit_status(receipt: dict[str, Any]) -> int:
     return EXIT_FAILED if receipt["state"] == "failed" else 0
 
 
-def line(receipt: dict[str, Any]) -> str:
+def format_receipt(receipt: dict[str, Any]) -> str:
     """Summarise a receipt in one line."""
     text = f"{receipt['message_id']} {receipt['state']}"
     text += f" to {receipt['target_repo']}"
@@ -87,7 +87,7 @@ def send(
     from corral.core.ids import new_uuid
 
     key = key or new_uuid()
-    receipt = Place.of(context).ask({
+    receipt = Target.of(context).ask({
         "op": "send",
         "client_id": CLIENT_ID,
         "idempotency_key": key,
@@ -96,14 +96,14 @@ def send(
         "target_repo": target,
         "endpoint_id": endpoint,
         "provenance": "tamq-cli",
-        "metadata": _metadata(metadata),
-        "body": _body(text),
+        "metadata": _parse_metadata(metadata),
+        "body": _read_body(text),
     })  # fmt: skip
     status = exit_status(receipt)
     if wait_s is not None:
-        receipt, status = _wait(Place.of(context), receipt, wait_s)
+        receipt, status = _wait_until_terminal(Target.of(context), receipt, wait_s)
     again = ", sent before" if receipt.get("deduplicated") else ""
-    output.show(receipt, f"{line(receipt)}{again}\nkey {key}")
+    output.show(receipt, f"{format_receipt(receipt)}{again}\nkey {key}")
     return status
 
 
@@ -119,8 +119,8 @@ def message(context: click.Context, output: Output, message_id: str) -> int:
     Example:
       tamq message 42-9f3c2a7d51b04c6e8a0d1e2f3a4b5c6d
     """
-    receipt = Place.of(context).ask({"op": "message", "message_id": message_id})
-    lines = [line(receipt)]
+    receipt = Target.of(context).ask({"op": "message", "message_id": message_id})
+    lines = [format_receipt(receipt)]
     for one in reversed(receipt["attempts"]):
         reason = f" ({one['reason']})" if one["reason"] else ""
         lines.append(f"  attempt {one['attempt']} {one['leased_at']} {one['outcome']}{reason}")
@@ -171,7 +171,7 @@ def history(
       tamq history
       tamq history --state failed --json
     """
-    answer = Place.of(context).ask({
+    answer = Target.of(context).ask({
         "op": "history",
         "target_repo": target,
         "client_id": client,
@@ -181,7 +181,7 @@ def history(
         "limit": limit,
         "cursor": cursor,
     })  # fmt: skip
-    lines = [f"{one['admitted_at']} {line(one)}" for one in answer["messages"]]
+    lines = [f"{one['admitted_at']} {format_receipt(one)}" for one in answer["messages"]]
     if answer["cursor"] is not None:
         lines.append(f"more: --cursor {answer['cursor']}")
     output.show(answer, "\n".join(lines) or "no messages")
@@ -199,7 +199,7 @@ def ack(context: click.Context, output: Output, message_id: str) -> None:
     Example:
       tamq ack 42-9f3c2a7d51b04c6e8a0d1e2f3a4b5c6d
     """
-    receipt = Place.of(context).ask({"op": "ack", "message_id": message_id})
+    receipt = Target.of(context).ask({"op": "ack", "message_id": message_id})
     output.show(receipt, f"{message_id} acknowledged (was {receipt['state_before']})")
 
 
@@ -219,10 +219,10 @@ def retry(
     Example:
       tamq retry 42-9f3c2a7d51b04c6e8a0d1e2f3a4b5c6d --why "the pane was in copy mode"
     """
-    receipt = Place.of(context).ask(
-        {"op": "retry", "message_id": message_id, "actor": actor or _user(), "why": why}
+    receipt = Target.of(context).ask(
+        {"op": "retry", "message_id": message_id, "actor": actor or _user_name(), "why": why}
     )
-    output.show(receipt, line(receipt))
+    output.show(receipt, format_receipt(receipt))
 
 
 @click.command()
@@ -250,12 +250,12 @@ def rebind(
     Example:
       tamq rebind 42-9f3c2a7d51b04c6e8a0d1e2f3a4b5c6d --why "the agent was started again"
     """
-    fields = {"op": "rebind", "endpoint_id": endpoint, "actor": actor or _user(), "why": why}
-    place = Place.of(context)
+    fields = {"op": "rebind", "endpoint_id": endpoint, "actor": actor or _user_name(), "why": why}
+    place = Target.of(context)
     receipts = [place.ask({**fields, "message_id": one}) for one in message_ids]
     lines = [
-        f"{line(one)}, {'bound' if one['rebound'] else 'stays bound'} to {one['endpoint_id']}"
-        for one in receipts
+        f"{format_receipt(receipt)}, {'bound' if receipt['rebound'] else 'stays bound'} to {receipt['endpoint_id']}"
+        for receipt in receipts
     ]
     output.show({"messages": receipts}, "\n".join(lines))
 
@@ -263,14 +263,14 @@ def rebind(
 COMMANDS: Final = (send, message, history, ack, retry, rebind)
 
 
-def _user() -> str:
+def _user_name() -> str:
     try:
         return pwd.getpwuid(os.getuid()).pw_name
     except KeyError:
         return f"uid {os.getuid()}"
 
 
-def _body(text: str) -> str:
+def _read_body(text: str) -> str:
     data = sys.stdin.buffer.read(frames.BODY_MAX_BYTES + 1) if text == "-" else os.fsencode(text)
     if text == "-" and len(data) > frames.BODY_MAX_BYTES:  # the full length is unknown
         raise BodyTooLargeError(
@@ -283,14 +283,16 @@ def _body(text: str) -> str:
         raise UsageError("the text is not UTF-8") from None
 
 
-def _metadata(text: str | None) -> object:
+def _parse_metadata(text: str | None) -> object:
     try:
         return None if text is None else json.loads(text)
     except ValueError:
         raise UsageError("--metadata is not JSON") from None
 
 
-def _wait(place: Place, receipt: dict[str, Any], wait_s: float) -> tuple[dict[str, Any], int]:
+def _wait_until_terminal(
+    place: Target, receipt: dict[str, Any], wait_s: float
+) -> tuple[dict[str, Any], int]:
     """Poll until the message is terminal or time is up. Return its receipt and the exit status."""
     deadline = time.monotonic() + wait_s
     sent = {"deduplicated": receipt["deduplicated"], "rebound": receipt["rebound"]}

@@ -135,11 +135,11 @@ def _parse(line: bytes) -> _Message | None:
         if entry.get("kind") == "attempt" and "message_id" in entry:
             return None
         if entry.get("kind") == "exchange" and isinstance(entry.get("request"), dict):
-            return _captured(entry["request"], entry.get("answer"))
-    return _written(entry)
+            return _parse_captured(entry["request"], entry.get("answer"))
+    return _parse_plain(entry)
 
 
-def _captured(request: dict[str, Any], answer: object) -> _Message | None:
+def _parse_captured(request: dict[str, Any], answer: object) -> _Message | None:
     answer = answer if isinstance(answer, dict) else {}
     if request.get("op", "send") != "send" or answer.get("ok") is False:
         return None
@@ -149,12 +149,12 @@ def _captured(request: dict[str, Any], answer: object) -> _Message | None:
     replayed = request.get("client_id") == CLIENT_ID
     key = request.get("idempotency_key") if replayed else answer.get("message_id")
     if not isinstance(key, str):
-        return _written(request)
+        return _parse_plain(request)
     endpoint = request.get("endpoint_id") or answer.get("endpoint_id")
     return _Message(_pick(request, _CARRIED), key, True, replayed, endpoint)
 
 
-def _written(entry: dict[str, Any]) -> _Message:
+def _parse_plain(entry: dict[str, Any]) -> _Message:
     if not isinstance(entry.get("body"), str):
         raise InvalidRequestError("body: is missing or is not a string")
     fields = _pick(entry, (*_CARRIED, "endpoint_id"))
@@ -174,7 +174,7 @@ def _pick(entry: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
     return {name: entry[name] for name in names if entry.get(name) is not None}
 
 
-def lines_of(data: Iterable[bytes]) -> Iterator[bytes]:
+def read_lines(data: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the lines of a binary file, each cut off just past `LINE_MAX_BYTES`.
 
     Lines appended to the file meanwhile are not read, so a replay of a live capture ends.

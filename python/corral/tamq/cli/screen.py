@@ -5,10 +5,10 @@ from typing import Any, Final
 
 import click
 
-from corral.core.cli import Output, json_option
+from corral.core.cli import Output
 from corral.core.text import without_control
 from corral.tamq.cli import completion
-from corral.tamq.cli.connect import Place, client_command
+from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.client import Client
 from corral.tamq.errors import (
     AmbiguousEndpointError,
@@ -45,19 +45,19 @@ def screen(
     Example:
       tamq screen --repo shop
     """
-    sessions = Place.of(context).endpoints(repo)
-    matches = [one for one in sessions if endpoint_id in {None, one["endpoint_id"]}]
+    sessions = Target.of(context).endpoints(repo)
+    matches = [session for session in sessions if endpoint_id in {None, session["endpoint_id"]}]
     if not matches:
         raise NotFoundError("no such live session", hint="see 'tamq endpoints'")
     if len(matches) > 1:
         raise AmbiguousEndpointError(
             f"{len(matches)} live sessions match", hint="pass an id from 'tamq endpoints'"
         )
-    reading = _read(matches[0])
-    output.show(reading, "\n".join(map(without_control, _lines(reading))))
+    reading = _read_screen(matches[0])
+    output.show(reading, "\n".join(map(without_control, _format_reading(reading))))
 
 
-def _read(session: dict[str, Any]) -> dict[str, Any]:
+def _read_screen(session: dict[str, Any]) -> dict[str, Any]:
     import asyncio
 
     from corral.core.settings import load
@@ -68,7 +68,7 @@ def _read(session: dict[str, Any]) -> dict[str, Any]:
     from corral.tamq.terminal.injector import Injector
     from corral.tamq.terminal.tmux import TmuxPort
 
-    where = address.of_boot(address.parse(session["terminal"]), process.boot_id())
+    where = address.with_boot_id(address.parse(session["terminal"]), process.boot_id())
     if isinstance(where, TmuxAddress):
         profile = Sessions(load(TamqSettings).profiles).profile(session["profile"])
         return asyncio.run(Injector(TmuxPort(where), profile).explain())
@@ -80,7 +80,7 @@ def _read(session: dict[str, Any]) -> dict[str, Any]:
         ) from None
 
 
-def _lines(reading: dict[str, Any]) -> list[str]:
+def _format_reading(reading: dict[str, Any]) -> list[str]:
     lines = [
         f"{row:3} {'>' if row in reading['composer_rows'] else '|'} {text}".rstrip()
         for row, text in enumerate(reading["lines"])

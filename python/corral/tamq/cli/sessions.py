@@ -4,10 +4,10 @@ from typing import Any, Final
 
 import click
 
-from corral.core.cli import Output, json_option
+from corral.core.cli import Output
 from corral.core.text import printable
 from corral.tamq.cli import completion
-from corral.tamq.cli.connect import Place, client_command
+from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.domain import ATTEMPTS_DEFAULT, ATTEMPTS_MAX, ATTEMPTS_MIN, AckMode
 from corral.tamq.errors import TamqError
 from corral.tamq.protocol.requests import LOCAL_SENDER
@@ -60,8 +60,8 @@ def warn_of_unknown(repos: tuple[str, ...]) -> None:
         try:
             registry.check(LOCAL_SENDER, repo)
         except TamqError as error:
-            told = error.message.removeprefix("target_repo: ")
-            _warn(f"{told}; sends to it are refused until you fix this", error.hint)
+            problem = error.message.removeprefix("target_repo: ")
+            _warn(f"{problem}; sends to it are refused until you fix this", error.hint)
 
 
 def _warn(text: str, hint: str) -> None:
@@ -80,15 +80,15 @@ def endpoints(context: click.Context, /, output: Output, repo: str | None) -> No
     Example:
       tamq endpoints
     """
-    found = Place.of(context).endpoints(repo)
+    sessions = Target.of(context).endpoints(repo)
     lines = [
         f"{one['endpoint_id']} {one['terminal']['kind']} {','.join(one['repos'])}: "
         f"{one['ready']} ({one['ready_reason']}) since {one['ready_since']}, "
         f"{one['open_messages']} open"
         + (f", next deferred for {one['deferred_s']} s" if one.get("deferred_s") else "")
-        for one in found
+        for one in sessions
     ]
-    output.show({"endpoints": found}, "\n".join(map(printable, lines)) or "no live sessions")
+    output.show({"endpoints": sessions}, "\n".join(map(printable, lines)) or "no live sessions")
 
 
 @click.command()
@@ -115,20 +115,24 @@ def attach(
     import os
 
     from corral.tamq.terminal import address, detect, profiles
-    from corral.tamq.terminal.attach import discover, pane_of
+    from corral.tamq.terminal.attach import pane_of, resolve_pane
 
     if pane is None or tmux_socket is None:
         own_socket, own_pane = pane_of(os.environ)
         pane, tmux_socket = pane or own_pane, tmux_socket or own_socket
-    found = asyncio.run(discover(tmux_socket, pane))
+    pane_address = asyncio.run(resolve_pane(tmux_socket, pane))
     given = session["profile"]
-    session["profile"] = given or detect.of_process(found.process.pid)
-    fields = {"op": "register", "terminal": address.as_dict(found), **registration(**session)}
-    answer = Place.of(context).ask(fields)
+    session["profile"] = given or detect.of_process(pane_address.process.pid)
+    fields = {
+        "op": "register",
+        "terminal": address.as_dict(pane_address),
+        **registration(**session),
+    }
+    answer = Target.of(context).ask(fields)
     warn_of_unknown(session["repos"])
     if not given and session["profile"] == profiles.PLAIN.name:
         _warn("no known agent or shell in the pane; using the profile 'plain'", "see --profile")
-    if detect.outlives_terminal(found.process.pid):
+    if detect.outlives_terminal(pane_address.process.pid):
         _warn(detect.CODEX_DAEMON_WARNING, detect.CODEX_DAEMON_HINT)
     output.show(answer, f"endpoint {answer['endpoint_id']} serves {', '.join(answer['repos'])}")
 
@@ -164,7 +168,7 @@ def run(
     from corral.tamq.terminal import address, detect
     from corral.tamq.terminal.base import Address
 
-    settings = load(TamqSettings, socket=Place.of(context).path)
+    settings = load(TamqSettings, socket=Target.of(context).path)
     session["profile"] = session["profile"] or detect.in_command(command)[1]
     profile = Sessions(settings.profiles).profile(session["profile"])
     client = AsyncClient(settings.socket)
@@ -195,7 +199,7 @@ def detach(context: click.Context, output: Output, endpoint_id: str) -> None:
     Example:
       tamq detach 3f0c2a7d-51b0-4c6e-8a0d-1e2f3a4b5c6d
     """
-    answer = Place.of(context).ask({"op": "unregister", "endpoint_id": endpoint_id})
+    answer = Target.of(context).ask({"op": "unregister", "endpoint_id": endpoint_id})
     output.show(answer, f"endpoint {endpoint_id} is detached")
 
 

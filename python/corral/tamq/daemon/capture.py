@@ -71,7 +71,7 @@ class Capture:
         """Queue one record, with a timestamp."""
         if not self.enabled:
             return
-        record = {"at": rows.moment(wall_ms()), **fields}
+        record = {"at": rows.format_time(wall_ms()), **fields}
         try:
             text = json.dumps(record, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
             # For a lone surrogate, Python's escape is also the JSON escape.
@@ -87,21 +87,23 @@ class Capture:
             answer = await handle(fields, peer)
         except CorralError as error:
             wired = error.wire() if isinstance(error, TamqError) else error.as_dict()
-            self._exchange(fields, peer, {"ok": False, "error": wired})
+            self._record_exchange(fields, peer, {"ok": False, "error": wired})
             raise
-        self._exchange(fields, peer, {"ok": True, **answer})
+        self._record_exchange(fields, peer, {"ok": True, **answer})
         return answer
 
-    def _exchange(self, request: dict[str, Any], peer: Peer, answer: Mapping[str, object]) -> None:
+    def _record_exchange(
+        self, request: dict[str, Any], peer: Peer, answer: Mapping[str, object]
+    ) -> None:
         self.note({
             "kind": "exchange",
             "uid": peer.uid,
             "pid": peer.pid,
-            "request": self._shown(request),
-            "answer": self._shown(answer),
+            "request": self._redact(request),
+            "answer": self._redact(answer),
         })  # fmt: skip
 
-    def _shown(self, fields: Mapping[str, object]) -> dict[str, object]:
+    def _redact(self, fields: Mapping[str, object]) -> dict[str, object]:
         if self._bodies:
             return dict(fields)
         shown = _without_content(fields)

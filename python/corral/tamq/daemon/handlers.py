@@ -10,10 +10,10 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteReader, SqliteWriter
 from corral.tamq import crashpoints
-from corral.tamq.daemon.send_batcher import Intake
-from corral.tamq.daemon.server import Answered
+from corral.tamq.daemon.send_batcher import SendBatcher
+from corral.tamq.daemon.server import Respond
 from corral.tamq.delivery.deliverer import Deliverer
-from corral.tamq.delivery.endpoint_worker import Lane
+from corral.tamq.delivery.endpoint_worker import EndpointWorker
 from corral.tamq.domain import OVERDUE_S
 from corral.tamq.errors import InvalidRequestError, UnavailableTamqError
 from corral.tamq.protocol import frames, requests
@@ -45,7 +45,7 @@ class Operations:
     ) -> None:
         self._writer = writer
         self._deliverer = deliverer
-        self._intake = Intake(writer, deliverer, registry, clock)
+        self._intake = SendBatcher(writer, deliverer, registry, clock)
         self._clock = clock
         self._check_terminal = check_terminal
         self._instance = instance
@@ -74,7 +74,7 @@ class Operations:
             raise InvalidRequestError(f"op: must be one of {', '.join(sorted(self._table))}")
         return await operation(fields, peer)
 
-    def quick(self, fields: Fields, peer: Peer, answered: Answered) -> bool:
+    def quick(self, fields: Fields, peer: Peer, answered: Respond) -> bool:
         """Handle a send without creating a task. Return False for other operations."""
         if fields.get("op") != "send":
             return False
@@ -94,18 +94,20 @@ class Operations:
         return {}
 
     async def send(self, fields: Fields, peer: Peer) -> Answer:
-        coming: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
+        future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
 
         def answered(answer: Answer | bytes | None, error: BaseException | None) -> None:
-            if coming.done():
+            if future.done():
                 pass
             elif error is not None:
-                coming.set_exception(error)
+                future.set_exception(error)
             elif answer is not None:
-                coming.set_result(frames.answer(answer) if isinstance(answer, bytes) else answer)
+                future.set_result(
+                    frames.parse_response(answer) if isinstance(answer, bytes) else answer
+                )
 
         self._intake.send(Send.parse(fields), peer, answered)
-        return await coming
+        return await future
 
     async def message(self, fields: Fields, _: Peer) -> Answer:
         ident = MessageId.parse(fields.get("message_id"))
@@ -115,13 +117,13 @@ class Operations:
         page = Page.parse(fields)
         try:
             async with self._reading, SqliteReader(self._writer.path) as reader:
-                found, cursor = await messages.history(reader, page)
+                rows_read, cursor = await messages.history(reader, page)
         except StorageError as error:
             raise UnavailableTamqError(
                 f"the queue cannot be read: {error.message}", hint=error.hint, ids=error.ids
             ) from error
-        shown = [(one.id.row, rows.receipt(one, body=page.bodies)) for one in found]
-        return _page("messages", shown, cursor)
+        shown = [(one.id.row, rows.receipt(one, body=page.bodies)) for one in rows_read]
+        return _fit_page("messages", shown, cursor)
 
     async def ack(self, fields: Fields, _: Peer) -> Answer:
         ident = MessageId.parse(fields.get("message_id"))
@@ -159,21 +161,21 @@ class Operations:
         repo = requests.optional_text(fields, "repo", frames.REPO_MAX_BYTES)
         after = requests.cursor(fields, default=0)
         shown = [
-            (row, self._session(lane))
-            for row, lane in sorted(self._deliverer.lanes.items())
-            if row > after and (repo is None or repo in lane.endpoint.repos)
+            (row, self._describe_session(worker))
+            for row, worker in sorted(self._deliverer.workers.items())
+            if row > after and (repo is None or repo in worker.endpoint.repos)
         ]
-        return _page("endpoints", shown, None)
+        return _fit_page("endpoints", shown, None)
 
-    def _session(self, lane: Lane) -> dict[str, object]:
-        schedule, row = self._deliverer.schedule, lane.endpoint.row
+    def _describe_session(self, worker: EndpointWorker) -> dict[str, object]:
+        schedule, row = self._deliverer.schedule, worker.endpoint.row
         deferred_s = schedule.deferred_s(row, self._clock.wall_ms())
         return {
-            **rows.endpoint_fields(lane.endpoint),
+            **rows.endpoint_fields(worker.endpoint),
             "open_messages": schedule.count_of(row),
-            "ready": lane.readiness.state.value,
-            "ready_reason": lane.readiness.reason,
-            "ready_since": rows.moment(lane.readiness_since_ms),
+            "ready": worker.readiness.state.value,
+            "ready_reason": worker.readiness.reason,
+            "ready_since": rows.format_time(worker.readiness_since_ms),
             "deferred_s": deferred_s,
             "overdue": deferred_s >= OVERDUE_S,
         }
@@ -191,7 +193,7 @@ class Operations:
         return {"existing": existing, **rows.endpoint_fields(endpoint)}
 
     async def heartbeat(self, fields: Fields, _: Peer) -> Answer:
-        endpoint_id = requests.text(fields, "endpoint_id", frames.ID_MAX_BYTES)
+        endpoint_id = requests.required_text(fields, "endpoint_id", frames.ID_MAX_BYTES)
         now_ms = self._clock.wall_ms()
         endpoint: Endpoint = await self._writer.submit(
             lambda conn: endpoints.heartbeat(conn, endpoint_id, now_ms)
@@ -200,7 +202,7 @@ class Operations:
         return {"endpoint_id": endpoint_id}
 
     async def unregister(self, fields: Fields, _: Peer) -> Answer:
-        endpoint_id = requests.text(fields, "endpoint_id", frames.ID_MAX_BYTES)
+        endpoint_id = requests.required_text(fields, "endpoint_id", frames.ID_MAX_BYTES)
         await self._deliverer.endpoint_gone(endpoint_id, endpoints.UNREGISTERED)
         return {"endpoint_id": endpoint_id}
 
@@ -211,7 +213,7 @@ def _check_protocol(fields: Fields) -> None:
     frames.check_protocol(fields["protocol"])
 
 
-def _page(
+def _fit_page(
     name: str, items: list[tuple[int, dict[str, object]]], cursor: int | None
 ) -> dict[str, object]:
     """Return as many items as fit in a frame, with a cursor after the last one."""

@@ -22,7 +22,7 @@ async def snapshot(deliverer: Deliverer, user: str) -> Metrics:
     for name, doc, value in (
         ("written_timestamp_seconds", "When this file was written.", now_ms / 1000),
         ("open_messages", "Messages not in a terminal state.", len(deliverer.schedule)),
-        ("sessions", "Live sessions.", len(deliverer.lanes)),
+        ("sessions", "Live sessions.", len(deliverer.workers)),
     ):
         metrics.gauge(name, doc, ["user"]).labels(user).set(value)
     deferred = metrics.gauge(
@@ -30,8 +30,8 @@ async def snapshot(deliverer: Deliverer, user: str) -> Metrics:
         "How long the session's next message has been due without being delivered.",
         ["user", "endpoint_id", "repos"],
     )
-    for row, lane in deliverer.lanes.items():
-        series = deferred.labels(user, lane.endpoint.endpoint_id, ",".join(lane.endpoint.repos))
+    for row, worker in deliverer.workers.items():
+        series = deferred.labels(user, worker.endpoint.endpoint_id, ",".join(worker.endpoint.repos))
         series.set(deliverer.schedule.deferred_s(row, now_ms))
     return metrics
 

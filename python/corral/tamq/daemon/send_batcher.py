@@ -19,7 +19,7 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteWriter, load_sql
 from corral.tamq import crashpoints, domain
-from corral.tamq.daemon.server import Answered
+from corral.tamq.daemon.server import Respond
 from corral.tamq.delivery.deliverer import Deliverer
 from corral.tamq.domain import AckMode, Policy
 from corral.tamq.errors import BusyError, TamqError
@@ -30,7 +30,7 @@ from corral.tamq.storage.admission import Admitted
 from corral.tamq.storage.messages import Peer
 from corral.tamq.storage.rows import Message
 
-TOGETHER_MAX: Final = 256
+BATCH_MAX: Final = 256
 TOKEN_BYTES: Final = 16
 STATEMENT_ROWS: Final = (64, 16, 4, 1)  # few distinct statements, so that all stay prepared
 
@@ -43,14 +43,14 @@ _INSERT: Final = {
 
 
 @dataclass(slots=True)
-class Asked:
+class PendingSend:
     """A send in progress. `room`: the open message limit allows it."""
 
     request: Send
     peer: Peer
     now_ms: int
     room: bool
-    answered: Answered
+    answered: Respond
     message: Message | None = None  # set if the batch insert admitted it
 
 
@@ -64,14 +64,14 @@ class Target(NamedTuple):
 
 
 @dataclass(slots=True)
-class Group:
+class Batch:
     """A batch of sends, admitted in one request to the writer."""
 
-    sends: list[Asked] = field(default_factory=list)
+    sends: list[PendingSend] = field(default_factory=list)
     begun: bool = False  # whether the writer started on it
 
 
-class Intake:
+class SendBatcher:
     """Collects sends in the event loop and stores them in the writer's thread."""
 
     def __init__(
@@ -81,15 +81,15 @@ class Intake:
         self._deliverer = deliverer
         self._registry = registry
         self._clock = clock
-        self._waiting: deque[Asked] = deque()
+        self._waiting: deque[PendingSend] = deque()
         self._called = False  # whether a writer request for the waiting sends is queued
         self._crowded = False  # whether the last batch had more than one send
         self._alone: set[asyncio.Task[None]] = set()
 
-    def send(self, request: Send, peer: Peer, answered: Answered) -> None:
+    def send(self, request: Send, peer: Peer, answered: Respond) -> None:
         """Queue a send. `answered` gets the receipt after the commit, or the error."""
         room = self._deliverer.reserve()
-        self._waiting.append(Asked(request, peer, self._clock.wall_ms(), room, answered))
+        self._waiting.append(PendingSend(request, peer, self._clock.wall_ms(), room, answered))
         if self._called:
             return
         self._called = True
@@ -104,8 +104,10 @@ class Intake:
         room = self._deliverer.reserve()
         self._deliverer.release()
         if not room:
-            raise _full()
-        repos = {repo for lane in self._deliverer.lanes.values() for repo in lane.endpoint.repos}
+            raise _limit_error()
+        repos = {
+            repo for worker in self._deliverer.workers.values() for repo in worker.endpoint.repos
+        }
         now_ms = self._clock.wall_ms()
         await self._writer.submit(lambda conn: probe.send_and_delete(conn, peer, now_ms))
 
@@ -118,45 +120,47 @@ class Intake:
         await self._writer.submit(check_registry)
 
     def _call_writer(self) -> None:
-        group = Group()
+        group = Batch()
         try:
-            self._writer.ask(lambda conn: self._admit(conn, group), partial(self._admitted, group))
+            self._writer.ask(
+                lambda conn: self._admit(conn, group), partial(self._finish_batch, group)
+            )
         except StorageError as error:
             while self._waiting:
-                self._fail(self._waiting.popleft(), _copied(error))
+                self._fail(self._waiting.popleft(), _copy_error(error))
             self._called = False
 
     # ---- in the writer's thread
 
-    def _admit(self, conn: sqlite3.Connection, group: Group) -> None:
+    def _admit(self, conn: sqlite3.Connection, group: Batch) -> None:
         group.begun = True
         self._called = False  # later sends need a new writer request
-        while self._waiting and len(group.sends) < TOGETHER_MAX:
+        while self._waiting and len(group.sends) < BATCH_MAX:
             group.sends.append(self._waiting.popleft())
-        simple = self._simple(group.sends)
+        simple = self._select_batchable(group.sends)
         try:
             insert(conn, simple)
         except sqlite3.Error:
             if not conn.in_transaction:
                 raise
-            for asked in simple:  # rolled back; retry each alone to find the culprit
-                asked.message = None
+            for send in simple:  # rolled back; retry each alone to find the culprit
+                send.message = None
 
-    def _simple(self, asked: Sequence[Asked]) -> list[Asked]:
+    def _select_batchable(self, asked: Sequence[PendingSend]) -> list[PendingSend]:
         try:
             self._registry.refresh()
         except TamqError:
             return []
         knows = self._registry.knows
         return [
-            one
-            for one in asked
-            if one.room and knows(one.request.sender_repo, one.request.target_repo)
+            send
+            for send in asked
+            if send.room and knows(send.request.sender_repo, send.request.target_repo)
         ]
 
     # ---- in the event loop
 
-    def _admitted(self, group: Group, _: object, error: BaseException | None) -> None:
+    def _finish_batch(self, group: Batch, _: object, error: BaseException | None) -> None:
         self._crowded = len(group.sends) > 1
         if error is not None and not group.begun:  # the transaction could not start
             group.sends.extend(self._waiting)
@@ -165,44 +169,44 @@ class Intake:
         if self._waiting and not self._called:  # more sends than fit in one batch
             self._called = True
             self._call_writer()
-        for asked in group.sends:
+        for send in group.sends:
             if error is not None:
-                self._fail(asked, _copied(error))
-            elif asked.message is not None:
-                self._answer(asked, Admitted(asked.message, deduplicated=False))
+                self._fail(send, _copy_error(error))
+            elif send.message is not None:
+                self._respond(send, Admitted(send.message, deduplicated=False))
             else:
-                task = asyncio.ensure_future(self._admit_alone(asked))
+                task = asyncio.ensure_future(self._admit_alone(send))
                 self._alone.add(task)
                 task.add_done_callback(self._alone.discard)
 
-    async def _admit_alone(self, asked: Asked) -> None:
-        request = asked.request
+    async def _admit_alone(self, send: PendingSend) -> None:
+        request = send.request
         times = self._deliverer.times
 
         def check() -> None:
             """Runs in the writer's thread, only for a new message."""
             self._registry.check(request.sender_repo, request.target_repo)
-            if not asked.room:
-                raise _full()
+            if not send.room:
+                raise _limit_error()
 
         try:
             admitted = await self._writer.submit(
-                lambda conn: admission.send(conn, request, asked.peer, times, asked.now_ms, check)
+                lambda conn: admission.send(conn, request, send.peer, times, send.now_ms, check)
             )
         except BaseException as error:
-            self._fail(asked, error)
+            self._fail(send, error)
             if not isinstance(error, Exception):
                 raise
         else:
-            self._answer(asked, admitted)
+            self._respond(send, admitted)
 
-    def _answer(self, asked: Asked, admitted: Admitted) -> None:
+    def _respond(self, send: PendingSend, admitted: Admitted) -> None:
         crashpoint(crashpoints.ADMITTED)
         if admitted.deduplicated:
             shown = {"deduplicated": True, "rebound": admitted.rebound}
-            asked.answered(shown | rows.receipt(admitted.message, body=False), None)
+            send.answered(shown | rows.receipt(admitted.message, body=False), None)
         else:
-            asked.answered(rows.admitted_frame(admitted.message), None)
+            send.answered(rows.admitted_frame(admitted.message), None)
         # Schedule in the same loop iteration, so that the client's next request sees it.
         self._deliverer.release()
         try:
@@ -213,74 +217,76 @@ class Intake:
                 message_id=str(admitted.message.id), error=type(fault).__name__, exc_info=True,
             )  # fmt: skip
 
-    def _fail(self, asked: Asked, error: BaseException) -> None:
+    def _fail(self, send: PendingSend, error: BaseException) -> None:
         self._deliverer.release()
-        asked.answered(None, error)
+        send.answered(None, error)
 
 
-def _full() -> BusyError:
+def _limit_error() -> BusyError:
     return BusyError(
         "open message limit reached (TAMQ_OPEN_MESSAGES_MAX)",
         hint="'tamq endpoints' shows which session is not accepting messages",
     )
 
 
-def _copied(error: BaseException) -> BaseException:
+def _copy_error(error: BaseException) -> BaseException:
     """Copy a storage error, so that two callers never share one exception."""
     if isinstance(error, StorageError):
         return type(error)(error.message, hint=error.hint, ids=error.ids)
     return error
 
 
-def insert(conn: sqlite3.Connection, asked: Sequence[Asked]) -> None:
+def insert(conn: sqlite3.Connection, asked: Sequence[PendingSend]) -> None:
     """Insert the new sends that have an endpoint, and set their `message`."""
-    made = _make(conn, asked)
+    messages = _build_messages(conn, asked)
     added = at = 0
-    while at < len(made):
-        count = next(size for size in STATEMENT_ROWS if size <= len(made) - at)
-        values = [value for message in made[at : at + count] for value in _values(message)]
+    while at < len(messages):
+        count = next(size for size in STATEMENT_ROWS if size <= len(messages) - at)
+        values = [
+            value for message in messages[at : at + count] for value in _column_values(message)
+        ]
         added += conn.execute(_INSERT[count], values).rowcount
         at += count
-    if added < len(made):
-        there = {found[0] for found in conn.execute(_SQL["admitted_from"], (made[0].id.row,))}
-        for one_of in asked:
-            if one_of.message is not None and one_of.message.id.row not in there:
-                one_of.message = None
+    if added < len(messages):
+        inserted = {row[0] for row in conn.execute(_SQL["ids_from"], (messages[0].id.row,))}
+        for send in asked:
+            if send.message is not None and send.message.id.row not in inserted:
+                send.message = None
 
 
-def _make(conn: sqlite3.Connection, asked: Sequence[Asked]) -> list[Message]:
+def _build_messages(conn: sqlite3.Connection, asked: Sequence[PendingSend]) -> list[Message]:
     targets: dict[tuple[str, str | None], Target | None] = {}
     tokens = secrets.token_bytes(TOKEN_BYTES * len(asked))
     row = 0
-    made: list[Message] = []
-    for number, one in enumerate(asked):
-        wanted = one.request.target_repo, one.request.endpoint_id
+    messages: list[Message] = []
+    for number, send in enumerate(asked):
+        wanted = send.request.target_repo, send.request.endpoint_id
         if wanted not in targets:
-            targets[wanted] = _target(conn, *wanted)
+            targets[wanted] = _find_target(conn, *wanted)
         target = targets[wanted]
         if target is not None:
-            row = row + 1 if made else target.newest + 1
+            row = row + 1 if messages else target.newest + 1
             token = tokens[TOKEN_BYTES * number : TOKEN_BYTES * (number + 1)]
-            one.message = _message(one, MessageId(row, token), target)
-            made.append(one.message)
-    return made
+            send.message = _build_message(send, MessageId(row, token), target)
+            messages.append(send.message)
+    return messages
 
 
-def _target(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> Target | None:
+def _find_target(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> Target | None:
     """Like `admission.resolve`, but return `None` instead of raising."""
     params = {"repo": repo, "endpoint_id": endpoint_id}
-    found = conn.execute(_SQL["target"], params).fetchall()
-    if len(found) != 1:
+    matches = conn.execute(_SQL["target"], params).fetchall()
+    if len(matches) != 1:
         return None
-    newest, row, name, max_attempts, ack_mode = found[0]
+    newest, row, name, max_attempts, ack_mode = matches[0]
     try:
         return Target(newest, row, name, Policy(max_attempts, AckMode(ack_mode)))
     except (ValueError, TypeError):  # a corrupt row, which `admission.send` reports
         return None
 
 
-def _message(asked: Asked, ident: MessageId, target: Target) -> Message:
-    request = asked.request
+def _build_message(send: PendingSend, ident: MessageId, target: Target) -> Message:
+    request = send.request
     return Message(
         id=ident,
         endpoint=target.row,
@@ -290,19 +296,19 @@ def _message(asked: Asked, ident: MessageId, target: Target) -> Message:
         digest=rows.digest_of(request.sender_repo, request.target_repo, request.body),
         sender_repo=request.sender_repo,
         target_repo=request.target_repo,
-        sender_pid=asked.peer.pid,
+        sender_pid=send.peer.pid,
         correlation_id=request.correlation_id,
         provenance=request.provenance,
         metadata=request.metadata,
         body=request.body,
-        admitted_at_ms=asked.now_ms,
+        admitted_at_ms=send.now_ms,
         waiting_reason=None,
         waiting_since_ms=None,
-        progress=domain.admitted(target.policy, asked.now_ms),
+        progress=domain.new_progress(target.policy, send.now_ms),
     )
 
 
-def _values(message: Message) -> tuple[object, ...]:
+def _column_values(message: Message) -> tuple[object, ...]:
     """Return the values in the column order of `admit_all`."""
     progress = message.progress
     return (

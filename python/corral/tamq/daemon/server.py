@@ -38,16 +38,16 @@ LINGERING_MAX: Final = 128
 BACKLOG: Final = 1_024
 ACCEPTED_MAX: Final = 64  # per loop iteration, so that other work is not starved
 ACCEPT_PAUSE_S: Final = 1.0  # backoff after running out of descriptors
-COMPLAINT_PAUSE_S: Final = 60.0  # between log lines about accept errors
+ACCEPT_LOG_INTERVAL_S: Final = 60.0  # between log lines about accept errors
 READ_BYTES: Final = 16_384  # per read
 OVERFLOW_UID: Final = 65_534  # the uid of users not mapped in this user namespace
 
 
 Handler = Callable[[dict[str, Any], Peer], Awaitable[Mapping[str, object]]]
 # Receives a response (as fields or an encoded frame) or an error.
-Answered = Callable[[Mapping[str, object] | bytes | None, BaseException | None], None]
+Respond = Callable[[Mapping[str, object] | bytes | None, BaseException | None], None]
 # The fast path, without a task. If it returns True, it calls back once. It raises to refuse.
-Quick = Callable[[dict[str, Any], Peer, Answered], bool]
+FastPath = Callable[[dict[str, Any], Peer, Respond], bool]
 
 _TELLS_PEERS: Final = hasattr(socket, "SO_PEERCRED")
 _log = logs.get("tamq.transport")
@@ -66,7 +66,7 @@ class Server:
     """Serves a socket from `listen`. Each request is offered to `quick`, then to `handle`."""
 
     def __init__(
-        self, handle: Handler, limits: Limits = Limits(), quick: Quick | None = None
+        self, handle: Handler, limits: Limits = Limits(), quick: FastPath | None = None
     ) -> None:
         self.handle = handle
         self.quick = quick
@@ -105,7 +105,7 @@ class Server:
                 while self.working:
                     self._idle.clear()
                     await self._idle.wait()
-        late = [task for one in self.working if (task := one.give_up()) is not None]
+        late = [task for one in self.working if (task := one.cancel()) is not None]
         await asyncio.gather(*late, return_exceptions=True)
 
     def done(self, connection: "Connection") -> None:
@@ -129,15 +129,15 @@ class Server:
         """Start the read timeout for an incomplete request."""
         self.reading[connection] = None
         if self._timer is None:
-            self._timer = self.loop.call_at(connection.until_s, self._send_late_away)
+            self._timer = self.loop.call_at(connection.until_s, self._refuse_timed_out)
 
-    def _send_late_away(self) -> None:
+    def _refuse_timed_out(self) -> None:
         """Refuse timed-out connections. They expire in order of arrival."""
         self._timer = None
         now_s, limit_s = self.loop.time(), self.limits.read_timeout_s
         for connection in list(self.reading):
             if connection.until_s > now_s:
-                self._timer = self.loop.call_at(connection.until_s, self._send_late_away)
+                self._timer = self.loop.call_at(connection.until_s, self._refuse_timed_out)
                 return
             connection.refuse(InvalidRequestError(f"no complete line within {limit_s:g} s"))
 
@@ -152,7 +152,7 @@ class Server:
                 self._crowd = max(number, 1)
                 return
             except OSError as error:  # out of descriptors or memory
-                self._complain(error)
+                self._log_accept_error(error)
                 self.loop.remove_reader(listener.fileno())
                 self.loop.call_later(ACCEPT_PAUSE_S, self._accept_again)
                 return
@@ -160,10 +160,10 @@ class Server:
             Connection(self, accepted).begin()
         self._crowd = min(2 * self._crowd, ACCEPTED_MAX)
 
-    def _complain(self, error: OSError) -> None:
+    def _log_accept_error(self, error: OSError) -> None:
         now_s = self.loop.time()
         if now_s >= self._complain_at_s:
-            self._complain_at_s = now_s + COMPLAINT_PAUSE_S
+            self._complain_at_s = now_s + ACCEPT_LOG_INTERVAL_S
             _log.error("cannot accept connections; retrying", why=error.strerror, count=self.count)
 
     def _accept_again(self) -> None:
@@ -206,7 +206,7 @@ class Connection:
             self.refuse(error)
             return
         self.until_s = server.loop.time() + server.limits.read_timeout_s
-        self._readable()
+        self._on_readable()
 
     def refuse(self, error: TamqError) -> None:
         """Send an error, then linger: closing while the client writes would discard it."""
@@ -214,10 +214,10 @@ class Connection:
         server.reading.pop(self, None)
         most = min(LINGERING_MAX, 8 + server.limits.connections_max // 8)
         if len(server.lingering) >= most:
-            self._answer(frames.refusal(error))
+            self._write_frame(frames.encode_error(error))
             return
         try:
-            self._socket.send(frames.refusal(error))
+            self._socket.send(frames.encode_error(error))
             self._socket.shutdown(socket.SHUT_WR)
         except OSError:
             self.abort()
@@ -232,7 +232,7 @@ class Connection:
         self._server.lingering.discard(self)
         self._close()
 
-    def give_up(self) -> "asyncio.Task[None] | None":
+    def cancel(self) -> "asyncio.Task[None] | None":
         """Disconnect and cancel the request. Return its task, if any."""
         with suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -240,7 +240,7 @@ class Connection:
             self.task.cancel()
         return self.task
 
-    def _readable(self) -> None:
+    def _on_readable(self) -> None:
         try:
             data = self._socket.recv(READ_BYTES)
         except (BlockingIOError, InterruptedError):
@@ -249,12 +249,12 @@ class Connection:
             self.abort()
             return
         if data == b"":
-            self._ended()
-        elif (data is None or not self._complete(data)) and not self._watched:
+            self._on_eof()
+        elif (data is None or not self._buffer_line(data)) and not self._watched:
             self._server.read_later(self)
-            self._watch(self._readable)
+            self._watch(self._on_readable)
 
-    def _complete(self, data: bytes) -> bool:
+    def _buffer_line(self, data: bytes) -> bool:
         """Buffer `data`. Return True once the line is complete or exceeds the limit."""
         buffer, seen, limit = self._buffer, len(self._buffer), self._server.limits.frame_max_bytes
         buffer += data
@@ -266,12 +266,14 @@ class Connection:
         elif end + 1 < len(buffer):
             self.refuse(InvalidRequestError("send only one line per connection"))
         else:
-            self._request(bytes(buffer))
+            self._dispatch(bytes(buffer))
         return True
 
-    def _ended(self) -> None:
+    def _on_eof(self) -> None:
         self._server.reading.pop(self, None)
-        self._answer(frames.refusal(InvalidRequestError("the connection ended within a line")))
+        self._write_frame(
+            frames.encode_error(InvalidRequestError("the connection ended within a line"))
+        )
 
     def _drain(self) -> None:
         """Discard input from a refused client."""
@@ -284,7 +286,7 @@ class Connection:
         if not data:
             self.abort()
 
-    def _request(self, line: bytes) -> None:
+    def _dispatch(self, line: bytes) -> None:
         server = self._server
         if self._watched:
             server.reading.pop(self, None)
@@ -292,23 +294,23 @@ class Connection:
         server.working.add(self)
         try:
             fields = frames.decode(line)
-            if server.quick is None or not server.quick(fields, self._peer, self._answered):
-                self.task = server.loop.create_task(self._work(fields))
+            if server.quick is None or not server.quick(fields, self._peer, self._respond):
+                self.task = server.loop.create_task(self._run_handler(fields))
         except Exception as error:
-            self._answer(_frame_of(error))
+            self._write_frame(_encode_error(error))
 
-    async def _work(self, fields: dict[str, Any]) -> None:
+    async def _run_handler(self, fields: dict[str, Any]) -> None:
         try:
             answer = await self._server.handle(fields, self._peer)
         except Exception as error:
-            self._answered(None, error)
+            self._respond(None, error)
         except BaseException:
             self._close()
             raise
         else:
-            self._answered(answer, None)
+            self._respond(answer, None)
 
-    def _answered(
+    def _respond(
         self, answer: Mapping[str, object] | bytes | None, error: BaseException | None
     ) -> None:
         try:
@@ -317,12 +319,12 @@ class Connection:
             elif answer is not None:
                 frame = frames.encode({"ok": True, **answer})
             else:
-                frame = _frame_of(error)
+                frame = _encode_error(error)
         except Exception as unforeseen:
-            frame = _frame_of(unforeseen)
-        self._answer(frame)
+            frame = _encode_error(unforeseen)
+        self._write_frame(frame)
 
-    def _answer(self, frame: bytes) -> None:
+    def _write_frame(self, frame: bytes) -> None:
         """Write the frame and close, within the write timeout."""
         try:
             sent = self._socket.send(frame)
@@ -338,7 +340,7 @@ class Connection:
         if self._timer is None:
             self._server.working.add(self)
             self._unwatch()
-            loop.add_writer(self._socket.fileno(), lambda: self._answer(self._unsent))
+            loop.add_writer(self._socket.fileno(), lambda: self._write_frame(self._unsent))
             self._timer = loop.call_later(WRITE_TIMEOUT_S, self._close)
 
     def _watch(self, callback: Callable[[], None]) -> None:
@@ -362,21 +364,21 @@ class Connection:
         self._server.done(self)
 
 
-def _frame_of(error: BaseException | None) -> bytes:
+def _encode_error(error: BaseException | None) -> bytes:
     """Encode any exception as an error frame."""
     if isinstance(error, TamqError):
-        return frames.refusal(error)
+        return frames.encode_error(error)
     if isinstance(error, CorralError):
-        return frames.refusal(_foreign(error))
+        return frames.encode_error(_to_protocol_error(error))
     # The text of an unforeseen exception may quote content, so it is left out.
     name = type(error).__name__
     _log.error("request failed", error=name, exc_info=error)
-    return frames.refusal(
+    return frames.encode_error(
         UnavailableTamqError(f"internal error in TAMQ: {name}", hint="see its log")
     )
 
 
-def _foreign(error: CorralError) -> TamqError:
+def _to_protocol_error(error: CorralError) -> TamqError:
     """Convert another layer's error to a protocol error."""
     if isinstance(error, StorageError):
         return UnavailableTamqError(
@@ -395,10 +397,10 @@ def peer_of(connection: socket.socket, own_uid: int) -> Peer:
         pid, uid, _ = sockets.credentials(connection)
     except OSError:
         raise UnauthorizedError("cannot read the peer's credentials") from None
-    return admitted(uid, pid, own_uid)
+    return authorize_peer(uid, pid, own_uid)
 
 
-def admitted(uid: int, pid: int, own_uid: int) -> Peer:
+def authorize_peer(uid: int, pid: int, own_uid: int) -> Peer:
     """Return the peer. Raise `UnauthorizedError` for another user or an unmapped uid."""
     if uid == OVERFLOW_UID:
         raise UnauthorizedError(f"user {uid} is the overflow uid and cannot be identified")

@@ -28,14 +28,14 @@ PURGE_INTERVAL_S: Final = 600.0
 PURGE_BATCH_ROWS: Final = 200
 MS_PER_DAY: Final = 86_400_000
 GC_AFTER_OBJECTS: Final = 50_000
-SOCKET_LOOK_S: Final = 5.0  # between checks that the socket file still exists
+SOCKET_CHECK_S: Final = 5.0  # between checks that the socket file still exists
 DESCRIPTORS_OWN: Final = 64  # for the database, its readers, locks and logs
 DESCRIPTORS_OF_SESSION: Final = 8  # while its screen is read: a tmux client and three pipes
 
 _log = logs.get("tamq.daemon")
 
 
-def lock(path: Path, what: str) -> int:
+def lock_file(path: Path, what: str) -> int:
     """Lock a file and return the descriptor that holds the lock. Blocking.
 
     Raises `UnavailableError` if it is already locked, and `StorageError` on other failures.
@@ -70,14 +70,14 @@ def lock(path: Path, what: str) -> int:
 
 def check_state(folder: Path, database: Path) -> None:
     """Raise `ConfigError` if other users can write to the state directory. Blocking."""
-    found = folder.stat()
+    status = folder.stat()
     hint = f"chmod 700 {folder}"
-    if found.st_uid != os.getuid() or found.st_mode & 0o022:
+    if status.st_uid != os.getuid() or status.st_mode & 0o022:
         raise ConfigError(
             f"state_dir: the folder {folder} must be yours, and writable only by you",
             hint=hint,
         )
-    if found.st_mode & 0o055:
+    if status.st_mode & 0o055:
         _log.warning("other users can read the state folder", path=str(folder), hint=hint)
     with suppress(FileNotFoundError):
         if database.stat().st_size == 0:
@@ -145,11 +145,11 @@ class Daemon:
         sockets.check_path(settings.socket, "socket")
         self._connections_max = allow_connections(settings.connections_max)
         locks = [
-            await asyncio.to_thread(lock, settings.state_dir / "lock", str(settings.state_dir))
+            await asyncio.to_thread(lock_file, settings.state_dir / "lock", str(settings.state_dir))
         ]
         try:
             beside = settings.socket.with_name(settings.socket.name + ".lock")
-            locks.append(await asyncio.to_thread(lock, beside, str(settings.socket)))
+            locks.append(await asyncio.to_thread(lock_file, beside, str(settings.socket)))
             await asyncio.to_thread(check_state, settings.state_dir, settings.database)
             async with self.writer, self.capture:
                 await self._serve()
@@ -162,7 +162,7 @@ class Daemon:
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
         now_ms = self.clock.wall_ms()
-        instance = await self.writer.submit(lambda conn: messages.instance(conn, now_ms))
+        instance = await self.writer.submit(lambda conn: messages.ensure_instance_id(conn, now_ms))
         await self.deliverer.load()
         operations = Operations(
             self.writer, self.deliverer, self.registry, self.clock, self._check_terminal, instance
@@ -177,12 +177,12 @@ class Daemon:
         listener, self._inode = await asyncio.to_thread(listen, path)
         await server.start(listener)
         try:
-            await self._work(stop, instance, server)
+            await self._run_tasks(stop, instance, server)
         finally:
             await server.stop()
             await asyncio.to_thread(sockets.unlink_own, path, self._inode)
 
-    async def _work(self, stop: asyncio.Event, instance: str, server: Server) -> None:
+    async def _run_tasks(self, stop: asyncio.Event, instance: str, server: Server) -> None:
         async with asyncio.TaskGroup() as group:
             tasks = [
                 group.create_task(self.deliverer.run()),
@@ -211,20 +211,20 @@ class Daemon:
 
     async def _keep_socket(self, server: Server) -> None:
         """Recreate the socket if its file is removed."""
-        path, told = self.settings.socket, ""
+        path, logged = self.settings.socket, ""
         while True:
-            await self.clock.sleep(SOCKET_LOOK_S)
+            await self.clock.sleep(SOCKET_CHECK_S)
             try:
                 if await asyncio.to_thread(_inode_of, path) == self._inode:
                     continue
                 listener, self._inode = await asyncio.to_thread(listen, path)
             except CorralError as error:
-                if told != error.message:
-                    told = error.message
+                if logged != error.message:
+                    logged = error.message
                     _log.error("cannot recreate the socket", **error.as_dict())
                 continue
             await server.start(listener)
-            told = ""
+            logged = ""
             _log.warning("the socket was removed; listening again", socket=str(path))
 
     async def _purge(self) -> None:

@@ -17,8 +17,14 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError, StorageError
 from corral.core.sqlite import SqliteWriter
 from corral.tamq import crashpoints, domain
-from corral.tamq.delivery.endpoint_worker import STORAGE_RETRY_S, Lane, Opener, Pace, wait
-from corral.tamq.delivery.schedule import Known, Schedule
+from corral.tamq.delivery.endpoint_worker import (
+    STORAGE_RETRY_S,
+    EndpointWorker,
+    Opener,
+    Pace,
+    wait_for_event,
+)
+from corral.tamq.delivery.schedule import Schedule, ScheduleEntry
 from corral.tamq.domain import Due, StaleError, Times
 from corral.tamq.protocol.requests import MessageId
 from corral.tamq.storage import endpoints
@@ -53,7 +59,7 @@ class Deliverer:
         self.times = times
         self.pace = pace
         self.schedule = Schedule(times)
-        self.lanes: dict[int, Lane] = {}
+        self.workers: dict[int, EndpointWorker] = {}
         self._observe = observe
         self._open_terminal = open_terminal
         self._open_messages_max = open_messages_max
@@ -64,9 +70,9 @@ class Deliverer:
     async def load(self) -> None:
         """Load open messages and live endpoints from the store."""
         messages = await self.writer.submit(store.open_messages)
-        for endpoint in await self.writer.submit(endpoints.live):
+        for endpoint in await self.writer.submit(endpoints.list_live):
             try:
-                self._add(endpoint)
+                self._add_worker(endpoint)
             except CorralError as error:  # for example, its profile no longer exists
                 _log.error("endpoint cannot be used", **error.as_dict())
                 await self.endpoint_gone(endpoint.endpoint_id, "unusable")
@@ -77,21 +83,21 @@ class Deliverer:
         """Deliver until cancelled."""
         async with asyncio.TaskGroup() as group:
             self._group = group
-            for lane in self.lanes.values():
-                self._start(lane)
+            for worker in self.workers.values():
+                self._start_worker(worker)
             try:
-                await self._timers()
+                await self._run_timers()
             finally:
                 self._group = None
-                for lane in self.lanes.values():
-                    lane.stop()
+                for worker in self.workers.values():
+                    worker.stop()
 
     def note(self, message: Message) -> None:
         """Schedule a message after a committed change."""
         before = self.schedule.next_s()
         endpoint = self.schedule.note(message, self.clock.wall_ms(), self.clock.mono_s())
         if endpoint is not None:
-            self._wake(endpoint)
+            self._wake_worker(endpoint)
         after = self.schedule.next_s()
         if after is not None and (before is None or after < before):
             self._timer_changed.set()
@@ -112,25 +118,25 @@ class Deliverer:
 
     def add_endpoint(self, endpoint: Endpoint) -> None:
         """Start a worker for a new endpoint, or update the worker of a re-registered one."""
-        lane = self.lanes.get(endpoint.row)
-        if lane is not None:
-            lane.changed(endpoint)
+        worker = self.workers.get(endpoint.row)
+        if worker is not None:
+            worker.update_endpoint(endpoint)
         else:
-            self._start(self._add(endpoint))
+            self._start_worker(self._add_worker(endpoint))
 
     async def endpoint_gone(self, endpoint_id: str, reason: str) -> None:
         """Record that a session ended. Raise `NotFoundError` if that is already recorded."""
         now_ms = self.clock.wall_ms()
         changed = await self.writer.submit(
-            lambda conn: endpoints.gone(conn, endpoint_id, reason, self.times, now_ms)
+            lambda conn: endpoints.mark_gone(conn, endpoint_id, reason, self.times, now_ms)
         )
         crashpoint(crashpoints.GONE)
         _log.info("endpoint gone", endpoint_id=endpoint_id, reason=reason)
-        for row, lane in list(self.lanes.items()):
-            if lane.endpoint.endpoint_id == endpoint_id:
-                del self.lanes[row]
-                self.schedule.forget_queue(row)
-                lane.stop()
+        for row, worker in list(self.workers.items()):
+            if worker.endpoint.endpoint_id == endpoint_id:
+                del self.workers[row]
+                self.schedule.drop_queue(row)
+                worker.stop()
         for message in changed:
             self.note(message)
 
@@ -157,52 +163,54 @@ class Deliverer:
 
     # ---- endpoint workers
 
-    def _add(self, endpoint: Endpoint) -> Lane:
-        lane = self.lanes[endpoint.row] = Lane(self, endpoint, self._open_terminal)
-        return lane
+    def _add_worker(self, endpoint: Endpoint) -> EndpointWorker:
+        worker = self.workers[endpoint.row] = EndpointWorker(self, endpoint, self._open_terminal)
+        return worker
 
-    def _start(self, lane: Lane) -> None:
+    def _start_worker(self, worker: EndpointWorker) -> None:
         if self._group is not None:
-            lane.task = self._group.create_task(lane.run(), name=f"lane {lane.endpoint.row}")
+            worker.task = self._group.create_task(worker.run(), name=f"lane {worker.endpoint.row}")
 
-    def _wake(self, endpoint: int) -> None:
-        lane = self.lanes.get(endpoint)
-        if lane is not None:
-            lane.wake()
+    def _wake_worker(self, endpoint: int) -> None:
+        worker = self.workers.get(endpoint)
+        if worker is not None:
+            worker.wake()
 
     # ---- timers
 
-    async def _timers(self) -> None:
+    async def _run_timers(self) -> None:
         while True:
             self._timer_changed.clear()
             expired, ready = self.schedule.take_due(self.clock.mono_s())
             for endpoint in ready:
-                self._wake(endpoint)
-            for known in expired:
-                self.spawn(self._expire(known))
+                self._wake_worker(endpoint)
+            for entry in expired:
+                self.spawn(self._expire(entry))
             at_s = self.schedule.next_s()
             left_s = None if at_s is None else max(0.0, at_s - self.clock.mono_s())
-            await wait(self._timer_changed, left_s, self.clock)
+            await wait_for_event(self._timer_changed, left_s, self.clock)
 
-    async def _expire(self, known: Known) -> None:
+    async def _expire(self, entry: ScheduleEntry) -> None:
         now_ms = self.clock.wall_ms()
         try:
-            message = await self.writer.submit(partial(self._record_expiry, known, now_ms))
+            message = await self.writer.submit(partial(self._record_expiry, entry, now_ms))
         except StaleError:  # just acknowledged, or its result just recorded
-            await self.refresh(known.id)
+            await self.refresh(entry.id)
             return
         except StorageError as error:
             _log.error("cannot record an expiry; retrying", **error.as_dict())
-            self.schedule.postpone(known, self.clock.mono_s() + STORAGE_RETRY_S)
+            self.schedule.postpone(entry, self.clock.mono_s() + STORAGE_RETRY_S)
             self._timer_changed.set()
             return
         crashpoint(crashpoints.EXPIRED)
         self.note(message)
         reason = message.progress.last_failure_reason
-        _log.warning("expired", message_id=str(message.id), attempt=known.serial, reason=reason)
+        _log.warning("expired", message_id=str(message.id), attempt=entry.serial, reason=reason)
 
-    def _record_expiry(self, known: Known, now_ms: int, conn: sqlite3.Connection) -> Message:
-        if known.due is Due.ACK:
-            return store.ack_timed_out(conn, known.id, known.serial, now_ms)
+    def _record_expiry(
+        self, entry: ScheduleEntry, now_ms: int, conn: sqlite3.Connection
+    ) -> Message:
+        if entry.due is Due.ACK:
+            return store.ack_timed_out(conn, entry.id, entry.serial, now_ms)
         failure = Failure(domain.LEASE_EXPIRED)
-        return store.attempt_failed(conn, known.id, known.serial, failure, self.times, now_ms)
+        return store.attempt_failed(conn, entry.id, entry.serial, failure, self.times, now_ms)

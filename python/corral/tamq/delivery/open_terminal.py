@@ -21,9 +21,9 @@ class Sessions:
         The boot id is replaced with ours. In a container, a hardened service can see the host's id
         while the session sees the container's.
         """
-        found = address.of_boot(address.parse(fields), process.boot_id())
+        parsed = address.with_boot_id(address.parse(fields), process.boot_id())
         self.profile(profile)
-        return address.as_dict(found)
+        return address.as_dict(parsed)
 
     def open(self, fields: Mapping[str, Any], profile: str) -> Terminal:
         """Open the terminal. Raises `UsageError` like `check`."""

@@ -13,7 +13,7 @@ from corral.tamq.storage.rows import Message
 
 
 @dataclass(frozen=True, slots=True)
-class Known:
+class ScheduleEntry:
     """The scheduling state of an open message. A higher `generation` is newer."""
 
     id: MessageId
@@ -29,12 +29,12 @@ class Schedule:
     """Open messages by row, a queue of eligible ones per endpoint, and a heap of timers."""
 
     times: Times
-    _known: dict[int, Known] = field(default_factory=dict)
+    _entries: dict[int, ScheduleEntry] = field(default_factory=dict)
     _eligible: dict[int, list[tuple[int, int]]] = field(default_factory=dict)
     _timers: list[tuple[float, int, int]] = field(default_factory=list)
 
     def __len__(self) -> int:
-        return len(self._known)
+        return len(self._entries)
 
     def note(self, message: Message, wall_ms: int, mono_s: float) -> int | None:
         """Apply a committed change. Return the endpoint if the message is eligible now.
@@ -42,24 +42,24 @@ class Schedule:
         Changes can arrive out of order; an older generation is ignored.
         """
         row, progress = message.id.row, message.progress
-        known = self._known.get(row)
-        if known is not None and known.generation >= progress.generation:
+        entry = self._entries.get(row)
+        if entry is not None and entry.generation >= progress.generation:
             return None
-        coming = domain.due(progress, self.times)
-        if coming is None:
-            self._known.pop(row, None)
+        deadline = domain.next_deadline(progress, self.times)
+        if deadline is None:
+            self._entries.pop(row, None)
             return None
-        what, at_ms, longest_ms = coming
-        self._known[row] = Known(
-            message.id, message.endpoint, progress.generation, progress.serial, what, at_ms
+        kind, at_ms, longest_ms = deadline
+        self._entries[row] = ScheduleEntry(
+            message.id, message.endpoint, progress.generation, progress.serial, kind, at_ms
         )
         left_ms = domain.left_ms(at_ms, longest_ms, wall_ms)
-        if what is Due.ATTEMPT and left_ms == 0:
-            return self._make_eligible(self._known[row])
-        self.postpone(self._known[row], mono_s + left_ms / 1000)
+        if kind is Due.ATTEMPT and left_ms == 0:
+            return self._make_eligible(self._entries[row])
+        self.postpone(self._entries[row], mono_s + left_ms / 1000)
         return None
 
-    def postpone(self, known: Known, mono_s: float) -> None:
+    def postpone(self, known: ScheduleEntry, mono_s: float) -> None:
         """Set the message's timer to `mono_s`."""
         heapq.heappush(self._timers, (mono_s, known.id.row, known.generation))
 
@@ -69,25 +69,25 @@ class Schedule:
             heapq.heappop(self._timers)
         return self._timers[0][0] if self._timers else None
 
-    def take_due(self, mono_s: float) -> tuple[list[Known], set[int]]:
+    def take_due(self, mono_s: float) -> tuple[list[ScheduleEntry], set[int]]:
         """Pop due timers. Return the expired messages, and the endpoints with new work."""
         expired, ready = [], set()
         while (at_s := self.next_s()) is not None and at_s <= mono_s:
             _, row, _ = heapq.heappop(self._timers)
-            known = self._known[row]
-            if known.due is Due.ATTEMPT:
-                ready.add(self._make_eligible(known))
+            entry = self._entries[row]
+            if entry.due is Due.ATTEMPT:
+                ready.add(self._make_eligible(entry))
             else:
-                expired.append(known)
+                expired.append(entry)
         return expired, ready
 
-    def head(self, endpoint: int) -> Known | None:
+    def head(self, endpoint: int) -> ScheduleEntry | None:
         """Return the endpoint's oldest eligible message."""
         queue = self._eligible.get(endpoint, [])
         while queue:
-            known = self._current(*queue[0])
-            if known is not None and known.endpoint == endpoint and known.due is Due.ATTEMPT:
-                return known
+            entry = self._current(*queue[0])
+            if entry is not None and entry.endpoint == endpoint and entry.due is Due.ATTEMPT:
+                return entry
             heapq.heappop(queue)
         return None
 
@@ -96,32 +96,32 @@ class Schedule:
         head = self.head(endpoint)
         return 0 if head is None else max(0, wall_ms - head.due_at_ms) // 1000
 
-    def begun(self, endpoint: int) -> list[Known]:
+    def list_attempted(self, endpoint: int) -> list[ScheduleEntry]:
         """Return the endpoint's eligible messages that have been attempted before."""
-        found = (self._current(*one) for one in self._eligible.get(endpoint, []))
+        entries = (self._current(*one) for one in self._eligible.get(endpoint, []))
         return [
             one
-            for one in found
+            for one in entries
             if one is not None and one.serial and one.endpoint == endpoint
             if one.due is Due.ATTEMPT
         ]
 
     def count_of(self, endpoint: int) -> int:
         """How many open messages an endpoint has."""
-        return sum(known.endpoint == endpoint for known in self._known.values())
+        return sum(entry.endpoint == endpoint for entry in self._entries.values())
 
-    def forget_queue(self, endpoint: int) -> None:
+    def drop_queue(self, endpoint: int) -> None:
         """Drop an ended endpoint's queue.
 
         Its messages stay tracked, because they may be rebound.
         """
         self._eligible.pop(endpoint, None)
 
-    def _make_eligible(self, known: Known) -> int:
-        queue = self._eligible.setdefault(known.endpoint, [])
-        heapq.heappush(queue, (known.id.row, known.generation))
-        return known.endpoint
+    def _make_eligible(self, entry: ScheduleEntry) -> int:
+        queue = self._eligible.setdefault(entry.endpoint, [])
+        heapq.heappush(queue, (entry.id.row, entry.generation))
+        return entry.endpoint
 
-    def _current(self, row: int, generation: int) -> Known | None:
-        known = self._known.get(row)
-        return known if known is not None and known.generation == generation else None
+    def _current(self, row: int, generation: int) -> ScheduleEntry | None:
+        entry = self._entries.get(row)
+        return entry if entry is not None and entry.generation == generation else None

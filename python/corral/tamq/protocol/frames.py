@@ -79,7 +79,7 @@ def decode(line: bytes) -> dict[str, Any]:
     return value
 
 
-def answer(line: bytes) -> dict[str, Any]:
+def parse_response(line: bytes) -> dict[str, Any]:
     """Return a response's fields without `ok`, or raise the error that it carries."""
     fields = decode(line)
     if fields.pop("ok", None) is True:
@@ -87,7 +87,7 @@ def answer(line: bytes) -> dict[str, Any]:
     raise from_wire(fields.get("error"))
 
 
-def refusal(error: TamqError) -> bytes:
+def encode_error(error: TamqError) -> bytes:
     """Encode an error response."""
     return encode({"ok": False, "error": error.wire()})
 
@@ -105,9 +105,11 @@ def check_protocol(value: object) -> None:
 def check_peer(pong: Mapping[str, Any]) -> None:
     """Check the protocol version and required capabilities in a ping response."""
     check_protocol(pong.get("protocol"))
-    told = pong.get("capabilities")
+    capabilities = pong.get("capabilities")
     missing = REQUIRED_CAPABILITIES.difference(
-        (one for one in told if isinstance(one, str)) if isinstance(told, list) else ()
+        (one for one in capabilities if isinstance(one, str))
+        if isinstance(capabilities, list)
+        else ()
     )
     if missing:
         raise IncompatibleProtocolError(

@@ -38,12 +38,12 @@ class MessageId:
 
     @classmethod
     def parse(cls, value: object, field: str = "message_id") -> "MessageId":
-        found = _MESSAGE_ID.match(value) if isinstance(value, str) else None
-        if found is None:
+        match = _MESSAGE_ID.match(value) if isinstance(value, str) else None
+        if match is None:
             raise InvalidRequestError(
                 f"{field}: is not a message id", hint="the format is 42-<32 hex digits>"
             )
-        return cls(int(found[1]), bytes.fromhex(found[2]))
+        return cls(int(match[1]), bytes.fromhex(match[2]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,15 +62,15 @@ class Send:
     def parse(cls, fields: Fields) -> "Send":
         """Validate a request's fields. Sizes are in UTF-8 bytes."""
         return cls(
-            client_id=text(fields, "client_id", frames.ID_MAX_BYTES),
-            idempotency_key=text(fields, "idempotency_key", frames.ID_MAX_BYTES),
-            sender_repo=text(fields, "sender_repo", frames.REPO_MAX_BYTES),
-            target_repo=text(fields, "target_repo", frames.REPO_MAX_BYTES),
-            body=_body(fields),
+            client_id=required_text(fields, "client_id", frames.ID_MAX_BYTES),
+            idempotency_key=required_text(fields, "idempotency_key", frames.ID_MAX_BYTES),
+            sender_repo=required_text(fields, "sender_repo", frames.REPO_MAX_BYTES),
+            target_repo=required_text(fields, "target_repo", frames.REPO_MAX_BYTES),
+            body=_parse_body(fields),
             endpoint_id=optional_text(fields, "endpoint_id", frames.ID_MAX_BYTES),
             correlation_id=optional_text(fields, "correlation_id", frames.ID_MAX_BYTES),
             provenance=optional_text(fields, "provenance", PROVENANCE_MAX_BYTES),
-            metadata=_metadata(fields),
+            metadata=_parse_metadata(fields),
         )
 
 
@@ -87,11 +87,11 @@ class Register:
     @classmethod
     def parse(cls, fields: Fields) -> "Register":
         return cls(
-            repos=_repos(fields),
-            terminal=_terminal(fields),
-            profile=text(fields, "profile", frames.ID_MAX_BYTES),
+            repos=_parse_repos(fields),
+            terminal=_parse_terminal(fields),
+            profile=required_text(fields, "profile", frames.ID_MAX_BYTES),
             label=optional_text(fields, "label", LABEL_MAX_BYTES) or "",
-            policy=_policy(fields),
+            policy=_parse_policy(fields),
         )
 
 
@@ -113,7 +113,7 @@ class Page:
         if state is not None and state not in list(State):
             raise InvalidRequestError(f"state: must be one of {', '.join(State)}")
         return cls(
-            limit=number(fields, "limit", 1, PAGE_MAX, PAGE_DEFAULT),
+            limit=bounded_number(fields, "limit", 1, PAGE_MAX, PAGE_DEFAULT),
             before=cursor(fields),
             client_id=optional_text(fields, "client_id", frames.ID_MAX_BYTES),
             target_repo=optional_text(fields, "target_repo", frames.REPO_MAX_BYTES),
@@ -150,8 +150,8 @@ class Rebind:
         return cls(
             MessageId.parse(fields.get("message_id")),
             optional_text(fields, "endpoint_id", frames.ID_MAX_BYTES),
-            text(fields, "actor", frames.ID_MAX_BYTES),
-            text(fields, "why", WHY_MAX_BYTES),
+            required_text(fields, "actor", frames.ID_MAX_BYTES),
+            required_text(fields, "why", WHY_MAX_BYTES),
         )
 
 
@@ -160,7 +160,7 @@ class Rebind:
 CURSOR_MAX: Final = 2**62
 
 
-def text(fields: Fields, name: str, max_bytes: int) -> str:
+def required_text(fields: Fields, name: str, max_bytes: int) -> str:
     """Return a required string of 1 to `max_bytes` bytes, without NUL or surrogates."""
     value = fields.get(name)
     if not isinstance(value, str) or not value:
@@ -171,10 +171,10 @@ def text(fields: Fields, name: str, max_bytes: int) -> str:
 
 
 def optional_text(fields: Fields, name: str, max_bytes: int) -> str | None:
-    return None if fields.get(name) is None else text(fields, name, max_bytes)
+    return None if fields.get(name) is None else required_text(fields, name, max_bytes)
 
 
-def number(fields: Fields, name: str, lowest: int, highest: int, default: int) -> int:
+def bounded_number(fields: Fields, name: str, lowest: int, highest: int, default: int) -> int:
     value = fields.get(name, default)
     if not isinstance(value, int) or isinstance(value, bool) or not lowest <= value <= highest:
         raise InvalidRequestError(f"{name}: must be a number from {lowest} to {highest}")
@@ -207,7 +207,7 @@ def _utf8_bytes(name: str, value: str) -> int:
         raise InvalidRequestError(f"{name}: must not contain a lone surrogate") from None
 
 
-def _body(fields: Fields) -> str:
+def _parse_body(fields: Fields) -> str:
     value = fields.get("body")
     if not isinstance(value, str) or not value:
         raise InvalidRequestError("body: must be a non-empty string")
@@ -220,7 +220,7 @@ def _body(fields: Fields) -> str:
     return value
 
 
-def _metadata(fields: Fields) -> str | None:
+def _parse_metadata(fields: Fields) -> str | None:
     value = fields.get("metadata")
     if value is None:
         return None
@@ -243,15 +243,15 @@ def _holds_nul(value: object) -> bool:
     return isinstance(value, list) and any(_holds_nul(item) for item in value)
 
 
-def _repos(fields: Fields) -> tuple[str, ...]:
+def _parse_repos(fields: Fields) -> tuple[str, ...]:
     value = fields.get("repos")
     if not isinstance(value, list) or not 1 <= len(value) <= REPOS_MAX:
         raise InvalidRequestError(f"repos: must be a list of 1 to {REPOS_MAX} names")
-    names = {text({"repos": one}, "repos", frames.REPO_MAX_BYTES) for one in value}
+    names = {required_text({"repos": one}, "repos", frames.REPO_MAX_BYTES) for one in value}
     return tuple(sorted(names))
 
 
-def _terminal(fields: Fields) -> dict[str, Any]:
+def _parse_terminal(fields: Fields) -> dict[str, Any]:
     if len(_encode_object("terminal", fields.get("terminal")).encode()) > TERMINAL_MAX_BYTES:
         raise InvalidRequestError(f"terminal: is longer than {TERMINAL_MAX_BYTES} bytes")
     return dict(fields["terminal"])
@@ -266,13 +266,15 @@ def _encode_object(name: str, value: object) -> str:
         raise InvalidRequestError(f"{name}: must be valid JSON and Unicode") from None
 
 
-def _policy(fields: Fields) -> Policy:
+def _parse_policy(fields: Fields) -> Policy:
     value = fields.get("policy")
     if value is None:
         return Policy()
     if not isinstance(value, dict):
         raise InvalidRequestError("policy: must be a JSON object")
-    attempts = number(value, "delivery_max_attempts", ATTEMPTS_MIN, ATTEMPTS_MAX, ATTEMPTS_DEFAULT)
+    attempts = bounded_number(
+        value, "delivery_max_attempts", ATTEMPTS_MIN, ATTEMPTS_MAX, ATTEMPTS_DEFAULT
+    )
     mode = value.get("delivery_ack_mode", AckMode.ACKNOWLEDGED.value)
     if mode not in list(AckMode):
         raise InvalidRequestError(f"delivery_ack_mode: must be one of {', '.join(AckMode)}")

@@ -19,7 +19,7 @@ from pyte.modes import DECAWM, IRM
 from pyte.screens import Char, Cursor, StaticDefaultDict
 from wcwidth import wcwidth
 
-from corral.tamq.terminal.screen import Line, Screen, line
+from corral.tamq.terminal.screen import Line, Screen, build_line
 
 CARRY_MAX_CHARS: Final = 4_096  # buffered for an incomplete escape sequence
 ATTRIBUTES_MAX: Final = 256  # attribute combinations whose cells are cached
@@ -64,7 +64,7 @@ class Emulator:
         self._carry = text[end:]
         for title in _TITLE.findall(text, 0, end):
             self._screen.set_title(title)
-        for piece in _PIECES.split(_SEQUENCE.sub(_known, text[:end])):
+        for piece in _PIECES.split(_SEQUENCE.sub(_translate_sequence, text[:end])):
             try:
                 self._stream.feed(piece)
             except Exception:  # malformed output must not stop the emulator
@@ -76,12 +76,12 @@ class Emulator:
     def screen(self) -> Screen:
         """The visible screen."""
         screen = self._screen
-        rows = tuple(_row(screen.buffer[row], screen.columns) for row in range(screen.lines))
+        rows = tuple(_render_row(screen.buffer[row], screen.columns) for row in range(screen.lines))
         column = min(screen.cursor.x, screen.columns - 1)
         return Screen(rows, screen.cursor.y, column, screen.columns, screen.title)
 
 
-def _known(found: re.Match[str]) -> str:
+def _translate_sequence(found: re.Match[str]) -> str:
     """Translate a sequence for pyte, or return "" if pyte does not support it."""
     text = found[0]
     if not text.startswith("\x1b[") or found["private"] or found["between"]:
@@ -92,7 +92,7 @@ def _known(found: re.Match[str]) -> str:
     return text
 
 
-def _row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
+def _render_row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
     text = ""
     faint: list[int] = []
     reverse: list[int] = []
@@ -110,7 +110,7 @@ def _row(cells: "StaticDefaultDict[int, Char]", columns: int) -> Line:
             faint += at
         if cell.reverse:
             reverse += at
-    return line(text, faint, reverse)
+    return build_line(text, faint, reverse)
 
 
 def _is_wide(cell: Char) -> bool:
@@ -140,7 +140,7 @@ class _Screen(pyte.Screen):
 
     def _combine(self, marks: str) -> None:
         """Add zero-width characters to the previous cell. pyte stops drawing at most of them."""
-        marks = "".join(one for one in marks if unicodedata.category(one)[0] in "LM")
+        marks = "".join(mark for mark in marks if unicodedata.category(mark)[0] in "LM")
         column = self.cursor.x - 1
         row = self.buffer[self.cursor.y]
         while column > 0 and not row[column].data:  # the second cell of a wide character
@@ -199,7 +199,7 @@ class _Screen(pyte.Screen):
         if private and _ALTERNATE & set(modes) and self._main is None:
             self._main = (self.buffer, copy.copy(self.cursor))
             self._clear()
-        super().set_mode(*(one for one in modes if not _resizes(one, private)), **kwargs)
+        super().set_mode(*(mode for mode in modes if not _resizes(mode, private)), **kwargs)
 
     def reset_mode(self, *modes: int, **kwargs: Any) -> None:
         private = bool(kwargs.get("private"))
@@ -208,7 +208,7 @@ class _Screen(pyte.Screen):
             self.cursor.x = min(self.cursor.x, self.columns - 1)
             self.cursor.y = min(self.cursor.y, self.lines - 1)
             self._main = None
-        super().reset_mode(*(one for one in modes if not _resizes(one, private)), **kwargs)
+        super().reset_mode(*(mode for mode in modes if not _resizes(mode, private)), **kwargs)
 
     def reset(self) -> None:
         self._main = None

@@ -22,7 +22,7 @@ from corral.tamq.pty_host.streams import NOT_STARTED, Inlet, Outlet
 from corral.tamq.storage.messages import Peer
 from corral.tamq.terminal import hostwire, process
 from corral.tamq.terminal.base import Injection, Outcome, Readiness, Ready, Wake
-from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Sight
+from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Snapshot
 from corral.tamq.terminal.profiles import Profile
 from corral.tamq.terminal.text import Paste
 
@@ -58,15 +58,15 @@ class HostPort(Port):
             finally:
                 self._inlet.resume(INJECTING)
 
-    async def sight(self) -> Sight:
+    async def sight(self) -> Snapshot:
         if self.ended:
-            return Sight(hindrance=Readiness(Ready.GONE, "process_gone"))
+            return Snapshot(hindrance=Readiness(Ready.GONE, "process_gone"))
         hindrance = None
         with contextlib.suppress(OSError):
             if os.tcgetpgrp(self._child.master) != self._child.pid:  # it leads its session
                 hindrance = Readiness(Ready.OTHER_PROGRAM, "other_program")
         tty = process.terminal_at(self._child.path)
-        return Sight(
+        return Snapshot(
             hindrance,
             self._emulator.screen(),
             self._emulator.bracketed,
@@ -110,8 +110,8 @@ class Host:
         self._waiting: set[asyncio.Task[None]] = set()
         self._to_program = Outlet(child.master)
         self._to_person = Outlet(person[1])
-        self._from_person = Inlet(person[0], self._key)
-        self._from_program = Inlet(child.master, self._output)
+        self._from_person = Inlet(person[0], self._on_input)
+        self._from_program = Inlet(child.master, self._on_output)
         answer = self._to_program.write if alone else None
         self._emulator = Emulator(*size, answer)
         self.port = HostPort(child, self._emulator, self._from_person, self._to_program)
@@ -136,7 +136,7 @@ class Host:
         self._to_program.close()
         self._to_person.close()
 
-    def _key(self, data: bytes) -> None:
+    def _on_input(self, data: bytes) -> None:
         self.port.last_key_s = mono_s()
         self.port.type(data)
         if self._to_program.full:
@@ -145,7 +145,7 @@ class Host:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._child.pid, signal.SIGHUP)
 
-    def _output(self, data: bytes) -> None:
+    def _on_output(self, data: bytes) -> None:
         self._to_person.write(data)
         self._emulator.feed(data)
         if self._to_person.full:
@@ -182,7 +182,7 @@ class Host:
         raise InvalidRequestError("op: must be readiness, inject, capture or explain")
 
     async def _readiness(self, wake: Wake | None) -> Readiness:
-        for before in self._earlier(wake):
+        for before in self._earlier_outcomes(wake):
             if not before.done():
                 return Readiness(Ready.BUSY, "injecting")
             if before.result().outcome is Outcome.INJECTED:
@@ -191,7 +191,7 @@ class Host:
 
     async def _inject(self, wake: Wake) -> Injection:
         """Inject, and remember the outcome in case the daemon is killed before recording it."""
-        for before in self._earlier(wake):
+        for before in self._earlier_outcomes(wake):
             injection = await asyncio.shield(before)
             if injection.outcome is Outcome.INJECTED:
                 return injection
@@ -204,9 +204,9 @@ class Host:
                 self._outcomes.popitem(last=False)
         return await asyncio.shield(running)
 
-    def _earlier(self, wake: Wake | None) -> list[asyncio.Future[Injection]]:
+    def _earlier_outcomes(self, wake: Wake | None) -> list[asyncio.Future[Injection]]:
         """Return our outcomes for this message's attempts that the daemon lists as uncertain."""
         if wake is None:
             return []
-        asked = ((wake.message_id, attempt) for attempt in wake.earlier_attempts)
-        return [self._outcomes[key] for key in asked if key in self._outcomes]
+        keys = ((wake.message_id, attempt) for attempt in wake.earlier_attempts)
+        return [self._outcomes[key] for key in keys if key in self._outcomes]

@@ -56,21 +56,21 @@ def run(command: Sequence[str], *, profile: Profile, runtime_dir: Path, register
     listener, inode = listen(path)
     settings = termios.tcgetattr(0) if os.isatty(0) else None
     try:
-        child = spawn(command, _size(), settings)
+        child = spawn(command, _terminal_size(), settings)
         session = Session(child, profile, path, settings)
-        with _raw(settings):
+        with _raw_mode(settings):
             return asyncio.run(_run(session, listener, register))
     finally:
         listener.close()
         sockets.unlink_own(path, inode)
 
 
-def _size() -> Size:
+def _terminal_size() -> Size:
     return size_of(0 if os.isatty(0) else 1)
 
 
 @contextlib.contextmanager
-def _raw(settings: list[Any] | None) -> Iterator[None]:
+def _raw_mode(settings: list[Any] | None) -> Iterator[None]:
     """Use raw mode, so that the program's own terminal handles signal keys and echo."""
     if settings is None:
         yield
@@ -85,14 +85,16 @@ def _raw(settings: list[Any] | None) -> Iterator[None]:
 
 async def _run(session: Session, listener: socket.socket, register: Register) -> int:
     person = (reopen(0, os.O_RDONLY), reopen(1, os.O_WRONLY))
-    host = Host(session.child, session.profile, _size(), person, alone=session.settings is None)
+    host = Host(
+        session.child, session.profile, _terminal_size(), person, alone=session.settings is None
+    )
     server = Server(host.handle)
     await server.start(listener)
     _forward_signals(session, host)
     host.start()
-    registering = asyncio.ensure_future(_registered(session, register))
+    registering = asyncio.ensure_future(_register_session(session, register))
     try:
-        status = await _ended(session.child.pid)
+        status = await _wait_for_exit(session.child.pid)
     finally:
         registering.cancel()
         await asyncio.wait([registering], timeout=UNREGISTER_MAX_S)
@@ -103,7 +105,7 @@ async def _run(session: Session, listener: socket.socket, register: Register) ->
     return status
 
 
-async def _registered(session: Session, register: Register) -> None:
+async def _register_session(session: Session, register: Register) -> None:
     host, target = process.identify(os.getpid()), process.identify(session.child.pid)
     if host is None or target is None:
         return  # it has already exited
@@ -115,17 +117,17 @@ async def _registered(session: Session, register: Register) -> None:
         _log.error("session not registered", error=type(error).__name__)
 
 
-async def _ended(pid: int) -> int:
+async def _wait_for_exit(pid: int) -> int:
     """Wait for the process to exit, reap it, and return its exit status."""
     try:
         pidfd = procfs.pidfd_open(pid)
     except OSError as error:
         raise UnavailableError(f"process {pid} cannot be watched: {error.strerror}") from error
-    over = asyncio.Event()
+    exited = asyncio.Event()
     loop = asyncio.get_running_loop()
-    loop.add_reader(pidfd, over.set)
+    loop.add_reader(pidfd, exited.set)
     try:
-        await over.wait()
+        await exited.wait()
     finally:
         loop.remove_reader(pidfd)
         os.close(pidfd)
@@ -150,9 +152,9 @@ def _forward_signals(session: Session, host: Host) -> None:
         if session.settings is not None:
             with contextlib.suppress(termios.error):
                 tty.setraw(0, termios.TCSADRAIN)
-        host.resize(_size())
+        host.resize(_terminal_size())
 
     for number in _FORWARDED:
         loop.add_signal_handler(number, forward, number)
-    loop.add_signal_handler(signal.SIGWINCH, lambda: host.resize(_size()))
+    loop.add_signal_handler(signal.SIGWINCH, lambda: host.resize(_terminal_size()))
     loop.add_signal_handler(signal.SIGCONT, again)

@@ -73,7 +73,7 @@ def spawn(command: Sequence[str], size: Size, settings: list[Any] | None) -> Spa
     sys.stderr.flush()
     pid = os.fork()
     if pid == 0:
-        _become(command, slave, report)
+        _exec_child(command, slave, report)
     path = os.ttyname(slave)
     os.close(slave)
     os.close(report)
@@ -82,20 +82,20 @@ def spawn(command: Sequence[str], size: Size, settings: list[Any] | None) -> Spa
     if problem:
         os.waitpid(pid, 0)
         os.close(master)
-        number = errno.ENOENT if _is_nowhere(command[0]) else int(problem)
+        number = errno.ENOENT if _is_missing_from_path(command[0]) else int(problem)
         kind = NotFoundError if number == errno.ENOENT else NotStartedError
         raise kind(f"{command[0]}: {os.strerror(number)}")
     os.set_blocking(master, False)
     return Spawned(pid, master, path)
 
 
-def _is_nowhere(name: str) -> bool:
+def _is_missing_from_path(name: str) -> bool:
     """Whether PATH lacks the program. A bad PATH entry can hide that in execvp()'s errno."""
     found = (os.access(Path(folder) / name, os.F_OK) for folder in os.get_exec_path())
     return "/" not in name and not any(found)
 
 
-def _become(command: Sequence[str], slave: int, report: int) -> NoReturn:
+def _exec_child(command: Sequence[str], slave: int, report: int) -> NoReturn:
     """Execute the command in the child. Never returns."""
     try:
         os.login_tty(slave)

@@ -3,7 +3,7 @@
 -- name: instance
 SELECT uuid FROM instance WHERE one = 1;
 
--- name: found_instance
+-- name: create_instance
 INSERT INTO instance (one, uuid, created_at_ms) VALUES (1, :uuid, :now_ms);
 
 -- name: message
@@ -14,7 +14,7 @@ WHERE m.id = :id;
 SELECT m.*, e.endpoint_id, e.gone_at_ms FROM messages AS m JOIN endpoints AS e ON e.id = m.endpoint
 WHERE m.client_id = :client_id AND m.idempotency_key = :idempotency_key;
 
--- name: was_bound
+-- name: find_former_endpoint
 SELECT 1 FROM former_endpoints AS f JOIN endpoints AS e ON e.id = f.endpoint
 WHERE f.message = :message AND e.endpoint_id = :endpoint_id;
 
@@ -51,7 +51,7 @@ INSERT INTO messages (
 -- name: admit_new
 ON CONFLICT (client_id, idempotency_key) DO NOTHING;
 
--- name: admitted_from
+-- name: ids_from
 SELECT id FROM messages WHERE id >= ?;
 
 -- name: advance
@@ -191,15 +191,15 @@ INSERT INTO endpoints (
   :endpoint_id, :terminal, :repos, :profile, :label, :max_attempts, :ack_mode, :now_ms, :now_ms
 );
 
--- name: register_again
+-- name: update_registration
 UPDATE endpoints SET repos = :repos, profile = :profile, label = :label,
   max_attempts = :max_attempts, ack_mode = :ack_mode, heartbeat_at_ms = :now_ms
 WHERE id = :id AND gone_at_ms IS NULL;
 
--- name: serve_repo
+-- name: add_repo
 INSERT INTO serving (repo, endpoint) VALUES (:repo, :endpoint);
 
--- name: serve_nothing
+-- name: clear_repos
 DELETE FROM serving WHERE endpoint = :endpoint;
 
 -- name: heartbeat

@@ -22,7 +22,15 @@ from corral.tamq.errors import (
 )
 from corral.tamq.protocol.requests import MessageId, Rebind, Send
 from corral.tamq.storage import rows
-from corral.tamq.storage.messages import Peer, advance, end_attempt, get, guard, many, one
+from corral.tamq.storage.messages import (
+    Peer,
+    advance,
+    end_attempt,
+    fetch_all,
+    fetch_one,
+    get,
+    guard_error,
+)
 from corral.tamq.storage.rows import Endpoint, Message
 
 _SQL = load_sql("corral.tamq", "sql/queue.sql")
@@ -46,20 +54,22 @@ def send(
     check: Callable[[], None],
 ) -> Admitted:
     """Insert the message, or return the one with its key. `check` runs only for a new message."""
-    known = one(
+    row = fetch_one(
         conn,
         "message_by_key",
         {"client_id": request.client_id, "idempotency_key": request.idempotency_key},
     )
-    if known is None:
+    if row is None:
         check()
         return Admitted(_admit(conn, request, peer, now_ms), deduplicated=False)
-    message = rows.message_of(known)
+    message = rows.message_of(row)
     if message.digest != rows.digest_of(request.sender_repo, request.target_repo, request.body):
-        raise _conflict(message, "sender, target or body")
+        raise _conflict_error(message, "sender, target or body")
     if _same_endpoint(conn, message, request.endpoint_id):
         return Admitted(message, deduplicated=True)
-    return _elsewhere(conn, request, message, known["gone_at_ms"] is not None, times, now_ms)
+    return _handle_other_endpoint(
+        conn, request, message, row["gone_at_ms"] is not None, times, now_ms
+    )
 
 
 def _same_endpoint(conn: sqlite3.Connection, message: Message, endpoint_id: str | None) -> bool:
@@ -68,10 +78,10 @@ def _same_endpoint(conn: sqlite3.Connection, message: Message, endpoint_id: str 
     if endpoint_id == message.endpoint_id:
         return True
     params = {"message": message.id.row, "endpoint_id": endpoint_id}
-    return one(conn, "was_bound", params) is not None
+    return fetch_one(conn, "find_former_endpoint", params) is not None
 
 
-def _elsewhere(
+def _handle_other_endpoint(
     conn: sqlite3.Connection,
     request: Send,
     message: Message,
@@ -82,12 +92,12 @@ def _elsewhere(
     """Handle a repeated send that names a new endpoint, or none."""
     if not endpoint_gone:
         if request.endpoint_id is not None:
-            raise _conflict(message, "endpoint")
+            raise _conflict_error(message, "endpoint")
         return Admitted(message, deduplicated=True)
     if not message.progress.is_open:
         return Admitted(message, deduplicated=True)
     try:
-        endpoint = resolve(conn, request.target_repo, request.endpoint_id)
+        endpoint = resolve_endpoint(conn, request.target_repo, request.endpoint_id)
     except UnavailableTamqError:
         if request.endpoint_id is not None:
             raise
@@ -110,7 +120,7 @@ def rebind(
         raise InvalidStateError(
             f"the message is {state}; rebind needs an open one", hint=hint, ids=ids
         )
-    bound = one(conn, "endpoint", {"endpoint_id": message.endpoint_id})
+    bound = fetch_one(conn, "endpoint", {"endpoint_id": message.endpoint_id})
     if bound is not None and bound["gone_at_ms"] is None:
         if request.endpoint_id in {None, message.endpoint_id}:
             return Admitted(message, deduplicated=True)
@@ -119,7 +129,7 @@ def rebind(
             hint="end that session first, or 'tamq detach' it",
             ids=ids,
         )
-    endpoint = resolve(conn, message.target_repo, request.endpoint_id)
+    endpoint = resolve_endpoint(conn, message.target_repo, request.endpoint_id)
     values = {
         "id": message.id.row, "now_ms": now_ms, "was_endpoint": message.endpoint,
         "endpoint": endpoint.row, "uid": peer.uid, "pid": peer.pid, "actor": request.actor,
@@ -130,8 +140,8 @@ def rebind(
 
 
 def _admit(conn: sqlite3.Connection, request: Send, peer: Peer, now_ms: int) -> Message:
-    endpoint = resolve(conn, request.target_repo, request.endpoint_id)
-    progress = domain.admitted(endpoint.policy, now_ms)
+    endpoint = resolve_endpoint(conn, request.target_repo, request.endpoint_id)
+    progress = domain.new_progress(endpoint.policy, now_ms)
     token = secrets.token_bytes(16)
     values = {
         "token": token,
@@ -162,11 +172,13 @@ def _admit(conn: sqlite3.Connection, request: Send, peer: Peer, now_ms: int) -> 
     )
 
 
-def resolve(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> Endpoint:
+def resolve_endpoint(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> Endpoint:
     """The one live endpoint that serves `repo`, or the named one if it does."""
     if endpoint_id is not None:
-        row = one(conn, "endpoint", {"endpoint_id": endpoint_id})
-        served = row is not None and one(conn, "serves", {"repo": repo, "endpoint": row["id"]})
+        row = fetch_one(conn, "endpoint", {"endpoint_id": endpoint_id})
+        served = row is not None and fetch_one(
+            conn, "serves", {"repo": repo, "endpoint": row["id"]}
+        )
         if row is None or row["gone_at_ms"] is not None or not served:
             raise UnavailableTamqError(
                 f"endpoint {endpoint_id} is not live or does not serve {repo}",
@@ -174,27 +186,27 @@ def resolve(conn: sqlite3.Connection, repo: str, endpoint_id: str | None) -> End
                 ids={"endpoint_id": endpoint_id},
             )
         return rows.endpoint_of(row)
-    found = many(conn, "serving", {"repo": repo})
-    if not found:
+    live = fetch_all(conn, "serving", {"repo": repo})
+    if not live:
         raise UnavailableTamqError(
             f"no live endpoint serves {repo}",
             hint=f"attach one: tamq run --repo {repo} -- COMMAND",
             ids={"target_repo": repo},
         )
-    if len(found) > 1:
+    if len(live) > 1:
         raise AmbiguousEndpointError(
             f"several live endpoints serve {repo}",
             hint="name one: --endpoint (endpoint_id); 'tamq endpoints' lists them",
             ids={"target_repo": repo},
         )
-    return rows.endpoint_of(found[0])
+    return rows.endpoint_of(live[0])
 
 
 def _rebind(
     conn: sqlite3.Connection, message: Message, endpoint: Endpoint, times: Times, now_ms: int
 ) -> Message:
     was = message.progress
-    now = domain.rebound(was, endpoint.policy, times, now_ms)
+    now = domain.apply_rebinding(was, endpoint.policy, times, now_ms)
     if was.leased:
         end_attempt(conn, message, AttemptOutcome.FAILED, domain.ENDPOINT_GONE, now_ms)
     params = {
@@ -206,11 +218,11 @@ def _rebind(
     advance(conn, message, now)
     conn.execute(_SQL["former_endpoint"], params)
     if conn.execute(_SQL["rebind"], params).rowcount != 1:
-        raise guard(message)
+        raise guard_error(message)
     return get(conn, message.id)
 
 
-def _conflict(message: Message, what: str) -> TamqError:
+def _conflict_error(message: Message, what: str) -> TamqError:
     return IdempotencyConflictError(
         f"the key was used before with another {what}",
         hint="use a new idempotency_key, or repeat the same request",

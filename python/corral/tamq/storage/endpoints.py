@@ -29,7 +29,7 @@ def register(
     policy to future messages. Raises `BusyError` at the limit.
     """
     terminal = frames.compact(dict(sorted(request.terminal.items())))
-    known = messages.one(conn, "endpoint_at", {"terminal": terminal})
+    existing = messages.fetch_one(conn, "endpoint_at", {"terminal": terminal})
     values: dict[str, object] = {
         "repos": frames.compact(list(request.repos)),
         "profile": request.profile,
@@ -38,11 +38,11 @@ def register(
         "ack_mode": request.policy.ack_mode.value,
         "now_ms": now_ms,
     }
-    if known is not None:
-        row, endpoint_id = int(known["id"]), str(known["endpoint_id"])
-        conn.execute(_SQL["register_again"], {**values, "id": row})
+    if existing is not None:
+        row, endpoint_id = int(existing["id"]), str(existing["endpoint_id"])
+        conn.execute(_SQL["update_registration"], {**values, "id": row})
     else:
-        count = messages.one(conn, "live_endpoint_count", {})
+        count = messages.fetch_one(conn, "live_endpoint_count", {})
         if count is not None and count[0] >= endpoints_max:
             raise BusyError(
                 f"session limit reached ({endpoints_max})", hint="end one, then try again"
@@ -52,23 +52,23 @@ def register(
             _SQL["register"], {**values, "endpoint_id": endpoint_id, "terminal": terminal}
         )
         row = int(added.lastrowid or 0)
-    conn.execute(_SQL["serve_nothing"], {"endpoint": row})
+    conn.execute(_SQL["clear_repos"], {"endpoint": row})
     for repo in request.repos:
-        conn.execute(_SQL["serve_repo"], {"repo": repo, "endpoint": row})
-    return get(conn, endpoint_id), known is not None
+        conn.execute(_SQL["add_repo"], {"repo": repo, "endpoint": row})
+    return get(conn, endpoint_id), existing is not None
 
 
 def get(conn: sqlite3.Connection, endpoint_id: str) -> Endpoint:
     """Return the live endpoint with this id, or raise `NotFoundError`."""
-    row = messages.one(conn, "endpoint", {"endpoint_id": endpoint_id})
+    row = messages.fetch_one(conn, "endpoint", {"endpoint_id": endpoint_id})
     if row is None or row["gone_at_ms"] is not None:
         raise _not_found(endpoint_id)
     return rows.endpoint_of(row)
 
 
-def live(conn: sqlite3.Connection) -> list[Endpoint]:
+def list_live(conn: sqlite3.Connection) -> list[Endpoint]:
     """All live endpoints, in order of registration."""
-    return [rows.endpoint_of(row) for row in messages.many(conn, "live_endpoints", {})]
+    return [rows.endpoint_of(row) for row in messages.fetch_all(conn, "live_endpoints", {})]
 
 
 def heartbeat(conn: sqlite3.Connection, endpoint_id: str, now_ms: int) -> Endpoint:
@@ -78,14 +78,14 @@ def heartbeat(conn: sqlite3.Connection, endpoint_id: str, now_ms: int) -> Endpoi
     """
     params = {"endpoint_id": endpoint_id, "now_ms": now_ms}
     if conn.execute(_SQL["heartbeat"], params).rowcount != 1:
-        row = messages.one(conn, "endpoint", {"endpoint_id": endpoint_id})
+        row = messages.fetch_one(conn, "endpoint", {"endpoint_id": endpoint_id})
         if row is not None and row["gone_reason"] == UNREGISTERED:
             raise InvalidStateError("was detached", ids={"endpoint_id": endpoint_id})
         raise _not_found(endpoint_id)
     return get(conn, endpoint_id)
 
 
-def gone(
+def mark_gone(
     conn: sqlite3.Connection, endpoint_id: str, reason: str, times: Times, now_ms: int
 ) -> Sequence[Message]:
     """End a session and fail its open leases. Return the changed messages.
@@ -95,9 +95,9 @@ def gone(
     endpoint = get(conn, endpoint_id)
     params = {"id": endpoint.row, "endpoint": endpoint.row, "reason": reason, "now_ms": now_ms}
     conn.execute(_SQL["endpoint_gone"], params)
-    conn.execute(_SQL["serve_nothing"], params)
+    conn.execute(_SQL["clear_repos"], params)
     changed = []
-    for row in messages.many(conn, "leased_of_endpoint", params):
+    for row in messages.fetch_all(conn, "leased_of_endpoint", params):
         message = rows.message_of(row)
         serial = message.progress.serial
         now = domain.attempt_failed(message.progress, serial, domain.ENDPOINT_GONE, times, now_ms)

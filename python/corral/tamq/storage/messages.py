@@ -62,13 +62,13 @@ def open_writer(path: Path) -> SqliteWriter:
     return SqliteWriter(path, application_id=APPLICATION_ID, migrations=MIGRATIONS)
 
 
-def instance(conn: sqlite3.Connection, now_ms: int) -> str:
+def ensure_instance_id(conn: sqlite3.Connection, now_ms: int) -> str:
     """Return the queue's id, creating it for a new database."""
-    row = one(conn, "instance", {})
+    row = fetch_one(conn, "instance", {})
     if row is not None:
         return str(row["uuid"])
     uuid = new_uuid()
-    conn.execute(_SQL["found_instance"], {"uuid": uuid, "now_ms": now_ms})
+    conn.execute(_SQL["create_instance"], {"uuid": uuid, "now_ms": now_ms})
     return uuid
 
 
@@ -95,11 +95,11 @@ def lease(
         _SQL["begin_attempt"],
         {**params, "now_ms": now_ms, "lease_until_ms": now.lease_until_ms},
     )
-    return get(conn, ident), Unsure.of(many(conn, "unsure_attempts", params))
+    return get(conn, ident), Unsure.of(fetch_all(conn, "unsure_attempts", params))
 
 
 def _is_live(conn: sqlite3.Connection, endpoint: Endpoint) -> bool:
-    row = one(conn, "endpoint", {"endpoint_id": endpoint.endpoint_id})
+    row = fetch_one(conn, "endpoint", {"endpoint_id": endpoint.endpoint_id})
     return row is not None and row["gone_at_ms"] is None
 
 
@@ -107,21 +107,21 @@ def unsure_attempts(conn: sqlite3.Connection, ident: MessageId) -> Unsure:
     """Attempts of the message into its endpoint that may have left text in the composer."""
     message = get(conn, ident)
     params = {"id": ident.row, "serial": message.progress.serial + 1, "endpoint": message.endpoint}
-    return Unsure.of(many(conn, "unsure_attempts", params))
+    return Unsure.of(fetch_all(conn, "unsure_attempts", params))
 
 
 def newest_unsure(conn: sqlite3.Connection, endpoint: Endpoint, messages: list[int]) -> list[int]:
     """Return up to `STANDING_MAX` of these messages, the most recently typed first."""
     params = {"messages": json.dumps(messages), "endpoint": endpoint.row, "limit": STANDING_MAX}
-    return [row["message"] for row in many(conn, "newest_unsure", params)]
+    return [row["message"] for row in fetch_all(conn, "newest_unsure", params)]
 
 
-def written(
+def record_write(
     conn: sqlite3.Connection, ident: MessageId, serial: int, times: Times, now_ms: int
 ) -> Message:
     """Record that the text is in the terminal. Raises `StaleError` if the lease has ended."""
     message = get(conn, ident)
-    now = domain.written(message.progress, serial, times, now_ms)
+    now = domain.record_write(message.progress, serial, times, now_ms)
     end_attempt(conn, message, AttemptOutcome.WRITTEN, None, now_ms)
     return advance(conn, message, now)
 
@@ -158,7 +158,7 @@ def acknowledge(conn: sqlite3.Connection, ident: MessageId, now_ms: int) -> tupl
         return message, was.state
     if was.leased:
         end_attempt(conn, message, AttemptOutcome.SUPERSEDED, None, now_ms)
-    return advance(conn, message, domain.acknowledged(was, now_ms)), was.state
+    return advance(conn, message, domain.record_ack(was, now_ms)), was.state
 
 
 def retry(conn: sqlite3.Connection, request: Retry, peer: Peer, now_ms: int) -> Message:
@@ -180,10 +180,10 @@ def retry(conn: sqlite3.Connection, request: Retry, peer: Peer, now_ms: int) -> 
         "why": request.why,
     }
     conn.execute(_SQL["record_retry"], values)
-    return advance(conn, message, domain.retried(message.progress, now_ms))
+    return advance(conn, message, domain.reset_for_retry(message.progress, now_ms))
 
 
-def waiting(conn: sqlite3.Connection, ident: MessageId, reason: str, now_ms: int) -> None:
+def record_waiting(conn: sqlite3.Connection, ident: MessageId, reason: str, now_ms: int) -> None:
     """Record why a message waits. The timestamp changes only with the reason."""
     conn.execute(_SQL["waiting"], {"id": ident.row, "reason": reason, "now_ms": now_ms})
 
@@ -198,7 +198,7 @@ def purge(conn: sqlite3.Connection, before_ms: int, limit: int) -> int:
 
 def get(conn: sqlite3.Connection, ident: MessageId) -> Message:
     """Return a message. Raises `NotFoundError` for an id that this queue never issued."""
-    row = one(conn, "message", {"id": ident.row})
+    row = fetch_one(conn, "message", {"id": ident.row})
     if row is None or not secrets.compare_digest(row["token"], ident.token):
         raise NotFoundError(
             f"there is no message {ident}",
@@ -213,15 +213,15 @@ def details(conn: sqlite3.Connection, ident: MessageId) -> dict[str, object]:
     params = {"id": ident.row, "limit": DETAILS_MAX}
     return {
         **rows.receipt(get(conn, ident), body=True),
-        "attempts": [rows.attempt_fields(row) for row in many(conn, "attempts", params)],
-        "retries": [rows.retry_fields(row) for row in many(conn, "retries", params)],
-        "rebindings": [rows.rebinding_fields(row) for row in many(conn, "rebindings", params)],
+        "attempts": [rows.attempt_fields(row) for row in fetch_all(conn, "attempts", params)],
+        "retries": [rows.retry_fields(row) for row in fetch_all(conn, "retries", params)],
+        "rebindings": [rows.rebinding_fields(row) for row in fetch_all(conn, "rebindings", params)],
     }
 
 
 def open_messages(conn: sqlite3.Connection) -> list[Message]:
     """Return all non-terminal messages, oldest first."""
-    return [rows.message_of(row) for row in many(conn, "open_messages", {})]
+    return [rows.message_of(row) for row in fetch_all(conn, "open_messages", {})]
 
 
 async def history(reader: SqliteReader, page: Page) -> tuple[list[Message], int | None]:
@@ -241,20 +241,24 @@ async def history(reader: SqliteReader, page: Page) -> tuple[list[Message], int 
         "correlation_id": page.correlation_id,
         "state": page.state,
     }
-    found = [rows.message_of(row) for row in await reader.fetch(_SQL["history"], params)]
-    reached = found[-1].id.row if len(found) == page.limit else lowest
-    return found, reached if reached > 1 else None
+    page_rows = [rows.message_of(row) for row in await reader.fetch(_SQL["history"], params)]
+    reached = page_rows[-1].id.row if len(page_rows) == page.limit else lowest
+    return page_rows, reached if reached > 1 else None
 
 
 # ---- statements ----------------------------------------------------------------------------
 
 
-def one(conn: sqlite3.Connection, name: str, params: Mapping[str, object]) -> sqlite3.Row | None:
+def fetch_one(
+    conn: sqlite3.Connection, name: str, params: Mapping[str, object]
+) -> sqlite3.Row | None:
     row: sqlite3.Row | None = _run(conn, name, params).fetchone()
     return row
 
 
-def many(conn: sqlite3.Connection, name: str, params: Mapping[str, object]) -> list[sqlite3.Row]:
+def fetch_all(
+    conn: sqlite3.Connection, name: str, params: Mapping[str, object]
+) -> list[sqlite3.Row]:
     return _run(conn, name, params).fetchall()
 
 
@@ -268,7 +272,7 @@ def advance(conn: sqlite3.Connection, message: Message, now: Progress) -> Messag
         **rows.progress_values(now),
     }
     if conn.execute(_SQL["advance"], values).rowcount != 1:
-        raise guard(message)
+        raise guard_error(message)
     return get(conn, message.id)
 
 
@@ -291,10 +295,10 @@ def end_attempt(
         "now_ms": now_ms,
     }
     if conn.execute(_SQL["end_attempt"], params).rowcount != 1:
-        raise guard(message)
+        raise guard_error(message)
 
 
-def guard(message: Message) -> GuardError:
+def guard_error(message: Message) -> GuardError:
     return GuardError(
         f"message {message.id} changed in the middle of a transaction",
         ids={"message_id": str(message.id)},

@@ -24,5 +24,5 @@ def send_and_delete(conn: sqlite3.Connection, peer: Peer, now_ms: int) -> None:
     endpoint, _ = endpoints.register(conn, registration, now_ms, endpoints.ENDPOINTS_MAX + 1)
     request = Send("tamq-doctor", name, LOCAL_SENDER, name, "x" * BODY_MAX_BYTES)
     message = admission.send(conn, request, peer, Times(), now_ms, lambda: None).message
-    for statement in ("delete_probe_message", "serve_nothing", "delete_probe_endpoint"):
+    for statement in ("delete_probe_message", "clear_repos", "delete_probe_endpoint"):
         conn.execute(_SQL[statement], {"id": message.id.row, "endpoint": endpoint.row})

@@ -89,7 +89,7 @@ def digest_of(sender_repo: str, target_repo: str, body: str) -> bytes:
 
 
 @contextmanager
-def _readable(what: str, row: Row) -> Iterator[None]:
+def _report_damage(what: str, row: Row) -> Iterator[None]:
     try:
         yield
     except (ValueError, TypeError, AttributeError) as error:
@@ -115,7 +115,7 @@ def message_of(row: Row) -> Message:
         "target_repo", "sender_pid", "correlation_id", "provenance", "metadata", "body",
         "admitted_at_ms",
     )  # fmt: skip
-    with _readable("message", row):
+    with _report_damage("message", row):
         body = row["body"]
         if body is not None and row["digest"] != digest_of(
             row["sender_repo"], row["target_repo"], body
@@ -138,7 +138,7 @@ def endpoint_of(row: Row) -> Endpoint:
         "endpoint_id", "terminal", "profile", "label", "registered_at_ms", "heartbeat_at_ms",
         "gone_at_ms", "gone_reason",
     )  # fmt: skip
-    with _readable("endpoint", row):
+    with _report_damage("endpoint", row):
         return Endpoint(
             row=row["id"],
             repos=tuple(json.loads(row["repos"])),
@@ -159,7 +159,7 @@ def progress_values(progress: Progress) -> dict[str, object]:
 
 
 @functools.lru_cache(maxsize=64)
-def moment(at_ms: int | None) -> str | None:
+def format_time(at_ms: int | None) -> str | None:
     """Format a time for responses: RFC 3339, UTC, with milliseconds."""
     if at_ms is None:
         return None
@@ -184,15 +184,15 @@ def receipt(message: Message, *, body: bool) -> dict[str, object]:
         "attempts_total": progress.serial,
         "delivery_max_attempts": progress.policy.max_attempts,
         "delivery_ack_mode": progress.policy.ack_mode.value,
-        "admitted_at": moment(message.admitted_at_ms),
-        "next_attempt_at": moment(progress.next_attempt_at_ms),
-        "lease_until": moment(progress.lease_until_ms),
-        "ack_deadline_at": moment(progress.ack_deadline_at_ms),
+        "admitted_at": format_time(message.admitted_at_ms),
+        "next_attempt_at": format_time(progress.next_attempt_at_ms),
+        "lease_until": format_time(progress.lease_until_ms),
+        "ack_deadline_at": format_time(progress.ack_deadline_at_ms),
         "last_failure_reason": progress.last_failure_reason,
         "waiting_reason": message.waiting_reason,
-        "waiting_since": moment(message.waiting_since_ms),
-        "acknowledged_at": moment(progress.acknowledged_at_ms),
-        "terminal_at": moment(progress.terminal_at_ms),
+        "waiting_since": format_time(message.waiting_since_ms),
+        "acknowledged_at": format_time(progress.acknowledged_at_ms),
+        "terminal_at": format_time(progress.terminal_at_ms),
         "metadata": None if message.metadata is None else json.loads(message.metadata),
     }
     if body:
@@ -204,7 +204,7 @@ def admitted_frame(message: Message) -> bytes:
     """Encode a new message's receipt from a template. A test compares it with `receipt`."""
     quoted = frames.quoted
     policy = message.progress.policy
-    admitted = moment(message.admitted_at_ms)
+    admitted = format_time(message.admitted_at_ms)
     return (
         f'{{"ok":true,"deduplicated":false,"rebound":false,"message_id":"{message.id}",'
         f'"state":"pending","terminal":false,"client_id":{quoted(message.client_id)},'
@@ -238,8 +238,8 @@ def endpoint_fields(endpoint: Endpoint) -> dict[str, object]:
             "delivery_max_attempts": endpoint.policy.max_attempts,
             "delivery_ack_mode": endpoint.policy.ack_mode.value,
         },
-        "registered_at": moment(endpoint.registered_at_ms),
-        "heartbeat_at": moment(endpoint.heartbeat_at_ms),
+        "registered_at": format_time(endpoint.registered_at_ms),
+        "heartbeat_at": format_time(endpoint.heartbeat_at_ms),
     }
 
 
@@ -247,8 +247,8 @@ def attempt_fields(row: Row) -> dict[str, object]:
     return {
         "attempt": row["serial"],
         "endpoint_id": row["endpoint_id"],
-        "leased_at": moment(row["leased_at_ms"]),
-        "ended_at": moment(row["ended_at_ms"]),
+        "leased_at": format_time(row["leased_at_ms"]),
+        "ended_at": format_time(row["ended_at_ms"]),
         "outcome": row["outcome"],
         "reason": row["reason"],
     }
@@ -256,7 +256,7 @@ def attempt_fields(row: Row) -> dict[str, object]:
 
 def retry_fields(row: Row) -> dict[str, object]:
     return {
-        "at": moment(row["at_ms"]),
+        "at": format_time(row["at_ms"]),
         "uid": row["uid"],
         "pid": row["pid"],
         "actor": row["actor"],

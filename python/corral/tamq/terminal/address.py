@@ -33,17 +33,17 @@ def parse(fields: Mapping[str, object]) -> Address:
     """Parse the output of `as_dict`. Raises `AddressError` for anything else."""
     kind = fields.get("kind")
     if kind == "tmux":
-        _only(fields, {"kind", "socket", "pane", "server", "process"})
-        path, server = _path(fields), _parse_process(fields, "server")
-        return TmuxAddress(path, server, _pane(fields), _parse_process(fields, "process"))
+        _require_keys(fields, {"kind", "socket", "pane", "server", "process"})
+        path, server = _parse_path(fields), _parse_process(fields, "server")
+        return TmuxAddress(path, server, _parse_pane(fields), _parse_process(fields, "process"))
     if kind == "pty":
-        _only(fields, {"kind", "socket", "host", "process"})
-        path, host = _path(fields), _parse_process(fields, "host")
+        _require_keys(fields, {"kind", "socket", "host", "process"})
+        path, host = _parse_path(fields), _parse_process(fields, "host")
         return PtyAddress(path, host, _parse_process(fields, "process"))
     raise AddressError("terminal.kind: must be tmux or pty")
 
 
-def of_boot(address: Address, boot_id: str) -> Address:
+def with_boot_id(address: Address, boot_id: str) -> Address:
     """Return the address with its processes' boot id replaced."""
     target = address.process._replace(boot_id=boot_id)
     if isinstance(address, TmuxAddress):
@@ -51,12 +51,12 @@ def of_boot(address: Address, boot_id: str) -> Address:
     return replace(address, process=target, host=address.host._replace(boot_id=boot_id))
 
 
-def _only(fields: Mapping[str, object], known: set[str], at: str = "terminal") -> None:
+def _require_keys(fields: Mapping[str, object], known: set[str], at: str = "terminal") -> None:
     for key in sorted(set(fields) ^ known):
         raise AddressError(f"{at}.{key}: {'unknown key' if key in fields else 'is missing'}")
 
 
-def _path(fields: Mapping[str, object]) -> str:
+def _parse_path(fields: Mapping[str, object]) -> str:
     path = fields["socket"]
     if not isinstance(path, str) or "\0" in path or not PurePosixPath(path).is_absolute():
         raise AddressError("terminal.socket: must be an absolute path")
@@ -65,7 +65,7 @@ def _path(fields: Mapping[str, object]) -> str:
     return path
 
 
-def _pane(fields: Mapping[str, object]) -> str:
+def _parse_pane(fields: Mapping[str, object]) -> str:
     pane = fields["pane"]
     valid = isinstance(pane, str) and pane.isascii() and len(pane) <= PANE_MAX_CHARS
     if not valid or not isinstance(pane, str) or pane[:1] != "%" or not pane[1:].isdecimal():
@@ -77,14 +77,16 @@ def _parse_process(fields: Mapping[str, object], key: str) -> ProcessId:
     value = fields[key]
     if not isinstance(value, Mapping):
         raise AddressError(f"terminal.{key}: must be an object")
-    _only(value, set(ProcessId._fields), f"terminal.{key}")
+    _require_keys(value, set(ProcessId._fields), f"terminal.{key}")
     boot_id = value["boot_id"]
     if not isinstance(boot_id, str) or not 0 < len(boot_id) <= BOOT_ID_MAX_CHARS:
         raise AddressError(f"terminal.{key}.boot_id: must be a text of 1 to {BOOT_ID_MAX_CHARS}")
-    return ProcessId(_number(value, key, "pid"), _number(value, key, "start_ticks"), boot_id)
+    return ProcessId(
+        _parse_number(value, key, "pid"), _parse_number(value, key, "start_ticks"), boot_id
+    )
 
 
-def _number(value: Mapping[str, object], key: str, name: str) -> int:
+def _parse_number(value: Mapping[str, object], key: str, name: str) -> int:
     number = value[name]
     if not isinstance(number, int) or isinstance(number, bool) or not 0 < number <= NUMBER_MAX:
         raise AddressError(f"terminal.{key}.{name}: must be a whole number above 0")

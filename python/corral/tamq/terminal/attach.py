@@ -20,7 +20,7 @@ def pane_of(environ: Mapping[str, str]) -> tuple[str, str]:
     return socket, pane
 
 
-async def discover(socket: str, pane: str) -> TmuxAddress:
+async def resolve_pane(socket: str, pane: str) -> TmuxAddress:
     """Return the address of a pane's foreground program. `socket` must be absolute.
 
     If that program is this command, its shell is used. Raises `UnavailableError` if the pane is
@@ -28,33 +28,35 @@ async def discover(socket: str, pane: str) -> TmuxAddress:
     """
     answer = await run(socket, ("display-message", "-p", "-t", pane, _FORMAT))
     if answer is None or answer.status != 0:
-        why = "does not respond" if answer is None else answer.error.strip() or "has no such pane"
-        raise UnavailableError(f"tmux {socket}, pane {pane}: {why}", ids={"pane": pane})
+        reason = (
+            "does not respond" if answer is None else answer.error.strip() or "has no such pane"
+        )
+        raise UnavailableError(f"tmux {socket}, pane {pane}: {reason}", ids={"pane": pane})
     server_pid, pane_id, dead, pane_pid, tty = answer.output.strip().split("|")
     server = process.identify(int(server_pid))
     # For a missing pane, tmux succeeds and returns empty fields.
     target = (
         None
         if dead == "1" or not pane_pid
-        else _foreground(int(pane_pid), process.terminal_at(tty))
+        else _foreground_process(int(pane_pid), process.terminal_at(tty))
     )
     if server is None or target is None:
         raise UnavailableError(f"tmux {socket}, pane {pane}: no live process", ids={"pane": pane})
     return TmuxAddress(socket, server, pane_id, target)
 
 
-def _foreground(pane_pid: int, tty: process.Tty | None) -> ProcessId | None:
+def _foreground_process(pane_pid: int, tty: process.Tty | None) -> ProcessId | None:
     first = process.read(pane_pid)
     if first is None or tty is None or first.tty != tty.device:
         return None
-    leader = first.foreground if first.foreground != os.getpgrp() else _shell_of_ours()
-    found = process.read(leader)
-    if found is None or found.tty != tty.device:
+    leader = first.foreground if first.foreground != os.getpgrp() else _calling_shell()
+    stat = process.read(leader)
+    if stat is None or stat.tty != tty.device:
         return None
     return process.identify(leader)
 
 
-def _shell_of_ours() -> int:
+def _calling_shell() -> int:
     """Return the nearest ancestor outside our process group, which is the calling shell."""
     stat = process.read(os.getpid())
     while stat is not None and stat.pgid == os.getpgrp():

@@ -27,13 +27,18 @@ class Composer:
 
 def find(screen: Screen, profile: Profile) -> Composer | None:
     """Return the composer, or `None` if none is visible. Not for the layout `line`."""
-    finders = {Layout.BOX: _box, Layout.TAIL: _tail, Layout.CURSOR: _cursor, Layout.GUTTER: _gutter}
+    finders = {
+        Layout.BOX: _find_box,
+        Layout.TAIL: _find_tail,
+        Layout.CURSOR: _find_at_cursor,
+        Layout.GUTTER: _find_gutter,
+    }
     return finders[profile.layout](screen, profile)
 
 
-def _box(screen: Screen, profile: Profile) -> Composer | None:
+def _find_box(screen: Screen, profile: Profile) -> Composer | None:
     texts = screen.texts
-    for above, below in reversed(list(itertools.pairwise(_rows(profile.rule, screen)))):
+    for above, below in reversed(list(itertools.pairwise(_matching_rows(profile.rule, screen)))):
         rows = range(above + 1, below)
         if sum(map(bool, texts[below + 1 :])) > BOX_FOOTER_MAX_LINES:
             break
@@ -44,11 +49,11 @@ def _box(screen: Screen, profile: Profile) -> Composer | None:
     return None
 
 
-def _tail(screen: Screen, profile: Profile) -> Composer | None:
-    top = max(_rows(profile.prompt, screen), default=None)
+def _find_tail(screen: Screen, profile: Profile) -> Composer | None:
+    top = max(_matching_rows(profile.prompt, screen), default=None)
     if top is None:
         return None
-    rules, footers = _rows(profile.rule, screen), _rows(profile.footer, screen)
+    rules, footers = _matching_rows(profile.rule, screen), _matching_rows(profile.footer, screen)
     block = _last_block(screen)
     if top - 1 in rules and rules[-1] > top:
         end = min(row for row in rules if row > top)
@@ -61,19 +66,23 @@ def _tail(screen: Screen, profile: Profile) -> Composer | None:
     return _read_growing(screen, profile, range(top, end))
 
 
-def _cursor(screen: Screen, profile: Profile) -> Composer | None:
-    top = max((row for row in _rows(profile.prompt, screen) if row <= screen.row), default=None)
+def _find_at_cursor(screen: Screen, profile: Profile) -> Composer | None:
+    top = max(
+        (row for row in _matching_rows(profile.prompt, screen) if row <= screen.row), default=None
+    )
     if top is None:
         return None
     block = _last_block(screen)
     end = block.start - 1 if screen.row < block.start else block.stop
-    rows = range(top, min((row for row in _rows(profile.rule, screen) if row > top), default=end))
+    rows = range(
+        top, min((row for row in _matching_rows(profile.rule, screen) if row > top), default=end)
+    )
     return _read_growing(screen, profile, rows) if screen.row in rows else None
 
 
-def _gutter(screen: Screen, profile: Profile) -> Composer | None:
-    below = max(_rows(profile.rule, screen), default=0)
-    barred, top = _rows(profile.prompt, screen), below
+def _find_gutter(screen: Screen, profile: Profile) -> Composer | None:
+    below = max(_matching_rows(profile.rule, screen), default=0)
+    barred, top = _matching_rows(profile.prompt, screen), below
     while top - 1 in barred:
         top -= 1
     rows = range(top, below - 1)  # the last barred row names the mode and the model
@@ -81,11 +90,13 @@ def _gutter(screen: Screen, profile: Profile) -> Composer | None:
     if rule is None or screen.row not in rows:
         return None
     # A sidebar may begin where the rule ends.
-    cropped = tuple(replace(one, text=one.text[: one.index(rule.end())]) for one in screen.lines)
+    cropped = tuple(
+        replace(line, text=line.text[: line.index(rule.end())]) for line in screen.lines
+    )
     return _read_growing(replace(screen, lines=cropped), profile, rows)
 
 
-def _rows(pattern: re.Pattern[str] | None, screen: Screen) -> list[int]:
+def _matching_rows(pattern: re.Pattern[str] | None, screen: Screen) -> list[int]:
     return [row for row, text in enumerate(screen.texts) if pattern and pattern.match(text)]
 
 
@@ -98,8 +109,10 @@ def _last_block(screen: Screen) -> range:
 
 def _read_growing(screen: Screen, profile: Profile, rows: range) -> Composer:
     """Read a composer that may scroll without a marker once it fills a third of the screen."""
-    found = _read(screen, profile, rows)
-    return replace(found, tall=found.tall or rows.start == 0 or 3 * len(rows) >= len(screen.lines))
+    composer = _read(screen, profile, rows)
+    return replace(
+        composer, tall=composer.tall or rows.start == 0 or 3 * len(rows) >= len(screen.lines)
+    )
 
 
 def _read(screen: Screen, profile: Profile, rows: range) -> Composer:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.tamq.terminal import process
-from corral.tamq.terminal.profiles import CODEX, PLAIN, SHELL, usual
+from corral.tamq.terminal.profiles import CODEX, PLAIN, SHELL, default_profile
 
 CODEX_DAEMON_WARNING: Final = (
     "Codex runs without --no-daemon: its background server may keep working after the pane is "
@@ -34,40 +34,42 @@ def in_command(argv: Sequence[str]) -> tuple[int, str]:
             continue
         for package, program in _PACKAGES.items():
             if re.search(rf"(?:^|/){package}(?:[@/]|$)", word):
-                return position, usual(program)
-        return position, usual(re.sub(r"\.(?:[cm]?js|exe)$", "", word))
+                return position, default_profile(program)
+        return position, default_profile(re.sub(r"\.(?:[cm]?js|exe)$", "", word))
     return 0, PLAIN.name
 
 
 def of_process(pid: int) -> str:
     """Return the profile for the foreground job that `pid` leads."""
-    agent = next(_agents(pid), None)
-    return usual(process.command(pid)) if agent is None else agent[0]
+    agent = next(_find_agents(pid), None)
+    return default_profile(process.command(pid)) if agent is None else agent[0]
 
 
 def uses_codex_daemon(arguments: Sequence[str]) -> bool:
     """Return whether Codex, given these arguments, works in its shared background server."""
-    return not any(one.partition("=")[0] in {"--no-daemon", "--remote"} for one in arguments)
+    return not any(
+        argument.partition("=")[0] in {"--no-daemon", "--remote"} for argument in arguments
+    )
 
 
 def outlives_terminal(pid: int) -> bool:
     """Return whether the job is a Codex whose work can continue after its terminal closes."""
-    commands = [argv for profile, argv in _agents(pid) if profile == CODEX.name]
+    commands = [argv for profile, argv in _find_agents(pid) if profile == CODEX.name]
     return bool(commands) and all(map(uses_codex_daemon, commands))
 
 
-def _agents(leader: int) -> Iterator[tuple[str, list[str]]]:
+def _find_agents(leader: int) -> Iterator[tuple[str, list[str]]]:
     """Yield the profile and command line of each agent in a process group, oldest first."""
-    for pid in _group(leader):
+    for pid in _list_group(leader):
         with suppress(OSError):
             argv = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
-            for profile in (usual(process.command(pid)), in_command(argv)[1]):
+            for profile in (default_profile(process.command(pid)), in_command(argv)[1]):
                 if profile not in {PLAIN.name, SHELL.name}:
                     yield profile, argv
                     break
 
 
-def _group(leader: int) -> list[int]:
+def _list_group(leader: int) -> list[int]:
     members = []
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):

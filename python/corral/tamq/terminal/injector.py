@@ -40,7 +40,7 @@ from corral.tamq.terminal.process import LineMode
 from corral.tamq.terminal.profiles import Layout, Profile
 from corral.tamq.terminal.screen import Screen
 from corral.tamq.terminal.text import Paste, render, squeeze
-from corral.tamq.terminal.view import View, look, shows_collapsed
+from corral.tamq.terminal.view import View, read_screen, shows_collapsed
 
 POLL_MS: Final = 50
 SEEN_MAX_MS: Final = 4_000  # from the paste until the composer shows it
@@ -55,7 +55,7 @@ LINE_MAX_BYTES: Final = 4_095  # the kernel's line limit in canonical mode
 
 
 @dataclass(frozen=True)
-class Sight:
+class Snapshot:
     """A snapshot of a session. A `hindrance` prevents writing, whatever the screen shows.
 
     `bracketed`: bracketed paste is on. `unread`: typed bytes that the program has not read. `held`:
@@ -86,7 +86,7 @@ class Port(ABC):
     """
 
     @abstractmethod
-    async def sight(self) -> Sight: ...
+    async def sight(self) -> Snapshot: ...
 
     @abstractmethod
     async def paste(self, paste: Paste, *, bracketed: bool) -> None: ...
@@ -113,14 +113,14 @@ class Injector:
     async def readiness(self, wake: Wake | None) -> Readiness:
         try:
             async with asyncio.timeout(LOOK_MAX_MS / 1000):
-                return await self._settled(wake)
+                return await self._wait_for_redraw(wake)
         except TimeoutError:
             return Readiness(Ready.UNREACHABLE, "look_timeout")
 
-    async def _settled(self, wake: Wake | None) -> Readiness:
+    async def _wait_for_redraw(self, wake: Wake | None) -> Readiness:
         """Return the readiness, allowing for an agent that has not yet drawn our paste or turn."""
         while True:
-            readiness = self._judge(await self._port.sight(), wake)[0]
+            readiness = self._assess(await self._port.sight(), wake)[0]
             if readiness.pasted or readiness.state is Ready.DRAFT:
                 self._paste_by_s = 0.0
             if readiness.reason == "ready" and self._clock.mono_s() < self._paste_by_s:
@@ -134,10 +134,10 @@ class Injector:
     async def explain(self) -> dict[str, object]:
         """Return the screen, its readiness and the evidence, as the JSON of `tamq screen`."""
         sight = await self._port.sight()
-        readiness = self._judge(sight, None)[0]
+        readiness = self._assess(sight, None)[0]
         screen, view = Screen((), 0, 0), View(readiness.state, readiness.reason)
         if sight.screen is not None:
-            screen, view = sight.screen, see(sight, sight.screen, self._profile)
+            screen, view = sight.screen, read_snapshot(sight, sight.screen, self._profile)
         return {
             "profile": self._profile.name,
             "state": readiness.state,
@@ -150,8 +150,8 @@ class Injector:
         }
 
     async def inject(self, wake: Wake) -> Injection:
-        attempt = _Attempt(self._port, self._profile, self._clock, self._judge)
-        injection = await self._bounded(attempt, wake)
+        attempt = _Attempt(self._port, self._profile, self._clock, self._assess)
+        injection = await self._run_with_timeout(attempt, wake)
         is_agent = self._profile.title_busy or self._profile.busy_footer
         if is_agent and injection.reason == "paste_not_seen":
             self._paste_by_s = self._clock.mono_s() + LATE_PASTE_MAX_MS / 1000
@@ -163,7 +163,7 @@ class Injector:
             )
         return injection
 
-    async def _bounded(self, attempt: "_Attempt", wake: Wake) -> Injection:
+    async def _run_with_timeout(self, attempt: "_Attempt", wake: Wake) -> Injection:
         try:
             async with asyncio.timeout(INJECT_MAX_MS / 1000):
                 async with self._port.exclusive():
@@ -173,23 +173,25 @@ class Injector:
                 return Injection(Outcome.UNKNOWN, "inject_timeout", True, attempt.enters)
             return Injection(Outcome.NOT_READY, "inject_timeout")
 
-    def _judge(self, sight: Sight, wake: Wake | None) -> tuple[Readiness, Paste | None]:
+    def _assess(self, sight: Snapshot, wake: Wake | None) -> tuple[Readiness, Paste | None]:
         """Return the readiness, and the earlier paste that is already in the composer, if any."""
         if sight.hindrance is not None or sight.screen is None:
             return sight.hindrance or Readiness(Ready.UNREACHABLE, "no_screen"), None
         if sight.unread:  # the screen does not show this input yet, whoever typed it
             return Readiness(Ready.BUSY, "unread_input"), None
-        view = see(sight, sight.screen, self._profile)
-        before = None if wake is None else self._left(wake, sight, view)
+        view = read_snapshot(sight, sight.screen, self._profile)
+        before = None if wake is None else self._find_leftover(wake, sight, view)
         if before is not None:
             return before
         if view.reason == "no_composer" and any(view.texts) and not _is_canonical(sight):
             return Readiness(Ready.DRAFT, "draft"), None  # a multi-line draft in a line editor
         if view.state is not Ready.READY:
             return Readiness(view.state, view.reason), None
-        return self._fits(sight, wake), None
+        return self._check_line_mode(sight, wake), None
 
-    def _left(self, wake: Wake, sight: Sight, view: View) -> tuple[Readiness, Paste | None] | None:
+    def _find_leftover(
+        self, wake: Wake, sight: Snapshot, view: View
+    ) -> tuple[Readiness, Paste | None] | None:
         """Look for text left by the message's earlier attempts."""
         remembered = ((wake.message_id, number) for number in wake.earlier_attempts)
         if wake.unread or any(one in self._unread for one in remembered):
@@ -207,7 +209,7 @@ class Injector:
             return Readiness(Ready.READY, "draft_mixed", pasted=True), None
         return None
 
-    def _fits(self, sight: Sight, wake: Wake | None) -> Readiness:
+    def _check_line_mode(self, sight: Snapshot, wake: Wake | None) -> Readiness:
         """Check for a password prompt and the kernel's line length limit."""
         if sight.mode is not None and sight.mode.canonical:
             if not sight.mode.echo:  # a password prompt
@@ -218,14 +220,14 @@ class Injector:
                     return Readiness(Ready.READY, "line_too_long")  # counts as a failed attempt
         return Readiness(Ready.READY, "ready")
 
-    def paste(self, wake: Wake, sight: Sight, attempt: int | None = None) -> Paste:
+    def paste(self, wake: Wake, sight: Snapshot, attempt: int | None = None) -> Paste:
         """Render the text, on one line if the program would treat a newline as Enter."""
         return render(wake, attempt=attempt, one_line=not is_bracketed(sight, self._profile))
 
 
-def see(sight: Sight, screen: Screen, profile: Profile) -> View:
+def read_snapshot(sight: Snapshot, screen: Screen, profile: Profile) -> View:
     """Read the screen, taking the kernel's line buffer into account."""
-    view = look(screen, profile, echoed=_is_canonical(sight))
+    view = read_screen(screen, profile, echoed=_is_canonical(sight))
     if sight.unread and sight.mode is not None and (sight.mode.canonical or sight.mode.echo):
         view = replace(view, unread=True)
     if _is_canonical(sight) and sight.held is None:
@@ -236,18 +238,18 @@ def see(sight: Sight, screen: Screen, profile: Profile) -> View:
     return replace(view, state=Ready.DRAFT, reason="draft", texts=(held,), tall=False, typed=held)
 
 
-def is_bracketed(sight: Sight, profile: Profile) -> bool:
+def is_bracketed(sight: Snapshot, profile: Profile) -> bool:
     """Return whether bracketed paste is on. If that is unknown, the profile decides."""
     if _is_canonical(sight):
         return False
     return profile.bracketed if sight.bracketed is None else sight.bracketed
 
 
-def _is_canonical(sight: Sight) -> bool:
+def _is_canonical(sight: Snapshot) -> bool:
     return sight.mode is not None and sight.mode.canonical
 
 
-def _known(readiness: Readiness) -> Injection | None:
+def _outcome_without_write(readiness: Readiness) -> Injection | None:
     """Return the outcome of an attempt that has nothing to write."""
     match readiness.reason:
         case "line_too_long":
@@ -259,29 +261,29 @@ def _known(readiness: Readiness) -> Injection | None:
     return None
 
 
-_Judge = Callable[[Sight, Wake | None], tuple[Readiness, Paste | None]]
+_Assess = Callable[[Snapshot, Wake | None], tuple[Readiness, Paste | None]]
 
 
 class _Attempt:
-    def __init__(self, port: Port, profile: Profile, clock: Clock, judge: _Judge) -> None:
+    def __init__(self, port: Port, profile: Profile, clock: Clock, judge: _Assess) -> None:
         self._port = port
         self._profile = profile
         self._clock = clock
-        self._judge = judge
+        self._assess = judge
         self.typed = False
         self.pasted = False
         self.enters = 0
 
     async def run(self, wake: Wake) -> Injection:
         sight = await self._port.sight()
-        readiness, paste = self._judge(sight, wake)
+        readiness, paste = self._assess(sight, wake)
         if readiness.state is Ready.GONE:
             return Injection(Outcome.GONE, readiness.reason)
         if readiness.state is not Ready.READY:
             return Injection(Outcome.NOT_READY, readiness.reason)
-        known = _known(readiness)
-        if known is not None:
-            return known
+        outcome = _outcome_without_write(readiness)
+        if outcome is not None:
+            return outcome
         if paste is None:
             bracketed = is_bracketed(sight, self._profile)
             paste = render(wake, one_line=not bracketed)
@@ -300,52 +302,52 @@ class _Attempt:
 
     async def _after_paste(self, paste: Paste) -> Injection:
         seen = Ready.BUSY
-        async for view in self._views(SEEN_MAX_MS):
+        async for view in self._poll_views(SEEN_MAX_MS):
             if view is None:
-                return self._end(Outcome.UNKNOWN, "gone_after_paste")
+                return self._outcome(Outcome.UNKNOWN, "gone_after_paste")
             seen = view.state
-            if self._ours(view, paste):
+            if self._shows_paste(view, paste):
                 # Wait from now, not from the write: a busy program may have only just read it.
                 await self._clock.sleep(self._profile.submit_delay_ms / 1000)
                 return await self._submit(paste)
             if view.holds_part_of(paste) and view.state is Ready.DRAFT:
                 seen = Ready.DRAFT
         if seen is Ready.DRAFT:
-            return self._end(Outcome.NOT_SUBMITTED, "draft_mixed")
-        return self._end(Outcome.UNKNOWN, "paste_not_seen")
+            return self._outcome(Outcome.NOT_SUBMITTED, "draft_mixed")
+        return self._outcome(Outcome.UNKNOWN, "paste_not_seen")
 
     async def _submit(self, paste: Paste) -> Injection:
         if not self._profile.submits:
-            return self._end(Outcome.INJECTED, "shown")
+            return self._outcome(Outcome.INJECTED, "shown")
         for _ in range(ENTERS_MAX):
             view = await self._view_when_idle(paste)
             if view is None:
-                return self._end(Outcome.UNKNOWN, "gone_after_paste")
-            if not self._ours(view, paste):
+                return self._outcome(Outcome.UNKNOWN, "gone_after_paste")
+            if not self._shows_paste(view, paste):
                 # Someone else typed or pressed Enter, or a dialog opened.
-                return self._not_ours(view, paste)
+                return self._foreign_text_outcome(view, paste)
             if view.working:  # a turn started after the paste, and Enter could cut it off
-                return self._end(Outcome.NOT_SUBMITTED, "working")
+                return self._outcome(Outcome.NOT_SUBMITTED, "working")
             try:
                 await self._port.enter()
             except NotWrittenError as error:
-                return self._end(Outcome.NOT_SUBMITTED, error.reason)
+                return self._outcome(Outcome.NOT_SUBMITTED, error.reason)
             self.enters += 1
             crashpoint(crashpoints.SUBMITTED)
-            ended = await self._drained(paste)
+            ended = await self._wait_for_drain(paste)
             if ended is not None:
                 return ended
-        return self._end(Outcome.NOT_SUBMITTED, "enter_ignored")
+        return self._outcome(Outcome.NOT_SUBMITTED, "enter_ignored")
 
-    async def _drained(self, paste: Paste) -> Injection | None:
+    async def _wait_for_drain(self, paste: Paste) -> Injection | None:
         """Wait for the result of Enter. Return `None` if our text is still in the composer."""
         ours = unread = False
         seen_by_s = self._clock.mono_s() + DRAINED_MAX_MS / 1000
         await self._clock.sleep(POLL_MS / 1000)  # let the kernel echo and count the input
-        async for view in self._views(READ_MAX_MS):
+        async for view in self._poll_views(READ_MAX_MS):
             if view is None:
-                return self._end(Outcome.UNKNOWN, "gone_after_enter")
-            ours = self._ours(view, paste)
+                return self._outcome(Outcome.UNKNOWN, "gone_after_enter")
+            ours = self._shows_paste(view, paste)
             drained = not ours and bool(view.texts) and not view.holds_part_of(paste)
             # If no composer is visible, a dialog covers it.
             if not drained and (view.texts or squeeze(paste.head) not in view.all):
@@ -354,51 +356,51 @@ class _Attempt:
             elif view.unread:
                 unread = True
             else:
-                return self._end(Outcome.INJECTED, "drained" if drained else "in_transcript")
+                return self._outcome(Outcome.INJECTED, "drained" if drained else "in_transcript")
         if unread:
-            return self._end(Outcome.UNKNOWN, "not_read")
-        return None if ours else self._end(Outcome.UNKNOWN, "not_seen_to_drain")
+            return self._outcome(Outcome.UNKNOWN, "not_read")
+        return None if ours else self._outcome(Outcome.UNKNOWN, "not_seen_to_drain")
 
-    def _not_ours(self, view: View, paste: Paste) -> Injection:
+    def _foreign_text_outcome(self, view: View, paste: Paste) -> Injection:
         if view.holds_part_of(paste):
-            return self._end(Outcome.NOT_SUBMITTED, "draft_mixed")
+            return self._outcome(Outcome.NOT_SUBMITTED, "draft_mixed")
         if self.enters and view.texts:
             if view.unread:
-                return self._end(Outcome.UNKNOWN, "not_read")
-            return self._end(Outcome.INJECTED, "drained")
-        return self._end(Outcome.UNKNOWN, "text_vanished")
+                return self._outcome(Outcome.UNKNOWN, "not_read")
+            return self._outcome(Outcome.INJECTED, "drained")
+        return self._outcome(Outcome.UNKNOWN, "text_vanished")
 
-    def _ours(self, view: View, paste: Paste) -> bool:
+    def _shows_paste(self, view: View, paste: Paste) -> bool:
         # Neither case shows an empty composer afterwards, so neither gets a second Enter.
         if not self.enters and (view.overflows(paste) or (self.pasted and view.covered(paste))):
             return True
         return view.shows(paste) or shows_collapsed(view, paste, self._profile)
 
-    async def _view(self) -> View | None:
+    async def _read_view(self) -> View | None:
         """Read the screen. Return `None` if the session has ended."""
         sight = await self._port.sight()
         if sight.hindrance is not None and sight.hindrance.state is Ready.GONE:
             return None
         if sight.hindrance is not None or sight.screen is None:
             return View(Ready.UNREACHABLE, "hindered")
-        return see(sight, sight.screen, self._profile)
+        return read_snapshot(sight, sight.screen, self._profile)
 
     async def _view_when_idle(self, paste: Paste) -> View | None:
-        """Like `_view`, but wait a little for a turn to end while our text is in the composer."""
+        """Like `_read_view`, but wait a little for a turn to end while our text is in the composer."""
         view = None
-        async for view in self._views(IDLE_MAX_MS):
-            if view is None or not view.working or not self._ours(view, paste):
+        async for view in self._poll_views(IDLE_MAX_MS):
+            if view is None or not view.working or not self._shows_paste(view, paste):
                 break
         return view
 
-    async def _views(self, max_ms: int) -> AsyncIterator[View | None]:
+    async def _poll_views(self, max_ms: int) -> AsyncIterator[View | None]:
         """Poll the screen for at most `max_ms`."""
         end = self._clock.mono_s() + max_ms / 1000
         while True:
-            yield await self._view()
+            yield await self._read_view()
             if self._clock.mono_s() >= end:
                 return
             await self._clock.sleep(POLL_MS / 1000)
 
-    def _end(self, outcome: Outcome, reason: str) -> Injection:
+    def _outcome(self, outcome: Outcome, reason: str) -> Injection:
         return Injection(outcome, reason, self.typed, self.enters)

@@ -159,7 +159,7 @@ _PROGRAMS: Final[Mapping[str, str]] = {
 }
 
 
-def usual(program: str) -> str:
+def default_profile(program: str) -> str:
     """Return the profile for a program name, a path or a login shell's `-bash`.
 
     nixpkgs wrappers are named `.claude-wrapped` or `.claude-unwrapped`, cut to 15 bytes.

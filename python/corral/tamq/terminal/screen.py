@@ -26,15 +26,15 @@ class Line:
     @property
     def width(self) -> int:
         """The display width, in columns."""
-        return sum(max(0, wcwidth(one)) for one in self.text)
+        return sum(max(0, wcwidth(char)) for char in self.text)
 
     def index(self, column: int) -> int:
         """Return the index in `text` of a column; past the end if the row is shorter."""
         at = 0
-        for position, one in enumerate(self.text):
+        for position, char in enumerate(self.text):
             if at >= column:
                 return position
-            at += max(0, wcwidth(one))
+            at += max(0, wcwidth(char))
         return len(self.text) + column - at
 
 
@@ -63,11 +63,11 @@ def from_rows(
     rows: Iterable[str], row: int, column: int, columns: int = 80, title: str = ""
 ) -> Screen:
     """Build a screen from rows with SGR escapes, as `tmux capture-pane -e` prints them."""
-    looks = _Looks()
-    return Screen(tuple(looks.line(one) for one in rows), row, column, columns, title)
+    looks = _Attributes()
+    return Screen(tuple(looks.line(row) for row in rows), row, column, columns, title)
 
 
-class _Looks:
+class _Attributes:
     """The attributes in force; tmux carries them from one row to the next."""
 
     def __init__(self) -> None:
@@ -80,24 +80,24 @@ class _Looks:
         faint: list[int] = []
         reverse: list[int] = []
         at = 0
-        for found in (*_ESCAPES.finditer(row), None):
-            piece = row[at : found.start() if found else len(row)]
+        for match in (*_ESCAPES.finditer(row), None):
+            piece = row[at : match.start() if match else len(row)]
             if self._drawing:
                 piece = piece.translate(_LINE_DRAWING)
             cells = range(len(text), len(text) + len(piece))
             faint += cells if self._faint else ()
             reverse += cells if self._reverse else ()
             text += piece
-            if found is not None:
-                at = found.end()
-                self._apply(found)
-        return line(text, faint, reverse)
+            if match is not None:
+                at = match.end()
+                self._apply(match)
+        return build_line(text, faint, reverse)
 
-    def _apply(self, found: re.Match[str]) -> None:
-        if found["shift"]:
-            self._drawing = found["shift"] == "\x0e"
-        elif found["sgr"] is not None:
-            self._sgr(found["sgr"])
+    def _apply(self, match: re.Match[str]) -> None:
+        if match["shift"]:
+            self._drawing = match["shift"] == "\x0e"
+        elif match["sgr"] is not None:
+            self._sgr(match["sgr"])
 
     def _sgr(self, parameters: str) -> None:
         numbers = iter([part for part in parameters.split(";") if ":" not in part] or ["0"])
@@ -118,12 +118,12 @@ class _Looks:
                         next(numbers, None)
 
 
-def line(text: str, faint: Iterable[int], reverse: Iterable[int]) -> Line:
+def build_line(text: str, faint: Iterable[int], reverse: Iterable[int]) -> Line:
     """Build a row, stripping trailing spaces."""
     kept = text.rstrip(" ")
     inside = range(len(kept))
     return Line(
         kept,
-        frozenset(one for one in faint if one in inside),
-        frozenset(one for one in reverse if one in inside),
+        frozenset(char for char in faint if char in inside),
+        frozenset(char for char in reverse if char in inside),
     )

@@ -50,20 +50,20 @@ class Paste:
         return PASTE_BEGIN + data + PASTE_END if bracketed else data
 
 
-def harmless(text: str) -> str:
+def escape_controls(text: str) -> str:
     """The text with each control character shown as an escape; line ends become `\\n`.
 
     >>> harmless("safe\\x1b[201~")
     'safe\\\\x1b[201~'
     """
-    return _CONTROLS.sub(_visible, text.replace("\r\n", "\n"))
+    return _CONTROLS.sub(_escape_match, text.replace("\r\n", "\n"))
 
 
-def label(text: str, *, max_chars: int = SENDER_MAX_CHARS) -> str:
+def escape_label(text: str, *, max_chars: int = SENDER_MAX_CHARS) -> str:
     """Format a header field: one line of limited length, with brackets and invisibles escaped."""
     shown = "".join(
-        f"\\u{ord(one):04x}" if one in "[]" or unicodedata.category(one) in _UNSEEN else one
-        for one in " ".join(text.split())
+        f"\\u{ord(char):04x}" if char in "[]" or unicodedata.category(char) in _UNSEEN else char
+        for char in " ".join(text.split())
     )
     return shown if len(shown) <= max_chars else shown[: max_chars - 1] + "…"
 
@@ -77,14 +77,14 @@ def render(wake: Wake, *, attempt: int | None = None, one_line: bool = False) ->
     `one_line` is for a program that would treat a newline as Enter: `\\n` and `\\t` are shown.
     """
     number = wake.attempt if attempt is None else attempt
-    message_id = label(wake.message_id)
+    message_id = escape_label(wake.message_id)
     again = " (may repeat an earlier one)" if number > 1 else ""
     head = (
-        f"[TAMQ message {message_id}, attempt {number}{again}, from {label(wake.sender)};"
+        f"[TAMQ message {message_id}, attempt {number}{again}, from {escape_label(wake.sender)};"
         f" confirm: tamq ack {message_id}]"
     )
     end = f"[end of TAMQ message {message_id}]"
-    body = _without(message_id, harmless(wake.body).rstrip("\n"))
+    body = _escape_id(message_id, escape_controls(wake.body).rstrip("\n"))
     text = "\n".join((head, body, end))
     return Paste(text.translate(_JOINED) if one_line else text, head, end)
 
@@ -94,11 +94,11 @@ def squeeze(text: str) -> str:
     if text.isascii():
         return text.translate(_ASCII_DROPPED)
     # Drop what terminals discard first, so that the letters and marks around it can compose.
-    seen = (one for one in text if unicodedata.category(one) not in _DROPPED)
+    seen = (char for char in text if unicodedata.category(char) not in _DROPPED)
     return "".join(
-        one
-        for one in unicodedata.normalize("NFC", "".join(seen))
-        if not one.isspace() and unicodedata.category(one)[0] != "M" and wcwidth(one) > 0
+        char
+        for char in unicodedata.normalize("NFC", "".join(seen))
+        if not char.isspace() and unicodedata.category(char)[0] != "M" and wcwidth(char) > 0
     )
 
 
@@ -131,7 +131,7 @@ def resembles(shown: str, paste: Paste, *, scrolled: bool) -> bool:
     if cut and (not scrolled or head in shown):
         return False
     sent = set(whole)  # a symbol from an earlier message may never have been erased
-    shown = "".join(one for one in shown if one in sent or unicodedata.category(one) != "So")
+    shown = "".join(char for char in shown if char in sent or unicodedata.category(char) != "So")
     whole = whole[-len(shown) :] if cut else whole
     if shown == whole:
         return True
@@ -149,7 +149,7 @@ def _has_disputed_width(character: str) -> bool:
 def _is_within(part: str, whole: str) -> bool:
     """Whether `part` is a subsequence of `whole`."""
     rest = iter(whole)
-    return all(one in rest for one in part)
+    return all(char in rest for char in part)
 
 
 _JOINER: Final = "\u200d"
@@ -158,11 +158,11 @@ _ASCII_DROPPED: Final = dict.fromkeys([*range(33), 127])
 _DROPPED: Final = frozenset({"Cc", "Cf", "Cn", "Cs", "Zl", "Zp"})
 
 
-def _visible(found: re.Match[str]) -> str:
+def _escape_match(found: re.Match[str]) -> str:
     return f"\\x{ord(found[0]):02x}"
 
 
-def _without(message_id: str, body: str) -> str:
+def _escape_id(message_id: str, body: str) -> str:
     """Escape the message's own id in its body. It can only occur there if ids are guessable."""
     if not message_id or message_id.lower() not in body.lower():
         return body

@@ -23,7 +23,7 @@ from corral.tamq.terminal.base import (
     TmuxAddress,
     Wake,
 )
-from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Sight
+from corral.tamq.terminal.injector import Injector, NotWrittenError, Port, Snapshot
 from corral.tamq.terminal.profiles import Profile
 from corral.tamq.terminal.screen import from_rows
 from corral.tamq.terminal.text import Paste
@@ -93,18 +93,18 @@ class TmuxPort(Port):
         async with self._lock:
             yield
 
-    async def sight(self) -> Sight:
+    async def sight(self) -> Snapshot:
         try:
-            return await self._sight()
+            return await self._read_snapshot()
         except OSError:  # running out of descriptors does not mean that the pane is gone
-            return _hindered(Ready.UNREACHABLE, "cannot_look")
+            return _blocked_snapshot(Ready.UNREACHABLE, "cannot_look")
 
-    async def _sight(self) -> Sight:
+    async def _read_snapshot(self) -> Snapshot:
         if process.find(self._address.server) is None:
-            return _hindered(Ready.GONE, "server_gone")
+            return _blocked_snapshot(Ready.GONE, "server_gone")
         target = process.find(self._address.process)
         if target is None:
-            return _hindered(Ready.GONE, "process_gone")
+            return _blocked_snapshot(Ready.GONE, "process_gone")
         pane = self._address.pane
         answer = await run(
             self._address.socket,
@@ -112,17 +112,17 @@ class TmuxPort(Port):
             ("capture-pane", "-p", "-e", "-N", "-t", pane),
         )
         if answer is None:
-            return _hindered(Ready.UNREACHABLE, "server_silent")
+            return _blocked_snapshot(Ready.UNREACHABLE, "server_silent")
         if answer.status != 0:
-            return _failed(answer, self._address)
+            return _failure_snapshot(answer, self._address)
         head, _, rows = answer.output.partition("\n")
         pane_state = dict(zip(_FIELDS, head.split("|", len(_FIELDS) - 1), strict=True))
         tty = process.terminal_at(pane_state["pane_tty"])
-        hindrance = self._hindrance(pane_state, target, None if tty is None else tty.device)
+        hindrance = self._find_blocker(pane_state, target, None if tty is None else tty.device)
         column, row, columns = (
             int(pane_state[name]) for name in ("cursor_x", "cursor_y", "pane_width")
         )
-        return Sight(
+        return Snapshot(
             hindrance,
             from_rows(
                 rows.removesuffix("\n").split("\n"), row, column, columns, pane_state["pane_title"]
@@ -132,7 +132,7 @@ class TmuxPort(Port):
             0 if tty is None else tty.unread,
         )
 
-    def _hindrance(
+    def _find_blocker(
         self, pane: Mapping[str, str], target: process.Stat, device: int | None
     ) -> Readiness | None:
         if int(pane["pid"]) != self._address.server.pid:
@@ -186,13 +186,13 @@ class TmuxPort(Port):
             raise NotWrittenError("copy_mode" if answer.status == 0 else "tmux_refused")
 
 
-class Answer(NamedTuple):
+class CommandResult(NamedTuple):
     status: int
     output: str
     error: str
 
 
-async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Answer | None:
+async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> CommandResult | None:
     """Run a command list in a new tmux client. Return `None` on timeout.
 
     Never starts a server (`-N`). Cancellation kills the client.
@@ -211,7 +211,7 @@ async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Ans
             env=_environment(),
         )
     except OSError as error:
-        return Answer(127, "", f"tmux cannot be run: {error.strerror}")
+        return CommandResult(127, "", f"tmux cannot be run: {error.strerror}")
     try:
         async with asyncio.timeout(COMMAND_MAX_MS / 1000):
             output, problem = await client.communicate(data)
@@ -222,7 +222,7 @@ async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Ans
             with contextlib.suppress(ProcessLookupError):
                 client.kill()
             await client.wait()
-    return Answer(
+    return CommandResult(
         client.returncode or 0,
         output.decode(errors="replace"),
         problem.decode(errors="replace"),
@@ -235,15 +235,15 @@ def _environment() -> dict[str, str]:
     return {"TERM": "xterm", **kept, "LC_ALL": "C.UTF-8"}
 
 
-def _failed(answer: Answer, address: TmuxAddress) -> Sight:
+def _failure_snapshot(answer: CommandResult, address: TmuxAddress) -> Snapshot:
     if any(text in answer.error for text in _NO_SERVER):
         if process.find(address.server) is not None:  # for example, its socket was deleted
-            return _hindered(Ready.UNREACHABLE, "server_silent")
-        return _hindered(Ready.GONE, "server_gone")
+            return _blocked_snapshot(Ready.UNREACHABLE, "server_silent")
+        return _blocked_snapshot(Ready.GONE, "server_gone")
     if any(text in answer.error for text in _NO_PANE):
-        return _hindered(Ready.GONE, "pane_gone")
-    return _hindered(Ready.UNREACHABLE, "tmux_failed")
+        return _blocked_snapshot(Ready.GONE, "pane_gone")
+    return _blocked_snapshot(Ready.UNREACHABLE, "tmux_failed")
 
 
-def _hindered(state: Ready, reason: str) -> Sight:
-    return Sight(hindrance=Readiness(state, reason))
+def _blocked_snapshot(state: Ready, reason: str) -> Snapshot:
+    return Snapshot(hindrance=Readiness(state, reason))

@@ -65,16 +65,16 @@ class View:
         return any(squeeze(paste.end) in text for text in texts)
 
 
-def look(screen: Screen, profile: Profile, *, echoed: bool = False) -> View:
+def read_screen(screen: Screen, profile: Profile, *, echoed: bool = False) -> View:
     """Read a screen. Our own text counts as a draft here; `View.shows` recognises it.
 
     `echoed`: the terminal is in canonical mode, so the kernel echoes input.
     """
     if profile.layout is Layout.LINE:
-        view = _line(screen, profile, echoed=echoed)
+        view = _read_cursor_line(screen, profile, echoed=echoed)
         return replace(view, rows=range(screen.row, screen.row + 1))
-    found = composer.find(screen, profile)
-    view = _in_composer(screen, profile, found) if found else _without_composer(screen, profile)
+    located = composer.find(screen, profile)
+    view = _in_composer(screen, profile, located) if located else _without_composer(screen, profile)
     if asks := _match(profile, "title_dialog", [screen.title]):
         view = replace(view, state=Ready.DIALOG, reason="dialog", working=True, evidence=asks)
     return replace(view, all=squeeze("".join(screen.texts)))
@@ -86,10 +86,10 @@ def shows_collapsed(view: View, paste: Paste, profile: Profile) -> bool:
         return False
     pattern = squeeze_pattern(profile)
     for text in view.texts:
-        found = pattern.fullmatch(text)
-        if found is None:
+        match = pattern.fullmatch(text)
+        if match is None:
             continue
-        counts = {key: int(value) for key, value in found.groupdict().items() if value}
+        counts = {key: int(value) for key, value in match.groupdict().items() if value}
         lines_agree = counts.get("lines", paste.lines - 1) in {paste.lines - 1, paste.lines}
         lengths = {len(paste.text), len(paste.text.encode("utf-16-le")) // 2}  # as in JavaScript
         if lines_agree and counts.get("chars", len(paste.text)) in lengths:
@@ -106,7 +106,7 @@ def squeeze_pattern(profile: Profile) -> "re.Pattern[str]":
 # ---- the line with the cursor ---------------------------------------------------------------
 
 
-def _line(screen: Screen, profile: Profile, *, echoed: bool) -> View:
+def _read_cursor_line(screen: Screen, profile: Profile, *, echoed: bool) -> View:
     state, reason = _at_cursor(screen, profile)
     rows = screen.texts[: screen.last + 1]
     whole = squeeze("".join(screen.texts))
@@ -115,17 +115,17 @@ def _line(screen: Screen, profile: Profile, *, echoed: bool) -> View:
     ends = [rows, *_before_prompt(screen, profile)] if echoed else [rows]
     texts: list[str] = []
     for row in range(min(screen.row, len(rows) - 1), -1, -1):
-        found = profile.prompt.match(rows[row])
-        if found is not None:
-            texts += (squeeze("".join(one[row:])[found.end() :]) for one in ends)
+        match = profile.prompt.match(rows[row])
+        if match is not None:
+            texts += (squeeze("".join(end[row:])[match.end() :]) for end in ends)
     tall = bool(rows and rows[0])
     if tall:
         texts.append(whole)
-    typed = _typed(screen, profile, state, echoed=echoed)
+    typed = _typed_text(screen, profile, state, echoed=echoed)
     return View(state, reason, tuple(texts), tall, typed=typed, all=whole)
 
 
-def _typed(screen: Screen, profile: Profile, state: Ready, *, echoed: bool) -> str | None:
+def _typed_text(screen: Screen, profile: Profile, state: Ready, *, echoed: bool) -> str | None:
     """Return the typed text if it starts on the cursor's line. Rows above are then output.
 
     A full row wraps onto the next. A line without a prompt may be the last line of a multi-line
@@ -136,11 +136,11 @@ def _typed(screen: Screen, profile: Profile, state: Ready, *, echoed: bool) -> s
         return ""  # nothing but a prompt
     while row and screen.lines[row - 1].width >= screen.columns - 1:
         row -= 1
-    found = profile.prompt.match(screen.lines[row].text)
-    if not echoed and (found is None or not found[0]):
+    match = profile.prompt.match(screen.lines[row].text)
+    if not echoed and (match is None or not match[0]):
         return None
     text = "".join(screen.texts[row:])
-    return squeeze(text if found is None else text[found.end() :])
+    return squeeze(text if match is None else text[match.end() :])
 
 
 def _before_prompt(screen: Screen, profile: Profile) -> list[tuple[str, ...]]:
@@ -166,16 +166,16 @@ def _at_cursor(screen: Screen, profile: Profile) -> tuple[Ready, str]:
     line = screen.lines[screen.row] if screen.row < len(screen.lines) else Line("")
     if profile.dialog is not None and profile.dialog.search(line.text):
         return Ready.DIALOG, "dialog"
-    found = profile.prompt.match(line.text)
-    if found is None:
+    match = profile.prompt.match(line.text)
+    if match is None:
         return Ready.BUSY, "no_composer"
     at = line.index(screen.column)
-    typed, behind = line.text[found.end() : max(at, found.end())], line.text[at:]
+    typed, behind = line.text[match.end() : max(at, match.end())], line.text[at:]
     gap = len(behind) - len(behind.lstrip())
     below = any(screen.texts[screen.row + 1 :])
     if typed.strip() or below or (behind.strip() and gap < RIGHT_PROMPT_GAP):
         return Ready.DRAFT, "draft"
-    if at < len(line.text[: found.end()].rstrip()):
+    if at < len(line.text[: match.end()].rstrip()):
         return Ready.BUSY, "no_composer"  # the cursor is inside the prompt
     return Ready.READY, "ready"
 
@@ -183,23 +183,29 @@ def _at_cursor(screen: Screen, profile: Profile) -> tuple[Ready, str]:
 # ---- full-screen agents ---------------------------------------------------------------------
 
 
-def _in_composer(screen: Screen, profile: Profile, found: composer.Composer) -> View:
-    rows = found.rows
-    working = _working(screen, profile, rows)
+def _in_composer(screen: Screen, profile: Profile, located: composer.Composer) -> View:
+    rows = located.rows
+    working = _working_evidence(screen, profile, rows)
     view = View(
-        Ready.READY, "ready", (found.text,), found.tall, bool(working), rows=rows, evidence=working
+        Ready.READY,
+        "ready",
+        (located.text,),
+        located.tall,
+        bool(working),
+        rows=rows,
+        evidence=working,
     )
     if profile.layout is Layout.TAIL:  # a menu's selected row looks like a prompt
         if asks := _match(profile, "dialog", screen.texts[rows.start :]):
             return replace(view, state=Ready.DIALOG, reason="dialog", evidence=asks)
     elif asks := _match(profile, "dialog", screen.texts[rows.stop :]):
         return View(Ready.DIALOG, "dialog", rows=rows, evidence=asks)
-    if found.text or found.scrolled:
+    if located.text or located.scrolled:
         return replace(view, state=Ready.DRAFT, reason="draft")
     return replace(view, state=Ready.BUSY, reason="working") if working else view
 
 
-def _working(screen: Screen, profile: Profile, rows: range) -> str:
+def _working_evidence(screen: Screen, profile: Profile, rows: range) -> str:
     """Return the evidence that the agent is in a turn, or ""."""
     above = screen.lines[max(0, rows.start - WORKING_LINES) : rows.start]
     below = screen.texts[rows.stop :]
@@ -225,7 +231,7 @@ def _without_composer(screen: Screen, profile: Profile) -> View:
         end = max((at for at, row in enumerate(rows) if profile.rule.match(row)), default=end)
     while end and (not rows[end - 1] or (profile.footer and profile.footer.match(rows[end - 1]))):
         end -= 1
-    working = _working(screen, profile, range(end)) or _match(profile, "busy", rows[end:])
+    working = _working_evidence(screen, profile, range(end)) or _match(profile, "busy", rows[end:])
     filled = "" if working else squeeze("".join(rows[:end]))
     return View(Ready.BUSY, "no_composer", filled=filled, evidence=working)
 
@@ -233,5 +239,5 @@ def _without_composer(screen: Screen, profile: Profile) -> View:
 def _match(profile: Profile, key: str, rows: Sequence[str]) -> str:
     """Search the rows for one of the profile's patterns. Describe the match, or return ""."""
     pattern: re.Pattern[str] | None = getattr(profile, key)
-    found = pattern.search("\n".join(rows).rstrip()) if pattern else None
-    return f"the pattern {key} matches {found[0].strip()!r}" if found else ""
+    match = pattern.search("\n".join(rows).rstrip()) if pattern else None
+    return f"the pattern {key} matches {match[0].strip()!r}" if match else ""

@@ -5,7 +5,7 @@ import time
 import nio
 import pytest
 
-from corral.bridge.doctor.collect import examine
+from corral.bridge.doctor.collect import diagnose
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.local.servers import wait
 from tests.contract.bridge.conversation.deployment import (
@@ -157,7 +157,7 @@ async def test_an_upgraded_ledger_warns_and_a_missing_ping_is_no_fault(bridge, b
     assert "access_open" not in bridge.log()
     async with bridge.bridge_down():
         await bridge.sql.execute("UPDATE bridge_access SET open_by_default = true")
-    found = {one.check: one for one in await examine(bridge.stack.settings)}
+    found = {one.check: one for one in await diagnose(bridge.stack.settings)}
     await wait.until_true(lambda: "no appservice ping" in bridge.log(), TIMEOUT_S, "the ping")
     async with bridge.bridge_down():
         await bridge.sql.execute("UPDATE bridge_access SET open_by_default = false")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from corral.bridge.doctor.collect import examine
+from corral.bridge.doctor.collect import diagnose
 from corral.bridge.domain import Limits
 from corral.bridge.incoming import Conflict
 from corral.bridge.ledger.admission import LedgerAdmission
@@ -67,7 +67,7 @@ async def worker(target: Target) -> AsyncIterator[Session]:
 
 
 async def problems(settings: dict[str, Any], *rooms: str, **more: Any) -> set[str]:
-    findings = await examine(load(BridgeSettings, **{**settings, **more}), rooms)
+    findings = await diagnose(load(BridgeSettings, **{**settings, **more}), rooms)
     return {finding.code for finding in findings if finding.level is not Level.OK}
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from corral.tamq.terminal import open_terminal
-from corral.tamq.terminal.attach import discover
+from corral.tamq.terminal.attach import resolve_pane
 from corral.tamq.terminal.base import Injection, Terminal, Wake
 from corral.tamq.terminal.injector import _Attempt
 from corral.tamq.terminal.profiles import BUILT_IN
@@ -28,6 +28,14 @@ def start_tmux(tmp_path: Path) -> Iterator[StartTmux]:
     yield start
     for one in started:
         one.close()
+
+
+def start_agent_from_shell(start_tmux: StartTmux, folder: Path) -> Tmux:
+    tmux = start_tmux("exec bash --norc")
+    tmux.see("bash")
+    tmux.enter(Agent(folder, "claude-code").command.removeprefix("exec "))
+    tmux.see("? for shortcuts")
+    return tmux
 
 
 class Woken:
@@ -55,7 +63,7 @@ def start_agent(start_tmux: StartTmux, tmp_path: Path) -> Callable[..., object]:
         agent = Agent(tmp_path, look, *options)
         tmux = start_tmux(agent.command, **size)
         tmux.see("? for shortcuts")
-        address = await discover(tmux.socket, tmux.pane)
+        address = await resolve_pane(tmux.socket, tmux.pane)
         return Woken(tmux, agent, open_terminal(address, BUILT_IN[look]))
 
     return start

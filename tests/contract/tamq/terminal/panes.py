@@ -59,6 +59,10 @@ class Tmux:
         """As a person does: keys by their names, or text."""
         self.run("send-keys", "-t", self.pane, *keys)
 
+    def enter(self, line: str) -> None:
+        self.type("-l", line)
+        self.type("Enter")
+
     def interrupt(self) -> None:
         """Control-C at a shell. What is typed before the new prompt may be lost with the line."""
         self.type("C-c")

@@ -11,10 +11,10 @@ import pytest
 
 from corral.core.errors import UnavailableError, UsageError
 from corral.tamq.terminal import open_terminal, process
-from corral.tamq.terminal.attach import discover, pane_of
+from corral.tamq.terminal.attach import pane_of, resolve_pane
 from corral.tamq.terminal.base import Outcome, Ready
 from corral.tamq.terminal.profiles import BUILT_IN
-from tests.contract.tamq.terminal.conftest import StartTmux
+from tests.contract.tamq.terminal.conftest import StartTmux, start_agent_from_shell
 from tests.contract.tamq.terminal.hosted import ROOT
 from tests.contract.tamq.terminal.panes import Agent, Tmux, soon, wake
 
@@ -33,14 +33,13 @@ def attach(tmux: Tmux, folder: Path, *, before: str = "") -> dict[str, dict[str,
     script, found = folder / "attach.py", folder / "found"
     script.write_text(ATTACH)
     command = shlex.join([sys.executable, "-P", str(script), str(found)])
-    tmux.type("-l", f"{before} PYTHONPATH={ROOT / 'python'} {command}")
-    tmux.type("Enter")
+    tmux.enter(f"{before} PYTHONPATH={ROOT / 'python'} {command}")
     soon(lambda: found.exists() and found.read_text().endswith("}"), "the address")
     fields: dict[str, dict[str, int]] = json.loads(found.read_text())
     return fields
 
 
-def test_typed_at_a_prompt_it_is_the_shell(start_tmux: StartTmux, tmp_path: Path) -> None:
+def test_attach_at_a_prompt_registers_the_shell(start_tmux: StartTmux, tmp_path: Path) -> None:
     tmux = start_tmux("exec bash --norc")
     tmux.see("bash")
     fields = attach(tmux, tmp_path)
@@ -48,7 +47,9 @@ def test_typed_at_a_prompt_it_is_the_shell(start_tmux: StartTmux, tmp_path: Path
     assert fields["server"]["pid"] == tmux.pid
 
 
-def test_from_a_tool_of_an_agent_it_is_the_agent(start_tmux: StartTmux, tmp_path: Path) -> None:
+def test_attach_from_an_agents_tool_registers_the_agent(
+    start_tmux: StartTmux, tmp_path: Path
+) -> None:
     """Agents run their tools in sessions of their own, without the terminal."""
     tmux = start_tmux("exec bash --norc")
     tmux.see("bash")
@@ -57,18 +58,17 @@ def test_from_a_tool_of_an_agent_it_is_the_agent(start_tmux: StartTmux, tmp_path
     assert leader != int(tmux.tell("#{pane_pid}"))  # the foreground was `setsid`, like an agent
 
 
-async def test_from_outside_it_is_who_has_the_keyboard(
+async def test_attach_from_outside_registers_the_foreground_program(
     start_tmux: StartTmux, tmp_path: Path
 ) -> None:
     agent = Agent(tmp_path, "codex")
     tmux = start_tmux("exec bash --norc")
     tmux.see("bash")
-    shell = await discover(tmux.socket, tmux.pane)
+    shell = await resolve_pane(tmux.socket, tmux.pane)
     assert shell.process.pid == int(tmux.tell("#{pane_pid}"))
-    tmux.type("-l", agent.command.removeprefix("exec "))
-    tmux.type("Enter")
+    tmux.enter(agent.command.removeprefix("exec "))
     tmux.see("? for shortcuts")
-    found = await discover(tmux.socket, tmux.pane)
+    found = await resolve_pane(tmux.socket, tmux.pane)
     assert found.process.pid != shell.process.pid
     assert (await open_terminal(found, BUILT_IN["codex"]).inject(wake("a"))).enters == 1
     # The shell behind it is alive, and has to wait.
@@ -76,17 +76,17 @@ async def test_from_outside_it_is_who_has_the_keyboard(
     assert behind.state is Ready.OTHER_PROGRAM
 
 
-async def test_what_cannot_be_attached_says_why(start_tmux: StartTmux, tmp_path: Path) -> None:
+async def test_a_failed_attach_gives_its_reason(start_tmux: StartTmux, tmp_path: Path) -> None:
     tmux = start_tmux("exec cat")
     with pytest.raises(UnavailableError, match="%99"):
-        await discover(tmux.socket, "%99")
+        await resolve_pane(tmux.socket, "%99")
     with pytest.raises(UnavailableError, match="nothing"):
-        await discover(str(tmp_path / "nothing"), "%0")
+        await resolve_pane(str(tmp_path / "nothing"), "%0")
     tmux.run("set-option", "-g", "remain-on-exit", "on")
     tmux.type("C-d")
     soon(lambda: tmux.tell("#{pane_dead}") == "1", "the dead pane")
     with pytest.raises(UnavailableError, match="no live process"):
-        await discover(tmux.socket, tmux.pane)
+        await resolve_pane(tmux.socket, tmux.pane)
     assert pane_of({"TMUX": "/a,b/default,7,0", "TMUX_PANE": "%3"}) == ("/a,b/default", "%3")
     with pytest.raises(UsageError, match="not inside"):
         pane_of({})
@@ -99,12 +99,11 @@ async def test_no_shell_runs_a_line_of_a_message(
     """dash knows no bracketed paste: every line end would be Enter."""
     tmux = start_tmux(f"cd {tmp_path} && PS1='$ ' exec {shell}")
     tmux.see("$")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["shell"])
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["shell"])
     injection = await terminal.inject(wake("touch one\ntouch two\r\ntouch three\x1b[201~\rx"))
     assert (injection.outcome, injection.reason) == (Outcome.INJECTED, "shown")
     tmux.interrupt()
-    tmux.type("-l", "touch control")
-    tmux.type("Enter")
+    tmux.enter("touch control")
     soon((tmp_path / "control").exists, "the positive control")
     assert not {"one", "two", "three"} & {file.name for file in tmp_path.iterdir()}
 
@@ -112,9 +111,8 @@ async def test_no_shell_runs_a_line_of_a_message(
 async def test_a_draft_of_several_lines_is_a_draft(start_tmux: StartTmux) -> None:
     tmux = start_tmux("PS1='$ ' exec bash --norc")
     tmux.see("$")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["shell"])
-    tmux.type("-l", "echo 'half a")
-    tmux.type("Enter")
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["shell"])
+    tmux.enter("echo 'half a")
     tmux.see("\n>")
     assert (await terminal.readiness()).state is Ready.DRAFT
     tmux.interrupt()
@@ -124,13 +122,8 @@ async def test_a_draft_of_several_lines_is_a_draft(start_tmux: StartTmux) -> Non
 async def test_a_stopped_agent_leaves_the_keyboard_to_the_shell(
     start_tmux: StartTmux, tmp_path: Path
 ) -> None:
-    agent = Agent(tmp_path, "claude-code")
-    tmux = start_tmux("exec bash --norc")
-    tmux.see("bash")
-    tmux.type("-l", agent.command.removeprefix("exec "))
-    tmux.type("Enter")
-    tmux.see("? for shortcuts")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["claude-code"])
+    tmux = start_agent_from_shell(start_tmux, tmp_path)
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["claude-code"])
     stopped = terminal.address.process
     os.kill(stopped.pid, signal.SIGSTOP)
     soon(lambda: tmux.tell("#{pane_current_command}") == "bash", "the shell")

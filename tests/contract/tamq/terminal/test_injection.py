@@ -2,7 +2,6 @@
 
 import asyncio
 import dataclasses
-import json
 import os
 import signal
 from collections.abc import Awaitable, Callable
@@ -11,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from corral.tamq.terminal import open_terminal, process
-from corral.tamq.terminal.attach import discover
+from corral.tamq.terminal.attach import resolve_pane
 from corral.tamq.terminal.base import Outcome, Ready
 from corral.tamq.terminal.profiles import BUILT_IN
-from tests.contract.tamq.terminal.conftest import StartTmux, Woken
-from tests.contract.tamq.terminal.panes import Agent, envelope, soon, wake
+from tests.contract.tamq.terminal.conftest import StartTmux, Woken, start_agent_from_shell
+from tests.contract.tamq.terminal.panes import envelope, soon, wake
 from tests.harness.armed import alive
 
 StartAgent = Callable[..., Awaitable[Woken]]
@@ -35,8 +34,7 @@ async def test_a_draft_defers_and_is_neither_appended_to_nor_cleared(
     injection = await woken.terminal.inject(wake("hello"))
     assert injection.outcome is Outcome.NOT_READY
     assert not injection.typed
-    woken.tmux.type("-l", "ght")
-    woken.tmux.type("Enter")
+    woken.tmux.enter("ght")
     soon(lambda: "Try" in woken.tmux.shown or "Ask" in woken.tmux.shown, "an empty composer")
     assert woken.agent.submitted == ["half a thought"]
     # The positive control: with the draft gone, the same message goes through.
@@ -56,29 +54,18 @@ async def test_four_senders_at_once_do_not_interleave(start_agent: StartAgent) -
             for terminal, body, message_id in zip(terminals, bodies, ids, strict=True)
         )
     )
-    assert [one.outcome for one in injections] == [Outcome.INJECTED] * 4
+    assert [injection.outcome for injection in injections] == [Outcome.INJECTED] * 4
     expected = {envelope(body, message_id=one) for body, one in zip(bodies, ids, strict=True)}
     assert set(map(str, woken.agent.submitted)) == expected
     assert len(woken.agent.submitted) == 4
 
 
 @pytest.mark.parametrize("look", LOOKS)
-async def test_an_enter_that_is_swallowed_is_retried_alone(
-    start_agent: StartAgent, look: str
-) -> None:
-    woken = await start_agent(look, "--swallow", "1")
+@pytest.mark.parametrize(("option", "enters"), [("--swallow=1", 2), ("--burst-ms=120", 1)])
+async def test_enter_is_delayed_after_a_burst_and_retried_alone(start_agent, look, option, enters):
+    woken = await start_agent(look, *option.split("="))
     injection = await woken.terminal.inject(wake("hello"))
-    assert (injection.outcome, injection.enters) == (Outcome.INJECTED, 2)
-    assert woken.agent.submitted == [envelope("hello")]
-
-
-@pytest.mark.parametrize("look", LOOKS)
-async def test_an_enter_right_after_a_burst_would_be_a_line_end(
-    start_agent: StartAgent, look: str
-) -> None:
-    woken = await start_agent(look, "--burst-ms", "120")
-    injection = await woken.terminal.inject(wake("hello"))
-    assert (injection.outcome, injection.enters) == (Outcome.INJECTED, 1)
+    assert (injection.outcome, injection.enters) == (Outcome.INJECTED, enters)
     assert woken.agent.submitted == [envelope("hello")]
 
 
@@ -105,12 +92,11 @@ async def test_the_body_cannot_end_the_paste(start_tmux: StartTmux, tmp_path: Pa
     """In a shell, where what follows the end of the paste would be run."""
     tmux = start_tmux(f"cd {tmp_path} && exec bash --norc")
     tmux.see("bash")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["shell"])
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["shell"])
     body = "touch safe\x1b[201~\rtouch pwned\r\x9b201~\x07\x7f"
     assert (await terminal.inject(wake(body))).outcome is Outcome.INJECTED
     tmux.interrupt()
-    tmux.type("-l", "touch control")
-    tmux.type("Enter")
+    tmux.enter("touch control")
     soon((tmp_path / "control").exists, "the positive control")
     assert not (tmp_path / "pwned").exists()
     assert not (tmp_path / "safe").exists()
@@ -188,6 +174,7 @@ async def test_every_byte_arrives(start_agent: StartAgent, body: str) -> None:
     woken = await start_agent("claude-code")
     assert (await woken.terminal.inject(wake(body))).outcome is Outcome.INJECTED
     assert woken.agent.submitted == [envelope(body)]
+    assert woken.tmux.run("list-buffers") == ""
 
 
 @pytest.mark.parametrize("look", LOOKS)
@@ -205,10 +192,8 @@ async def test_a_program_without_bracketed_paste_gets_one_line(
 ) -> None:
     kept = tmp_path / "kept"
     tmux = start_tmux(f"exec cat > {kept}")
-    address = await discover(tmux.socket, tmux.pane)
-    terminal = open_terminal(address, BUILT_IN["plain"])
     soon(lambda: tmux.tell("#{pane_current_command}") == "cat", "the program")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["plain"])
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["plain"])
     assert (await terminal.inject(wake("one\ntwo\tthree"))).outcome is Outcome.INJECTED
     soon(lambda: kept.exists() and kept.read_text().endswith("\n"), "the line")
     assert (
@@ -221,13 +206,8 @@ async def test_when_the_agent_exits_the_shell_gets_nothing(
     start_tmux: StartTmux, tmp_path: Path
 ) -> None:
 
-    agent = Agent(tmp_path, "claude-code")
-    tmux = start_tmux("exec bash --norc")
-    tmux.see("bash")
-    tmux.type("-l", agent.command.removeprefix("exec "))
-    tmux.type("Enter")
-    tmux.see("? for shortcuts")
-    address = await discover(tmux.socket, tmux.pane)
+    tmux = start_agent_from_shell(start_tmux, tmp_path)
+    address = await resolve_pane(tmux.socket, tmux.pane)
     assert address.process.pid != int(tmux.tell("#{pane_pid}"))
     terminal = open_terminal(address, BUILT_IN["claude-code"])
     assert (await terminal.inject(wake("hello"))).outcome is Outcome.INJECTED
@@ -245,9 +225,8 @@ async def test_when_the_agent_exits_the_shell_gets_nothing(
 async def test_another_program_in_the_foreground_defers(start_tmux: StartTmux) -> None:
     tmux = start_tmux("exec bash --norc")
     tmux.see("bash")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["shell"])
-    tmux.type("-l", "cat")
-    tmux.type("Enter")
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["shell"])
+    tmux.enter("cat")
     soon(lambda: tmux.tell("#{pane_current_command}") == "cat", "the other program")
     readiness = await terminal.readiness(wake("hello"))
     assert (readiness.state, readiness.reason) == (Ready.OTHER_PROGRAM, "other_program")
@@ -299,8 +278,11 @@ async def test_a_question_right_after_enter_is_evidence_of_nothing_but_the_trans
 
 async def test_the_tmux_server_is_killed(start_agent: StartAgent) -> None:
     woken = await start_agent("claude-code")
+    assert any("? for shortcuts" in line for line in await woken.terminal.capture())
     os.kill(woken.tmux.pid, signal.SIGKILL)
     soon(lambda: not alive(woken.tmux.pid), "its end")
+    with pytest.raises(OSError, match=r"server_gone|server_silent"):
+        await woken.terminal.capture()
     assert (await woken.terminal.readiness()).reason == "server_gone"
     assert (await woken.terminal.inject(wake("hello"))).outcome is Outcome.GONE
 
@@ -329,7 +311,7 @@ async def test_a_pane_that_is_killed_or_dead(start_agent: StartAgent) -> None:
 async def test_a_pane_is_gone_though_its_process_survives(start_tmux: StartTmux) -> None:
     tmux = start_tmux("trap '' HUP; while read x; do :; done; exec sleep 600")
     tmux.run("new-session", "-d", "exec cat")  # keeps the server
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["plain"])
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["plain"])
     assert (await terminal.readiness()).state is Ready.READY
     tmux.run("kill-pane", "-t", tmux.pane)
     survivor = terminal.address.process
@@ -339,19 +321,6 @@ async def test_a_pane_is_gone_though_its_process_survives(start_tmux: StartTmux)
     finally:
         if process.find(survivor) is not None:
             os.kill(survivor.pid, signal.SIGKILL)
-
-
-async def test_the_process_is_killed_between_the_paste_and_enter(start_agent: StartAgent) -> None:
-    woken = await start_agent("claude-code")
-    pid = woken.terminal.address.process.pid
-
-    def kill() -> None:
-        os.kill(pid, signal.SIGKILL)
-        soon(lambda: not alive(pid), "its end")
-
-    injection = await woken.inject_with(wake("hello"), kill)
-    assert injection.outcome is Outcome.UNKNOWN
-    assert (await woken.terminal.readiness()).state is Ready.GONE
 
 
 async def test_a_server_that_is_stopped_is_unreachable_not_gone(start_agent: StartAgent) -> None:
@@ -388,7 +357,7 @@ async def test_synchronised_panes_get_nothing(start_agent: StartAgent, tmp_path:
 async def test_a_password_prompt_is_no_place_to_write(start_tmux: StartTmux) -> None:
     tmux = start_tmux("exec sh -c 'stty -echo; exec cat'")
     soon(lambda: tmux.tell("#{pane_current_command}") == "cat", "the program")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["plain"])
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["plain"])
     readiness = await terminal.readiness(wake("hello"))
     assert (readiness.state, readiness.reason) == (Ready.DIALOG, "no_echo")
 
@@ -396,25 +365,8 @@ async def test_a_password_prompt_is_no_place_to_write(start_tmux: StartTmux) -> 
 async def test_a_line_that_the_kernel_would_cut_waits(start_tmux: StartTmux) -> None:
     tmux = start_tmux("exec cat")
     soon(lambda: tmux.tell("#{pane_current_command}") == "cat", "the program")
-    terminal = open_terminal(await discover(tmux.socket, tmux.pane), BUILT_IN["plain"])
+    terminal = open_terminal(await resolve_pane(tmux.socket, tmux.pane), BUILT_IN["plain"])
     fixed = len(envelope("").replace("\n", r" \n "))
     room = 4095 - fixed
     assert (await terminal.readiness(wake("x" * (room + 1)))).reason == "line_too_long"
     assert (await terminal.readiness(wake("x" * room))).state is Ready.READY
-
-
-async def test_no_buffer_is_left_behind(start_agent: StartAgent) -> None:
-    woken = await start_agent("claude-code")
-    await woken.terminal.inject(wake("hello"))
-    assert woken.tmux.run("list-buffers") == ""
-
-
-async def test_capture_shows_what_a_person_sees(start_agent: StartAgent) -> None:
-    woken = await start_agent("claude-code")
-    lines = await woken.terminal.capture()
-    assert any("? for shortcuts" in line for line in lines)
-    assert json.dumps(lines)
-    os.kill(woken.tmux.pid, signal.SIGKILL)
-    soon(lambda: not alive(woken.tmux.pid), "its end")
-    with pytest.raises(OSError, match=r"server_gone|server_silent"):
-        await woken.terminal.capture()

@@ -45,9 +45,11 @@ def killed_at(point: str, woken: Woken, look: str) -> None:
 
 
 @pytest.mark.parametrize("look", LOOKS)
-async def test_killed_before_the_write_nothing_is_there(start_agent: StartAgent, look: str) -> None:
+async def test_a_kill_before_the_paste_leaves_no_text(start_agent: StartAgent, look: str) -> None:
     woken = await start_agent(look)
     killed_at(points.TYPING, woken, look)
+    await woken.terminal.close()  # which ends no session
+    woken.terminal = open_terminal(woken.terminal.address, BUILT_IN[look])
     assert not (await woken.terminal.readiness(wake(BODY, 2, 1))).pasted
     assert (await woken.terminal.inject(wake(BODY, 2, 1))).outcome is Outcome.INJECTED
     assert woken.agent.submitted == [envelope(BODY, 2)]
@@ -83,7 +85,7 @@ async def test_killed_after_enter_it_is_shown_again_and_says_so(
 
 @pytest.mark.parametrize("point", POINTS)
 @pytest.mark.parametrize("victim", ["tmux", "program"])
-async def test_the_other_side_is_killed(
+async def test_the_session_is_killed_during_an_injection(
     start_agent: StartAgent, at_point: AtPoint, point: str, victim: str
 ) -> None:
     woken = await start_agent("claude-code")
@@ -99,6 +101,8 @@ async def test_the_other_side_is_killed(
     assert injection.typed is (point != points.TYPING)
     assert injection.outcome in {Outcome.NOT_READY, Outcome.UNKNOWN, Outcome.NOT_SUBMITTED}
     assert (injection.outcome is Outcome.NOT_READY) is (point == points.TYPING)
+    if (point, victim) == (points.PASTED, "program"):
+        assert injection.outcome is Outcome.UNKNOWN
     assert (await woken.terminal.readiness(wake(BODY, 2, 1))).state is Ready.GONE
     assert (await woken.terminal.inject(wake(BODY, 2, 1))).outcome is Outcome.GONE
 
@@ -121,11 +125,3 @@ async def test_the_host_of_a_pty_is_killed(tmp_path: Path, point: str) -> None:
         assert len(agent.submitted) <= (1 if point == points.SUBMITTED else 0)
     finally:
         hosted.close()
-
-
-async def test_a_restarted_writer_finds_the_session_by_its_address(start_agent: StartAgent) -> None:
-    """Restarting TAMQ ends no session: a terminal is opened from what was stored."""
-    woken = await start_agent("codex")
-    await woken.terminal.close()
-    again = open_terminal(woken.terminal.address, BUILT_IN["codex"])
-    assert (await again.inject(wake(BODY))).outcome is Outcome.INJECTED

@@ -14,7 +14,7 @@ import pytest
 from corral.local.servers.wait import until_async
 from corral.tamq.pty_host.spawn import Size
 from corral.tamq.terminal import open_terminal, process
-from corral.tamq.terminal.attach import discover
+from corral.tamq.terminal.attach import resolve_pane
 from corral.tamq.terminal.base import Outcome, Readiness, Ready, Terminal, Wake
 from corral.tamq.terminal.profiles import BUILT_IN
 from corral.tamq.terminal.text import render
@@ -98,7 +98,7 @@ async def begin(
         # A child of a child: what tmux started itself, it continues when it is stopped.
         pane = start_tmux(f"{shlex.join(argv)}; :", width=width, height=24)
         pane.see(f"ready\n{prompt}".rstrip())
-        address = await discover(pane.socket, pane.pane)
+        address = await resolve_pane(pane.socket, pane.pane)
         session = Session(open_terminal(address, BUILT_IN["plain"]), pane, log)
         await session.until(Ready.READY, "ready", wake("x"))
         return session
@@ -109,7 +109,7 @@ async def begin(
 
 
 @pytest.mark.parametrize("how", PROMPTS)
-async def test_each_message_is_read_once_and_seen_to_be(begin: Begin, how: str) -> None:
+async def test_each_message_is_read_once_and_verified(begin: Begin, how: str) -> None:
     session = await begin(how)
     for attempt in (1, 2, 3):
         asked = wake("hello", attempt)
@@ -121,9 +121,7 @@ async def test_each_message_is_read_once_and_seen_to_be(begin: Begin, how: str) 
 
 
 @pytest.mark.parametrize("width", [80, 171, 172, 173])  # the text is 170 columns long
-async def test_a_prompt_that_was_printed_behind_our_text_is_not_somebodys(
-    begin: Begin, width: int
-) -> None:
+async def test_a_prompt_after_the_paste_is_not_a_draft(begin: Begin, width: int) -> None:
     session = await begin("no prompt", width=width)
     ours = render(wake("x"), one_line=True).text
     session.type(ours)
@@ -137,7 +135,7 @@ async def test_a_prompt_that_was_printed_behind_our_text_is_not_somebodys(
     assert session.lines(1) == [ours]
 
 
-async def test_what_is_printed_between_our_text_and_enter_does_no_harm(begin: Begin) -> None:
+async def test_output_between_paste_and_enter_is_tolerated(begin: Begin) -> None:
     session = await begin("no prompt")
     injecting = asyncio.ensure_future(session.terminal.inject(wake("x")))
     await asyncio.to_thread(session.window.see, "end of TAMQ")
@@ -148,7 +146,7 @@ async def test_what_is_printed_between_our_text_and_enter_does_no_harm(begin: Be
     assert session.lines(1) == [render(wake("x"), one_line=True).text]
 
 
-async def test_our_text_with_somebody_elses_is_a_failed_attempt(begin: Begin) -> None:
+async def test_a_paste_mixed_with_a_draft_fails_the_attempt(begin: Begin) -> None:
     session = await begin("prompt")
     session.type(render(wake("x"), one_line=True).text + " and I")
     await session.until(Ready.READY, "draft_mixed", wake("x", 2, 1))
@@ -175,7 +173,7 @@ BODIES = {
 }
 
 
-async def test_what_terminals_draw_in_their_own_way_is_known_as_ours(begin: Begin) -> None:
+async def test_terminal_specific_rendering_is_recognised(begin: Begin) -> None:
     session = await begin("prompt", width=200)
     for number, body in enumerate(BODIES.values(), 1):
         asked = wake(body, number)
@@ -185,7 +183,7 @@ async def test_what_terminals_draw_in_their_own_way_is_known_as_ours(begin: Begi
         assert session.lines(number)[number - 1 :] == [render(asked, one_line=True).text]
 
 
-async def test_what_a_stopped_program_has_not_read_is_not_injected(
+async def test_input_that_a_stopped_program_has_not_read_is_not_injected(
     begin: Begin,
 ) -> None:
     session = await begin("no prompt")
@@ -212,7 +210,7 @@ async def test_what_a_stopped_program_has_not_read_is_not_injected(
     assert len(session.lines(2)) == 2
 
 
-async def test_what_a_program_never_read_is_not_injected_when_it_is_killed(
+async def test_input_that_a_killed_program_never_read_is_not_injected(
     begin: Begin,
 ) -> None:
     session = await begin("prompt")

@@ -199,7 +199,7 @@ async def test_another_program_in_the_foreground_defers(start: Start) -> None:
     assert (await terminal.inject(wake("hello"))).outcome is Outcome.INJECTED
 
 
-async def test_a_killed_daemon_learns_what_became_of_its_attempt(start_agent: StartAgent) -> None:
+async def test_the_host_reports_an_outcome_after_a_daemon_kill(start_agent: StartAgent) -> None:
     """The host finishes what it began; the message is not shown twice."""
     hosted, agent = start_agent("claude-code")
     first = asyncio.ensure_future(hosted.open().inject(wake("hello")))
@@ -249,7 +249,7 @@ def test_the_exit_status_goes_through(start: Start, command: tuple[str, ...], st
     assert start("plain", *command).wait() == status
 
 
-def test_a_program_that_is_nowhere_is_that_whatever_stands_in_the_path(
+def test_a_missing_program_is_not_found_despite_a_bad_path(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Such as a folder of another user; a file in its place is refused to root, too."""
@@ -257,7 +257,7 @@ def test_a_program_that_is_nowhere_is_that_whatever_stands_in_the_path(
     assert start("plain", "no-such-program").wait() == 127
 
 
-def test_what_was_said_last_is_shown(start: Start) -> None:
+def test_final_output_is_flushed(start: Start) -> None:
     hosted = start("plain", "sh", "-c", "printf '%05000d' 1; echo; echo last")
     assert hosted.wait() == 0
     hosted.see("last")
@@ -287,7 +287,7 @@ def test_the_window_size_goes_through(start: Start) -> None:
     hosted.see("20 90")
 
 
-def test_what_is_typed_too_early_is_kept(start: Start) -> None:
+def test_type_ahead_is_kept(start: Start) -> None:
     hosted = start("plain", *BASH)
     hosted.type("echo $((40 + 2))\r")
     hosted.see("42")

@@ -10,7 +10,7 @@ StartAgent = Callable[..., Awaitable[Woken]]
 BODY = "\n".join(f"line {n}" for n in range(30))
 
 
-async def test_it_is_entered_when_nothing_but_its_end_is_seen(start_agent: StartAgent) -> None:
+async def test_a_tall_paste_is_submitted_when_only_its_end_shows(start_agent: StartAgent) -> None:
     woken = await start_agent("codex", "--scrolls", height=12)
     injection = await woken.terminal.inject(wake(BODY))
     assert (injection.outcome, injection.reason) == (Outcome.INJECTED, "drained")
@@ -33,7 +33,7 @@ async def test_an_enter_that_does_nothing_is_not_repeated_within_an_attempt(
     assert woken.agent.submitted == [envelope(BODY)]
 
 
-async def test_with_somebody_elses_text_behind_it_nothing_is_entered(
+async def test_a_tall_paste_followed_by_a_draft_is_not_submitted(
     start_agent: StartAgent,
 ) -> None:
     woken = await start_agent("codex", "--scrolls", "--swallow", "1", height=12)

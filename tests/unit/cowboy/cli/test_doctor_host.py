@@ -38,7 +38,7 @@ def bad(facts: tuple[FileFact, ...]) -> dict[str, int | None]:
 def test_files_as_they_should_be(settings: CowboySettings) -> None:
     ledger = settings.ledger_path("scout")
     ledger.touch(0o600)
-    assert bad(collect_host.files(settings, "scout")) == {}
+    assert bad(collect_host.collect_files(settings, "scout")) == {}
 
 
 @pytest.mark.parametrize(
@@ -50,25 +50,25 @@ def test_files_as_they_should_be(settings: CowboySettings) -> None:
         ("backups/ledger-1.db", 0o604),
     ],
 )
-def test_what_others_may_read(name: str, mode: int, settings: CowboySettings) -> None:
+def test_files_readable_by_others(name: str, mode: int, settings: CowboySettings) -> None:
     path = settings.state_path("scout") / name
     path.parent.mkdir(exist_ok=True)
     path.touch()
     path.chmod(mode)
-    assert bad(collect_host.files(settings, "scout")) == {path.name: mode}
+    assert bad(collect_host.collect_files(settings, "scout")) == {path.name: mode}
 
 
 @pytest.mark.parametrize(("folder", "mode"), [("state", 0o750), ("state", 0o701)])
 def test_the_state_folder(folder: str, mode: int, settings: CowboySettings) -> None:
     settings.state_path("scout").chmod(mode)
-    found = bad(collect_host.files(settings, "scout"))
+    found = bad(collect_host.collect_files(settings, "scout"))
     assert found == ({} if mode == 0o750 else {"scout": mode})
 
 
-def test_what_others_may_write(settings: CowboySettings) -> None:
+def test_folders_writable_by_others(settings: CowboySettings) -> None:
     settings.sources_path("scout").chmod(0o666)
     settings.runtime_path("scout").chmod(0o777)
-    found = bad(collect_host.files(settings, "scout"))
+    found = bad(collect_host.collect_files(settings, "scout"))
     assert found == {"sources.json": 0o666, "scout": 0o777}
 
 
@@ -89,7 +89,7 @@ def test_credentials_and_what_is_missing(
     (folder / "redis-metrics").touch()
     (folder / "redis-metrics").chmod(0o444)
     settings.state_path("scout").rmdir()
-    assert bad(collect_host.files(settings, "scout")) == {
+    assert bad(collect_host.collect_files(settings, "scout")) == {
         "secret": 0o640,
         "operator-redis.env": 0o644,
         "redis-metrics": 0o444,
@@ -98,22 +98,22 @@ def test_credentials_and_what_is_missing(
 
 
 def test_disks(settings: CowboySettings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (one,) = collect_host.disks(settings, "scout")
+    (one,) = collect_host.collect_disks(settings, "scout")
     assert one.free_bytes is not None
     # A folder that is not there yet is on the file system of the one above.
     settings = settings.model_copy(update={"metrics_dir": tmp_path / "not" / "there"})
-    assert [disk.free_bytes is not None for disk in collect_host.disks(settings, "scout")] == [
-        True
-    ] * 2
+    assert [
+        disk.free_bytes is not None for disk in collect_host.collect_disks(settings, "scout")
+    ] == [True] * 2
 
     class Full:
         f_bavail, f_frsize, f_files, f_favail = 1, 4096, 10, 0
 
     monkeypatch.setattr(os, "statvfs", lambda _: Full)  # no test can fill the disk it runs on
-    full = collect_host.disks(settings, "scout")[0]
+    full = collect_host.collect_disks(settings, "scout")[0]
     assert (full.free_bytes, full.free_inodes) == (4096, 0)
     monkeypatch.setattr(Full, "f_files", 0)
-    assert collect_host.disks(settings, "scout")[0].free_inodes is None
+    assert collect_host.collect_disks(settings, "scout")[0].free_inodes is None
 
 
 class TestLedgerFile:
@@ -149,7 +149,7 @@ class TestLedgerFile:
             assert path.read_bytes()[:60] != b""
             assert before[:16] == b"SQLite format 3\0"
 
-    def test_what_is_none(self, tmp_path: Path) -> None:
+    def test_a_file_that_is_not_a_ledger(self, tmp_path: Path) -> None:
         assert not collect_host.ledger_file(tmp_path / "none").exists
         (tmp_path / "empty").touch()
         assert collect_host.ledger_file(tmp_path / "empty").error == "the file is empty"
@@ -161,9 +161,9 @@ class TestLedgerFile:
 class TestNamespace:
     def test_none_is_configured(self, settings: CowboySettings) -> None:
         assert admin_access.configured_namespace(settings) is None
-        assert collect_host.namespace(settings, None, 1).name is None
+        assert collect_host.collect_namespace(settings, None, 1).name is None
 
-    def test_where_its_name_comes_from(self, settings: CowboySettings) -> None:
+    def test_the_namespace_name_comes_from_the_settings(self, settings: CowboySettings) -> None:
         (settings.config_dir / "namespace.json").write_text('{"version": 1, "name": "from-file"}')
         assert admin_access.configured_namespace(settings) == "from-file"
         named = settings.model_copy(update={"redis_netns": "from-setting"})
@@ -174,13 +174,16 @@ class TestNamespace:
     def test_the_daemon_inside_and_outside(self, settings: CowboySettings, tmp_path: Path) -> None:
         (tmp_path / "here").symlink_to("/proc/self/ns/net")
         (tmp_path / "elsewhere").touch()
-        inside = collect_host.namespace(settings, "here", os.getpid(), tmp_path)
+        inside = collect_host.collect_namespace(settings, "here", os.getpid(), tmp_path)
         assert (inside.same, inside.missing) == (True, False)
-        assert collect_host.namespace(settings, "elsewhere", os.getpid(), tmp_path).same is False
-        assert collect_host.namespace(settings, "gone", os.getpid(), tmp_path).missing
-        unasked = collect_host.namespace(settings, "here", None, tmp_path)
+        assert (
+            collect_host.collect_namespace(settings, "elsewhere", os.getpid(), tmp_path).same
+            is False
+        )
+        assert collect_host.collect_namespace(settings, "gone", os.getpid(), tmp_path).missing
+        unasked = collect_host.collect_namespace(settings, "here", None, tmp_path)
         assert (unasked.same, unasked.error) == (None, "the daemon is unreachable")
-        nobody = collect_host.namespace(settings, "here", 2**22 + 1, tmp_path)
+        nobody = collect_host.collect_namespace(settings, "here", 2**22 + 1, tmp_path)
         assert (nobody.same, "No such file" in nobody.error) == (None, True)
 
     def test_egress(self, settings: CowboySettings, tmp_path: Path) -> None:
@@ -193,7 +196,7 @@ class TestNamespace:
             rules = "".join(f"ip daddr 127.0.0.1 tcp dport {port} accept\n" for port in ports)
             rules += "ip daddr 255.255.255.255 udp dport 9 accept\n"  # needs a privilege
             (settings.config_dir / "namespace.nft").write_text(rules)
-            found = collect_host.namespace(settings, "here", os.getpid(), tmp_path).egress
+            found = collect_host.collect_namespace(settings, "here", os.getpid(), tmp_path).egress
         assert [problem for _, problem in found] == ["", "", "Permission denied"]
         assert found[0][0] == f"127.0.0.1:{ports[0]}/tcp"
 
@@ -202,7 +205,7 @@ class TestNamespace:
     ) -> None:
         (tmp_path / "elsewhere").touch()  # no namespace at all
         (settings.config_dir / "namespace.nft").write_text("ip daddr 1.1.1.1 tcp dport 9 accept")
-        found = collect_host.namespace(settings, "elsewhere", os.getpid(), tmp_path)
+        found = collect_host.collect_namespace(settings, "elsewhere", os.getpid(), tmp_path)
         assert found.egress == ()
         assert "elsewhere" in found.egress_error
 

@@ -278,7 +278,7 @@ UNSEEN: dict[str, tuple[Change, set[str]]] = {
 
 
 @pytest.mark.parametrize("name", UNSEEN)
-def test_what_could_not_be_checked_is_not_green(name: str) -> None:
+def test_a_check_that_could_not_run_is_unhealthy(name: str) -> None:
     change, checks = UNSEEN[name]
     findings = diagnose(change(HEALTHY))
     unknown = {one.check for one in findings if one.result is Result.UNKNOWN}
@@ -297,7 +297,7 @@ def test_a_newer_schema_that_the_daemon_works_with_is_no_finding() -> None:
     assert any("schema 2 is newer" in finding.text for finding in findings)
 
 
-def test_what_does_not_apply_is_said_to_be_absent() -> None:
+def test_an_inapplicable_check_is_absent() -> None:
     facts = told({"runner": None})(replace(HEALTHY, namespace=NamespaceFacts()))
     findings = diagnose(facts)
     absent = {one.check for one in findings if one.result is Result.ABSENT}

@@ -33,7 +33,7 @@ def setup(tmp_path):
 
 
 @pytest.mark.parametrize("agent", FRAGMENTS)
-def test_it_writes_what_it_prints_only_on_request_and_once(setup, tmp_path, agent):
+def test_setup_writes_only_on_request_and_is_idempotent(setup, tmp_path, agent):
     printed = setup(agent)["files"]
     assert list(tmp_path.iterdir()) == []
     assert setup(agent, "--write")["written"] == list(printed)
@@ -103,7 +103,9 @@ def test_other_programs_get_no_options():
 @pytest.mark.parametrize(
     ("number", "said"), [(errno.EPERM, "sandbox.*tamq setup"), (errno.EACCES, "no permission")]
 )
-def test_a_sandbox_is_told_from_file_permissions(monkeypatch, tmp_path, ask, call, number, said):
+def test_a_sandbox_is_distinguished_from_file_permissions(
+    monkeypatch, tmp_path, ask, call, number, said
+):
     def refuse(*_):
         raise OSError(number, os.strerror(number))
 

@@ -42,7 +42,7 @@ def test_states() -> None:
     assert complete("history", "--state", "a") == ["awaiting_ack", "acknowledged"]
 
 
-def test_nothing_where_nothing_answers_or_can_be_read(place: Path) -> None:
+def test_errors_yield_no_completions(place: Path) -> None:
     assert complete("ack", "") == []
     assert complete("detach", "") == []
     place.unlink()

@@ -14,7 +14,7 @@ import pytest
 from corral.core.errors import CorralError, StorageError
 from corral.local.servers.wait import until_true
 from corral.tamq.daemon import send_batcher
-from corral.tamq.daemon.send_batcher import STATEMENT_ROWS, TOGETHER_MAX, Intake
+from corral.tamq.daemon.send_batcher import BATCH_MAX, STATEMENT_ROWS, SendBatcher
 from corral.tamq.errors import BusyError
 from corral.tamq.protocol import frames
 from corral.tamq.protocol.requests import Send
@@ -38,7 +38,7 @@ class Gate:
         (folder / "repos.csv").write_text("/s/shop,shop,,\n/s/lib,lib,,\n/a,two,,\n/b,two,,\n")
         self.queue = Queue(folder / "queue.db", open_messages_max=open_messages_max)
         self.registry = Registry(folder / "repos.csv")
-        self.intake: Intake
+        self.intake: SendBatcher
 
     async def start(self) -> None:
         await self.queue.start()
@@ -46,7 +46,7 @@ class Gate:
         await self.queue.register("b", repos=["lib"])
         for terminal in self.queue.terminals.values():
             terminal.looks = Readiness(Ready.BUSY, "busy")
-        self.intake = Intake(
+        self.intake = SendBatcher(
             self.queue.writer, self.queue.deliverer, self.registry, self.queue.clock
         )
 
@@ -57,7 +57,7 @@ class Gate:
             if error is not None:
                 coming.set_exception(error)
             elif isinstance(answer, bytes):
-                coming.set_result(frames.answer(answer))
+                coming.set_result(frames.parse_response(answer))
             else:
                 assert isinstance(answer, dict)
                 coming.set_result(answer)
@@ -127,12 +127,12 @@ def is_new(outcome: object) -> bool:
     return isinstance(outcome, dict) and not outcome["deduplicated"]
 
 
-async def test_together_is_as_one_after_the_other(
+async def test_a_batch_equals_sequential_sends(
     gates: tuple[Gate, Gate], rng: random.Random
 ) -> None:
     together, alone = gates
-    names = [lane.endpoint.endpoint_id for lane in together.queue.deliverer.lanes.values()]
-    theirs = [lane.endpoint.endpoint_id for lane in alone.queue.deliverer.lanes.values()]
+    names = [lane.endpoint.endpoint_id for lane in together.queue.deliverer.workers.values()]
+    theirs = [lane.endpoint.endpoint_id for lane in alone.queue.deliverer.workers.values()]
     for _ in range(3):
         state = rng.getstate()
         batch = requests(rng, names)
@@ -160,38 +160,38 @@ def _compared(row: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in row.items() if name not in NOT_COMPARED}
 
 
-@pytest.mark.parametrize("count", [1, 3, 64, 85, TOGETHER_MAX, TOGETHER_MAX + 1])
-async def test_a_crowd_is_a_few_commits(gate: Gate, count: int) -> None:
+@pytest.mark.parametrize("count", [1, 3, 64, 85, BATCH_MAX, BATCH_MAX + 1])
+async def test_concurrent_sends_share_commits(gate: Gate, count: int) -> None:
     before = gate.queue.writer.commits
     answers = await asyncio.gather(*(gate.ask(send(idempotency_key=f"k{n}")) for n in range(count)))
     assert gate.queue.writer.commits - before <= 8  # a lane notes why it waits
-    assert len({one["message_id"] for one in answers}) == count
+    assert len({answer["message_id"] for answer in answers}) == count
     assert len(await gate.rows()) == count
     assert len(gate.queue.deliverer.schedule) == count
 
 
 async def test_one_key_many_times_at_once_is_one_message(gate: Gate) -> None:
     answers = await asyncio.gather(*(gate.ask(send()) for _ in range(64)))
-    assert len({one["message_id"] for one in answers}) == 1
-    assert [one["deduplicated"] for one in answers].count(False) == 1
+    assert len({answer["message_id"] for answer in answers}) == 1
+    assert [answer["deduplicated"] for answer in answers].count(False) == 1
 
 
-async def test_one_that_the_table_refuses_takes_no_other_with_it(
+async def test_a_refused_row_does_not_fail_its_batch(
     gate: Gate, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No request that was parsed is one, so one is made: a state that no message has."""
-    values = send_batcher._values
+    values = send_batcher._column_values
     monkeypatch.setattr(
-        send_batcher, "_values",
+        send_batcher, "_column_values",
         lambda message: (*values(message)[:14], "nonsense", *values(message)[15:])
         if message.idempotency_key == "k1" else values(message),
     )  # fmt: skip
     answers = await asyncio.gather(*(gate.ask(send(idempotency_key=f"k{n}")) for n in range(5)))
-    assert [one["deduplicated"] for one in answers] == [False] * 5
+    assert [answer["deduplicated"] for answer in answers] == [False] * 5
     assert {row["state"] for row in await gate.rows()} == {"pending"}
 
 
-async def test_a_commit_that_fails_is_everybody_s_error(gate: Gate) -> None:
+async def test_a_failed_commit_fails_the_whole_batch(gate: Gate) -> None:
     """A repetition was not written, and yet is not answered: what it found may be gone."""
     first = await gate.ask(send())
 
@@ -215,8 +215,8 @@ async def test_a_commit_that_fails_is_everybody_s_error(gate: Gate) -> None:
     free.set()
     assert await before
     outcomes = await asyncio.gather(*told, bad, return_exceptions=True)
-    assert all(isinstance(one, StorageError) for one in outcomes)
-    assert len({id(one) for one in outcomes}) == 4
+    assert all(isinstance(outcome, StorageError) for outcome in outcomes)
+    assert len({id(outcome) for outcome in outcomes}) == 4
     assert [row["idempotency_key"] for row in await gate.rows()] == ["k1"]
     again = await gate.ask(send(idempotency_key="k1"))
     assert again["message_id"] == first["message_id"]
@@ -227,18 +227,18 @@ async def test_a_commit_that_fails_is_everybody_s_error(gate: Gate) -> None:
 async def test_a_closed_store_refuses(gate: Gate) -> None:
     await gate.queue.writer.close()
     outcomes = await asyncio.gather(gate.ask(send()), gate.ask(send()), return_exceptions=True)
-    assert all(isinstance(one, StorageError) for one in outcomes)
+    assert all(isinstance(outcome, StorageError) for outcome in outcomes)
     await gate.queue.writer.open()
     assert (await gate.ask(send()))["deduplicated"] is False
 
 
-async def test_the_limit_of_open_messages_holds_within_a_crowd(tmp_path: Path) -> None:
+async def test_the_open_message_limit_holds_within_a_batch(tmp_path: Path) -> None:
     gate = Gate(tmp_path / "small", open_messages_max=5)
     await gate.start()
     outcomes = await asyncio.gather(
         *(gate.ask(send(idempotency_key=f"k{n}")) for n in range(9)), return_exceptions=True
     )
-    assert [isinstance(one, BusyError) for one in outcomes] == [False] * 5 + [True] * 4
+    assert [isinstance(outcome, BusyError) for outcome in outcomes] == [False] * 5 + [True] * 4
     assert len(await gate.rows()) == 5
     await gate.queue.stop()
 
@@ -251,7 +251,7 @@ async def test_the_limit_of_open_messages_holds_within_a_crowd(tmp_path: Path) -
         {"correlation_id": 'c"', "provenance": "p\\", "metadata": {"a": 'é"', "b": [1, None]}},
     ],
 )
-async def test_the_short_way_to_a_receipt_writes_the_same_bytes(
+async def test_the_receipt_template_matches_the_encoder(
     gate: Gate, changes: dict[str, Any]
 ) -> None:
     await gate.ask(send(**changes))
@@ -259,7 +259,7 @@ async def test_the_short_way_to_a_receipt_writes_the_same_bytes(
     [message] = await gate.queue.writer.submit(
         lambda conn: [
             rows.message_of(row)
-            for row in messages.many(conn, "open_messages", {})
+            for row in messages.fetch_all(conn, "open_messages", {})
             if row["idempotency_key"] == request.idempotency_key
         ]
     )
@@ -267,7 +267,7 @@ async def test_the_short_way_to_a_receipt_writes_the_same_bytes(
     assert rows.admitted_frame(message) == frames.encode(whole | rows.receipt(message, body=False))
 
 
-async def test_registering_is_seen_by_the_next_crowd(gate: Gate) -> None:
+async def test_the_next_batch_sees_a_new_endpoint(gate: Gate) -> None:
     refused = await gate.outcome(send(target_repo="lib", endpoint_id="none"))
     assert isinstance(refused, CorralError)
     endpoint = await gate.queue.register("c", repos=["lib"])

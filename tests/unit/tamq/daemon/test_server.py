@@ -81,11 +81,11 @@ async def wired() -> AsyncIterator[Wire]:
 async def test_an_answer_that_does_not_fit_at_once_arrives_whole(wired: Wire) -> None:
     wired.ask()
     await until_true(lambda: wired.handled.began == 1, BOUND_S, "the request to be carried out")
-    assert frames.answer(await wired.read()) == LARGE
+    assert frames.parse_response(await wired.read()) == LARGE
     assert wired.server.count == 0
 
 
-async def test_a_client_that_takes_no_answer_is_given_up(
+async def test_a_client_that_does_not_read_times_out(
     wired: Wire, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport, "WRITE_TIMEOUT_S", 0.05)
@@ -116,10 +116,10 @@ async def test_a_line_in_pieces_is_one_line(wired: Wire) -> None:
     for byte in ASK[5:]:
         wired.client.send(bytes([byte]))
         await asyncio.sleep(0)
-    assert frames.answer(await wired.read()) == {}
+    assert frames.parse_response(await wired.read()) == {}
 
 
-async def test_to_stop_waits_for_what_was_read(wired: Wire) -> None:
+async def test_stop_finishes_requests_already_read(wired: Wire) -> None:
     wired.handled.free.clear()
     wired.handled.answer = {"late": True}
     wired.ask()
@@ -128,10 +128,10 @@ async def test_to_stop_waits_for_what_was_read(wired: Wire) -> None:
     assert not stopping.done()
     wired.handled.free.set()
     await stopping
-    assert frames.answer(await wired.read()) == {"late": True}
+    assert frames.parse_response(await wired.read()) == {"late": True}
 
 
-async def test_to_stop_does_not_wait_for_ever(wired: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stop_has_a_timeout(wired: Wire, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "STOP_TIMEOUT_S", 0.05)
     wired.handled.free.clear()
     connection = wired.ask()
@@ -141,7 +141,7 @@ async def test_to_stop_does_not_wait_for_ever(wired: Wire, monkeypatch: pytest.M
     assert connection.task.cancelled()
 
 
-async def test_who_says_nothing_is_sent_away_when_the_server_stops(wired: Wire) -> None:
+async def test_stop_closes_idle_connections(wired: Wire) -> None:
     Connection(wired.server, wired.accepted).begin()
     await wired.server.stop()
     assert await wired.read() == b""
@@ -187,6 +187,8 @@ async def test_without_a_descriptor_it_waits_and_accepts_again(
     await until_true(lambda: listener.refusals >= 2, BOUND_S, "two refusals")
     listener.spent = False
     async with asyncio.timeout(BOUND_S):
-        assert frames.answer(await asyncio.get_running_loop().sock_recv(client, 1_000)) == {}
+        assert (
+            frames.parse_response(await asyncio.get_running_loop().sock_recv(client, 1_000)) == {}
+        )
     await server.stop()
     client.close()

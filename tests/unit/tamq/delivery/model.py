@@ -57,7 +57,7 @@ class Model:
         self.entries: dict[str, Entry] = {}
 
     def live(self) -> list[Session]:
-        return [one for one in self.sessions.values() if one.live]
+        return [session for session in self.sessions.values() if session.live]
 
     # ---- what clients and operators do
 

@@ -43,7 +43,7 @@ async def test_without_an_acknowledgement_it_is_written_again_and_then_failed(
     assert (await queue.get(sent.id)).progress.state == "awaiting_ack"
     await queue.advance(0.1)
     wakes = await queue.until_wakes("a", 2)
-    assert [(one.message_id, one.attempt) for one in wakes] == [
+    assert [(wake.message_id, wake.attempt) for wake in wakes] == [
         (str(sent.id), 1),
         (str(sent.id), 2),
     ]
@@ -92,7 +92,9 @@ async def test_failed_attempts_come_back_after_the_delays_and_end(queue: Queue) 
 
 
 @pytest.mark.parametrize("state", [one for one in Ready if one not in {Ready.READY, Ready.GONE}])
-async def test_what_is_not_ready_spends_no_attempt_and_says_why(queue: Queue, state: Ready) -> None:
+async def test_a_busy_terminal_costs_no_attempt_and_records_the_reason(
+    queue: Queue, state: Ready
+) -> None:
     await queue.register(policy=INJECTED)
     terminal = queue.terminals["a"]
     terminal.looks = Readiness(state, f"because_{state}")
@@ -129,7 +131,7 @@ async def test_a_session_that_is_gone_leaves_its_messages_for_another(queue: Que
     queue.terminals["a"].looks = Readiness(Ready.GONE, "pane_dead")
     sent = await queue.send()
     await queue.settle()
-    assert queue.deliverer.lanes == {}
+    assert queue.deliverer.workers == {}
     assert queue.terminals["a"].closed
     assert (await queue.get(sent.id)).progress.attempt_count == 0
     await queue.register("b", policy=INJECTED)
@@ -149,13 +151,13 @@ async def test_a_session_that_goes_during_the_write_fails_the_attempt(queue: Que
     assert (await queue.details(sent.id))["attempts"][0]["outcome"] == "failed"
 
 
-async def test_an_idle_session_is_looked_at_now_and_then(queue: Queue) -> None:
+async def test_an_idle_session_is_polled(queue: Queue) -> None:
     await queue.register("a")
     await queue.settle()
     queue.terminals["a"].looks = Readiness(Ready.GONE, "pane_dead")
     await queue.advance(600)
     await queue.settle()
-    assert queue.deliverer.lanes == {}
+    assert queue.deliverer.workers == {}
 
 
 async def test_one_message_at_a_time_and_the_oldest_first(queue: Queue) -> None:
@@ -236,7 +238,7 @@ async def test_a_lease_that_outlives_its_process_expires_and_counts(queue: Queue
     assert (wake.attempt, wake.earlier_attempts) == (2, (1,))
 
 
-async def test_the_next_daemon_knows_what_was_not_read(queue: Queue) -> None:
+async def test_an_unread_attempt_survives_a_restart(queue: Queue) -> None:
     await queue.register(policy=INJECTED)
     queue.terminals["a"].result = Injection(Outcome.UNKNOWN, "not_read", typed=True)
     sent = await queue.send()
@@ -255,9 +257,7 @@ async def test_the_next_daemon_knows_what_was_not_read(queue: Queue) -> None:
 @pytest.mark.parametrize(
     "looks", [Readiness(Ready.DRAFT, "draft"), Readiness(Ready.BUSY, "no_composer")]
 )
-async def test_whose_text_stands_in_the_composer_comes_before_older_ones(
-    queue: Queue, looks: Readiness
-) -> None:
+async def test_a_pasted_message_goes_before_older_ones(queue: Queue, looks: Readiness) -> None:
     """Only its Enter makes room, whether the composer is seen or was scrolled away by the text."""
     await queue.register(policy={**INJECTED, "delivery_max_attempts": 9})
     terminal = queue.terminals["a"]
@@ -272,7 +272,7 @@ async def test_whose_text_stands_in_the_composer_comes_before_older_ones(
     assert [wake.message_id for wake in terminal.wakes] == [str(older), str(newer), str(newer)]
 
 
-async def test_a_redelivery_knows_nothing_of_attempts_before_one_that_was_written(
+async def test_a_redelivery_ignores_attempts_before_the_last_write(
     queue: Queue,
 ) -> None:
     """Or a session that remembers such an attempt would take the redelivery for its end."""
@@ -376,7 +376,7 @@ async def test_an_endpoint_that_cannot_be_opened_any_more_is_gone(queue: Queue) 
     await queue.stop()
     queue.refused = "a"
     await queue.start()
-    assert queue.deliverer.lanes == {}
+    assert queue.deliverer.workers == {}
     assert (await queue.get(sent.id)).progress.state == "pending"
     await queue.register("b", policy=INJECTED)
     assert (await queue.send()).id == sent.id

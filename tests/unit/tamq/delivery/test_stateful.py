@@ -327,7 +327,7 @@ PLANTS: dict[str, Callable[[pytest.MonkeyPatch], None]] = {
         queues, "ManualClock", WallClock
     ),
     "a pause is bounded by the longest one": lambda patch: patch.setattr(
-        domain, "_pause_ms", lambda was, times: max(times.retry_delays_ms)
+        domain, "_backoff_ms", lambda was, times: max(times.retry_delays_ms)
     ),
 }
 

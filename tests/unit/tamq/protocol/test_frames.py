@@ -61,7 +61,7 @@ def test_a_frame_at_the_limit_and_one_past_it() -> None:
         (b"", "JSON"),
     ],
 )
-def test_what_is_no_frame(line: bytes, why: str) -> None:
+def test_an_invalid_frame_is_refused(line: bytes, why: str) -> None:
     with pytest.raises(InvalidRequestError, match=why):
         frames.decode(line)
 
@@ -78,7 +78,7 @@ def test_minor_versions_are_admitted(version: str) -> None:
 
 
 @pytest.mark.parametrize("version", ["1.0", "1", "10.1", "", "x"])
-def test_another_major_version_is_not(version: str) -> None:
+def test_another_major_version_is_refused(version: str) -> None:
     with pytest.raises(IncompatibleProtocolError):
         frames.check_protocol(version)
 
@@ -101,10 +101,10 @@ def test_both_capabilities_are_required_and_others_ignored() -> None:
 
 
 @pytest.mark.parametrize("code", sorted(CODES))
-def test_an_error_comes_back_as_it_was(code: str) -> None:
+def test_an_error_round_trips(code: str) -> None:
     error = CODES[code]("what", hint="do", ids={"message_id": "1"})
     with pytest.raises(CODES[code]) as caught:
-        frames.answer(frames.refusal(error))
+        frames.parse_response(frames.encode_error(error))
     assert caught.value.wire() == error.wire()
     assert caught.value.retryable is (code in {"unavailable", "busy"})
 
@@ -183,12 +183,12 @@ def test_fields_at_their_limits_and_unknown_ones() -> None:
     "value", [None, 5, "", "42", "42-" + "a" * 31, "42-" + "A" * 32, "0-" + "a" * 32,
               "4 2-" + "a" * 32, "42-" + "a" * 32 + "\n", "9" * 19 + "-" + "a" * 32]
 )  # fmt: skip
-def test_what_is_no_message_id(value: object) -> None:
+def test_an_invalid_message_id_is_refused(value: object) -> None:
     with pytest.raises(InvalidRequestError, match="message_id"):
         MessageId.parse(value)
 
 
-def test_a_message_id_comes_back() -> None:
+def test_a_message_id_round_trips() -> None:
     text = "42-" + "0f" * 16
     assert str(MessageId.parse(text)) == text
 
@@ -235,7 +235,7 @@ def test_a_page_is_1_to_100_long() -> None:
             Page.parse(fields)
 
 
-def test_a_retry_says_who_and_why() -> None:
+def test_a_retry_has_an_actor_and_a_reason() -> None:
     fields = {"message_id": "42-" + "0f" * 16, "actor": "op", "why": "x" * 512}
     assert Retry.parse(fields).actor == "op"
     for change in ({"why": ""}, {"why": "x" * 513}, {"actor": 7}):

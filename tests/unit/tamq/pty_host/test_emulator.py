@@ -42,7 +42,7 @@ def shown(*data: bytes, columns: int = 20, rows: int = 4) -> list[str]:
         (b"\x1b[1;2;3;4;5;6Ha\x1b[2;1Hb", ["a", "b"]),  # too many parameters
     ],
 )
-def test_what_is_drawn(data: bytes, rows: list[str]) -> None:
+def test_output_is_rendered(data: bytes, rows: list[str]) -> None:
     assert shown(data) == rows
 
 
@@ -65,7 +65,7 @@ def test_what_is_drawn(data: bytes, rows: list[str]) -> None:
         b"\x1b(B",
     ],
 )
-def test_what_has_no_looks_leaves_no_trace_however_it_is_cut(sequence: bytes) -> None:
+def test_invisible_sequences_draw_nothing_when_split(sequence: bytes) -> None:
     for cut in range(len(sequence) + 1):
         assert shown(b"a" + sequence[:cut], sequence[cut:] + b"b") == ["ab"]
 
@@ -100,7 +100,7 @@ def test_the_alternate_screen_comes_and_goes() -> None:
     assert (emulator.screen().row, emulator.screen().column) == (1, 2)
 
 
-def test_bracketed_paste_is_what_the_program_asked_for_last() -> None:
+def test_the_last_bracketed_paste_setting_applies() -> None:
     emulator = Emulator(20, 4)
     told = [emulator.bracketed]
     for data in (b"\x1b[?20", b"04h", b"\x1b[?2004l", b"\x1b[?2004h\x1bc"):
@@ -109,7 +109,7 @@ def test_bracketed_paste_is_what_the_program_asked_for_last() -> None:
     assert told == [False, False, True, False, False]
 
 
-def test_queries_are_answered_where_nobody_else_does() -> None:
+def test_the_emulator_responds_to_queries_without_a_terminal() -> None:
     said: list[bytes] = []
     emulator = Emulator(20, 4, said.append)
     emulator.feed(b"ab\x1b[6n")

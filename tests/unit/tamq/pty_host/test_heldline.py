@@ -25,7 +25,7 @@ KEYS = st.lists(
         ("ü世\x7f".encode(), "ü"), (b"\x7f\x7f", ""), (b"\x17", ""),
     ],
 )  # fmt: skip
-def test_the_usual_keys(typed: bytes, held: str) -> None:
+def test_line_editing_keys(typed: bytes, held: str) -> None:
     line = HeldLine()
     line.typed(typed, canonical=True)
     assert line.text == held
@@ -40,7 +40,7 @@ def test_a_program_that_reads_keys_leaves_nothing_to_hold() -> None:
 
 @given(KEYS)
 @settings(max_examples=200, deadline=None)
-def test_it_is_what_the_kernel_holds(keys: list[str]) -> None:
+def test_the_held_line_matches_the_kernel_buffer(keys: list[str]) -> None:
     """Ended with Enter, the line that the program reads is the one that was held."""
     line = HeldLine()
     master, slave = pty.openpty()

@@ -48,7 +48,7 @@ async def test_everything_arrives_in_order_at_a_slow_reader(pipe: Pipe) -> None:
     outlet.close()
 
 
-async def test_what_a_reader_that_is_gone_does_not_take_is_dropped(pipe: Pipe) -> None:
+async def test_data_for_a_closed_reader_is_dropped(pipe: Pipe) -> None:
     read, write = pipe
     os.close(read)
     outlet = Outlet(write)
@@ -59,7 +59,7 @@ async def test_what_a_reader_that_is_gone_does_not_take_is_dropped(pipe: Pipe) -
     assert not outlet.full
 
 
-async def test_the_limit_of_what_may_wait(pipe: Pipe) -> None:
+async def test_the_outlet_is_full_at_its_buffer_limit(pipe: Pipe) -> None:
     _, write = pipe
     outlet = Outlet(write)
     outlet.write(b"x" * 65_536)  # what a pipe holds
@@ -70,7 +70,7 @@ async def test_the_limit_of_what_may_wait(pipe: Pipe) -> None:
     outlet.close()
 
 
-async def test_it_reads_when_no_reason_to_pause_is_left(pipe: Pipe) -> None:
+async def test_the_inlet_resumes_when_no_pause_remains(pipe: Pipe) -> None:
     read, write = pipe
     got: list[bytes] = []
     inlet = Inlet(read, got.append)
@@ -100,7 +100,7 @@ async def test_a_plain_file_ends_at_once() -> None:
     assert got == [b""]
 
 
-def test_a_file_opened_anew_does_not_block_and_leaves_the_first_alone(pipe: Pipe) -> None:
+def test_reopen_makes_only_the_copy_non_blocking(pipe: Pipe) -> None:
     read, _ = pipe
     os.set_blocking(read, True)
     again = reopen(read, os.O_RDONLY)

@@ -56,7 +56,9 @@ class Store:
     async def gone(self, endpoint: Endpoint) -> list[Message]:
         return list(
             await self.writer.submit(
-                lambda conn: endpoints.gone(conn, endpoint.endpoint_id, "pane_dead", TIMES, NOW)
+                lambda conn: endpoints.mark_gone(
+                    conn, endpoint.endpoint_id, "pane_dead", TIMES, NOW
+                )
             )
         )
 
@@ -156,7 +158,7 @@ async def test_several_endpoints_need_a_name(queue: Store) -> None:
     assert first.endpoint_id != second.endpoint_id
 
 
-async def test_the_registry_is_asked_only_for_what_is_new(queue: Store) -> None:
+async def test_only_a_new_message_checks_the_registry(queue: Store) -> None:
     def refuse() -> None:
         raise UnknownRepoError("no")
 
@@ -279,7 +281,7 @@ async def test_ids_cannot_be_guessed(queue: Store) -> None:
             await queue.get(wrong)
 
 
-async def test_former_attempts_whose_text_may_be_there(queue: Store) -> None:
+async def test_unsure_attempts_are_listed(queue: Store) -> None:
     endpoint = await queue.register(policy={"delivery_max_attempts": 9})
     message = (await queue.send()).message
     for typed in (True, False, True):
@@ -356,7 +358,7 @@ async def pages(queue: Store, **fields: Any) -> list[list[int]]:
         page = Page.parse({**fields, **({} if cursor is None else {"cursor": str(cursor)})})
         async with SqliteReader(queue.writer.path) as reader:
             messages, cursor = await store.history(reader, page)
-        found.append([one.id.row for one in messages])
+        found.append([message.id.row for message in messages])
         if cursor is None:
             return found
 

@@ -4,7 +4,7 @@ import pytest
 
 from corral.tamq.delivery.open_terminal import Sessions
 from corral.tamq.terminal import process
-from corral.tamq.terminal.address import PATH_MAX_BYTES, AddressError, as_dict, of_boot, parse
+from corral.tamq.terminal.address import PATH_MAX_BYTES, AddressError, as_dict, parse, with_boot_id
 from corral.tamq.terminal.base import Address, ProcessId, PtyAddress, TmuxAddress
 
 ONE = ProcessId(100, 2000, "b" * 36)
@@ -13,7 +13,7 @@ PTY = PtyAddress("/run/pty", ONE, ProcessId(101, 2001, "b" * 36))
 
 
 @pytest.mark.parametrize("address", [TMUX, PTY])
-def test_an_address_survives(address: Address) -> None:
+def test_an_address_round_trips(address: Address) -> None:
     assert parse(as_dict(address)) == address
 
 
@@ -21,9 +21,9 @@ def test_an_address_survives(address: Address) -> None:
 def test_a_session_is_kept_in_the_boot_that_the_service_sees(address: Address) -> None:
     """In a container a hardened unit sees another boot id than the sessions do."""
     kept = parse(Sessions(None).check(as_dict(address), "plain"))
-    assert kept == of_boot(address, process.boot_id())
+    assert kept == with_boot_id(address, process.boot_id())
     assert kept != address
-    assert of_boot(kept, ONE.boot_id) == address
+    assert with_boot_id(kept, ONE.boot_id) == address
 
 
 @pytest.mark.parametrize(
@@ -46,7 +46,7 @@ def test_a_session_is_kept_in_the_boot_that_the_service_sees(address: Address) -
         ({"colour": "x"}, "terminal.colour: unknown key"),
     ],
 )
-def test_what_is_no_address_names_its_key(change: dict[str, object], problem: str) -> None:
+def test_an_invalid_address_names_its_key(change: dict[str, object], problem: str) -> None:
     with pytest.raises(AddressError) as caught:
         parse(as_dict(TMUX) | change)
     assert problem in caught.value.message

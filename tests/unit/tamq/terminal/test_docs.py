@@ -14,8 +14,8 @@ MAKERS = {
     "Readiness": 1,
     "Injection": 1,
     "View": 1,
-    "_end": 1,
-    "_hindered": 1,
+    "_outcome": 1,
+    "_blocked_snapshot": 1,
     "NotWrittenError": 0,
 }
 STATES = {"READY", "BUSY", "DRAFT", "DIALOG"}
@@ -35,8 +35,6 @@ def reasons() -> set[str]:
                 case ast.Tuple(elts=[ast.Attribute(attr=state), ast.Constant(value=str(text)), *_]):
                     if state in STATES:
                         found.add(text)
-                case ast.FunctionDef(name="_gone"):
-                    found |= texts(node)
     return found - INTERNAL
 
 

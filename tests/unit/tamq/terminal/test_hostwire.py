@@ -22,7 +22,7 @@ GOOD: dict[str, Any] = {
 
 
 @given(texts, st.integers(1, 99), texts, texts, st.lists(st.integers(1, 98), max_size=9))
-def test_a_wake_survives(
+def test_a_wake_round_trips(
     message_id: str, attempt: int, sender: str, body: str, earlier: list[int]
 ) -> None:
     wake = Wake(message_id, attempt, sender, body, tuple(earlier))
@@ -30,18 +30,13 @@ def test_a_wake_survives(
     assert hostwire.parse_wake(frames.decode(line)) == wake
 
 
-@pytest.mark.parametrize("state", Ready)
-def test_a_readiness_survives(state: Ready) -> None:
-    readiness = Readiness(state, "reason", pasted=state is Ready.READY)
-    line = frames.encode(hostwire.readiness_as_dict(readiness))
-    assert hostwire.parse_readiness(frames.decode(line)) == readiness
-
-
-@pytest.mark.parametrize("outcome", Outcome)
-def test_an_injection_survives(outcome: Outcome) -> None:
-    injection = Injection(outcome, "reason", typed=True, enters=3)
-    line = frames.encode(hostwire.injection_as_dict(injection))
-    assert hostwire.parse_injection(frames.decode(line)) == injection
+def test_results_round_trip() -> None:
+    for readiness in (Readiness(state, "reason", state is Ready.READY) for state in Ready):
+        line = frames.encode(hostwire.readiness_as_dict(readiness))
+        assert hostwire.parse_readiness(frames.decode(line)) == readiness
+    for injection in (Injection(outcome, "reason", True, 3) for outcome in Outcome):
+        line = frames.encode(hostwire.injection_as_dict(injection))
+        assert hostwire.parse_injection(frames.decode(line)) == injection
 
 
 @pytest.mark.parametrize(
@@ -57,7 +52,7 @@ def test_an_injection_survives(outcome: Outcome) -> None:
         {**GOOD, "earlier_attempts": 1},
     ],
 )
-def test_what_is_no_wake_is_refused(fields: object) -> None:
+def test_an_invalid_wake_is_refused(fields: object) -> None:
     assert hostwire.parse_wake(GOOD).attempt == 2
     with pytest.raises(InvalidRequestError, match="wake"):
         hostwire.parse_wake(fields)

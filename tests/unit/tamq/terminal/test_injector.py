@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from corral.core.clock import ManualClock
 from corral.tamq.terminal.base import Injection, Outcome, Readiness, Ready, Wake
-from corral.tamq.terminal.injector import ENTERS_MAX, Injector, NotWrittenError, Port, Sight
+from corral.tamq.terminal.injector import ENTERS_MAX, Injector, NotWrittenError, Port, Snapshot
 from corral.tamq.terminal.process import LineMode
 from corral.tamq.terminal.profiles import CLAUDE_CODE, PLAIN
 from corral.tamq.terminal.screen import from_rows
@@ -46,7 +46,7 @@ class Agent(Port):
     answered_by_us: int = 0
     pasted: int = 0
     pasted_wrongly: bool = False
-    shown: Sight | None = None
+    shown: Snapshot | None = None
 
     def happen(self, event: str) -> None:
         match event:
@@ -75,7 +75,7 @@ class Agent(Port):
         self.submitted.append(self.text)
         self.text = ""
 
-    async def sight(self) -> Sight:
+    async def sight(self) -> Snapshot:
         self.happen(self.events.pop(0) if self.events else "")
         # A slow program shows its own text late; a person's question is there when it is seen.
         if self.slow and self.shown is not None and self.alive and not self.dialog:
@@ -84,18 +84,18 @@ class Agent(Port):
         self.shown = self.frame()
         return self.shown
 
-    def frame(self) -> Sight:
+    def frame(self) -> Snapshot:
         if not self.alive:
-            return Sight(hindrance=Readiness(Ready.GONE, "process_gone"))
+            return Snapshot(hindrance=Readiness(Ready.GONE, "process_gone"))
         if self.copy_mode:
-            return Sight(hindrance=Readiness(Ready.COPY_MODE, "copy_mode"))
+            return Snapshot(hindrance=Readiness(Ready.COPY_MODE, "copy_mode"))
         if self.dialog:
             rows = [RULE, " Do you want to proceed?", " ❯ 1. Yes", "   2. No"]
         else:
             above = ["✻ Pondering… (esc to interrupt)"] if self.working else []
             lines = self.text.split("\n")
-            rows = [*above, RULE, f"❯ {lines[0]}", *(f"  {one}" for one in lines[1:]), RULE]
-        return Sight(screen=from_rows(rows, 0, 0), bracketed=True)
+            rows = [*above, RULE, f"❯ {lines[0]}", *(f"  {line}" for line in lines[1:]), RULE]
+        return Snapshot(screen=from_rows(rows, 0, 0), bracketed=True)
 
     async def paste(self, paste: Paste, *, bracketed: bool) -> None:
         if not self.alive:
@@ -138,7 +138,7 @@ def inject(agent: Agent, wake: Wake = WAKE) -> Injection:
     st.booleans(),
 )
 @example(["enter"], 0, BEFORE, False)
-def test_whatever_happens_the_evidence_is_honest(
+def test_the_outcome_matches_what_was_written(
     events: list[str], swallow: int, text: str, dialog: bool
 ) -> None:
     agent = Agent(list(events), swallow, text, dialog)
@@ -196,7 +196,9 @@ def test_enter_is_retried_alone_and_bounded(swallow: int) -> None:
     ],
     ids=lambda value: "-".join(value) if isinstance(value, list) else str(value),
 )
-def test_what_happens_at_each_step(events: list[str], outcome: Outcome, reason: str) -> None:
+def test_a_fault_at_each_step_gives_its_outcome(
+    events: list[str], outcome: Outcome, reason: str
+) -> None:
     injection = inject(Agent(list(events)))
     assert (injection.outcome, injection.reason) == (outcome, reason)
 
@@ -214,7 +216,7 @@ def test_the_delay_before_enter_counts_from_when_the_text_is_seen() -> None:
     seen_s: list[float] = []
 
     class Late(Agent):
-        def frame(self) -> Sight:
+        def frame(self) -> Snapshot:
             if self.text:
                 seen_s.append(clock.mono_s())
             return super().frame()
@@ -225,15 +227,15 @@ def test_the_delay_before_enter_counts_from_when_the_text_is_seen() -> None:
     assert seen_s[-1] - seen_s[0] == pytest.approx(CLAUDE_CODE.submit_delay_ms / 1000)
 
 
-def test_what_the_program_has_not_read_yet_is_waited_for() -> None:
+def test_unread_input_defers_an_injection() -> None:
     class Behind(Agent):
-        def frame(self) -> Sight:
+        def frame(self) -> Snapshot:
             return dataclasses.replace(super().frame(), unread=1)
 
     assert inject(Behind([])) == Injection(Outcome.NOT_READY, "unread_input")
 
 
-def test_without_an_earlier_attempt_the_same_text_is_somebody_elses() -> None:
+def test_identical_text_is_a_draft_without_an_earlier_attempt() -> None:
     agent = Agent([], text=OURS)
     assert inject(agent, Wake(WAKE.message_id, 2, "local", WAKE.body)).reason == "draft"
 
@@ -250,12 +252,12 @@ class Reader(Port):
     entered: list[str] = field(default_factory=list)
     pasted: int = 0
 
-    async def sight(self) -> Sight:
+    async def sight(self) -> Snapshot:
         unread = 0 if self.awake else sum(map(len, self.entered))
         rows = [*self.entered, self.line]
         at = (len(rows) - 1, len(self.line))
         screen = from_rows(rows, *at, columns=1_000)
-        return Sight(screen=screen, mode=LineMode(canonical=True, echo=True), unread=unread)
+        return Snapshot(screen=screen, mode=LineMode(canonical=True, echo=True), unread=unread)
 
     async def paste(self, paste: Paste, *, bracketed: bool) -> None:
         assert not bracketed
@@ -271,7 +273,7 @@ class Reader(Port):
         yield
 
 
-def test_an_echo_is_no_evidence_and_what_is_read_late_is_not_written_again() -> None:
+def test_echoed_text_that_is_read_late_is_not_rewritten() -> None:
     async def main() -> None:
         session = Reader()
         injector = Injector(session, PLAIN, QuickClock())
@@ -305,11 +307,11 @@ def test_an_echo_is_no_evidence_and_what_is_read_late_is_not_written_again() -> 
         ("", "> ", Injection(Outcome.UNKNOWN, "paste_not_seen", True, 0)),  # known to be gone
     ],
 )
-def test_a_line_that_was_just_printed_over_is_entered_where_nobody_could_know(
+def test_an_overprinted_paste_gets_one_enter(
     held: str | None, answer: str, injection: Injection
 ) -> None:
     class Over(Reader):
-        async def sight(self) -> Sight:
+        async def sight(self) -> Snapshot:
             shown = [*self.entered, self.line, answer] if self.line else [*self.entered, ""]
             at = (len(shown) - 1, len(shown[-1]))
             sight = await super().sight()
@@ -332,7 +334,9 @@ def test_a_line_that_was_just_printed_over_is_entered_where_nobody_could_know(
         ("", "x" * 4_095, Injection(Outcome.NOT_READY, "line_too_long")),
     ],
 )
-def test_what_cannot_pass_is_a_failed_attempt(line: str, body: str, injection: Injection) -> None:
+def test_an_undeliverable_text_fails_the_attempt(
+    line: str, body: str, injection: Injection
+) -> None:
     wake = Wake(WAKE.message_id, 2, "local", body, (1,))
     ours = render(wake, attempt=1, one_line=True).text
     session = Reader(awake=True, line=line.format(ours=ours))

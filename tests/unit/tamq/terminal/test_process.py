@@ -41,7 +41,7 @@ def unread(path: str) -> int:
     return -1 if found is None else found.unread
 
 
-def test_a_terminal_tells_its_mode() -> None:
+def test_the_line_mode_is_read() -> None:
     master, slave = pty.openpty()
     try:
         found = process.terminal_at(os.ttyname(slave))
@@ -56,7 +56,7 @@ def test_a_terminal_tells_its_mode() -> None:
     assert process.terminal_at("/dev/nothing") is None
 
 
-def test_who_cannot_look_does_not_say_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_inspection_error_is_not_reported_as_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel's answer is put there: to use up descriptors would disturb the other tests."""
     named = process.identify(os.getpid())
     assert named is not None

@@ -11,8 +11,8 @@ from corral.tamq.terminal.profiles import (
     PATTERN_MAX_CHARS,
     SUBMIT_DELAY_MAX_MS,
     Layout,
+    default_profile,
     load,
-    usual,
 )
 
 MINE = """
@@ -24,7 +24,7 @@ submit_delay_ms = 2000
 """
 
 
-def test_the_built_in_ones() -> None:
+def test_built_in_profiles() -> None:
     assert sorted(BUILT_IN) == ["claude-code", "codex", "gemini", "opencode", "plain", "shell"]
     assert not BUILT_IN["shell"].submits
 
@@ -39,11 +39,11 @@ def test_the_built_in_ones() -> None:
         ("cat", "plain"), ("python3", "plain"), ("", "plain"), ("bashful", "plain"),
     ],
 )  # fmt: skip
-def test_a_program_has_a_usual_profile(program: str, profile: str) -> None:
-    assert usual(program) == profile
+def test_a_program_has_a_default_profile(program: str, profile: str) -> None:
+    assert default_profile(program) == profile
 
 
-def test_a_profile_of_ones_own(tmp_path: Path) -> None:
+def test_a_custom_profile_is_loaded(tmp_path: Path) -> None:
     file = tmp_path / "profiles.toml"
     file.write_text(MINE)
     profiles = load(file)

@@ -12,11 +12,11 @@ import pytest
 
 from corral.tamq.pty_host.emulator import Emulator
 from corral.tamq.terminal.base import Wake
-from corral.tamq.terminal.injector import Injector, Port, Sight
+from corral.tamq.terminal.injector import Injector, Port, Snapshot
 from corral.tamq.terminal.profiles import BUILT_IN
 from corral.tamq.terminal.screen import from_rows
 from corral.tamq.terminal.text import render, squeeze
-from corral.tamq.terminal.view import look, shows_collapsed
+from corral.tamq.terminal.view import read_screen, shows_collapsed
 
 REASONS = {
     "idle": {"ready"},
@@ -47,7 +47,7 @@ def recorded(name, old="", new=""):
     assert old in RECORDINGS[name]
     head, *rows = RECORDINGS[name].replace(old, new).replace("␛", "\x1b").splitlines()
     _, row, column, title = head.split(" ", 3)
-    screen = from_rows((one[1:] for one in rows), int(row), int(column), title=title)
+    screen = from_rows((row[1:] for row in rows), int(row), int(column), title=title)
     return screen, BUILT_IN[name.split(":")[0].split(".")[0]]
 
 
@@ -59,14 +59,14 @@ def wake_of(name):
 def test_the_reason_with_and_without_the_title(name):
     screen, profile = recorded(name)
     expected = REASONS[name.split(":")[1].split("-")[0]]
-    assert look(screen, profile).reason in expected
-    assert look(replace(screen, title=""), profile).reason in expected
+    assert read_screen(screen, profile).reason in expected
+    assert read_screen(replace(screen, title=""), profile).reason in expected
 
 
 @pytest.mark.parametrize("name", [name for name in RECORDINGS if ":paste" in name])
 def test_our_paste_is_recognised_unless_text_follows_it(name):
     def is_ours(screen, profile):
-        view, paste = look(screen, profile), render(wake_of(name))
+        view, paste = read_screen(screen, profile), render(wake_of(name))
         return view.shows(paste) or shows_collapsed(view, paste, profile)
 
     assert is_ours(*recorded(name))
@@ -88,7 +88,7 @@ def test_our_paste_is_recognised_unless_text_follows_it(name):
 )
 def test_only_characters_of_disputed_width_excuse_a_garbled_paste(name, sent, drawn, known):
     paste = render(replace(wake_of(name), body=f"{BODIES['501']} {sent}"))
-    view = look(*recorded(name, "[end of", f"{drawn} [end of"))
+    view = read_screen(*recorded(name, "[end of", f"{drawn} [end of"))
     assert view.shows(paste) is known
     assert not replace(view, texts=(f"{view.texts[0]}x",)).shows(paste)
     assert not replace(view, texts=(f"x{squeeze(paste.text)}",)).shows(paste)
@@ -96,9 +96,9 @@ def test_only_characters_of_disputed_width_excuse_a_garbled_paste(name, sent, dr
 
 def test_a_paste_is_recognised_in_a_pane_too_low_for_the_prompt():
     screen, profile = recorded("gemini.truecolor:paste-short")
-    cut = look(screen, profile).rows.start + 1
+    cut = read_screen(screen, profile).rows.start + 1
     low = replace(screen, lines=screen.lines[cut:], row=screen.row - cut)
-    assert look(low, profile).overflows(render(wake_of("paste-short")))
+    assert read_screen(low, profile).overflows(render(wake_of("paste-short")))
 
 
 @pytest.mark.parametrize("name", [name for name in RECORDINGS if ":quoting" in name])
@@ -111,13 +111,13 @@ def test_a_paste_is_recognised_in_a_pane_too_low_for_the_prompt():
     ],
 )  # fmt: skip
 def test_the_transcript_never_decides(name, text):
-    assert look(*recorded(name, "Working (3s • esc to interrupt)", text)).reason == "ready"
+    assert read_screen(*recorded(name, "Working (3s • esc to interrupt)", text)).reason == "ready"
 
 
 def test_a_codex_answer_that_copies_the_status_line_is_transcript():
     copied = "␛[2m• ␛[mWorking (3s • esc to interrupt)"
     screen, profile = recorded("codex:idle", "|\n|──", f"|{copied}\n|──")
-    assert look(screen, profile).reason == "ready"
+    assert read_screen(screen, profile).reason == "ready"
 
 
 @pytest.mark.parametrize(
@@ -128,14 +128,14 @@ def test_the_title_alone_makes_a_wake_wait(agent, title):
     for byte in f"\x1b]0;old\x07\x1b]2;{title}\x1b\\".encode():
         emulator.feed(bytes([byte]))
     screen, profile = recorded(f"{agent}:idle")
-    view = look(replace(screen, title=emulator.screen().title), profile)
+    view = read_screen(replace(screen, title=emulator.screen().title), profile)
     assert view.reason == "working"
     assert "title_busy" in view.evidence
 
 
 def test_a_draft_that_reads_like_the_placeholder_is_a_draft():
     screen, profile = recorded("opencode:idle")
-    assert look(replace(screen, column=48), profile).reason == "draft"
+    assert read_screen(replace(screen, column=48), profile).reason == "draft"
 
 
 class TurnStartsAfterPaste(Port):
@@ -143,7 +143,7 @@ class TurnStartsAfterPaste(Port):
         self.screen, self.profile = recorded("codex:idle")
 
     async def sight(self):
-        return Sight(screen=self.screen)
+        return Snapshot(screen=self.screen)
 
     async def paste(self, paste, *, bracketed):
         self.screen = replace(recorded("codex:paste-501")[0], title="⠋ shop")

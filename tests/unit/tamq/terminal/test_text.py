@@ -10,9 +10,9 @@ from corral.tamq.pty_host.emulator import Emulator
 from corral.tamq.terminal.base import Wake
 from corral.tamq.terminal.text import (
     SENDER_MAX_CHARS,
-    harmless,
+    escape_controls,
+    escape_label,
     is_rendering,
-    label,
     render,
     squeeze,
 )
@@ -54,7 +54,7 @@ def test_no_body_can_act_on_a_terminal(body: str) -> None:
 
 
 @given(st.text(st.characters(exclude_categories=["Cs", "Cc"]), max_size=300))
-def test_what_is_no_control_character_is_kept(body: str) -> None:
+def test_printable_text_is_unchanged(body: str) -> None:
     text = render(wake(body)).text
     assert text.split("\n", 1)[1] == f"{body}\n{END}"
 
@@ -70,7 +70,7 @@ def test_what_is_no_control_character_is_kept(body: str) -> None:
     ],
 )
 def test_control_characters_are_shown(body: str, shown: str) -> None:
-    assert harmless(body) == shown
+    assert escape_controls(body) == shown
 
 
 @given(bodies)
@@ -109,18 +109,18 @@ def test_a_forged_envelope_is_inside_of_the_real_one() -> None:
     ],
 )
 def test_a_sender_cannot_leave_its_field(sender: str, shown: str) -> None:
-    assert label(sender) == shown
+    assert escape_label(sender) == shown
     assert f"from {shown};" in render(wake("x", sender=sender)).head
 
 
-def test_squeezing_forgets_blanks_and_marks_only() -> None:
+def test_squeeze_drops_only_blanks_and_marks() -> None:
     assert squeeze("a b\n\tc\u00a0\u200dd e\u0301\ufe0f") == "abcdé"
     assert squeeze("a") != squeeze("A")
 
 
 @given(bodies)
 @example("e\u200b\u0301 \u1112\u1161\u11ab \u0939\u093f\u0928\u094d\u0926\u0940 \u2764\ufe0f")
-def test_what_our_own_emulator_shows_of_any_body_is_known(body: str) -> None:
+def test_any_body_is_recognised_on_the_emulator(body: str) -> None:
     text = render(wake(body), one_line=True).text
     emulator = Emulator(80, 60)
     emulator.feed(text.encode())
@@ -142,6 +142,6 @@ FAMILY = "a \U0001f469\u200d\U0001f469\u200d\U0001f467\u200d\U0001f466 b"
         ("a \U0001f469 bx", False),
     ],
 )
-def test_of_a_cluster_something_may_be_lost_but_nothing_added(shown: str, known: bool) -> None:
+def test_a_grapheme_cluster_may_lose_but_not_gain_characters(shown: str, known: bool) -> None:
     assert is_rendering(squeeze(shown), FAMILY) is known
     assert not is_rendering(squeeze("ab"), "abc")

@@ -6,7 +6,7 @@ from corral.tamq.terminal.base import Ready, Wake
 from corral.tamq.terminal.profiles import BUILT_IN
 from corral.tamq.terminal.screen import Screen, from_rows
 from corral.tamq.terminal.text import Paste, render
-from corral.tamq.terminal.view import View, look, shows_collapsed
+from corral.tamq.terminal.view import View, read_screen, shows_collapsed
 
 RULE = "\x1b[2;38;2;136;136;136m" + "─" * 80 + "\x1b[0m"
 HINT = '❯\u00a0\x1b[7mT\x1b[0m\x1b[2mry "fix typecheck errors"\x1b[0m'
@@ -46,7 +46,7 @@ def screen(*rows: str, row: int = 0, column: int = 0, height: int = 24) -> Scree
 
 
 def seen(profile: str, *rows: str, row: int = 0, column: int = 0) -> View:
-    return look(screen(*rows, row=row, column=column), BUILT_IN[profile])
+    return read_screen(screen(*rows, row=row, column=column), BUILT_IN[profile])
 
 
 def paste(body: str = "hello", attempt: int = 1) -> Paste:
@@ -146,7 +146,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_what_an_agent_shows(name: str) -> None:
+def test_agent_screen_readiness(name: str) -> None:
     profile, rows, reason = CASES[name]
     assert seen(profile, *rows).reason == reason
 
@@ -170,7 +170,7 @@ def test_what_an_agent_shows(name: str) -> None:
         (["", ""], 0, 0, "no_composer"),
     ],
 )
-def test_what_a_shell_shows(rows: list[str], row: int, column: int, reason: str) -> None:
+def test_shell_screen_readiness(rows: list[str], row: int, column: int, reason: str) -> None:
     assert seen("shell", *rows, row=row, column=column).reason == reason
 
 
@@ -187,7 +187,7 @@ def test_what_a_shell_shows(rows: list[str], row: int, column: int, reason: str)
         (["❯ 1. Yes"], 0, 0, "dialog"),
     ],
 )
-def test_what_a_plain_program_shows(rows: list[str], row: int, column: int, reason: str) -> None:
+def test_plain_program_readiness(rows: list[str], row: int, column: int, reason: str) -> None:
     assert seen("plain", *rows, row=row, column=column).reason == reason
 
 
@@ -200,7 +200,7 @@ def wrapped(text: str, prompt: str, width: int = 40) -> list[str]:
 
 
 @pytest.mark.parametrize("profile", ["claude-code", "codex"])
-def test_our_text_is_known_however_it_is_wrapped(profile: str) -> None:
+def test_a_wrapped_paste_is_recognised(profile: str) -> None:
     ours = paste("two\nlines that are long enough to be wrapped at this width")
     rows = wrapped(ours.text, "❯ " if profile == "claude-code" else "› ")
     for foot in (CODEX_FOOT, CODEX_FOOT_2, []):
@@ -212,7 +212,7 @@ def test_our_text_is_known_however_it_is_wrapped(profile: str) -> None:
         assert not view.shows(paste("another"))
 
 
-def test_our_text_with_somebody_elses_is_not_exactly_ours() -> None:
+def test_a_paste_mixed_with_a_draft_is_not_exact() -> None:
     ours = paste()
     for rows in (wrapped(ours.text + "x", "❯ "), wrapped("x" + ours.text, "❯ ")):
         view = seen("claude-code", RULE, *rows, RULE)
@@ -220,7 +220,7 @@ def test_our_text_with_somebody_elses_is_not_exactly_ours() -> None:
         assert view.holds_part_of(ours)
 
 
-def test_the_end_of_our_text_is_enough_only_where_the_rest_cannot_be_seen() -> None:
+def test_the_end_of_a_paste_suffices_only_if_scrolled() -> None:
     ours = paste("word " * 200)
     rows = wrapped(ours.text, "› ")
     tall = [f"› {rows[-18].strip()}", *rows[-17:]]
@@ -245,14 +245,14 @@ def test_a_text_that_fills_the_screen_is_known_by_its_end(profile: str, foot: li
     assert not seen(profile, *rows, *works).overflows(ours)
 
 
-def test_behind_a_line_end_text_is_no_longer_in_the_line() -> None:
+def test_submitted_text_is_not_a_draft() -> None:
     ours = render(Wake("7-" + "0f" * 16, 1, "local", "hello"), one_line=True)
     rows = [ours.text[at : at + 80] for at in range(0, len(ours.text), 80)]
     typed = screen(*rows, row=len(rows) - 1, column=len(rows[-1]))
-    assert look(typed, BUILT_IN["plain"]).shows(ours)
+    assert read_screen(typed, BUILT_IN["plain"]).shows(ours)
     entered = screen(*rows, row=len(rows), column=0)
-    assert not look(entered, BUILT_IN["plain"]).shows(ours)
-    assert look(entered, BUILT_IN["plain"]).state is Ready.READY
+    assert not read_screen(entered, BUILT_IN["plain"]).shows(ours)
+    assert read_screen(entered, BUILT_IN["plain"]).state is Ready.READY
 
 
 OURS = render(Wake("7-" + "0f" * 16, 1, "local", "hello"), one_line=True).text
@@ -272,14 +272,12 @@ def rows_of(text: str) -> list[str]:
         (["> " + OURS[:78], *rows_of(OURS[78:])], "draft", True),
     ],
 )
-def test_what_is_above_the_prompt_is_no_longer_typed(
-    below: list[str], reason: str, held: bool
-) -> None:
+def test_text_above_the_prompt_is_not_a_draft(below: list[str], reason: str, held: bool) -> None:
     ours = render(Wake("7-" + "0f" * 16, 1, "local", "hello"), one_line=True)
     rows = [*rows_of("> " + OURS), *below]
     column = len(rows[-1]) + (rows[-1] == ">")
     for echoed in (False, True):
-        view = look(
+        view = read_screen(
             screen(*rows, row=len(rows) - 1, column=column), BUILT_IN["plain"], echoed=echoed
         )
         assert view.reason == reason
@@ -291,13 +289,13 @@ def test_what_is_above_the_prompt_is_no_longer_typed(
     ("behind", "echoed", "shows"),
     [("> ", True, True), (">>> ", True, True), ("> x", True, False), ("> ", False, False)],
 )
-def test_a_prompt_behind_our_text_is_the_programs_where_the_kernel_echoes(
+def test_a_prompt_after_echoed_text_is_program_output(
     behind: str, echoed: bool, shows: bool
 ) -> None:
     ours = render(Wake("7-" + "0f" * 16, 1, "local", "hello"), one_line=True)
     rows = rows_of(OURS + behind)
     at = screen(*rows, row=len(rows) - 1, column=len(OURS + behind) % 80)
-    view = look(at, BUILT_IN["plain"], echoed=echoed)
+    view = read_screen(at, BUILT_IN["plain"], echoed=echoed)
     assert view.shows(ours) is shows
     assert view.state is Ready.DRAFT
     assert view.holds_part_of(ours)
