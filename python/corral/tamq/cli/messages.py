@@ -252,9 +252,10 @@ def rebind(
     """
     fields = {"op": "rebind", "endpoint_id": endpoint, "actor": actor or _user_name(), "why": why}
     place = Target.of(context)
-    receipts = [place.ask({**fields, "message_id": one}) for one in message_ids]
+    receipts = [place.ask({**fields, "message_id": ident}) for ident in message_ids]
     lines = [
-        f"{format_receipt(receipt)}, {'bound' if receipt['rebound'] else 'stays bound'} to {receipt['endpoint_id']}"
+        f"{format_receipt(receipt)}, {'bound' if receipt['rebound'] else 'stays bound'} "
+        f"to {receipt['endpoint_id']}"
         for receipt in receipts
     ]
     output.show({"messages": receipts}, "\n".join(lines))

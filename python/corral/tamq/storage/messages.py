@@ -134,7 +134,7 @@ def attempt_failed(
     times: Times,
     now_ms: int,
 ) -> Message:
-    """Record a failed attempt or an expired lease. Raises `StaleError` like `written`."""
+    """Record a failed attempt or an expired lease. Raises `StaleError` like `record_write`."""
     message = get(conn, ident)
     now = domain.attempt_failed(message.progress, serial, failure.reason, times, now_ms)
     end_attempt(conn, message, AttemptOutcome.FAILED, failure.reason, now_ms, typed=failure.typed)

@@ -386,7 +386,7 @@ class _Attempt:
         return read_snapshot(sight, sight.screen, self._profile)
 
     async def _view_when_idle(self, paste: Paste) -> View | None:
-        """Like `_read_view`, but wait a little for a turn to end while our text is in the composer."""
+        """Read the screen, waiting a little for a turn to end while our text is pasted."""
         view = None
         async for view in self._poll_views(IDLE_MAX_MS):
             if view is None or not view.working or not self._shows_paste(view, paste):
