@@ -3,7 +3,7 @@
 import urllib.parse
 from collections.abc import Iterator
 from dataclasses import dataclass
-from enum import StrEnum
+from functools import partial
 from typing import Final
 
 from corral.bridge.a2a import card as cards
@@ -14,26 +14,12 @@ from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError
 from corral.bridge.a2a.target import LOOPBACK, Address, Target
+from corral.core import findings
 from corral.core.clock import SystemClock
 from corral.core.errors import ConfigError
 
-
-class Severity(StrEnum):
-    """An error means that messages will fail; a warning, that they may or that it is unsafe."""
-
-    ERROR = "error"
-    WARNING = "warning"
-    NOTE = "note"
-
-
-@dataclass(frozen=True, slots=True)
-class Finding:
-    """`code` is stable. The hint says what to do next."""
-
-    code: str
-    severity: Severity
-    text: str
-    hint: str = ""
+_error = partial(findings.fault, "card")  # messages will fail
+_warning = partial(findings.warning, "card")  # they may fail, or the set-up is unsafe
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +27,7 @@ class Examination:
     """The findings for one agent. `card` is None if it could not be read."""
 
     agent: str
-    findings: tuple[Finding, ...]
+    findings: tuple[findings.Finding, ...]
     card: AgentCard | None = None
     endpoint: str = ""
     protocol: str = ""  # the observed version, or else the card's
@@ -49,7 +35,7 @@ class Examination:
     @property
     def healthy(self) -> bool:
         """Whether messages can be expected to arrive."""
-        return not any(finding.severity is Severity.ERROR for finding in self.findings)
+        return findings.is_healthy(self.findings)
 
 
 _FETCH_HINTS: Final = {
@@ -63,38 +49,38 @@ _FETCH_HINTS: Final = {
 }
 
 
-def explain_fetch_fault(fault: Fault) -> Finding:
+def explain_fetch_fault(fault: Fault) -> findings.Finding:
     """Explain why the card could not be fetched."""
     if fault.kind is Kind.AUTH and fault.code.startswith("a2a_http_"):
         hint = "the agent refuses the bridge's bearer token, or asks for one: see its token file"
         text = "the agent rejects the bridge's credentials"
-        return Finding(fault.code, Severity.ERROR, text, hint)
+        return _error(fault.code, text, hint)
     hint = _FETCH_HINTS.get(fault.code, "try the card's URL with curl")
     if fault.code.startswith("a2a_http_3"):
         hint = "redirects are not followed: set the URL that it leads to"
-    return Finding(fault.code, Severity.ERROR, "the agent's card cannot be fetched", hint)
+    return _error(fault.code, "the agent's card cannot be fetched", hint)
 
 
-def check_card(target: Target, card: AgentCard) -> Iterator[Finding]:
+def check_card(target: Target, card: AgentCard) -> Iterator[findings.Finding]:
     """Find mismatches between the card and the settings."""
     interface = card.choose_interface(target.version)
     offered = ", ".join(f"{entry.binding} {entry.declared}" for entry in card.interfaces)
     if interface is None and card.choose_interface(None) is not None:
         text = f"the setting is {target.version}, the card offers {offered}"
         hint = "leave the version to the card, unless the card is known to be wrong"
-        yield Finding("card_version_unlike_setting", Severity.WARNING, text, hint)
+        yield _warning("card_version_unlike_setting", text, hint)
     elif interface is None:
         text = f"the card offers {offered}, and the bridge speaks JSONRPC 1.0 and 0.3"
         hint = "ask the agent's operator for a JSON-RPC interface"
-        yield Finding("card_no_interface", Severity.ERROR, text, hint)
+        yield _error("card_no_interface", text, hint)
     elif target.endpoint is None and Address.parse(target.url).resolve_link(interface.url) is None:
         text = "the card points to another server"
         hint = "set the agent's endpoint to that URL if it is trusted with the bearer token"
-        yield Finding("card_other_server", Severity.ERROR, text, hint)
+        yield _error("card_other_server", text, hint)
     for uri in card.required:
         text = f"the agent requires the extension {uri}"
         hint = "the bridge does not support it: ask the agent's operator"
-        yield Finding("card_extension_required", Severity.ERROR, text, hint)
+        yield _error("card_extension_required", text, hint)
     yield from _check_idempotency(target, card)
     task_s, turn_s = target.task_timeout_s, card.turn_timeout_s
     if task_s is not None and turn_s is not None and task_s < turn_s:
@@ -102,10 +88,10 @@ def check_card(target: Target, card: AgentCard) -> Iterator[Finding]:
             f"the agent allows {turn_s:.0f} s per turn, but the bridge cancels after {task_s:.0f} s"
         )
         hint = f"set agents.{target.agent}.task_timeout_s to more than {turn_s:.0f}"
-        yield Finding("card_timeout_mismatch", Severity.WARNING, text, hint)
+        yield _warning("card_timeout_mismatch", text, hint)
 
 
-def check_target(target: Target) -> Iterator[Finding]:
+def check_target(target: Target) -> Iterator[findings.Finding]:
     """Find unsafe settings."""
     address = Address.parse(target.url)
     host = urllib.parse.urlsplit(address.origin).hostname
@@ -113,10 +99,10 @@ def check_target(target: Target) -> Iterator[Finding]:
     if clear and target.token_file is not None and host not in LOOPBACK:
         text = f"the bearer token travels unencrypted to {host}"
         hint = "use an https: URL"
-        yield Finding("token_in_the_clear", Severity.WARNING, text, hint)
+        yield _warning("token_in_the_clear", text, hint)
 
 
-def check_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[Finding]:
+def check_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[findings.Finding]:
     """Interpret the responses to a test request in each protocol version."""
     fault = tried[said]
     if fault is None:
@@ -125,15 +111,15 @@ def check_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[F
         auth = fault.kind is Kind.AUTH
         hint = "see its token file" if auth else "see the agent's own log"
         text = f"a test GetTask failed ({fault.code})"
-        yield Finding("agent_unhealthy", Severity.ERROR, text, hint)
+        yield _error("agent_unhealthy", text, hint)
         return
     if tried.get(said.other, fault) is None:
         text = f"the card declares {said} and the agent speaks {said.other}"
         hint = "correct the card; the bridge adapts unless the version is set"
-        yield Finding("card_version_mismatch", Severity.WARNING, text, hint)
+        yield _warning("card_version_mismatch", text, hint)
     else:
         text = f"the agent does not understand {said}, which its card declares"
-        yield Finding("card_version_mismatch", Severity.ERROR, text, "check the endpoint's URL")
+        yield _error("card_version_mismatch", text, "check the endpoint's URL")
 
 
 async def check_agent(target: Target) -> Examination:
@@ -141,7 +127,7 @@ async def check_agent(target: Target) -> Examination:
     try:
         caller = RpcClient({target.agent: target}, SystemClock())
     except ConfigError as error:
-        finding = Finding("url_invalid", Severity.ERROR, error.message, error.hint)
+        finding = _error("url_invalid", error.message, error.hint)
         return Examination(target.agent, (finding,))
     try:
         return await _check_card_and_endpoint(caller, target)
@@ -157,28 +143,28 @@ async def _check_card_and_endpoint(caller: RpcClient, target: Target) -> Examina
         card = cards.parse(body)
     except BadResponseError:
         text = "the response is not a valid agent card"
-        finding = Finding("card_invalid", Severity.ERROR, text, "set the full URL of the card")
+        finding = _error("card_invalid", text, "set the full URL of the card")
         return Examination(target.agent, (*check_target(target), finding))
-    findings = [*check_target(target), *check_card(target, card)]
+    problems = [*check_target(target), *check_card(target, card)]
     endpoint = await caller.endpoint(target.agent)
     if isinstance(endpoint, Fault):
-        return Examination(target.agent, tuple(findings), card)
+        return Examination(target.agent, tuple(problems), card)
     declared = endpoint.version
     faults = {declared: await caller.probe(target.agent, declared)}
     fault = faults[declared]
     if fault is not None and fault.code in errors.OTHER_VERSION:
         faults[declared.other] = await caller.probe(target.agent, declared.other)
-    findings += check_probe(declared, faults)
+    problems += check_probe(declared, faults)
     spoken = next((version for version, error in faults.items() if error is None), declared)
-    return Examination(target.agent, tuple(findings), card, endpoint.address.url, spoken.value)
+    return Examination(target.agent, tuple(problems), card, endpoint.address.url, spoken.value)
 
 
-def _check_idempotency(target: Target, card: AgentCard) -> Iterator[Finding]:
+def _check_idempotency(target: Target, card: AgentCard) -> Iterator[findings.Finding]:
     if target.idempotent and card.idempotent_for_s is None:
         text = "idempotent is set, but the card declares no retention: messages are not resent"
         hint = "unset it, or have the agent declare the extension with its retention"
-        yield Finding("card_not_idempotent", Severity.WARNING, text, hint)
+        yield _warning("card_not_idempotent", text, hint)
     elif not target.idempotent and card.idempotent_for_s is not None:
         text = "the card declares idempotency, but idempotent is not set"
         hint = "set idempotent = true, so that the bridge can retry after a lost response"
-        yield Finding("card_idempotent", Severity.NOTE, text, hint)
+        yield findings.Finding("card", findings.Level.OK, "card_idempotent", text, hint)
