@@ -19,7 +19,7 @@ QUICK = (
     r"contract/cowboy/streams/test_(acl|consumer).py(?!.*valkey)",
     "contract/tamq/test_contract.py",
     "contract/tamq/terminal/test_injection.py::test_a_draft_defers",
-    "contract/bridge/ledger/test_(admission|machine).py(?!.*pg15)",
+    "contract/bridge/ledger/test_(admission|following|machine).py(?!.*pg15)",
     "contract/gateway/test_stream.py::test_(message_goes|lost_answer)(?!.*valkey)",
     # Each crash point, killing the process that owns it.
     r"crash/test_boundaries.py::test_kill\[((cowboy|core)\..*-daemon|runner\..*-runner)\]",
@@ -33,7 +33,8 @@ SLOW = (
     ".*::test_a_planted_",  # mutations
     # Further kills at points that another quick test kills.
     "crash/test_tamq_kills.py::.*(into_a_pty|delivered_again|half_submitted|the_tmux_server)",
-    r"crash/test_bridge_kills.py::.*\[continuation.answered-(slow|quiz)\]",
+    r"crash/test_bridge_kills.py::.*\[(.*-(slow|quiz|show|direct)|claim.woken-.*|finish.c.*)\]",
+    r"crash/test_bridge_kills.py::.*\[(un)?pin.sent|.*\[(placeholder|part|question).committed",
 )
 # Stores, protocols and command lines: the places where a library's version matters.
 OLDEST = (

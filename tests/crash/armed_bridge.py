@@ -17,14 +17,13 @@ from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Ledger, Target
-from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.ports import Agents
 from corral.bridge.worker.context import AgentPolicy, Policy
-from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.core import logs
+from tests.contract.bridge.ledger.bridge import make_coordinator
 from tests.harness import armed
 from tests.harness.bridge.mutations import PLANTS
-from tests.harness.bridge.world import Contents, Remote
+from tests.harness.bridge.world import Remote
 
 
 def agents_of(config: dict[str, Any]) -> Agents:
@@ -58,14 +57,8 @@ async def run(config: dict[str, Any]) -> None:
 
     await asyncio.start_unix_server(take, config["intake"])
     async with Ledger(target, 8) as connections:
-        coordinator = Coordinator(
-            connections,
-            lambda heard: Session(target, heard),
-            Clients(agents_of(config), Remote(world, "rooms"), Contents()),
-            policy,
-            concurrency=config.get("concurrency", 8),
-            claim_interval_s=0.2,
-        )
+        clients = agents_of(config), Remote(world, "rooms")
+        coordinator = make_coordinator(connections, target, *clients, policy, config["concurrency"])
         await coordinator.run()
 
 

@@ -161,42 +161,20 @@ class Reason(StrEnum):
     UNDECRYPTABLE = "undecryptable"
 
 
-# The terminal state that each reason leads to.
-TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = {
+# The terminal state that each reason leads to: `denied`, unless it is listed.
+TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.DENIED) | {
     Reason.ANSWERED: State.DELIVERED,
     Reason.TASK_FAILED: State.DELIVERED,
-    Reason.TASK_REJECTED: State.DENIED,
-    Reason.TASK_CANCELED: State.DENIED,
-    Reason.CANCELED: State.DENIED,
-    Reason.REDACTED: State.DENIED,
-    Reason.AGENT_REFUSED: State.DENIED,
-    Reason.AUTH_REQUIRED: State.DENIED,
-    Reason.INPUT_TIMEOUT: State.DENIED,
     Reason.TASK_TIMEOUT: State.AMBIGUOUS,
     Reason.TASK_LOST: State.AMBIGUOUS,
     Reason.TASK_UNREACHABLE: State.DEAD,
     Reason.RESULT_TOO_LARGE: State.DEAD,
-    Reason.ANSWER_NOT_DELIVERED: State.DENIED,
     Reason.CALL_UNCERTAIN: State.AMBIGUOUS,
     Reason.AGENT_UNREACHABLE: State.DEAD,
-    Reason.AGENT_UNKNOWN: State.DENIED,
     Reason.ROOM_REFUSED: State.DEAD,
     Reason.REPLY_UNDELIVERABLE: State.DEAD,
     Reason.RETRIES_EXHAUSTED: State.DEAD,
     Reason.CONTROLS_EXHAUSTED: State.DEAD,
-    Reason.ROOM_QUEUE_FULL: State.DENIED,
-    Reason.GLOBAL_QUEUE_FULL: State.DENIED,
-    Reason.SENDER_RATE_LIMITED: State.DENIED,
-    Reason.ROOM_RATE_LIMITED: State.DENIED,
-    Reason.SENDER_NOT_ALLOWED: State.DENIED,
-    Reason.ROOM_NOT_ALLOWED: State.DENIED,
-    Reason.NOT_A_MEMBER: State.DENIED,
-    Reason.MESSAGE_TOO_OLD: State.DENIED,
-    Reason.ATTACHMENT_TOO_LARGE: State.DENIED,
-    Reason.ATTACHMENT_TYPE_REFUSED: State.DENIED,
-    Reason.ATTACHMENT_UNAVAILABLE: State.DENIED,
-    Reason.ROOM_ENCRYPTED: State.DENIED,
-    Reason.UNDECRYPTABLE: State.DENIED,
 }
 
 
@@ -242,8 +220,8 @@ def can_transition(state: State, target: State) -> bool:
 
 def poll_delay_s(elapsed_s: float, rng: random.Random) -> float:
     """The delay before the next `GetTask`, `elapsed_s` after the agent accepted the task."""
-    pause_s = min(max(POLL_FIRST_S, elapsed_s * POLL_SHARE), POLL_MAX_S)
-    return pause_s * (1 - POLL_JITTER * rng.random())
+    delay_s = min(max(POLL_FIRST_S, elapsed_s * POLL_SHARE), POLL_MAX_S)
+    return delay_s * (1 - POLL_JITTER * rng.random())
 
 
 def retry_delay_s(failures: int, initial_s: float, max_s: float, rng: random.Random) -> float:

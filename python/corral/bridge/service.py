@@ -42,8 +42,9 @@ from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
 from corral.bridge.settings import BridgeSettings
-from corral.bridge.worker.context import AgentPolicy, Homeserver, Policy
+from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
+from corral.bridge.worker.homeserver import Homeserver
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import CorralError, UnavailableError

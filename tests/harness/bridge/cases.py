@@ -5,17 +5,17 @@ and no message content remains in the ledger. A job's terminal state depends on 
 """
 
 import time
-from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL, Limits
-from corral.bridge.incoming import Cancel, Classified, Continuation
+from corral.bridge.domain import Limits
+from corral.bridge.incoming import Cancel, Classified
 from corral.local.servers.wait import at, until_true
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 from tests.harness.armed_process import PATIENCE_S
+from tests.harness.bridge.checker import ANSWER, BESIDE, check_invariants
 from tests.harness.bridge.world import World
 
 End = tuple[str, str]
@@ -23,7 +23,6 @@ ANSWERED: Final = ("delivered", "answered")
 UNCERTAIN: Final = ("ambiguous", "call_uncertain")
 CANCELED: Final = ("denied", "task_canceled")
 FULL: Final = ("denied", "queue_room_capacity_rejected")
-BESIDE: Final = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
 
 
 @dataclass(frozen=True)
@@ -156,51 +155,25 @@ class Person:
             agent.finish(after_polls=2)
 
     async def _answer(self) -> None:
-        answered: set[str] = set()
+        rooms, answered = self._world.rooms, 0
         while True:
             await at(time.monotonic() + 0.02)
-            for event in list(self._world.rooms.events):
-                if event.text.startswith("QUESTION ") and event.event_id not in answered:
-                    answered.add(event.event_id)
-                    root = str(event.content["thread"])
-                    reply = f"$answer{len(answered)}"
-                    await self._deliver(Continuation(reply, ROOM, ALICE, root, "blue", 0))
+            for question in rooms.questions()[answered:]:
+                answered += 1
+                await self._deliver(rooms.answer(question, ANSWER))
 
 
 def problems(
     case: Case, ends: tuple[End, ...], world: World, rows: list[Any], controls: list[Any]
 ) -> list[str]:
     """Return the violations in the final state."""
-    found = [f"{row['event_id']} is {row['state']}" for row in rows if row["state"] not in TERMINAL]
+    errors = check_invariants(world, rows, controls)
     if (got := tuple((row["state"], row["reason"]) for row in rows)) != ends:
-        found.append(f"ended as {got}, not {ends}")
-    for row in rows:
-        left = [name for name in ("prompt", "result", "artifacts") if row[name] is not None]
-        found += [f"{row['event_id']}: {name} is left in the ledger" for name in left]
-    found += [
-        f"control {control['kind']} is {control['state']}, payload {control['payload']!r}"
-        for control in controls
-        if control["state"] not in CONTROL_TERMINAL or control["payload"] is not None
-    ]
-    for what, calls in (("left", world.agent.sends), ("executed", world.agent.begun)):
-        often = Counter(call.message_id for call in calls)
-        found += [f"{ident[:8]} {what} {n} times" for ident, n in often.items() if n > 1]
-    if (most := Counter(world.agent.cancels).most_common(1)) and most[0][1] > 1:
-        found.append(f"cancelled {most[0][1]} times")
+        errors.append(f"ended as {got}, not {ends}")
     said = [one for one in world.rooms.said() if not one.startswith(BESIDE[:2])]
     wanted = list(case.said)
     if ends != case.ends:
         wanted = ["NOTICE call_uncertain" if end == UNCERTAIN else "done" for end in ends]
     if said != wanted:
-        found.append(f"the room has {said}, not {wanted}")
-    for kind in ("QUESTION", "PROGRESS"):
-        posted = sum(event.text.startswith(kind) for event in world.rooms.events)
-        planned = sum(control["kind"] == kind.lower() for control in controls)
-        if posted > planned:
-            found.append(f"{posted} events for {planned} controls: {kind}")
-    txns = [(event.room_id, event.txn_id) for event in world.rooms.events]
-    if len(txns) != len(set(txns)):
-        found.append("a transaction id made two events")
-    if world.rooms.pinned.get(ROOM):
-        found.append("the placeholder is pinned still")
-    return found
+        errors.append(f"the room has {said}, not {wanted}")
+    return errors

@@ -1,29 +1,15 @@
 """Invariants of the ledger, the agent and the rooms that must hold after any kills."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL_STATE_OF, Reason, State
 from corral.bridge.incoming import Mention
 from corral.bridge.ports import TaskState
-from tests.harness.bridge.cases import BESIDE
 from tests.harness.bridge.world import Event, World
 
-# The outcomes without a kill, by the first word of the mention (see `Agent`).
-ENDINGS: Mapping[str, frozenset[Reason]] = {
-    "reply": frozenset({Reason.ANSWERED}),
-    "task": frozenset({Reason.ANSWERED}),
-    "progress": frozenset({Reason.ANSWERED}),
-    "artifacts": frozenset({Reason.ANSWERED}),
-    "down": frozenset({Reason.ANSWERED}),
-    "ask": frozenset({Reason.ANSWERED}),
-    "show": frozenset({Reason.ANSWERED}),
-    "slow": frozenset({Reason.ANSWERED}),
-    "quiz": frozenset({Reason.ANSWERED}),
-    "stream": frozenset({Reason.ANSWERED}),
-    "fail": frozenset({Reason.TASK_FAILED}),
-}
+BESIDE = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
 # The user cancels at once, midway or too late.
 CANCELLED = frozenset({Reason.ANSWERED, Reason.TASK_CANCELED, Reason.CANCELED})
 # Always possible: the worker was killed during a call, or the room's queue was full.
@@ -34,7 +20,7 @@ UNDELIVERED = Reason.ANSWER_NOT_DELIVERED.value
 
 def told_once(event: Event) -> bool:
     """Whether an event is a mention's final message, or the placeholder edited into it."""
-    return not _beside(event) and "edits" not in event.content
+    return not _is_side_message(event) and "edits" not in event.content
 
 
 def told(world: World) -> Counter[str]:
@@ -47,8 +33,33 @@ def finished(world: World) -> set[str]:
     return {
         e.content["reply_to"]
         for e in world.rooms.events
-        if not (_beside(e) or e.text == "PLACEHOLDER" or e.content.get("corral.partial"))
+        if not (_is_side_message(e) or e.text == "PLACEHOLDER" or e.content.get("corral.partial"))
     }
+
+
+def check_invariants(world, rows, controls):
+    """Nothing is sent, executed or posted twice, and no content, open control or pin remains."""
+    errors = [
+        f"{row['event_id']}: content is left"
+        for row in rows
+        if any(row[column] is not None for column in ("prompt", "result", "artifacts"))
+    ]
+    errors += [
+        f"control {control['kind']} is {control['state']}, payload {control['payload']!r}"
+        for control in controls
+        if control["state"] not in CONTROL_TERMINAL or control["payload"] is not None
+    ]
+    for what, calls in (("left", world.agent.sends), ("begun", world.agent.begun)):
+        counts = Counter(call.message_id for call in calls)
+        errors += [f"{name[:8]} {what} {n} times" for name, n in counts.items() if n > 1]
+    counts = Counter(world.agent.cancels)
+    errors += [f"{task} was cancelled {n} times" for task, n in counts.items() if n > 1]
+    for kind in ("QUESTION", "PROGRESS"):
+        posted = sum(event.text.startswith(kind) for event in world.rooms.events)
+        planned = sum(control["kind"] == kind.lower() for control in controls)
+        if posted > planned:
+            errors.append(f"{posted} events for {planned} controls: {kind}")
+    return errors + [f"{room} has a pin still" for room, pins in world.rooms.pinned.items() if pins]
 
 
 def violations(
@@ -60,27 +71,22 @@ def violations(
 ) -> list[str]:
     """Return all violations. `cancelled` holds the events that a user tried to cancel."""
     rows = [row for row in rows if row["reason"] != UNDELIVERED]
-    found = _answers(world, rows, controls)
+    errors = check_invariants(world, rows, controls) + _check_answers(world, rows, controls)
     by_event = {mention.event_id: mention for mention in mentions}
     if sorted(row["event_id"] for row in rows) != sorted(by_event):
-        found.append("jobs and mentions differ")
+        errors.append("jobs and mentions differ")
     for row in rows:
         text = by_event[row["event_id"]].text if row["event_id"] in by_event else ""
-        found += _row(row, text, canceled=row["event_id"] in cancelled)
+        errors += _check_outcome(row, text, canceled=row["event_id"] in cancelled)
         if row["event_id"] in cancelled:
-            found += _cancel(row, text, world, controls)
-    found += [
-        f"control {control['kind']} is {control['state']}, payload {control['payload']!r}"
-        for control in controls
-        if control["state"] not in CONTROL_TERMINAL or control["payload"] is not None
-    ]
-    return found + _agent(world, rows) + _rooms(world, rows, controls, by_event)
+            errors += _check_cancel(row, text, world, controls)
+    return errors + _check_order(world, rows) + _check_replies(world, rows, by_event)
 
 
-def _answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list[str]:
+def _check_answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list[str]:
     """Each answer is applied to its own question or gets a notice. No question is repeated,
     except after an answer whose outcome is unknown."""
-    found = []
+    errors = []
     events = world.rooms.events
     notices = Counter(e.content["reply_to"] for e in events if e.text.endswith(UNDELIVERED))
     begun = {one.message_id for one in world.agent.begun}
@@ -88,7 +94,7 @@ def _answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list
     for answer in answers:
         outcomes = notices[answer["source_event"]] + (answer["message_id"] in begun)
         if outcomes > 1 or (not outcomes and answer["state"] != "ambiguous"):
-            found.append(f"answer {answer['source_event']} has {outcomes} outcomes")
+            errors.append(f"answer {answer['source_event']} has {outcomes} outcomes")
     posted = Counter(e.content["reply_to"] for e in events if e.text.startswith("QUESTION "))
     unknown = Counter(answer["job_id"] for answer in answers if answer["state"] == "ambiguous")
     by_message = {row["a2a_message_id"]: row for row in rows}
@@ -97,27 +103,25 @@ def _answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -> list
             continue
         count = posted[row["primary_event_id"]]
         if not task.answers <= count <= max(task.questions, 1) + unknown[row["job_id"]]:
-            found.append(f"{row['event_id']}: {count} questions for {task.answers} answers")
+            errors.append(f"{row['event_id']}: {count} questions for {task.answers} answers")
         named = [one.question_id for one in world.agent.begun if one.task_id == task.task_id]
         if named != [f"q{number + 1}" for number in range(len(named))]:
-            found.append(f"{row['event_id']}: answers were bound to {named}")
-    return found
+            errors.append(f"{row['event_id']}: answers were bound to {named}")
+    return errors
 
 
-def _row(row: Any, text: str, *, canceled: bool) -> list[str]:
+def _check_outcome(row: Any, text: str, *, canceled: bool) -> list[str]:
     name, reason = row["event_id"], Reason(row["reason"])
-    fine = CANCELLED if canceled else ENDINGS.get(text.partition(" ")[0], frozenset())
-    found = []
-    if reason not in fine | AT_ANY_TIME:
-        found.append(f"{name} ({text}) ended {reason.value}")
+    allowed = CANCELLED if canceled else {Reason.TASK_FAILED if text == "fail" else Reason.ANSWERED}
+    errors = []
+    if reason not in allowed | AT_ANY_TIME:
+        errors.append(f"{name} ({text}) ended {reason.value}")
     if State(row["state"]) is not TERMINAL_STATE_OF[reason]:
-        found.append(f"{name} is {row['state']} for {reason.value}")
-    if any(row[column] is not None for column in ("prompt", "result", "artifacts")):
-        found.append(f"{name}: content is left")
-    return found
+        errors.append(f"{name} is {row['state']} for {reason.value}")
+    return errors
 
 
-def _cancel(row, text, world, controls):
+def _check_cancel(row, text, world, controls):
     """The room and the agent agree on a cancellation. A quiz is cancelled while it waits for an
     answer, so that must succeed unless a kill interrupted the call."""
     name, reason = row["event_id"], Reason(row["reason"])
@@ -139,14 +143,9 @@ def _cancel(row, text, world, controls):
     return [f"{name}: its cancellation was lost"] if lost else []
 
 
-def _agent(world: World, rows: Sequence[Any]) -> list[str]:
-    """No message was sent or executed twice, and each room's mentions ran in order."""
-    found = []
-    for what, calls in (("left", world.agent.sends), ("begun", world.agent.begun)):
-        often = Counter(call.message_id for call in calls)
-        found += [f"{ident[:8]} {what} {n} times" for ident, n in often.items() if n > 1]
-    often = Counter(world.agent.cancels)
-    found += [f"{task} was cancelled {n} times" for task, n in often.items() if n > 1]
+def _check_order(world: World, rows: Sequence[Any]) -> list[str]:
+    """Each room's mentions ran in order."""
+    errors = []
     numbers = {row["a2a_message_id"]: (row["room_id"], row["seq"]) for row in rows}
     last: dict[str, int] = {}
     for one in world.agent.begun:
@@ -154,45 +153,37 @@ def _agent(world: World, rows: Sequence[Any]) -> list[str]:
             continue
         room, number = numbers.get(one.message_id, ("", 0))
         if number < last.get(room, 0):
-            found.append(f"order in {room}: {number} after {last[room]}")
+            errors.append(f"order in {room}: {number} after {last[room]}")
         last[room] = number
         if not number:
-            found.append(f"{one.message_id[:8]} was invented")
-    return found
+            errors.append(f"{one.message_id[:8]} was invented")
+    return errors
 
 
-def _rooms(
-    world: World, rows: Sequence[Any], controls: Sequence[Any], by_event: Mapping[str, Mention]
-) -> list[str]:
+def _check_replies(world, rows, by_event):
     """Each mention has exactly one final reply or notice."""
     events, count = world.rooms.events, told(world)
-    found = [f"{name} was told {count[name]} times" for name in by_event if count[name] != 1]
-    found += [f"{name} was told, and nobody asked" for name in count if name not in by_event]
+    errors = [f"{name} was told {count[name]} times" for name in by_event if count[name] != 1]
+    errors += [f"{name} was told, and nobody asked" for name in count if name not in by_event]
     shown = {str(e.content.get("edits", e.event_id)): e for e in events}
-    found += [
+    errors += [
         f"{event.content['reply_to']} has a placeholder still"
         for event in shown.values()
         if event.text == "PLACEHOLDER" or event.content.get("corral.partial")
     ]
-    texts = {str(e.content["reply_to"]): e.text for e in shown.values() if not _beside(e)}
+    texts = {str(e.content["reply_to"]): e.text for e in shown.values() if not _is_side_message(e)}
     for row in rows:
         mention = by_event.get(row["event_id"])
         if mention is not None and row["reason"] == Reason.ANSWERED.value:
             wanted = answer_to(mention.text)
             if texts.get(row["event_id"]) != wanted:
-                found.append(
+                errors.append(
                     f"{row['event_id']} got {texts.get(row['event_id'])!r}, not {wanted!r}"
                 )
-    for kind in ("QUESTION", "PROGRESS"):
-        posted = sum(event.text.startswith(kind) for event in events)
-        planned = sum(control["kind"] == kind.lower() for control in controls)
-        if posted > planned:
-            found.append(f"{posted} events for {planned} controls: {kind}")
-    found += [f"{room} has a pin still" for room, pins in world.rooms.pinned.items() if pins]
-    return found
+    return errors
 
 
-def _beside(event: Event) -> bool:
+def _is_side_message(event: Event) -> bool:
     return event.text.startswith((*BESIDE, f"NOTICE {UNDELIVERED}"))
 
 

@@ -10,11 +10,8 @@ def _send_again() -> None:
     """Resend a call whose outcome is unknown."""
     from corral.bridge.worker import submit
 
-    async def eager(machine: Any, code: str) -> None:
-        del code
-        await submit._record_response(
-            machine, await machine.agents.send(submit._submission(machine))
-        )
+    async def eager(run, _code):
+        await submit._record_response(run, await submit._send_message(run))
 
     submit._recover_call = eager
 
@@ -39,7 +36,7 @@ def _new_control_ids() -> None:
 
 def _call_before_commit() -> None:
     """Record the attempt only after the agent has responded."""
-    from corral.bridge.ledger.jobs import LeasedJob
+    from corral.bridge.ledger.lease import LeasedJob
 
     change, late = LeasedJob.change, {}
 

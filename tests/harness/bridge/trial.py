@@ -20,7 +20,7 @@ from typing import Any
 
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.incoming import Cancel, Conflict, Continuation
+from corral.bridge.incoming import Cancel, Conflict
 from corral.bridge.ledger.database import Ledger, Target
 from corral.core.errors import CorralError
 from corral.local.servers.postgres import PostgresServer
@@ -128,6 +128,7 @@ class Run:
             mention(f"m{n}", text=text.format(n=n), room=f"!r{n % trial.rooms}")
             for n, text in enumerate(self.texts)
         ]
+        self.answers = []
         self.acknowledged: list[str] = []
         self.cancelled: set[str] = set()
 
@@ -155,10 +156,11 @@ class Run:
                 rows, controls = await over(self.ledger, self.trial.jobs)
                 for task in beside:
                     task.cancel()
-            self.result.ends = Counter(str(row["reason"]) for row in rows)
-            del self.result.ends[UNDELIVERED]  # notices for answers, not for mentions
+            self.result.ends = Counter(row["reason"] for row in rows if row["event_id"][1] == "m")
+            jobs = {row["event_id"] for row in rows if row["reason"] != UNDELIVERED}
+            prompts = self.mentions + [late for late in self.answers if late.event_id in jobs]
             self.result.violations += violations(
-                self.mentions, frozenset(self.cancelled), self.world, rows, controls
+                prompts, frozenset(self.cancelled), self.world, rows, controls
             )
         except* CorralError as errors:
             self.result.violations += [
@@ -227,7 +229,6 @@ class Run:
     async def person(self) -> None:
         """Answer questions, and send the planned cancellations after random delays."""
         rng = random.Random(f"person:{self.trial.seed}")
-        answers = 0
         due = {
             one.event_id: (one, rng.uniform(0.0, 0.8))
             for one, text in zip(self.mentions, self.texts, strict=True)
@@ -252,12 +253,9 @@ class Run:
                         questions_left[name] -= 1
                         if not questions_left[name]:
                             await self.cancel(name, event.room_id)
-                    answers += 1
-                    root, reply = str(event.content["thread"]), f"$answer{answers}"
-                    replies = [
-                        Continuation(f"{reply}-{n}", event.room_id, ALICE, root, ANSWER, n)
-                        for n in range(2 if rng.random() < TWICE_SHARE else 1)
-                    ]
+                    count = 2 if rng.random() < TWICE_SHARE else 1
+                    replies = [self.world.rooms.answer(event, ANSWER) for _ in range(count)]
+                    self.answers += replies
                     await self.workers[0].deliver(*replies)
             for name in self.acknowledged:
                 began.setdefault(name, time.monotonic())

@@ -1,4 +1,4 @@
-"""Stubs for the bridge's peers: a scripted agent, and rooms that record events.
+"""Stubs for the bridge's peers: a scripted agent, and a homeserver whose rooms record events.
 
 The message text controls the agent (see `Agent.send`). The rooms number and keep every event, and
 deduplicate by transaction id (per room, for any sender). They never reject or reorder events as a
@@ -14,34 +14,29 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+from corral.bridge.incoming import Mention
+from corral.bridge.limits import RoomRules
+from corral.bridge.matrix.activity import Activity
+from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.matrix.messages import HOW_TO_ANSWER
 from corral.bridge.ports import (
     Artifact,
     AuthFailed,
     Canceled,
-    CancelResult,
     Card,
-    CardResult,
-    Content,
-    FindEventResult,
-    FindResult,
     Forbidden,
     Found,
-    GetResult,
     Joined,
-    JoinResult,
     NotCancelable,
     NotFound,
     NotSent,
     Pins,
-    PinsResult,
-    Place,
     PossiblySent,
-    PostResult,
     Refused,
     Reply,
-    SendResult,
     Sent,
     Submission,
     Task,
@@ -50,9 +45,10 @@ from corral.bridge.ports import (
     TaskView,
     Unreachable,
     Uploaded,
-    UploadResult,
 )
+from corral.bridge.worker.homeserver import Homeserver
 from corral.local.servers.wait import until_true
+from tests.contract.bridge.ledger.kit import ALICE, BOB
 from tests.harness.armed_process import PATIENCE_S
 
 
@@ -130,10 +126,10 @@ class Agent:
     cancels: list[str] = field(default_factory=list)
     tasks: dict[str, OneTask] = field(default_factory=dict)
     tries: dict[str, int] = field(default_factory=dict)
-    card_answer: CardResult = field(default_factory=lambda: Card("agent", "1.0"))
+    card_answer: Any = field(default_factory=lambda: Card("agent", "1.0"))
     idempotent: bool = False
     unsent: list[NotSent | AuthFailed] = field(default_factory=list)  # next results for controls
-    get_answers: list[GetResult] = field(default_factory=list)  # returned before the real state
+    get_answers: list[Any] = field(default_factory=list)  # returned before the real state
     _answering: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def finish(self, *, after_polls: int = 0) -> None:
@@ -149,10 +145,10 @@ class Agent:
             await until_true(lambda: self.gets > before, PATIENCE_S, "a poll")
             yield
 
-    async def card(self, agent: str) -> CardResult:
+    async def card(self, agent: str):
         return self.card_answer
 
-    async def send(self, submission: Submission) -> SendResult:
+    async def send(self, submission: Submission):
         if submission.task_id is not None and self.unsent:
             return self.unsent.pop(0)
         if submission.task_id is not None:
@@ -173,7 +169,7 @@ class Agent:
         self.begun.append(submission)
         return self._begin(submission, word, rest)
 
-    def _begin(self, submission: Submission, word: str, rest: str) -> SendResult:
+    def _begin(self, submission: Submission, word: str, rest: str):
         context_id = submission.context_id or f"context-{len(self.begun)}"
         if word == "reply":
             return Reply(rest, context_id)
@@ -210,7 +206,7 @@ class Agent:
                 return PossiblySent("connection_lost")
         return Task(task.view())
 
-    def _continue(self, submission: Submission) -> SendResult:
+    def _continue(self, submission: Submission):
         self.sends.append(submission)
         task = self.tasks.get(submission.task_id or "")
         if task is None or task.state is not TaskState.INPUT_REQUIRED:
@@ -223,7 +219,7 @@ class Agent:
             task.state = TaskState.WORKING
         return Reply(task.text, task.context_id) if task.direct else Task(task.view())
 
-    async def get(self, agent: str, task_id: str) -> GetResult:
+    async def get(self, agent: str, task_id: str):
         self.gets += 1
         async with self._answering:
             if self.get_answers:
@@ -231,7 +227,7 @@ class Agent:
             task = self.tasks.get(task_id)
             return TaskGone() if task is None else Task(task.polled())
 
-    async def cancel(self, agent: str, task_id: str) -> CancelResult:
+    async def cancel(self, agent: str, task_id: str):
         if self.unsent:
             return self.unsent.pop(0)
         self.cancels.append(task_id)
@@ -243,7 +239,7 @@ class Agent:
         task.state = TaskState.CANCELED
         return Canceled(task.view())
 
-    async def find(self, agent: str, context_id: str, message_id: str) -> FindResult:
+    async def find(self, agent: str, context_id: str, message_id: str):
         for task in self.tasks.values():
             if (task.context_id, task.submission.message_id) == (context_id, message_id):
                 return Task(task.view())
@@ -263,27 +259,73 @@ class Event:
         return str(self.content["body"])
 
 
+class Ghosts:
+    """The part of the Matrix client that makes no request."""
+
+    options = SimpleNamespace(ghosts=("scout", "other"))
+
+    def user_id(self, ghost):
+        return f"@{ghost}:example.org"
+
+    def homeserver(self):
+        rules = RoomRules(message_age_max_s=86_400, attachment_max_bytes=1_000_000)
+        return Homeserver(self, RoomDirectory(self), Activity(self), rules, lambda: False)
+
+
 @dataclass
-class Rooms:
+class Rooms(Ghosts):
     """Records sent events. Each call of `send` first consumes one of `problems`, if any."""
 
     events: list[Event] = field(default_factory=list)
-    sends: int = 0
     pinned: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    pin_writes: int = 0
     pins_forbidden: bool = False
     joined: set[tuple[str, str]] = field(default_factory=set)
     must_join: bool = False
-    problems: list[PostResult] = field(default_factory=list)
+    problems: list[Any] = field(default_factory=list)
     faulty: set[str] = field(default_factory=set)  # ghosts that trigger an internal error
     uploads: int = 0
     numbers: "itertools.count[int]" = field(default_factory=itertools.count)
     sent: dict[tuple[str, str], str] = field(default_factory=dict)  # by room and transaction id
+    timeline: dict[str, dict[str, Any]] = field(default_factory=dict)  # what `event` returns
+    states: dict[tuple[str, str], Any] = field(default_factory=dict)  # by room and event type
+    absent: set[str] = field(default_factory=set)  # ghosts that are in no room
 
-    async def send(
-        self, ghost: str, room_id: str, txn_id: str, event_type: str, content: Content
-    ) -> PostResult:
-        self.sends += 1
+    def record(self, event_id, sender, body, reply_to):
+        self.timeline[event_id] = {
+            "sender": sender,
+            "origin_server_ts": time.time_ns() // 1_000,  # finer than ms, so that no two are equal
+            "content": {"body": body, "m.relates_to": {"m.in_reply_to": {"event_id": reply_to}}},
+        }
+
+    def answer(self, question, text, sender=ALICE, **fields):
+        """A person writes in the question's thread. Returns what the intake makes of that."""
+        fields = {"follows": question.event_id, "age_s": 0.0, **fields}
+        event_id, thread = f"$answer{next(self.numbers)}", question.content["thread"]
+        self.record(event_id, sender, text, fields["follows"])
+        source = event_id, question.room_id, sender, question.ghost
+        return Mention(*source, text, 0, thread_root=thread, **fields)
+
+    def questions(self):
+        return [event for event in self.events if event.text.startswith("QUESTION ")]
+
+    async def event(self, ghost, room_id, event_id):
+        return self.timeline.get(event_id, Forbidden("m_not_found"))
+
+    async def state(self, ghost, room_id, kind, key=""):
+        return self.states.get((room_id, kind), {})
+
+    async def joined_members(self, ghost, room_id):
+        return frozenset([ALICE, BOB, *map(self.user_id, {*self.options.ghosts} - self.absent)])
+
+    async def invitations(self, ghost):
+        return []
+
+    async def set_typing(self, *_):
+        pass
+
+    mark_read = set_typing
+
+    async def send(self, ghost, room_id, txn_id, event_type, content):
         if ghost in self.faulty:
             raise KeyError(ghost)
         if self.problems:
@@ -292,37 +334,35 @@ class Rooms:
             return Forbidden("m_forbidden")
         if (known := self.sent.get((room_id, txn_id))) is not None:
             return Sent(known)
-        made = Event(f"$ours{next(self.numbers)}", ghost, room_id, txn_id, dict(content))
-        self.events.append(made)
-        self.sent[room_id, txn_id] = made.event_id
-        return Sent(made.event_id)
+        event = Event(f"$ours{next(self.numbers)}", ghost, room_id, txn_id, dict(content))
+        self.events.append(event)
+        self.sent[room_id, txn_id] = event.event_id
+        ending = HOW_TO_ANSWER if event.text.startswith("QUESTION ") else ""
+        self.record(event.event_id, self.user_id(ghost), event.text + ending, content["reply_to"])
+        return Sent(event.event_id)
 
-    async def join(self, ghost: str, room_id: str) -> JoinResult:
+    async def join(self, ghost: str, room_id: str):
         self.joined.add((ghost, room_id))
         return Joined()
 
-    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventResult:
+    async def find(self, ghost: str, room_id: str, our_id: str):
         for event in self.events:
             if event.content["our_id"] == our_id:
                 return Found(event.event_id)
         return Found(None)
 
-    async def pins(self, ghost: str, room_id: str) -> PinsResult:
+    async def pins(self, ghost: str, room_id: str):
         return Pins(self.pinned.get(room_id, ()))
 
-    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]) -> PostResult:
+    async def set_pins(self, ghost: str, room_id: str, event_ids: Sequence[str]):
         if self.pins_forbidden:
             return Forbidden("m_forbidden")
-        self.pin_writes += 1
         self.pinned[room_id] = tuple(event_ids)
         return Sent(f"$pin{next(self.numbers)}")
 
-    async def upload(self, ghost: str, data: bytes, media_type: str, name: str) -> UploadResult:
+    async def upload(self, *_):
         self.uploads += 1
         return Uploaded(f"mxc://example.org/{self.uploads}")
-
-    async def power_level(self, room_id: str, user: str) -> int | None:
-        return None
 
     def said(self, room_id: str | None = None) -> list[str]:
         """The visible messages in order, with edits applied."""
@@ -336,48 +376,36 @@ class Rooms:
 class Contents:
     """Minimal event contents that identify their kind."""
 
-    def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
-        parts = text.split("|")
-        first = self._made(("FAILED " if failed else "") + parts[0], place, our_id)
-        return [
-            first,
-            *(self._made(part, place, f"{our_id}-{n}") for n, part in enumerate(parts[1:])),
-        ]
+    def answer(self, place, text, *, failed, our_id):
+        first, *rest = text.split("|")
+        further = (_content(part, place, f"{our_id}-{n}") for n, part in enumerate(rest))
+        return [_content(("FAILED " if failed else "") + first, place, our_id), *further]
 
-    def edit(
-        self, place: Place, primary: str, text: str, *, failed: bool, our_id: str
-    ) -> Sequence[Content]:
+    def edit(self, place, primary, text, *, failed, our_id):
         first, *rest = self.answer(place, text, failed=failed, our_id=our_id)
         return [{**first, "edits": primary}, *rest]
 
-    def notice(self, place: Place, reason: str, *, our_id: str) -> Content:
-        return self._made(f"NOTICE {reason}", place, our_id)
+    def notice(self, place, reason, *, our_id):
+        return _content(f"NOTICE {reason}", place, our_id)
 
-    def edit_notice(self, place: Place, primary: str, reason: str, *, our_id: str) -> Content:
+    def edit_notice(self, place, primary, reason, *, our_id):
         return {**self.notice(place, reason, our_id=our_id), "edits": primary}
 
-    def placeholder(self, place: Place, *, our_id: str) -> Content:
-        return self._made("PLACEHOLDER", place, our_id)
+    def placeholder(self, place, *, our_id):
+        return _content("PLACEHOLDER", place, our_id)
 
-    def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
-        return {**self._made(f"{kind.upper()} {text}", place, our_id)}
+    def threaded(self, place, text, *, kind, our_id):
+        return _content(f"{kind.upper()} {text}", place, our_id)
 
-    def fits(self, artifact: Artifact) -> bool:
+    def fits(self, artifact):
         return True
 
-    def artifact(
-        self, place: Place, artifact: Artifact, uri: str | None, *, our_id: str
-    ) -> Content:
-        return self._made(f"ARTIFACT {artifact.name}", place, our_id)
+    def artifact(self, place, artifact, uri, *, our_id):
+        return _content(f"ARTIFACT {artifact.name}", place, our_id)
 
-    @staticmethod
-    def _made(text: str, place: Place, our_id: str) -> Content:
-        return {
-            "body": text,
-            "our_id": our_id,
-            "reply_to": place.reply_to,
-            "thread": place.thread_root,
-        }
+
+def _content(text, place, our_id):
+    return {"body": text, "our_id": our_id, "reply_to": place.reply_to, "thread": place.thread_root}
 
 
 @dataclass
@@ -403,7 +431,7 @@ class World:
             writer.close()
 
 
-class Remote:
+class Remote(Ghosts):
     """A proxy that forwards method calls to the world's agent or rooms in another process."""
 
     def __init__(self, path: Path, side: str) -> None:

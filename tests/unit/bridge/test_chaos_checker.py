@@ -145,15 +145,3 @@ def test_kills_of_an_idle_bridge_prove_nothing() -> None:
     total.add(Result(Trial(2), kills=4, kills_in_flight=1))
     assert total.in_flight_share == pytest.approx(3 / 8)
     assert not total.ok
-
-
-def test_a_failed_seed_is_repeated_with_its_sizes(capsys: pytest.CaptureFixture[str]) -> None:
-    total = chaos.Total(1, ())
-    total.add(Result(Trial(5, jobs=9), ["broken"], kills=1, kills_in_flight=1))
-    assert (total.ok, total.failed) == (False, [5])
-    assert "./corral chaos bridge --seeds 1 --seed 5 --jobs 9;" in capsys.readouterr().out
-
-
-@pytest.mark.parametrize("wrong", [["--seeds", "0"], [], ["--seeds", "1", "--at-once", "0"]])
-def test_wrong_options_are_refused(wrong: list[str]) -> None:
-    assert chaos.main(wrong) == 64

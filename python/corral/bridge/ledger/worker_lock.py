@@ -136,7 +136,9 @@ class Session:
                     await lost.wait()
                 return
             with faults_named():
-                if not await connection.fetchval(SQL["lives"], self.worker_id, self._lock_id):
+                if not await connection.fetchval(
+                    SQL["worker_is_alive"], self.worker_id, self._lock_id
+                ):
                     raise LedgerError("the database session was lost")
 
     def _on_notification(self, _connection: Any, _pid: int, _channel: str, payload: object) -> None:

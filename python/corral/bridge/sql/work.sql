@@ -96,7 +96,7 @@ SELECT set_config('idle_in_transaction_session_timeout', $1, true);
 -- Take the intake lock, which lasts until the transaction ends.
 SELECT pg_try_advisory_xact_lock(1129272898, 4);
 
--- name: lives
+-- name: worker_is_alive
 -- Whether this worker is registered and this connection holds its lock.
 SELECT EXISTS (SELECT FROM bridge_workers WHERE worker_id = $1)
    AND EXISTS (SELECT FROM pg_locks
@@ -113,7 +113,7 @@ SELECT w.*, EXISTS (
        ) AS alive
   FROM bridge_workers AS w WHERE worker_id <> $1;
 
--- name: cut_off
+-- name: terminate_stalled
 -- Terminate bridge connections that block another and have stalled for $1 inside a statement, such
 -- as between prepare and execute. The server does not see them as idle, so no timeout applies.
 SELECT pg_terminate_backend(still.pid) FROM pg_stat_activity AS still
@@ -138,7 +138,7 @@ UPDATE bridge_delegations AS d
                               AND c.kind IN ('cancel', 'continuation')))
 RETURNING job_id;
 
--- name: forget_workers
+-- name: purge_workers
 -- Delete dead workers, unless they have reconnected or still own a job.
 DELETE FROM bridge_workers AS w
  WHERE worker_id = ANY ($1::text[])
@@ -170,7 +170,7 @@ UPDATE bridge_delegations
        generation = generation + 1
  WHERE job_id = $1 AND notice_pending IS NOT NULL;
 
--- name: forget_jobs
+-- name: purge_jobs
 -- Purge delivered and denied jobs after the retention period ($1).
 DELETE FROM bridge_delegations
  WHERE job_id IN (
@@ -180,7 +180,7 @@ DELETE FROM bridge_delegations
       LIMIT $2)
 RETURNING job_id;
 
--- name: forget_transactions
+-- name: purge_transactions
 DELETE FROM bridge_appservice_transactions
  WHERE id IN (
      SELECT id FROM bridge_appservice_transactions AS t
@@ -189,6 +189,6 @@ DELETE FROM bridge_appservice_transactions
       LIMIT $2)
 RETURNING id;
 
--- name: forget_markers
+-- name: purge_markers
 DELETE FROM bridge_processed_events
  WHERE processed_at < statement_timestamp() - interval '24 hours';

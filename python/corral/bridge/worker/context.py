@@ -5,38 +5,23 @@ import contextlib
 import json
 import random
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, cast
 
-from corral.bridge import crashpoints, domain, ids
+from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content
-from corral.bridge.domain import TERMINAL_STATE_OF, Limits, Reason, State, storable
-from corral.bridge.ledger.jobs import Change, Job, LeasedJob
-from corral.bridge.limits import RoomRules
-from corral.bridge.matrix.activity import Activity
-from corral.bridge.matrix.directory import RoomDirectory
-from corral.bridge.ports import (
-    Agents,
-    Artifact,
-    AuthFailed,
-    Contents,
-    NotSent,
-    PossiblySent,
-    Reply,
-    Rooms,
-    Submission,
-    Unreachable,
-)
+from corral.bridge.domain import Limits, Reason, State, storable
+from corral.bridge.ledger.jobs import Change, Job
+from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.worker.homeserver import Homeserver
 from corral.core.crashpoints import crashpoint
-
-if TYPE_CHECKING:  # mautrix is slow to import
-    from corral.bridge.matrix.client import MatrixRooms
 
 AVAILABLE_S: Final = 60.0  # a peer counts as available for this long after a response
 AUTH_FAILURE_TTL_S: Final = 60.0  # an auth failure expires this long after its backoff ends
 IN_PROCESS_DELAY_MAX_S: Final = 5.0  # a longer delay releases the lease
+_SEND_ONLY: Final = cast(Homeserver, None)  # replaced at construction
 
 
 class Released(Exception):
@@ -94,7 +79,9 @@ class AuthBackoff:
 
     def record_response(self, side: str, response: object) -> None:
         """Record a response. Any definite one shows that our credentials work."""
-        if not isinstance(response, AuthFailed | Unreachable | NotSent | PossiblySent):
+        if not isinstance(
+            response, ports.AuthFailed | ports.Unreachable | ports.NotSent | ports.PossiblySent
+        ):
             self.record_success(side)
 
     @property
@@ -108,30 +95,27 @@ class AuthBackoff:
         return [side for side, until in self._until.items() if until > now]
 
 
-@dataclass(frozen=True, slots=True)
-class Homeserver:
-    """Room state, downloads and typing. A worker without it only sends events."""
-
-    client: "MatrixRooms"
-    directory: RoomDirectory
-    activity: Activity
-    rules: RoomRules
-    follows_rooms: Callable[[], bool]  # transactions keep this process's directory current
-
-
 @dataclass(slots=True)
 class JobRun:
     """A running job and the dependencies of its steps."""
 
     held: LeasedJob
-    agents: Agents
-    rooms: Rooms
-    contents: Contents
+    agents: ports.Agents
+    rooms: ports.Rooms
+    contents: ports.Contents
     policy: Policy
     pauses: AuthBackoff
     rng: random.Random
-    files: tuple[Artifact, ...] = ()  # attachments of the message being sent
-    homeserver: Homeserver | None = None
+    files: tuple[ports.Artifact, ...] = ()  # attachments of the message being sent
+    homeserver: Homeserver = _SEND_ONLY
+
+    def __post_init__(self) -> None:
+        if self.homeserver is _SEND_ONLY:
+            self.homeserver = Homeserver.send_only(self.rooms)
+
+    @property
+    def lease(self) -> LeasedJob:
+        return self.held
 
     @property
     def job(self) -> Job:
@@ -143,8 +127,6 @@ class JobRun:
 
     def show_typing(self) -> contextlib.AbstractContextManager[None]:
         """Show the ghost as typing for the duration of the block."""
-        if self.homeserver is None:
-            return contextlib.nullcontext()
         return self.homeserver.activity.typing(self.job.ghost, self.job.room_id)
 
     async def commit_result(
@@ -152,32 +134,30 @@ class JobRun:
         reason: Reason,
         *,
         text: str = "",
-        artifacts: Sequence[Artifact] = (),
+        artifacts: Sequence[ports.Artifact] = (),
         context_id: str | None = None,
         task_id: str | None = None,
         code: str | None = None,
         together: Sequence[Change] = (),
     ) -> None:
         """Commit the job's outcome and reply, atomically with the changes in `together`."""
-        result = (
-            "result",
-            TERMINAL_STATE_OF[reason].value,
-            reason.value,
-            storable(text) if text else None,
-            pack_artifacts(artifacts) if artifacts else None,
-            context_id,
-            None if code is None else domain.error_code(code),
-            task_id,
+        await self.lease.store_result(
+            reason,
+            text=storable(text) or None,
+            files=pack_artifacts(artifacts) if artifacts else None,
+            context_id=context_id,
+            task_id=task_id,
+            code=code,
+            together=together,
         )
-        await (self.held.commit(*together, result) if together else self.held.change(*result))
         crashpoint(crashpoints.RESULT)
 
     def build_submission(
         self, message_id: str, text: str | None, task_id: str | None
-    ) -> Submission:
+    ) -> ports.Submission:
         """Build a message from this job's sender, in the job's context."""
         job = self.job
-        return Submission(
+        return ports.Submission(
             agent=job.ghost,
             message_id=message_id,
             context_id=job.context_id,
@@ -189,7 +169,7 @@ class JobRun:
             question_id=None if task_id is None else job.question_id,
         )
 
-    async def commit_reply(self, response: Reply, together: Sequence[Change] = ()) -> None:
+    async def commit_reply(self, response: ports.Reply, together: Sequence[Change] = ()) -> None:
         """Commit a direct reply as the job's result."""
         text, files = content.compose_reply(response.text, response.artifacts)
         await self.commit_result(
@@ -202,35 +182,33 @@ class JobRun:
         )
 
     async def retry_later(self, code: str, *, fault: bool = False) -> None:
-        """Release the job for a retry with backoff.
-
-        `fault` marks an internal error. Those are counted separately from outages.
-        """
+        """Release the job with backoff. A `fault` is an internal error, not an outage."""
         await self.postpone(self.retry_delay(), code, spent=1, faults=int(fault))
 
     async def postpone(
         self, pause: timedelta, code: str, *, spent: int = 0, faults: int = 0
     ) -> None:
-        await self.held.change("failed", pause, spent, domain.error_code(code), faults)
+        await self.lease.release_after_failure(code, delay=pause, failures=spent, faults=faults)
         raise Released
 
     def retry_delay(self) -> timedelta:
-        policy = self.policy
-        pause_s = domain.retry_delay_s(
-            self.job.failures + 1, policy.retry_initial_s, policy.retry_max_s, self.rng
-        )
-        return timedelta(seconds=pause_s)
+        limits = self.policy.retry_initial_s, self.policy.retry_max_s
+        return timedelta(seconds=domain.retry_delay_s(self.job.failures + 1, *limits, self.rng))
+
+    def pause_peer(self, side: str) -> timedelta:
+        """Stop calling a peer that rejects our credentials, and return for how long."""
+        self.pauses.pause(side, self.policy.retry_max_s)
+        return timedelta(seconds=self.policy.retry_max_s)
 
     async def back_off_from(self, side: str, code: str) -> None:
         """Back off from a peer that rejects our credentials, without spending an attempt."""
-        self.pauses.pause(side, self.policy.retry_max_s)
-        await self.postpone(timedelta(seconds=self.policy.retry_max_s), code)
+        await self.postpone(self.pause_peer(side), code)
 
     async def sleep(self, seconds: float) -> None:
-        """Sleep until the time is up or `held.wake` is set."""
+        """Sleep until the time is up or `lease.wake` is set."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(0.0, seconds)):
-                await self.held.wake.wait()
+                await self.lease.wake.wait()
 
 
 def intended_outcome(job: Job) -> tuple[State, Reason]:
@@ -240,7 +218,7 @@ def intended_outcome(job: Job) -> tuple[State, Reason]:
     return job.intended, job.reason
 
 
-def pack_artifacts(artifacts: Sequence[Artifact]) -> bytes:
+def pack_artifacts(artifacts: Sequence[ports.Artifact]) -> bytes:
     """Serialise artifacts for the ledger."""
     rows = [
         {
@@ -256,9 +234,9 @@ def pack_artifacts(artifacts: Sequence[Artifact]) -> bytes:
     return json.dumps(rows).encode()
 
 
-def unpack_artifacts(stored: bytes | None) -> list[Artifact]:
+def unpack_artifacts(stored: bytes | None) -> list[ports.Artifact]:
     rows: list[dict[str, Any]] = json.loads(stored) if stored else []
     return [
-        Artifact(**{**row, "data": None if row["data"] is None else b64decode(row["data"])})
+        ports.Artifact(**{**row, "data": None if row["data"] is None else b64decode(row["data"])})
         for row in rows
     ]

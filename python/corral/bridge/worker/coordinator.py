@@ -6,37 +6,26 @@ leases the jobs that are due.
 
 import asyncio
 import contextlib
+import functools
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints, ids
-from corral.bridge.domain import DELIVERY_BUDGET_S, LIMITED_MAX_S, State, error_code
+from corral.bridge import crashpoints, ids, ports
+from corral.bridge.domain import DELIVERY_BUDGET_S, LIMITED_MAX_S, error_code
 from corral.bridge.errors import LedgerError
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
-from corral.bridge.ledger.jobs import Job, LeasedJob
+from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
 from corral.bridge.matrix.directory import Room
-from corral.bridge.ports import (
-    Agents,
-    AuthFailed,
-    Contents,
-    Forbidden,
-    Joined,
-    Place,
-    PostResult,
-    Rooms,
-    Sent,
-    TooLarge,
-    Unreachable,
-)
 from corral.bridge.worker import dispatch
-from corral.bridge.worker.context import AuthBackoff, Homeserver, JobRun, Policy
+from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
+from corral.bridge.worker.homeserver import Homeserver
 from corral.bridge.worker.send_event import MESSAGE
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -66,9 +55,9 @@ class RunningJob:
 class Clients:
     """The clients that a job needs besides the ledger."""
 
-    agents: Agents
-    rooms: Rooms
-    contents: Contents
+    agents: ports.Agents
+    rooms: ports.Rooms
+    contents: ports.Contents
     homeserver: Homeserver | None = None
 
 
@@ -93,6 +82,7 @@ class Coordinator:
         self._ledger = ledger
         self._counts = counts
         self._clients = sides
+        self._homeserver = sides.homeserver or Homeserver.send_only(sides.rooms)
         self._policy = policy
         self._concurrency = concurrency
         self._interval_s = claim_interval_s
@@ -113,11 +103,12 @@ class Coordinator:
             group.create_task(self.session.run())
             group.create_task(self._claim_loop())
             group.create_task(self._lease_loop())
-            group.create_task(self._repeat_every(self._interval_s, self._take_over_dead_workers))
-            group.create_task(self._repeat_every(self._interval_s, self._correct_clock_jump))
-            group.create_task(self._repeat_every(self._interval_s, self._post_denial_notices))
+            for check in self._take_over_dead_workers, self._correct_clock_jump, self._post_notices:
+                group.create_task(self._repeat_every(self._interval_s, check))
             group.create_task(self._repeat_every(PURGE_EVERY_S, self._purge_expired))
-            group.create_task(self._repeat_every(METRICS_EVERY_S, self._refresh_metrics))
+            if self._counts is not None:
+                refresh = functools.partial(self._counts.refresh, self._ledger)
+                group.create_task(self._repeat_every(METRICS_EVERY_S, refresh))
 
     async def drain(self, timeout_s: float) -> None:
         """Stop claiming, wait for running jobs, and release those without a call in flight."""
@@ -144,9 +135,9 @@ class Coordinator:
     # ---- claims
 
     def _on_work(self, job_id: str) -> None:
-        found = self._running.get(job_id)
-        if found is not None:
-            found.held.wake.set()
+        running = self._running.get(job_id)
+        if running is not None:
+            running.held.wake.set()
         elif len(self._running) < self._concurrency:  # otherwise `_on_job_done` wakes the claims
             self._woken.set()
 
@@ -168,8 +159,8 @@ class Coordinator:
 
     async def _claim_jobs(self) -> None:
         paused = self.pauses.paused_peers()
-        room = self._concurrency - len(self._running)
-        if room <= 0 or AuthBackoff.MATRIX in paused:
+        free = self._concurrency - len(self._running)
+        if free <= 0 or AuthBackoff.MATRIX in paused:
             return
         lease = timedelta(seconds=self._policy.lease_s)
         expires = asyncio.get_running_loop().time() + self._policy.lease_s
@@ -179,7 +170,7 @@ class Coordinator:
                 mine = (self.session.worker_id, list(self._running))
                 await connection.execute(SQL["disown"], *mine)
             rows = await connection.fetch(
-                SQL["claim"], self.session.worker_id, lease, room, self._concurrency,
+                SQL["claim"], self.session.worker_id, lease, free, self._concurrency,
                 paused, list(self._running),
             )  # fmt: skip
             await connection.execute(SQL["commit"])
@@ -189,27 +180,20 @@ class Coordinator:
         for row in rows:
             if self._counts is not None and row["recovered"]:
                 self._counts.count_recovery()
-        for row in sorted(rows, key=lambda running: int(running["seq"])):
+        for row in sorted(rows, key=lambda row: int(row["seq"])):
             self._start_job(row, expires)
 
     def _start_job(self, row: Any, expires: float) -> None:
-        held = LeasedJob(
-            self._ledger,
-            self.session.worker_id,
-            row,
-            WRITE_TIMEOUT_S,
-            self._count_transition,
-        )
-        sides = self._clients
-        machine = JobRun(
-            held, sides.agents, sides.rooms, sides.contents, self._policy, self.pauses, self._rng
-        )
-        machine.homeserver = sides.homeserver
-        task = asyncio.get_running_loop().create_task(
-            dispatch.run_job(machine), name=held.job.job_id
-        )
-        self._running[held.job.job_id] = RunningJob(held, task, expires)
-        task.add_done_callback(lambda _: self._on_job_done(held.job.job_id))
+        count = self._counts.count_transition if self._counts else lambda _before, _job: None
+        lease = LeasedJob(self._ledger, self.session.worker_id, row, WRITE_TIMEOUT_S, count)
+        clients, job_id = self._clients, lease.job.job_id
+        run = JobRun(
+            lease, clients.agents, clients.rooms, clients.contents, self._policy, self.pauses,
+            self._rng, homeserver=self._homeserver,
+        )  # fmt: skip
+        task = asyncio.get_running_loop().create_task(dispatch.run_job(run), name=job_id)
+        self._running[job_id] = RunningJob(lease, task, expires)
+        task.add_done_callback(lambda _: self._on_job_done(job_id))
 
     def _on_job_done(self, job_id: str) -> None:
         done = self._running.pop(job_id, None)
@@ -259,13 +243,15 @@ class Coordinator:
         rows = await self._ledger.fetch(SQL["workers"], self.session.worker_id)
         if not rows:
             return
-        if await self._ledger.fetch(SQL["cut_off"], timedelta(seconds=IDLE_IN_TRANSACTION_S)):
+        if await self._ledger.fetch(
+            SQL["terminate_stalled"], timedelta(seconds=IDLE_IN_TRANSACTION_S)
+        ):
             _log.warning("terminated a stalled database connection")
         ended, gone = await asyncio.to_thread(find_dead_workers, rows)
         if not ended:
             return
         taken = await self._ledger.fetch(SQL["take_over"], ended, gone)
-        await self._ledger.execute(SQL["forget_workers"], ended)
+        await self._ledger.execute(SQL["purge_workers"], ended)
         if taken:
             _log.info("job taken over", jobs=len(taken), workers=len(ended))
             self._woken.set()
@@ -281,73 +267,67 @@ class Coordinator:
 
     # ---- denial notices and retention
 
-    async def _post_denial_notices(self) -> None:
+    async def _post_notices(self) -> None:
         if self._draining or AuthBackoff.MATRIX in self.pauses.paused_peers():
             return
         pause = timedelta(seconds=self._policy.retry_max_s)
         rows = await self._ledger.fetch(SQL["notices"], pause, NOTICE_BATCH)
         for row in rows:
-            await self._post_denial_notice(row)
+            await self._post_notice(row)
 
-    async def _post_denial_notice(self, row: Any) -> None:
+    async def _post_notice(self, row: Any) -> None:
         """Post a denial notice. It is retried when due again, under the same transaction id."""
         job_id, late, faulty = row["job_id"], row["age_s"] > DELIVERY_BUDGET_S, False
         try:
-            response = await self._send_denial_notice(row)
+            response = await self._send_notice(row)
         except Exception as error:  # one failure must not block the remaining notices
             _log.error("internal error", job_id=job_id, **logs.fault(error))
-            response, faulty = Unreachable("fault"), True
+            response, faulty = ports.Unreachable("fault"), True
         self.pauses.record_response(AuthBackoff.MATRIX, response)
-        if isinstance(response, AuthFailed):
+        if isinstance(response, ports.AuthFailed):
             self.pauses.pause(AuthBackoff.MATRIX, self._policy.retry_max_s)
-        if isinstance(response, Sent):
+        if isinstance(response, ports.Sent):
             crashpoint(crashpoints.NOTICE_SENT)
             await self._ledger.execute(SQL["notice_sent"], job_id, response.event_id, None)
             txn_id = ids.matrix_txn(Stage.NOTICE, 0, job_id, row["ghost"])
             audit.log_event(job_id, row["room_id"], response.event_id, txn_id)
-        elif isinstance(response, Forbidden | TooLarge):
+        elif isinstance(response, ports.Forbidden | ports.TooLarge):
             code = error_code(response.code)
             await self._ledger.execute(SQL["notice_sent"], job_id, None, code)
         elif late and (faulty or self.pauses.is_available(AuthBackoff.MATRIX)):
             await self._ledger.execute(SQL["notice_sent"], job_id, None, "budget")
 
-    async def _send_denial_notice(self, row: Any) -> PostResult:
+    async def _send_notice(self, row: Any) -> ports.PostResult:
         ghost, room_id = row["ghost"], row["room_id"]
         txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
-        where = Place(room_id, row["event_id"], row["thread_root"])
+        where = ports.Place(room_id, row["event_id"], row["thread_root"])
         content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
-        rooms, homeserver = self._clients.rooms, self._clients.homeserver
+        rooms, homeserver = self._clients.rooms, self._homeserver
         response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
-        if isinstance(response, Forbidden) and homeserver is not None:
+        if isinstance(response, ports.Forbidden):
             room = await homeserver.directory.get(room_id)
             if not isinstance(room, Room):
                 return room
             if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
                 return await rooms.send(room.ghosts[0], room_id, txn_id, MESSAGE, content)
-        if isinstance(response, Forbidden) and isinstance(await rooms.join(ghost, room_id), Joined):
+        if isinstance(response, ports.Forbidden) and isinstance(
+            await rooms.join(ghost, room_id), ports.Joined
+        ):
             response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
         return response
 
     async def _purge_expired(self) -> None:
-        for name in ("forget_jobs", "forget_transactions"):
-            gone = PURGE_BATCH
-            while gone == PURGE_BATCH:
-                gone = len(await self._ledger.fetch(SQL[name], self._retention, PURGE_BATCH))
-        await self._ledger.execute(SQL["forget_markers"])
+        for name in ("purge_jobs", "purge_transactions"):
+            purged = PURGE_BATCH
+            while purged == PURGE_BATCH:
+                purged = len(await self._ledger.fetch(SQL[name], self._retention, PURGE_BATCH))
+        await self._ledger.execute(SQL["purge_markers"])
 
-    def _count_transition(self, before: State, job: Job) -> None:
-        if self._counts is not None:
-            self._counts.count_transition(before, job)
-
-    async def _refresh_metrics(self) -> None:
-        if self._counts is not None:
-            await self._counts.refresh(self._ledger)
-
-    async def _repeat_every(self, seconds: float, act: Callable[[], Any]) -> None:
-        """Run `act` periodically, whatever it raises."""
+    async def _repeat_every(self, seconds: float, action: Callable[[], Any]) -> None:
+        """Run `action` periodically, whatever it raises."""
         while True:
             try:
-                await act()
+                await action()
             except LedgerError as error:
                 _log.debug("database unavailable; retrying", code=error.code)
             except Exception as error:

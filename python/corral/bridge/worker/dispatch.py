@@ -1,9 +1,6 @@
 """Run a claimed job's state machine until the job ends or is released."""
 
-import asyncio
-
-from corral.bridge import domain
-from corral.bridge.domain import TERMINAL_STATE_OF, Reason, State
+from corral.bridge.domain import Reason, State
 from corral.bridge.errors import LeaseLostError, LedgerError
 from corral.bridge.ledger import audit
 from corral.bridge.worker import poll, reply, submit
@@ -25,8 +22,6 @@ async def run_job(run: JobRun) -> bool:
     except LedgerError as error:
         _log.warning("database unavailable; job interrupted", job_id=job_id, code=error.code)
         return True
-    except asyncio.CancelledError:
-        raise
     except Exception as error:
         _log.error("internal error", job_id=job_id, **logs.fault(error))
         await _handle_internal_error(run, type(error).__name__)
@@ -65,11 +60,10 @@ async def _handle_internal_error(run: JobRun, kind: str) -> None:
             await run.commit_result(reason, code=kind)
         elif job.reason is not reason:
             # Post at least a notice, with a separate retry budget.
-            code = domain.error_code(kind)
-            await run.held.change("replaced", TERMINAL_STATE_OF[reason].value, reason.value, code)
+            await run.lease.replace_result(reason, kind)
         else:
-            await run.held.change("finish")
+            await run.lease.finish()
             return
-        await run.held.release(0.0)
+        await run.lease.release(0.0)
     except (Released, LeaseLostError, LedgerError):
         return

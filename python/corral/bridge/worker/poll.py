@@ -3,18 +3,9 @@
 import contextlib
 from typing import Final
 
-from corral.bridge import crashpoints, domain
+from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import TOO_LARGE_CODE
 from corral.bridge.domain import ControlState, Reason, State
-from corral.bridge.ports import (
-    AuthFailed,
-    GetResult,
-    Task,
-    TaskGone,
-    TaskState,
-    TaskView,
-    Unreachable,
-)
 from corral.bridge.worker import controls, preflight, questions, submit
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
@@ -33,7 +24,7 @@ async def poll_task(run: JobRun) -> None:
     progress = Progress(run)
     with contextlib.closing(Subscription(run)) as subscription:
         while _is_working(run):
-            clocks = await run.held.read_clocks()
+            clocks = await run.lease.read_clocks()
             age_s, left_s = clocks.since_task_s or 0.0, clocks.task_s or 0.0
             await _run_controls(run, age_s)
             if not _is_working(run):
@@ -41,15 +32,15 @@ async def poll_task(run: JobRun) -> None:
             # Poll even after the deadline: the task may have finished while the bridge was down.
             response = await _get_task(run)
             crashpoint(crashpoints.POLLED)
-            if isinstance(response, Task):
+            if isinstance(response, ports.Task):
                 await _apply_status(run, response.view, progress, age_s)
             else:
                 await _handle_failed_poll(run, response, expired=left_s <= 0)
             if _is_working(run) and left_s <= 0:
-                code = None if isinstance(response, Task) else response.code
+                code = None if isinstance(response, ports.Task) else response.code
                 await submit.abandon_task(run, Reason.TASK_TIMEOUT, code=code)
             elif _is_working(run):
-                if isinstance(response, Task):
+                if isinstance(response, ports.Task):
                     subscription.start()
                 await run.sleep(min(_next_delay_s(run, age_s, subscription), left_s))
 
@@ -70,45 +61,47 @@ def _next_delay_s(run: JobRun, age_s: float, subscription: Subscription) -> floa
     return domain.poll_delay_s(age_s, rng)
 
 
-async def _get_task(run: JobRun) -> GetResult:
+async def _get_task(run: JobRun) -> ports.GetResult:
     response = await run.agents.get(run.job.ghost, run.job.task_id or "")
     run.pauses.record_response(run.job.ghost, response)
     return response
 
 
-async def _apply_status(run: JobRun, view: TaskView, progress: Progress, age_s: float) -> None:
+async def _apply_status(
+    run: JobRun, view: ports.TaskView, progress: Progress, age_s: float
+) -> None:
     job = run.job
-    if view.state is TaskState.INPUT_REQUIRED:
-        verdict = questions.compare_status(job, await run.held.read_controls(), view)
+    if view.state is ports.TaskState.INPUT_REQUIRED:
+        verdict = questions.compare_status(job, await run.lease.read_controls(), view)
         if verdict is Verdict.NEW:
             await submit.commit_question(run, view)
         elif verdict is Verdict.DOUBTFUL and age_s >= run.policy.reconcile_timeout_s:
             await submit.commit_question(run, view, questions.STILL_WAITING)
         elif _is_working(run):
-            await run.held.change("polled")
+            await run.lease.record_poll()
     elif not await submit.finish_if_done(run, view):
         if job.resumed_generation != job.input_generation:
-            await run.held.change("resumed", None, None, None)
-        await run.held.change("polled")
+            await run.lease.resume_task()
+        await run.lease.record_poll()
         await progress.show(view, age_s)
 
 
 async def _handle_failed_poll(
-    run: JobRun, response: TaskGone | Unreachable | AuthFailed, *, expired: bool
+    run: JobRun, response: ports.TaskGone | ports.Unreachable | ports.AuthFailed, *, expired: bool
 ) -> None:
     policy, ghost = run.policy, run.job.ghost
-    if isinstance(response, TaskGone):
+    if isinstance(response, ports.TaskGone):
         await run.commit_result(Reason.TASK_LOST, code=response.code)
-    elif isinstance(response, AuthFailed) and expired:
-        run.pauses.pause(ghost, policy.retry_max_s)
+    elif isinstance(response, ports.AuthFailed) and expired:
+        run.pause_peer(ghost)
         await run.commit_result(Reason.TASK_TIMEOUT, code=response.code)
-    elif isinstance(response, AuthFailed):
+    elif isinstance(response, ports.AuthFailed):
         await run.back_off_from(ghost, response.code)
     elif response.code == TOO_LARGE_CODE:
         await submit.abandon_task(run, Reason.RESULT_TOO_LARGE, code=response.code)
     else:
-        job = await run.held.change("poll_failed", domain.error_code(response.code))
-        if job.poll_failures >= (policy.poll_attempts_max or policy.attempts_max):
+        await run.lease.record_failed_poll(response.code)
+        if run.job.poll_failures >= (policy.poll_attempts_max or policy.attempts_max):
             await submit.abandon_task(run, Reason.TASK_UNREACHABLE, code=response.code)
 
 
@@ -139,12 +132,12 @@ async def wait_for_input(run: JobRun) -> None:
         await submit.abandon_task(run, error.reason, code=error.code)
     if run.job.state is not State.AWAITING_INPUT:
         return
-    left_s = (await run.held.read_clocks()).input_s or 0.0
+    left_s = (await run.lease.read_clocks()).input_s or 0.0
     if left_s <= 0:
         await submit.abandon_task(run, Reason.INPUT_TIMEOUT)
         return
-    pause_s = domain.poll_delay_s(run.policy.input_wait_timeout_s - left_s, run.rng)
-    await run.held.release(min(max(pause_s, INPUT_POLL_MIN_S), left_s))
+    delay_s = domain.poll_delay_s(run.policy.input_wait_timeout_s - left_s, run.rng)
+    await run.lease.release(min(max(delay_s, INPUT_POLL_MIN_S), left_s))
     raise Released
 
 
@@ -153,12 +146,12 @@ async def _poll_waiting_task(run: JobRun) -> bool:
 
     A failed poll is ignored here: the input timeout limits the wait.
     """
-    found, generation = await run.held.read_controls(), run.job.generation
-    if any(one.kind in domain.CALLS and one.state is ControlState.PREPARED for one in found):
+    calls, generation = await run.lease.read_controls(*domain.CALLS), run.job.generation
+    if any(call.state is ControlState.PREPARED for call in calls):
         return False  # the interrupted call is recorded first
     response = await _get_task(run)
-    if isinstance(response, Task):
+    if isinstance(response, ports.Task):
         await _apply_status(run, response.view, Progress(run), 0.0)
-    elif isinstance(response, TaskGone):
+    elif isinstance(response, ports.TaskGone):
         await run.commit_result(Reason.TASK_LOST, code=response.code)
     return run.job.generation != generation

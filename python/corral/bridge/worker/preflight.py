@@ -8,9 +8,9 @@ from typing import Final
 from corral.bridge import crashpoints
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
-from corral.bridge.matrix.directory import MAX_AGE_S, Room
+from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
-from corral.bridge.worker.context import AuthBackoff, Homeserver, JobRun
+from corral.bridge.worker.context import AuthBackoff, JobRun
 from corral.core.crashpoints import crashpoint
 
 FRESH_JOB_S: Final = 5.0  # an older job may have outlasted an outage, so its room is read again
@@ -19,19 +19,16 @@ RETRY: Final = timedelta(seconds=1)
 
 
 async def check_job(run: JobRun, age_s: float) -> Reason | None:
-    """Return why the job must not run. Otherwise load its files into `machine.files`."""
+    """Return why the job must not run. Otherwise load its files into `run.files`."""
     job, homeserver = run.job, run.homeserver
-    if homeserver is None:
-        return None
     if job.expires and 0 < homeserver.rules.message_age_max_s < age_s:
         return Reason.MESSAGE_TOO_OLD
-    cached = homeserver.follows_rooms() and age_s < FRESH_JOB_S
-    room = await _read_room(run, homeserver, MAX_AGE_S if cached else 0.0)
+    room = await _read_room(run, homeserver.cache_age_s if age_s < FRESH_JOB_S else 0.0)
     if room.known and job.ghost not in room.ghosts:
         invited = await homeserver.client.invitations(job.ghost)
         if age_s < JOIN_WAIT_S and isinstance(invited, Sequence) and job.room_id in dict(invited):
             await run.postpone(RETRY, "joining")
-        room = await _read_room(run, homeserver, 0.0)
+        room = await _read_room(run, 0.0)
         if job.ghost not in room.ghosts:
             return Reason.NOT_A_MEMBER
     if room.encrypted and not homeserver.rules.encryption:
@@ -42,21 +39,18 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
 
 async def is_ghost_removed(run: JobRun) -> bool:
     """Whether the ghost has been removed from the room since its job started."""
-    homeserver = run.homeserver
-    if homeserver is None:
-        return False
-    room = await _read_room(run, homeserver, MAX_AGE_S if homeserver.follows_rooms() else 0.0)
+    room = await _read_room(run, run.homeserver.cache_age_s)
     return room.known and run.job.ghost not in room.ghosts
 
 
 async def load_attachments(run: JobRun, stored: str | None) -> Reason | None:
-    """Download attachments into `machine.files`, or return why that is not possible."""
-    run.files, homeserver = (), run.homeserver
-    if homeserver is None or stored is None:
+    """Download attachments into `run.files`, or return why that is not possible."""
+    run.files = ()
+    if stored is None:
         return None
-    left_bytes = homeserver.rules.attachment_max_bytes
+    left_bytes = run.homeserver.rules.attachment_max_bytes
     for file in unpack_attachments(stored):
-        data = await _download_file(run, homeserver, file, left_bytes)
+        data = await _download_file(run, file, left_bytes)
         if isinstance(data, Reason):
             return data
         left_bytes -= len(data)
@@ -65,17 +59,15 @@ async def load_attachments(run: JobRun, stored: str | None) -> Reason | None:
     return None
 
 
-async def _download_file(
-    run: JobRun, homeserver: Homeserver, file: Attachment, max_bytes: int
-) -> bytes | Reason:
+async def _download_file(run: JobRun, file: Attachment, max_bytes: int) -> bytes | Reason:
     job = run.job
-    data = await homeserver.client.download(job.ghost, file.uri, max_bytes)
+    data = await run.homeserver.client.download(job.ghost, file.uri, max_bytes)
     if isinstance(data, bytes):
         return await asyncio.to_thread(_decrypt_file, data, file)
     if isinstance(data, TooLarge):
         return Reason.ATTACHMENT_TOO_LARGE
     if not isinstance(data, Forbidden):
-        await _read_room(run, homeserver, 0.0)  # a homeserver outage uses up no attempts
+        await _read_room(run, 0.0)  # a homeserver outage uses up no attempts
         if job.faults + 1 < run.policy.attempts_max:
             await run.postpone(RETRY * (job.faults + 1), "download_failed", faults=1)
     return Reason.ATTACHMENT_UNAVAILABLE
@@ -92,9 +84,9 @@ def _decrypt_file(data: bytes, file: Attachment) -> bytes | Reason:
         return Reason.ATTACHMENT_UNAVAILABLE
 
 
-async def _read_room(run: JobRun, homeserver: Homeserver, max_age_s: float) -> Room:
+async def _read_room(run: JobRun, max_age_s: float) -> Room:
     """Read the job's room. While that fails the job waits, without using the agent's attempts."""
-    room = await homeserver.directory.get(run.job.room_id, max_age_s)
+    room = await run.homeserver.directory.get(run.job.room_id, max_age_s)
     if isinstance(room, AuthFailed):
         await run.back_off_from(AuthBackoff.MATRIX, room.code)
     elif not isinstance(room, Room | Forbidden):

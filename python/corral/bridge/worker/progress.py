@@ -28,46 +28,42 @@ class Progress:
     """The progress that one lease of a job has shown."""
 
     def __init__(self, machine: JobRun) -> None:
-        self._machine = machine
+        self._run = machine
         self._statuses: set[str] = set()
         self._shown = ""
         self._next_edit = -math.inf
 
     async def show(self, view: TaskView, age_s: float) -> None:
         """Post the task's new status and output, once it has a placeholder."""
-        machine = self._machine
-        if machine.job.primary_event_id is None:
+        run = self._run
+        if run.job.primary_event_id is None:
             return
-        status, posts_max = view.text.strip(), machine.policy.limits.progress_posts_max
+        status, posts_max = view.text.strip(), run.policy.limits.progress_posts_max
         if status and status not in self._statuses and len(self._statuses) < posts_max:
             self._statuses.add(status)
-            await controls.post_progress(machine, view.text)
+            await controls.post_progress(run, view.text)
         # Once the thread's posts are used up, the latest status goes into the placeholder.
         activity = status if posts_max and status not in self._statuses else ""
-        pieces = (
-            one[:PARTIAL_MAX_CHARS].rstrip() for one in (content.partial_output(view), activity)
-        )
+        pieces = (piece[:PARTIAL_MAX_CHARS].rstrip() for piece in (content.partial_output(view), activity))
         await self._edit_placeholder("\n\n".join(filter(None, pieces)), age_s)
 
     async def _edit_placeholder(self, text: str, age_s: float) -> None:
         """Put `text` into the placeholder, if it has changed and the rate limit allows."""
-        machine, now = self._machine, asyncio.get_running_loop().time()
-        interval_s, primary = machine.policy.partial_output_interval_s, machine.job.primary_event_id
+        run, now = self._run, asyncio.get_running_loop().time()
+        interval_s, primary = run.policy.partial_output_interval_s, run.job.primary_event_id
         if not interval_s or primary is None or text in {"", self._shown} or now < self._next_edit:
             return
-        unconfirmed = machine.job.partial_txn_id
-        txn_id = unconfirmed or send_event.event_txn_id(
-            machine, Stage.PARTIAL, machine.job.generation
-        )
+        unconfirmed = run.job.partial_txn_id
+        txn_id = unconfirmed or send_event.event_txn_id(run, Stage.PARTIAL, run.job.generation)
         more = "\n…" if text.endswith(("```", "~~~")) else " …"
-        await machine.held.change("partial_edit", txn_id)
+        await run.lease.set_unconfirmed_edit(txn_id)
         try:
-            await _post_partial_edit(machine, txn_id, text + more, required=False)
+            await _post_partial_edit(run, txn_id, text + more, required=False)
         except send_event.Undeliverable:
             self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
             return
         crashpoint(crashpoints.PARTIAL_SENT)
-        await machine.held.change("partial_edit", None)
+        await run.lease.set_unconfirmed_edit(None)
         self._shown = "" if unconfirmed else text  # a reused id may have kept its first text
         self._next_edit = now + max(interval_s, age_s * INTERVAL_SHARE)
 
@@ -78,10 +74,10 @@ async def confirm_partial_edit(run: JobRun) -> None:
     if txn_id is not None:
         with contextlib.suppress(send_event.Undeliverable):
             await _post_partial_edit(run, txn_id, PLACEHOLDER, required=True)
-        await run.held.change("partial_edit", None)
+        await run.lease.set_unconfirmed_edit(None)
 
 
-async def _post_partial_edit(machine: JobRun, txn_id: str, text: str, *, required: bool) -> None:
-    where, primary = send_event.reply_place(machine), machine.job.primary_event_id or ""
-    edit = machine.contents.edit(where, primary, text, failed=False, our_id=txn_id)[0]
-    await send_event.post_message(machine, txn_id, {**edit, PARTIAL_KEY: True}, required=required)
+async def _post_partial_edit(run: JobRun, txn_id: str, text: str, *, required: bool) -> None:
+    where, primary = send_event.reply_place(run), run.job.primary_event_id or ""
+    edit = run.contents.edit(where, primary, text, failed=False, our_id=txn_id)[0]
+    await send_event.post_message(run, txn_id, {**edit, PARTIAL_KEY: True}, required=required)

@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from enum import Enum, auto
 from typing import Final
 
-from corral.bridge import ids
 from corral.bridge.a2a import content
 from corral.bridge.domain import ControlKind, ControlState, State
 from corral.bridge.ledger.jobs import Control, Job
@@ -33,7 +32,7 @@ def compare_status(job: Job, controls: Sequence[Control], view: TaskView) -> Ver
         return Verdict.NEW
     if job.state is State.AWAITING_INPUT:
         return Verdict.UNCHANGED
-    answers = {one.state for one in current if one.kind is ControlKind.CONTINUATION}
+    answers = {control.state for control in current if control.kind is ControlKind.CONTINUATION}
     if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other_status(job, view):
         return Verdict.NEW
     same_time = view.status_time == (job.question_time or "")
@@ -46,8 +45,7 @@ def compare_status(job: Job, controls: Sequence[Control], view: TaskView) -> Ver
 
 def _was_posted(text: str, controls: Sequence[Control]) -> bool:
     return any(
-        control.fingerprint
-        == ids.fingerprint(control.kind, "", "", control.input_generation, text + note)
+        control.has_text(text + note)
         for control in controls
         if control.kind is ControlKind.QUESTION
         for note in ("", STILL_WAITING)

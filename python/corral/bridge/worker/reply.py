@@ -4,11 +4,11 @@ import contextlib
 import dataclasses
 from collections.abc import Sequence
 
-from corral.bridge import crashpoints, domain
-from corral.bridge.domain import TERMINAL_STATE_OF, Reason
+from corral.bridge import crashpoints
+from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
 from corral.bridge.matrix.messages import CONTINUED
-from corral.bridge.ports import Content, Place
+from corral.bridge.ports import Content
 from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
 from corral.bridge.worker.send_event import (
@@ -32,7 +32,7 @@ async def deliver_result(run: JobRun) -> None:
         await _post_failure_notice(run, error)
     await controls.unpin_placeholder(run)
     crashpoint(crashpoints.FINISHING)
-    await run.held.change("finish")
+    await run.lease.finish()
     crashpoint(crashpoints.FINISHED)
 
 
@@ -42,7 +42,7 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
         return
     job = run.job
     shown = job.edit_event_id or (job.primary_event_id and not job.placeholder)
-    await _replace(run, error)
+    await run.lease.replace_result(error.reason, error.code)
     if error.reason is Reason.ROOM_REFUSED:
         return
     with contextlib.suppress(Undeliverable):
@@ -54,24 +54,13 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
             await _post_result(run)
 
 
-async def _replace(run: JobRun, error: Undeliverable) -> None:
-    await run.held.change(
-        "replaced",
-        TERMINAL_STATE_OF[error.reason].value,
-        error.reason.value,
-        domain.error_code(error.code),
-    )
-
-
 async def _post_result(run: JobRun) -> None:
     if run.job.placeholder and run.job.primary_event_id is None:
         # The placeholder was possibly sent. Resending returns its event id, or creates it.
         await controls.post_placeholder(run)
     artifacts = unpack_artifacts(run.job.artifacts)
-    if run.job.placeholder:
-        rest = await _edit(run, len(artifacts))
-    else:
-        rest = await _reply(run, len(artifacts))
+    first, *rest = _render_result(run)
+    await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
     for slot in range(done, total):
         if slot < len(rest):
@@ -83,7 +72,7 @@ async def _post_result(run: JobRun) -> None:
             )
         event_id = await post_message(run, txn_id, _mark_continued(content, total - slot - 1))
         crashpoint(crashpoints.PART_SENT)
-        await run.held.change("part_sent", event_id, slot)
+        await run.lease.record_part_event(event_id, slot)
         crashpoint(crashpoints.PART)
 
 
@@ -92,53 +81,35 @@ def _mark_continued(content: Content, following: int) -> Content:
     return {**content, CONTINUED: True} if following else content
 
 
-async def _reply(run: JobRun, files: int) -> Sequence[Content]:
-    txn_id = event_txn_id(run, Stage.PRIMARY)
-    first, *rest = _contents(run, txn_id)
-    if run.job.primary_event_id is None:
-        event_id = await post_message(run, txn_id, _mark_continued(first, len(rest) + files))
-        crashpoint(crashpoints.REPLY_SENT)
-        await run.held.change("primary_sent", event_id)
-        crashpoint(crashpoints.REPLY)
-    return rest
-
-
-async def _edit(run: JobRun, files: int) -> Sequence[Content]:
-    txn_id = event_txn_id(run, Stage.EDIT)
-    first, *rest = _edits(run, txn_id)
-    if run.job.edit_event_id is None:
-        await progress.confirm_partial_edit(run)
-        event_id = await post_message(run, txn_id, _mark_continued(first, len(rest) + files))
-        crashpoint(crashpoints.EDIT_SENT)
-        await run.held.change("edit_sent", event_id)
-        crashpoint(crashpoints.REPLY)
-    return rest
-
-
-def _final_place(run: JobRun) -> Place:
-    """Notify the asker if the reply took long enough for them to have looked away."""
+async def _post_first_part(run: JobRun, content: Content) -> None:
+    """Post the reply, or the edit that replaces the placeholder, unless the room has it."""
     job = run.job
+    if job.edit_event_id if job.placeholder else job.primary_event_id:
+        return
+    await progress.confirm_partial_edit(run)
+    event_id = await post_message(run, _first_txn_id(run), content)
+    crashpoint(crashpoints.EDIT_SENT if job.placeholder else crashpoints.REPLY_SENT)
+    record = run.lease.record_edit_event if job.placeholder else run.lease.record_primary_event
+    await record(event_id)
+    crashpoint(crashpoints.REPLY)
+
+
+def _first_txn_id(run: JobRun) -> str:
+    return event_txn_id(run, Stage.EDIT if run.job.placeholder else Stage.PRIMARY)
+
+
+def _render_result(run: JobRun) -> Sequence[Content]:
+    """Notify the asker if the reply took long enough for them to have looked away."""
+    job, contents, txn_id = run.job, run.contents, _first_txn_id(run)
     slow = job.placeholder or job.took_s >= NOTIFY_AFTER_S
-    return dataclasses.replace(reply_place(run), notify=job.sender if slow else None)
-
-
-def _contents(run: JobRun, txn_id: str) -> Sequence[Content]:
-    _, reason = intended_outcome(run.job)
-    text, where = run.job.result, _final_place(run)
-    if reason in REASONS_WITH_TEXT and (text or reason is Reason.ANSWERED):
-        failed = reason is Reason.TASK_FAILED
-        return run.contents.answer(where, text or "", failed=failed, our_id=txn_id)
-    return [run.contents.notice(where, reason.value, our_id=txn_id)]
-
-
-def _edits(run: JobRun, txn_id: str) -> Sequence[Content]:
-    _, reason = intended_outcome(run.job)
-    text, where, primary = (
-        run.job.result,
-        _final_place(run),
-        run.job.primary_event_id or "",
-    )
-    if reason in REASONS_WITH_TEXT and (text or reason is Reason.ANSWERED):
-        failed = reason is Reason.TASK_FAILED
-        return run.contents.edit(where, primary, text or "", failed=failed, our_id=txn_id)
-    return [run.contents.edit_notice(where, primary, reason.value, our_id=txn_id)]
+    where = dataclasses.replace(reply_place(run), notify=job.sender if slow else None)
+    edited = job.primary_event_id if job.placeholder else None
+    _, reason = intended_outcome(job)
+    if reason in REASONS_WITH_TEXT and (job.result or reason is Reason.ANSWERED):
+        text, failed = job.result or "", reason is Reason.TASK_FAILED
+        if edited:
+            return contents.edit(where, edited, text, failed=failed, our_id=txn_id)
+        return contents.answer(where, text, failed=failed, our_id=txn_id)
+    if edited:
+        return [contents.edit_notice(where, edited, reason.value, our_id=txn_id)]
+    return [contents.notice(where, reason.value, our_id=txn_id)]

@@ -5,29 +5,14 @@ from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Final, NamedTuple, TypeVar
 
-from corral.bridge import domain, ids
+from corral.bridge import domain, ids, ports
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
 from corral.bridge.matrix import messages
-from corral.bridge.matrix.directory import MAX_AGE_S, Room
+from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict
-from corral.bridge.ports import (
-    Artifact,
-    AuthFailed,
-    Content,
-    Forbidden,
-    Found,
-    Joined,
-    Limited,
-    Place,
-    Problem,
-    Sent,
-    TooLarge,
-    Unreachable,
-    Uploaded,
-)
-from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, Homeserver, JobRun
+from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
 from corral.bridge.worker.preflight import FRESH_JOB_S
 from corral.core import logs
 
@@ -53,12 +38,12 @@ class Undeliverable(Exception):
 class _Target(NamedTuple):
     ghost: str
     room_id: str
-    content: Content
+    content: ports.Content
 
 
-def reply_place(run: JobRun) -> Place:
+def reply_place(run: JobRun) -> ports.Place:
     job = run.job
-    return Place(job.room_id, job.event_id, job.thread_root)
+    return ports.Place(job.room_id, job.event_id, job.thread_root)
 
 
 def event_txn_id(run: JobRun, stage: Stage, slot: int = 0) -> str:
@@ -66,27 +51,27 @@ def event_txn_id(run: JobRun, stage: Stage, slot: int = 0) -> str:
     return ids.matrix_txn(stage, slot, job.job_id, job.ghost)
 
 
-async def post_message(run: JobRun, txn_id: str, content: Content, *, required: bool = True) -> str:
+async def post_message(
+    run: JobRun, txn_id: str, content: ports.Content, *, required: bool = True
+) -> str:
     """Send a message and return its event id. Raises `Undeliverable` if it can never be sent.
 
     A temporary failure releases the job (`Released`), or is `Undeliverable` without `required`.
     """
     job, homeserver = run.job, run.homeserver
-    age_s = (await run.held.read_clocks()).since_created_s
+    age_s = (await run.lease.read_clocks()).since_created_s
 
-    async def send() -> Sent | Problem:
-        target: _Target | Problem = _Target(job.ghost, job.room_id, content)
-        if homeserver is not None:
-            target = await _locate_target(run, homeserver, content, age_s, optional=not required)
+    async def send() -> ports.Sent | ports.Problem:
+        target = await _locate_target(run, content, age_s, optional=not required)
         if not isinstance(target, _Target):
             return target
         if age_s >= domain.SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
-            found = await run.rooms.find(target.ghost, target.room_id, txn_id)
-            if not isinstance(found, Found):
-                return found
-            if found.event_id is not None:
-                return Sent(found.event_id)
-        if homeserver is not None and target.room_id != job.room_id:
+            search = await run.rooms.find(target.ghost, target.room_id, txn_id)
+            if not isinstance(search, ports.Found):
+                return search
+            if search.event_id is not None:
+                return ports.Sent(search.event_id)
+        if target.room_id != job.room_id:
             return await homeserver.client.send_moved(
                 target.ghost, target.room_id, txn_id, target.content, (job.room_id, job.sender)
             )
@@ -95,7 +80,7 @@ async def post_message(run: JobRun, txn_id: str, content: Content, *, required: 
     try:
         sent = await retry_request(run, send, required=required)
     except Undeliverable as error:
-        if homeserver is None or error.reason is not Reason.ROOM_REFUSED or not required:
+        if error.reason is not Reason.ROOM_REFUSED or not required:
             raise
         homeserver.directory.invalidate(job.room_id)  # it may have been upgraded a moment ago
         sent = await retry_request(run, send)
@@ -104,18 +89,18 @@ async def post_message(run: JobRun, txn_id: str, content: Content, *, required: 
 
 
 async def _locate_target(
-    run: JobRun, homeserver: Homeserver, content: Content, age_s: float, *, optional: bool
-) -> _Target | Problem:
+    run: JobRun, content: ports.Content, age_s: float, *, optional: bool
+) -> _Target | ports.Problem:
     """Find the room that has replaced the job's room, if any, and a ghost that can speak there."""
-    job, directory = run.job, homeserver.directory
-    max_age_s = MAX_AGE_S if homeserver.follows_rooms() else 0.0
+    job, homeserver = run.job, run.homeserver
+    directory, max_age_s = homeserver.directory, homeserver.cache_age_s
     room_id, room = job.room_id, await directory.get(job.room_id, max_age_s)
     for _ in range(UPGRADES_MAX):
         if not isinstance(room, Room) or room.successor is None or job.ghost not in room.ghosts:
             break
         previous = None if optional else await directory.predecessor(job.ghost, room.successor)
         if optional or not isinstance(previous, str | None):
-            return Unreachable(ROOM_UPGRADED)  # the ghost has not joined the new room yet
+            return ports.Unreachable(ROOM_UPGRADED)  # the ghost has not joined the new room yet
         if previous != room_id:
             break
         room_id, room = room.successor, await directory.get(room.successor, max_age_s)
@@ -144,38 +129,36 @@ async def _locate_target(
 
 
 async def retry_request(
-    run: JobRun, request: Callable[[], Awaitable[T | Problem]], *, required: bool = True
+    run: JobRun, request: Callable[[], Awaitable[T | ports.Problem]], *, required: bool = True
 ) -> T:
     """Repeat a request until it succeeds: obey rate limits, and release the job in an outage."""
     joined = False
     while True:
         response = await request_once(run, request)
         run.pauses.record_response(AuthBackoff.MATRIX, response)
-        if not required and isinstance(response, Limited | Unreachable | AuthFailed):
-            if isinstance(response, AuthFailed):
-                run.pauses.pause(AuthBackoff.MATRIX, run.policy.retry_max_s)
+        if not required and isinstance(
+            response, ports.Limited | ports.Unreachable | ports.AuthFailed
+        ):
+            if isinstance(response, ports.AuthFailed):
+                run.pause_peer(AuthBackoff.MATRIX)
             raise Undeliverable(Reason.REPLY_UNDELIVERABLE, getattr(response, "code", "limited"))
         match response:
-            case Limited():
-                await _wait_for_rate_limit(run, response)
-            case Forbidden():
+            case ports.Limited() | ports.Unreachable() | ports.AuthFailed():
+                await _wait_out(run, response)
+            case ports.Forbidden():
                 if joined:
                     raise Undeliverable(Reason.ROOM_REFUSED, response.code)
                 joined = True
                 await _join_room(run, response)
-            case TooLarge():
+            case ports.TooLarge():
                 raise Undeliverable(Reason.REPLY_UNDELIVERABLE, response.code)
-            case Unreachable():
-                await _wait_for_homeserver(run, response.code)
-            case AuthFailed():
-                await run.back_off_from(AuthBackoff.MATRIX, response.code)
             case _:
                 return response
 
 
 async def request_once(
-    run: JobRun, request: Callable[[], Awaitable[T | Problem]]
-) -> T | Problem | Unreachable:
+    run: JobRun, request: Callable[[], Awaitable[T | ports.Problem]]
+) -> T | ports.Problem | ports.Unreachable:
     """Treat an internal error during a request like an unavailable homeserver."""
     try:
         return await request()
@@ -183,12 +166,12 @@ async def request_once(
         raise
     except Exception as error:
         _log.error("internal error", job_id=run.job.job_id, **logs.fault(error))
-        return Unreachable(f"{FAULT}{type(error).__name__}")
+        return ports.Unreachable(f"{FAULT}{type(error).__name__}")
 
 
 async def _wait_for_homeserver(run: JobRun, code: str) -> None:
     """Wait out an outage. Give up only on an event that fails for a day while others succeed."""
-    clocks = await run.held.read_clocks()
+    clocks = await run.lease.read_clocks()
     waited_s = clocks.since_reply_s or (clocks.since_task_s if code == ROOM_UPGRADED else None)
     late = (waited_s or 0.0) > domain.DELIVERY_BUDGET_S
     alone = late and (
@@ -199,31 +182,34 @@ async def _wait_for_homeserver(run: JobRun, code: str) -> None:
     await run.retry_later(code, fault=alone)
 
 
-async def _wait_for_rate_limit(run: JobRun, response: Limited) -> None:
-    pause_s = min(response.retry_after_ms / 1000, domain.LIMITED_MAX_S)
-    if pause_s > IN_PROCESS_DELAY_MAX_S:
-        await run.postpone(timedelta(seconds=pause_s), "rate_limited")
-    await asyncio.sleep(pause_s)  # a new control must not shorten the homeserver's delay
+async def _wait_out(
+    run: JobRun, problem: ports.Limited | ports.Unreachable | ports.AuthFailed
+) -> None:
+    """Sleep through a short rate limit. Any other temporary failure releases the job."""
+    if isinstance(problem, ports.Unreachable):
+        await _wait_for_homeserver(run, problem.code)
+    elif isinstance(problem, ports.AuthFailed):
+        await run.back_off_from(AuthBackoff.MATRIX, problem.code)
+    else:
+        delay_s = min(problem.retry_after_ms / 1000, domain.LIMITED_MAX_S)
+        if delay_s > IN_PROCESS_DELAY_MAX_S:
+            await run.postpone(timedelta(seconds=delay_s), "rate_limited")
+        await asyncio.sleep(delay_s)  # a new control must not shorten the homeserver's delay
 
 
-async def _join_room(run: JobRun, refused: Forbidden) -> None:
+async def _join_room(run: JobRun, refused: ports.Forbidden) -> None:
     job = run.job
     response = await request_once(run, lambda: run.rooms.join(job.ghost, job.room_id))
     run.pauses.record_response(AuthBackoff.MATRIX, response)
-    match response:
-        case Joined():
-            return
-        case Limited():
-            await _wait_for_rate_limit(run, response)
-        case Unreachable():
-            await _wait_for_homeserver(run, response.code)
-        case AuthFailed():
-            await run.back_off_from(AuthBackoff.MATRIX, response.code)
-        case _:
-            raise Undeliverable(Reason.ROOM_REFUSED, refused.code)
+    if isinstance(response, ports.Forbidden | ports.TooLarge):
+        raise Undeliverable(Reason.ROOM_REFUSED, refused.code)
+    if not isinstance(response, ports.Joined):
+        await _wait_out(run, response)
 
 
-async def prepare_artifact(run: JobRun, where: Place, artifact: Artifact, txn_id: str) -> Content:
+async def prepare_artifact(
+    run: JobRun, where: ports.Place, artifact: ports.Artifact, txn_id: str
+) -> ports.Content:
     """Upload a file if needed, and return its event's content. A retry may upload it again."""
     job, data = run.job, artifact.data
     if data is None and artifact.text is not None and not run.contents.fits(artifact):
@@ -231,13 +217,8 @@ async def prepare_artifact(run: JobRun, where: Place, artifact: Artifact, txn_id
     if data is None:
         return run.contents.artifact(where, artifact, None, our_id=txn_id)
 
-    async def upload() -> Uploaded | Problem:
-        file = job.ghost, data, artifact.media_type, artifact.name
-        if run.homeserver is None:
-            return await run.rooms.upload(*file)
-        return await run.homeserver.client.upload(*file, job.room_id)
-
-    uploaded = await retry_request(run, upload)
+    upload = job.ghost, data, artifact.media_type, artifact.name, job.room_id
+    uploaded = await retry_request(run, lambda: run.homeserver.client.upload(*upload))
     content = run.contents.artifact(where, artifact, uploaded.uri, our_id=txn_id)
     if uploaded.file is None:
         return content

@@ -2,31 +2,16 @@
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
 from typing import Final
 
-from corral.bridge import crashpoints, domain, ids
+from corral.bridge import crashpoints, domain, ids, ports
 from corral.bridge.a2a import content, responses
 from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.ports import (
-    AuthFailed,
-    Card,
-    NotSent,
-    PossiblySent,
-    Refused,
-    Reply,
-    SendResult,
-    Submission,
-    Task,
-    TaskState,
-    TaskView,
-    Unreachable,
-    Unsupported,
-)
 from corral.bridge.worker import preflight
 from corral.bridge.worker.context import JobRun, Released, pack_artifacts
 from corral.core.crashpoints import crashpoint
@@ -54,11 +39,11 @@ async def _attempt_call(run: JobRun) -> None:
     if job.failures >= run.policy.attempts_max:
         await run.commit_result(Reason.AGENT_UNREACHABLE)
         return
-    for control in await run.held.read_controls():
+    for control in await run.lease.read_controls():
         if control.kind is ControlKind.CANCEL and control.state is ControlState.PENDING:
             await run.commit_result(Reason.CANCELED)
             return
-    clocks = await run.held.read_clocks()
+    clocks = await run.lease.read_clocks()
     if clocks.task_s is not None and clocks.task_s <= 0:
         await run.commit_result(Reason.AGENT_UNREACHABLE, code="deadline")
         return
@@ -68,95 +53,85 @@ async def _attempt_call(run: JobRun) -> None:
     card = await _fetch_card(run, clocks.since_created_s)
     if card is None:
         return
-    known = await run.held.read_context_id()
+    known = await run.lease.read_context_id()
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
     context_id = job.context_id or known or proposed
-    await run.held.change("prepare", timedelta(seconds=policy.task_timeout_s), context_id)
+    await run.lease.prepare_call(task_timeout_s=policy.task_timeout_s, context_id=context_id)
     crashpoint(crashpoints.PREPARED)
     response = await _send_message(run)
-    if (
-        isinstance(response, Refused)
-        and response.code in _CONTEXT_REFUSALS
-        and proposed
-        and not known
-    ):
-        await run.held.change("context_refused")
+    context_refused = isinstance(response, ports.Refused) and response.code in _CONTEXT_REFUSALS
+    if context_refused and proposed and not known:
+        await run.lease.prepare_call_without_context()
         response = await _send_message(run)
     crashpoint(crashpoints.CALLED)
     await _record_response(run, response)
 
 
-async def _fetch_card(run: JobRun, waited_s: float) -> Card | None:
+async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
     """Return the agent's card. Without a usable one, the job is released or ended."""
     ghost = run.job.ghost
     response = await run.agents.card(ghost)
     match response:
-        case Card():
+        case ports.Card():
             return response
-        case Unreachable():
+        case ports.Unreachable():
             await run.retry_later(response.code)
-        case AuthFailed() if waited_s > domain.AUTH_BUDGET_S:
-            run.pauses.pause(ghost, run.policy.retry_max_s)
+        case ports.AuthFailed() if waited_s > domain.AUTH_BUDGET_S:
+            run.pause_peer(ghost)
             await run.commit_result(Reason.AGENT_UNREACHABLE, code=response.code)
-        case AuthFailed():
+        case ports.AuthFailed():
             await run.back_off_from(ghost, response.code)
-        case Refused():
+        case ports.Refused():
             await run.commit_result(Reason.AGENT_REFUSED, code=response.code)
     return None
 
 
-async def _send_message(run: JobRun) -> SendResult:
+async def _send_message(run: JobRun) -> ports.SendResult:
     audit.log_call(run.job, "message", run.job.message_id)
-    return await run.agents.send(_submission(run))
+    return await run.agents.send(run.build_submission(run.job.message_id, run.job.prompt, None))
 
 
-def _submission(run: JobRun) -> Submission:
-    return run.build_submission(run.job.message_id, run.job.prompt, None)
-
-
-async def _record_response(run: JobRun, response: SendResult) -> None:
+async def _record_response(run: JobRun, response: ports.SendResult) -> None:
     job = run.job
     run.pauses.record_response(job.ghost, response)
     match response:
-        case Task():
+        case ports.Task():
             await record_task(run, response.view)
-        case Reply():
+        case ports.Reply():
             await run.commit_reply(response)
-        case Refused():
+        case ports.Refused():
             await run.commit_result(Reason.AGENT_REFUSED, code=response.code)
-        case NotSent(full=True):  # retry until the task's deadline, without using attempts
-            await _release_unsent(run, timedelta(seconds=run.policy.retry_max_s), 0, response.code)
-        case NotSent():
-            await _release_unsent(run, run.retry_delay(), 1, response.code)
-        case AuthFailed():
-            pause_s = run.policy.retry_max_s
-            run.pauses.pause(job.ghost, pause_s)
-            await _release_unsent(run, timedelta(seconds=pause_s), 0, response.code)
-        case PossiblySent():
+        case ports.NotSent(full=True):  # retry until the task's deadline, without using attempts
+            await _release_unsent(run, response.code, timedelta(seconds=run.policy.retry_max_s))
+        case ports.NotSent():
+            await _release_unsent(run, response.code, run.retry_delay(), count=True)
+        case ports.AuthFailed():
+            await _release_unsent(run, response.code, run.pause_peer(job.ghost))
+        case ports.PossiblySent():
             await _recover_call(run, response.code)
 
 
-async def _release_unsent(run: JobRun, pause: timedelta, spent: int, code: str) -> None:
-    await run.held.change("never_left", pause, spent, domain.error_code(code))
+async def _release_unsent(run: JobRun, code: str, delay: timedelta, *, count: bool = False) -> None:
+    await run.lease.release_unsent(code, delay=delay, count_attempt=count)
     crashpoint(crashpoints.NOT_SENT)
     raise Released
 
 
-async def record_task(run: JobRun, view: TaskView) -> None:
+async def record_task(run: JobRun, view: ports.TaskView) -> None:
     """Commit the new task's question or result, or else its id for polling."""
-    if view.state is TaskState.INPUT_REQUIRED and not responses.needs_history(view):
+    if view.state is ports.TaskState.INPUT_REQUIRED and not responses.needs_history(view):
         await commit_question(run, view)
     elif is_result(view):
         await finish_if_done(run, view)
     else:
-        await run.held.change("task_known", view.task_id, view.context_id or None)
+        await run.lease.record_task(view)
         crashpoint(crashpoints.TASK)
 
 
-def is_result(view: TaskView) -> bool:
+def is_result(view: ports.TaskView) -> bool:
     """Whether a `SendMessage` response is final. If it is empty, `GetTask` may have the reply."""
-    empty = view.state is TaskState.COMPLETED and not view.text.strip() and not view.artifacts
+    empty = view.state is ports.TaskState.COMPLETED and not view.text.strip() and not view.artifacts
     return view.state in END_REASONS and not empty
 
 
@@ -177,43 +152,36 @@ async def abandon_task(
                 await run.agents.cancel(run.job.ghost, open_task)
 
 
-async def commit_question(run: JobRun, view: TaskView, note: str = "") -> None:
+async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> None:
     """Commit the task's question, with `note` appended, and wait for input."""
-    controls = await run.held.read_controls()
+    controls = await run.lease.read_controls()
     # The answer needs a slot too.
     if not domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits):
-        await abandon_task(
-            run,
-            Reason.CONTROLS_EXHAUSTED,
-            context_id=view.context_id or None,
-            task_id=view.task_id,
-        )
+        reason, context_id = Reason.CONTROLS_EXHAUSTED, view.context_id or None
+        await abandon_task(run, reason, context_id=context_id, task_id=view.task_id)
         return
-    context_id = view.context_id or run.job.context_id
-    timeout = timedelta(seconds=run.policy.input_wait_timeout_s)
     files = content.question_files(view)
-    await run.held.commit(
-        (
-            "resumed",
-            view.status_id or None,
-            view.status_time or None,
-            pack_artifacts(files) if files else None,
-        ),
-        ("ask", view.task_id, context_id, content.question_text(view) + note, timeout),
+    await run.lease.await_input(
+        view,
+        question=content.question_text(view) + note,
+        files=pack_artifacts(files) if files else None,
+        timeout_s=run.policy.input_wait_timeout_s,
     )
     crashpoint(crashpoints.ASKED)
 
 
 END_REASONS = {
-    TaskState.COMPLETED: Reason.ANSWERED,
-    TaskState.FAILED: Reason.TASK_FAILED,
-    TaskState.CANCELED: Reason.TASK_CANCELED,
-    TaskState.REJECTED: Reason.TASK_REJECTED,
-    TaskState.AUTH_REQUIRED: Reason.AUTH_REQUIRED,
+    ports.TaskState.COMPLETED: Reason.ANSWERED,
+    ports.TaskState.FAILED: Reason.TASK_FAILED,
+    ports.TaskState.CANCELED: Reason.TASK_CANCELED,
+    ports.TaskState.REJECTED: Reason.TASK_REJECTED,
+    ports.TaskState.AUTH_REQUIRED: Reason.AUTH_REQUIRED,
 }
 
 
-async def finish_if_done(run: JobRun, view: TaskView, together: Sequence[Change] = ()) -> bool:
+async def finish_if_done(
+    run: JobRun, view: ports.TaskView, together: Sequence[Change] = ()
+) -> bool:
     """Commit the result if the task has ended, and return whether it has."""
     reason = END_REASONS.get(view.state)
     if reason is None:
@@ -248,46 +216,51 @@ async def _resend_message(run: JobRun) -> bool:
     """Resend to an idempotent agent, waiting out an outage. Return whether that settled it."""
     if not run.files and await preflight.load_attachments(run, run.job.attachments):
         return False
-    loop, pause_s = asyncio.get_running_loop(), domain.POLL_FIRST_S
-    until = loop.time() + run.policy.reconcile_timeout_s
-    while loop.time() < until:
+    async for _ in _recovery_attempts(run):
         card = await run.agents.card(run.job.ghost)
-        if isinstance(card, Refused) or (
-            isinstance(card, Card) and not await _is_within_retention(run, card)
-        ):
+        if isinstance(card, ports.Refused):
             return False
-        if isinstance(card, Card):
-            response = await _send_message(run)
-            if isinstance(response, Refused):  # the first attempt may still have started a task
+        if isinstance(card, ports.Card):
+            if not await _is_within_retention(run, card):
                 return False
-            if response == PossiblySent(TOO_LARGE_CODE):
+            response = await _send_message(run)
+            if isinstance(
+                response, ports.Refused
+            ):  # the first attempt may still have started a task
+                return False
+            if response == ports.PossiblySent(TOO_LARGE_CODE):
                 await run.commit_result(Reason.RESULT_TOO_LARGE, code=TOO_LARGE_CODE)
                 return True
-            if not isinstance(response, NotSent | PossiblySent | AuthFailed):
+            if not isinstance(response, ports.NotSent | ports.PossiblySent | ports.AuthFailed):
                 await _record_response(run, response)
                 return True
-        await asyncio.sleep(pause_s)
-        pause_s = min(pause_s * 2, run.policy.retry_max_s)
     return False
 
 
-async def _is_within_retention(run: JobRun, card: Card) -> bool:
+async def _is_within_retention(run: JobRun, card: ports.Card) -> bool:
     """Whether the message id is within the agent's declared retention."""
-    since_s = (await run.held.read_clocks()).since_prepared_s or 0.0
+    since_s = (await run.lease.read_clocks()).since_prepared_s or 0.0
     return card.idempotent_for_s is not None and since_s < card.idempotent_for_s
 
 
 async def _find_task(run: JobRun) -> bool:
     """Search the agent's tasks for our message. Not finding it proves nothing."""
-    job, loop, pause_s = run.job, asyncio.get_running_loop(), domain.POLL_FIRST_S
-    until = loop.time() + run.policy.reconcile_timeout_s
-    while loop.time() < until:
+    job = run.job
+    async for _ in _recovery_attempts(run):
         response = await run.agents.find(job.ghost, job.context_id or "", job.message_id)
-        if isinstance(response, Task):
+        if isinstance(response, ports.Task):
             await record_task(run, response.view)
             return True
-        if isinstance(response, Unsupported | AuthFailed):
+        if isinstance(response, ports.Unsupported | ports.AuthFailed):
             return False
-        await asyncio.sleep(pause_s)
-        pause_s = min(pause_s * 2, run.policy.retry_max_s)
     return False
+
+
+async def _recovery_attempts(run: JobRun) -> AsyncIterator[None]:
+    """Yield with growing delays, until the time for recovery is up."""
+    loop, delay_s = asyncio.get_running_loop(), domain.POLL_FIRST_S
+    deadline = loop.time() + run.policy.reconcile_timeout_s
+    while loop.time() < deadline:
+        yield
+        await asyncio.sleep(delay_s)
+        delay_s = min(delay_s * 2, run.policy.retry_max_s)

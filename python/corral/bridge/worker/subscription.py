@@ -20,7 +20,7 @@ class Subscription:
     """Subscribes on `start`, if the agent's card offers streaming, and reconnects until `close`."""
 
     def __init__(self, machine: JobRun) -> None:
-        self._machine = machine
+        self._run = machine
         self._loop = asyncio.get_running_loop()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -43,16 +43,16 @@ class Subscription:
                 pending.cancel()
 
     async def _subscribe_loop(self) -> None:
-        agents, job, backoff = self._machine.agents, self._machine.job, Backoff(*RECONNECT_S)
+        agents, job, backoff = self._run.agents, self._run.job, Backoff(*RECONNECT_S)
         try:
             while isinstance(card := await agents.card(job.ghost), Card) and card.streams:
-                began = self._loop.time()
+                started = self._loop.time()
                 await cast(Subscriptions, agents).watch(
                     job.ghost, job.task_id or "", self._on_event
                 )
                 self.connected, self._stops = False, 0
                 self._wake_worker()  # a task that has already ended refuses the subscription
-                if self._loop.time() - began > RECONNECT_S[1]:
+                if self._loop.time() - started > RECONNECT_S[1]:
                     backoff = Backoff(*RECONNECT_S)
                 await asyncio.sleep(backoff.next_s())
         except Exception as error:
@@ -69,5 +69,5 @@ class Subscription:
 
     def _wake_worker(self) -> None:
         # Cutting a backoff short would spend the failure budget early.
-        if not self._machine.job.poll_failures:
-            self._machine.held.wake.set()
+        if not self._run.job.poll_failures:
+            self._run.lease.wake.set()

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Mapping
-from types import TracebackType
 from typing import Any, Self
 
 from corral.bridge.incoming import Admitted, Classified
@@ -13,7 +12,7 @@ from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.worker_lock import Session
 from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
-from corral.local.servers.wait import until_async
+from corral.local.servers.wait import until_async, until_true
 from tests.contract.bridge.ledger.kit import incoming
 from tests.harness.bridge.world import Contents, World
 
@@ -25,6 +24,18 @@ QUICK: Mapping[str, Any] = {
     "reconcile_timeout_s": 1.0,
     "lease_s": 20.0,
 }
+
+
+def make_coordinator(ledger, target, agent, rooms, policy, concurrency):
+    return Coordinator(
+        ledger,
+        lambda on_work: Session(target, on_work),
+        Clients(agent, rooms, Contents(), rooms.homeserver()),
+        policy,
+        concurrency=concurrency,
+        claim_interval_s=0.2,
+        rng=random.Random(0),
+    )
 
 
 class Bridge:
@@ -45,14 +56,8 @@ class Bridge:
         self.policy = Policy(dict.fromkeys(ghosts, agent or AgentPolicy()), **{**QUICK, **policy})
         self.admission = LedgerAdmission(target, self.policy.limits)
         self.pool = Ledger(target, 8)
-        self.coordinator = Coordinator(
-            self.pool,
-            lambda heard: Session(target, heard),
-            Clients(self.world.agent, self.world.rooms, Contents()),
-            self.policy,
-            concurrency=concurrency,
-            claim_interval_s=0.2,
-            rng=random.Random(0),
+        self.coordinator = make_coordinator(
+            self.pool, target, self.world.agent, self.world.rooms, self.policy, concurrency
         )
         self._task: asyncio.Task[None] | None = None
         self._txn = 0
@@ -65,34 +70,28 @@ class Bridge:
     def start(self) -> None:
         self._task = asyncio.get_running_loop().create_task(self.coordinator.run())
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_):
         await self.stop()
         await self.admission.close()
         await self.pool.__aexit__(None, None, None)
 
     async def stop(self) -> None:
-        """Stops it as a kill would: nothing is given back."""
+        """Stop as a kill would, without releasing leases."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await task
-        for one in list(self.coordinator._running.values()):
-            one.task.cancel()
-            await asyncio.wait({one.task})
+        for running in list(self.coordinator._running.values()):
+            running.task.cancel()
+            await asyncio.wait({running.task})
 
     async def receive(self, *classified: Classified) -> Admitted:
         self._txn += 1
         return await self.admission.admit(incoming(f"t{id(self)}-{self._txn}", *classified))
 
     async def rows(self) -> list[Any]:
-        rows: list[Any] = await self.pool.fetch("SELECT * FROM bridge_delegations ORDER BY seq")
-        return rows
+        return await self.pool.fetch("SELECT * FROM bridge_delegations ORDER BY seq")
 
     async def controls(self) -> list[tuple[str, str, str | None]]:
         rows = await self.pool.fetch(
@@ -104,19 +103,31 @@ class Bridge:
         return [(row["state"], row["reason"]) for row in await self.rows()]
 
     async def quiet(self, count: int = 1) -> list[tuple[str, str | None]]:
-        """The states, once `count` jobs are there and all have ended and the room was told."""
+        """Wait until reached are `count` jobs and all are finished, and return their states."""
 
-        async def over() -> bool:
+        async def finished() -> bool:
             rows = await self.rows()
             return len(rows) >= count and all(
                 row["terminal_at"] is not None and row["notice_pending"] is None for row in rows
             )
 
-        await until_async(over, PATIENCE_S, "every job to end")
+        await until_async(finished, PATIENCE_S, "every job to end")
         return await self.states()
 
     async def reaches(self, state: str) -> None:
-        async def there() -> bool:
+        async def reached() -> bool:
             return state in [row["state"] for row in await self.rows()]
 
-        await until_async(there, PATIENCE_S, f"a job in {state}")
+        await until_async(reached, PATIENCE_S, f"a job in {state}")
+
+    async def wait_for_failures(self, count):
+        failed = f"SELECT bool_or(failures >= {count}) FROM bridge_delegations"
+        await until_async(lambda: self.pool.fetchval(failed), PATIENCE_S, f"{count} failures")
+
+    async def wait_for_question(self, number=1):
+        questions = self.world.rooms.questions
+        return (await until_true(lambda: questions()[number - 1 :], PATIENCE_S, "a question"))[0]
+
+    async def answer(self, text="blue", *, question=1, **fields):
+        asked = await self.wait_for_question(question)
+        return await self.receive(self.world.rooms.answer(asked, text, **fields))

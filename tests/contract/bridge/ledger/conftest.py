@@ -10,6 +10,7 @@ import pytest
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import Target
 from corral.local.servers.postgres import PostgresServer, find_postgres
+from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import SMALL
 from tests.harness import postgres
 
@@ -58,7 +59,7 @@ def target(request: pytest.FixtureRequest, postgres_servers: Servers) -> Target:
 
 @pytest.fixture
 def one_target(postgres_servers: Servers) -> Target:
-    """An empty ledger, for what no version has a part in."""
+    """An empty ledger, in the newest version only."""
     newest = max(set(postgres.MAJORS) & set(find_postgres()), default=postgres.MAJORS[0])
     found = postgres_servers.target(newest)
     asyncio.run(postgres.empty(found))
@@ -80,3 +81,9 @@ async def admission(target: Target) -> AsyncIterator[LedgerAdmission]:
     made = LedgerAdmission(target, SMALL)
     yield made
     await made.close()
+
+
+@pytest.fixture
+async def bridge(one_target):
+    async with Bridge(one_target) as running:
+        yield running

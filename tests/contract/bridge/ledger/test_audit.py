@@ -7,12 +7,13 @@ import os
 from collections.abc import Iterator
 from typing import Any
 
+import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loop
 import pytest
 import structlog
 
 from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError
-from corral.bridge.incoming import Cancel, Continuation, Redaction, Refusal
+from corral.bridge.incoming import Cancel, Redaction, Refusal
 from corral.bridge.ledger import admin
 from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.ledger.metrics import JobMetrics
@@ -55,35 +56,22 @@ def log(capsys: pytest.CaptureFixture[str]) -> Iterator[Log]:
     structlog.configure(**before)
 
 
-@pytest.fixture
-def metrics() -> Metrics:
-    return Metrics("bridge")
-
-
-async def root_of_the_question(bridge: Bridge) -> str:
-    def asked() -> list[Any]:
-        return [one for one in bridge.world.rooms.events if one.text.startswith("QUESTION")]
-
-    [question] = await until_true(asked, PATIENCE_S, "the question")
-    return str(question.content["thread"])
-
-
 async def test_each_decision_and_effect_has_a_record(one_target: Target, log: Log) -> None:
     async with Bridge(one_target, limits=Limits(room_queue_capacity=2)) as bridge:
         await bridge.receive(mention("a", text="ask x"))
-        root = await root_of_the_question(bridge)
+        answer = bridge.world.rooms.answer(await bridge.wait_for_question(), "yes")
         await bridge.receive(
             mention("b"), mention("c"), Refusal(mention("d"), "sender_not_allowed")
         )
         await bridge.receive(Cancel("$e", ROOM, BOB, "$b", 0), Cancel("$f", ROOM, ALICE, "$b", 1))
-        await bridge.receive(Continuation("$g", ROOM, ALICE, root, "yes", 0))
+        await bridge.receive(answer)
         await bridge.quiet(4)
         await bridge.receive(mention("h", room="!h"), Redaction("$i", "!h", BOB, "$h", 1))
         await bridge.quiet(5)
     told = [(line["event"], line.get("event_id")) for line in log.audit()]
     for decision in (
         ("admitted", "$a"), ("admitted", "$b"), ("denied", "$c"), ("denied", "$d"),
-        ("canceled", "$f"), ("control admitted", "$g"), ("admitted", "$h"),
+        ("canceled", "$f"), ("control admitted", answer.event_id), ("admitted", "$h"),
     ):  # fmt: skip
         assert told.count(decision) == 1, decision
     assert ("canceled", "$e") not in told  # it was not, by others
@@ -142,9 +130,8 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     await bridge.receive(*(mention(f"a{n}", text=one, room=f"!{n}") for n, one in enumerate(texts)))
     await until_true(lambda: not rooms.problems, PATIENCE_S, "no trouble left for the question")
     await bridge.receive(mention("q", text=f"ask {WORD}", room="!q"))
-    root = await root_of_the_question(bridge)
     bridge.world.agent.unsent = [NotSent("refused")]
-    await bridge.receive(Continuation("$yes", "!q", ALICE, root, WORD, 0))
+    await bridge.answer(WORD)
     await bridge.receive(mention("c", text=f"task 600 {WORD}", room="!c"))
     await bridge.reaches("awaiting_task")
     await bridge.receive(Cancel("$x", "!c", ALICE, "$c", 0))
@@ -161,8 +148,9 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_nothing_that_was_said_is_in_logs_metrics_or_terminal_rows(
-    one_target: Target, log: Log, metrics: Metrics, monkeypatch: pytest.MonkeyPatch
+    one_target: Target, log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    metrics = Metrics("bridge")
     counts = JobMetrics(metrics)
     async with Bridge(one_target, placeholder_after_s=0.1) as bridge:
         bridge.coordinator._counts = counts
@@ -186,10 +174,7 @@ async def a_row_that_the_database_refuses(bridge: Bridge) -> None:
     async def write() -> None:
         await bridge.pool.execute("UPDATE bridge_delegations SET result = $1", WORD)
 
-    async def round_() -> None:
-        await write()
-
-    rounds = asyncio.ensure_future(bridge.coordinator._repeat_every(3600, round_))
+    rounds = asyncio.ensure_future(bridge.coordinator._repeat_every(3600, write))
     loose = asyncio.ensure_future(write())
     await asyncio.wait({loose})
     asyncio.get_running_loop().call_exception_handler(

@@ -1,11 +1,10 @@
 """Following a task: questions, approvals, failed polls and partial output."""
 
 import asyncio
-import itertools
 
 import pytest
 
-from corral.bridge.incoming import Continuation
+from corral.bridge.matrix.messages import HOW_TO_ANSWER
 from corral.bridge.ports import (
     Artifact,
     PossiblySent,
@@ -19,12 +18,11 @@ from corral.bridge.worker.context import AgentPolicy
 from corral.bridge.worker.questions import STILL_WAITING
 from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
-from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
+from tests.contract.bridge.ledger.kit import ALICE, mention
 
 ANSWERED = ("delivered", "answered")
 NOT_APPLIED = "NOTICE answer_not_delivered"
 QUESTION = "QUESTION which one?"
-NUMBERS = itertools.count()
 
 
 @pytest.fixture
@@ -34,17 +32,7 @@ async def bridge(one_target):
 
 
 def questions(bridge):
-    return [one for one in bridge.world.rooms.said() if one.startswith("QUESTION")]
-
-
-async def asked(bridge, count=1):
-    await until_true(lambda: len(questions(bridge)) >= count, PATIENCE_S, f"question {count}")
-
-
-async def answer(bridge, text="blue", *, question=1, sender=ALICE):
-    await asked(bridge, question)
-    root = bridge.world.rooms.events[0].event_id
-    await bridge.receive(Continuation(f"$answer{next(NUMBERS)}", ROOM, sender, root, text, 0))
+    return [event.text for event in bridge.world.rooms.questions()]
 
 
 async def polled(bridge, times):
@@ -67,10 +55,10 @@ def next_send(agent, response, *, arrives):
 async def test_an_unchanged_status_is_no_new_question(bridge, times_out):
     agent = bridge.world.agent
     await bridge.receive(mention("a", text="slow inf color"))
-    await asked(bridge)
+    await bridge.wait_for_question()
     if times_out:
         next_send(agent, PossiblySent("a2a_timeout"), arrives=True)
-    await answer(bridge)
+    await bridge.answer()
     await polled(bridge, 5)
     agent.tasks["task-1"].lag_s = 0
     assert await bridge.quiet() == [ANSWERED]
@@ -81,20 +69,20 @@ async def test_an_unchanged_status_is_no_new_question(bridge, times_out):
 async def test_a_question_is_repeated_if_the_answer_seems_lost(one_target):
     async with Bridge(one_target, reconcile_timeout_s=0.1) as bridge:
         await bridge.receive(mention("a", text="ask color"))
-        await asked(bridge)
+        await bridge.wait_for_question()
         next_send(bridge.world.agent, PossiblySent("a2a_timeout"), arrives=False)
-        await answer(bridge)
-        await answer(bridge, "red", question=2)
+        await bridge.answer()
+        await bridge.answer("red", question=2)
         assert await bridge.quiet() == [ANSWERED]
         assert bridge.world.rooms.said() == ["color: red", QUESTION, QUESTION + STILL_WAITING]
 
 
 async def test_a_refused_answer_gets_a_notice_and_another_chance(bridge):
     await bridge.receive(mention("a", text="ask color"))
-    await asked(bridge)
+    await bridge.wait_for_question()
     next_send(bridge.world.agent, Refused("a2a_rpc_invalid_params"), arrives=False)
-    await answer(bridge)
-    await answer(bridge, "red", question=2)
+    await bridge.answer()
+    await bridge.answer("red", question=2)
     assert await bridge.quiet(2) == [ANSWERED, ("denied", "answer_not_delivered")]
     assert {"color: red", NOT_APPLIED} <= set(bridge.world.rooms.said())
 
@@ -102,26 +90,53 @@ async def test_a_refused_answer_gets_a_notice_and_another_chance(bridge):
 @pytest.mark.quick
 async def test_thirty_identical_questions_each_get_the_askers_answer(bridge):
     await bridge.receive(mention("a", text="quiz 30 x"))
-    await answer(bridge, "not mine", sender="@bob:example.org")
+    await bridge.answer("not mine", sender="@bob:example.org")
     for number in range(1, 31):
-        await answer(bridge, str(number), question=number)
-    assert await bridge.quiet() == [ANSWERED]
+        await bridge.answer(str(number), question=number)
+    assert (await bridge.quiet())[0] == ANSWERED
     assert questions(bridge) == [QUESTION] * 30
-    sent = [(one.question_id, one.text) for one in bridge.world.agent.sends[1:]]
+    sent = [(one.question_id, one.text) for one in bridge.world.agent.sends[1:31]]
     assert sent == [(f"q{number}", str(number)) for number in range(1, 31)]
 
 
+@pytest.mark.quick
+@pytest.mark.parametrize("evidence", ["follows", "age", "timestamp", "quote"])
+async def test_a_late_yes_does_not_approve_the_next_question(bridge, evidence):
+    """Each case leaves only one sign that the answer was not meant for the open question."""
+    rooms = bridge.world.rooms
+    await bridge.receive(mention("a", text="quiz 2 x"))
+    late = rooms.answer(await bridge.wait_for_question(), "late yes", follows=None)
+    await bridge.answer("yes")
+    await bridge.wait_for_question(2)
+    if evidence == "quote":
+        rooms.record("$other", rooms.user_id("scout"), f"Another job? {HOW_TO_ANSWER}", None)
+        rooms.record(late.event_id, ALICE, late.text, "$other")
+    elif evidence != "timestamp":
+        del rooms.timeline[late.event_id]
+    late.follows = rooms.questions()[0].event_id if evidence == "follows" else None
+    late.age_s = 3_600.0 if evidence == "age" else 0.0
+    await bridge.receive(late)
+    await until_true(lambda: len(rooms.events) > 3, PATIENCE_S, "a reaction to the late answer")
+    assert rooms.said() == ["PLACEHOLDER", QUESTION, QUESTION, NOT_APPLIED]
+    await bridge.answer("no", question=2)
+    await bridge.quiet(2)
+    assert rooms.said()[0] == "x: yes: no"
+
+
+@pytest.mark.quick
 async def test_an_answer_cannot_approve_a_question_that_was_not_shown(bridge):
     rooms = bridge.world.rooms
     await bridge.receive(mention("a", text="quiz 2 x"))
-    await asked(bridge)
+    first = await bridge.wait_for_question()
     rooms.problems = [Unreachable("down")] * 10_000
-    await answer(bridge, "yes")
+    await bridge.answer("yes")
     await until_true(lambda: len(rooms.problems) < 10_000, PATIENCE_S, "the second question")
-    await answer(bridge, "yes")
+    early = rooms.answer(first, "yes", follows=None)
+    del rooms.timeline[early.event_id]  # its timestamp would give it away
+    await bridge.receive(early)
     await bridge.reaches("denied")
     rooms.problems.clear()
-    await answer(bridge, "no", question=2)
+    await bridge.answer("no", question=2)
     await bridge.quiet(2)
     assert {"x: yes: no", NOT_APPLIED} <= set(rooms.said())
 
@@ -131,7 +146,7 @@ async def test_an_answer_cannot_approve_a_question_that_was_not_shown(bridge):
 ])  # fmt: skip
 async def test_a_task_is_followed_while_its_question_is_open(bridge, state, said):
     await bridge.receive(mention("a", text="ask color"))
-    await asked(bridge)
+    await bridge.wait_for_question()
     task = bridge.world.agent.tasks["task-1"]
     task.state, task.polls_left = state, 2
     await bridge.quiet()
@@ -141,10 +156,10 @@ async def test_a_task_is_followed_while_its_question_is_open(bridge, state, said
 async def test_a_question_stored_without_its_identity_is_not_repeated(bridge):
     """Schema version 4 had no question id."""
     await bridge.receive(mention("a", text="slow 0.3 color"))
-    await asked(bridge)
+    await bridge.wait_for_question()
     await bridge.pool.execute("UPDATE bridge_delegations SET question_id = NULL")
     await polled(bridge, 1)
-    await answer(bridge)
+    await bridge.answer()
     assert await bridge.quiet() == [ANSWERED]
     assert bridge.world.rooms.said() == ["color: blue", QUESTION]
 
@@ -167,7 +182,7 @@ async def test_a_second_question_may_come_in_an_artifact(bridge):
     agent.send, agent.get = send, get
     await bridge.receive(mention("a"))
     for number in (1, 2):
-        await answer(bridge, question=number)
+        await bridge.answer(question=number)
     assert await bridge.quiet() == [ANSWERED]
     assert bridge.world.rooms.said() == ["done", QUESTION, "QUESTION what size?"]
 
@@ -175,9 +190,9 @@ async def test_a_second_question_may_come_in_an_artifact(bridge):
 async def test_a_direct_reply_commits_with_its_answer(one_target):
     async with Bridge(one_target, lease_s=3_600.0) as bridge:  # no renewal rewrites the row
         await bridge.receive(mention("a", text="direct color"))
-        await asked(bridge)
+        await bridge.wait_for_question()
         bridge.world.rooms.send = lambda *_: asyncio.Event().wait()
-        await answer(bridge)
+        await bridge.answer()
         await bridge.reaches("reply_pending")
         row = await bridge.pool.fetchrow(
             "SELECT result, d.xmin = c.xmin FROM bridge_delegations d"

@@ -1,11 +1,9 @@
 """The job state machine on a real ledger, for every response from the agent and the room."""
 
-from collections.abc import AsyncIterator
-
 import pytest
 
 from corral.bridge.domain import Limits
-from corral.bridge.incoming import Cancel, Committed, Continuation, Refusal
+from corral.bridge.incoming import Cancel, Committed, Refusal
 from corral.bridge.ledger.database import Target
 from corral.bridge.ports import (
     AuthFailed,
@@ -22,15 +20,9 @@ from corral.bridge.ports import (
     Unreachable,
 )
 from corral.bridge.worker.context import AgentPolicy, AuthBackoff
-from corral.local.servers.wait import until_async, until_true
+from corral.local.servers.wait import until_true
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
-
-
-@pytest.fixture
-async def bridge(one_target: Target) -> AsyncIterator[Bridge]:
-    async with Bridge(one_target) as made:
-        yield made
 
 
 async def test_a_mention_is_answered(target: Target) -> None:
@@ -70,21 +62,40 @@ async def test_an_unknown_ghost_is_denied(bridge: Bridge) -> None:
     assert await bridge.quiet() == [("denied", "agent_unknown")]
 
 
+@pytest.mark.parametrize("reason", ["not_a_member", "room_encrypted", "message_too_old"])
+async def test_preflight_refuses_before_the_agent_is_called(bridge, reason):
+    await bridge.stop()
+    await bridge.receive(mention("a"))
+    if reason == "not_a_member":
+        bridge.world.rooms.absent.add("scout")
+    elif reason == "room_encrypted":
+        bridge.world.rooms.states[ROOM, "m.room.encryption"] = {"algorithm": "megolm"}
+    else:
+        await bridge.pool.execute("UPDATE bridge_delegations SET created_at = '2020-01-01'")
+    bridge.start()
+    await bridge.quiet()
+    assert (bridge.world.rooms.said(), bridge.world.agent.sends) == ([f"NOTICE {reason}"], [])
+
+
+async def test_a_worker_without_room_state_still_replies(bridge, monkeypatch):
+    rooms = bridge.world.rooms
+    monkeypatch.setattr(rooms, "homeserver", lambda: None)
+    await bridge.stop()
+    async with Bridge(bridge.target, bridge.world) as plain:
+        await plain.receive(mention("a", text="show color"))
+        await plain.answer()
+        await plain.quiet()
+    assert rooms.said()[:2] == ["color: blue", "ARTIFACT diff"]
+
+
 async def test_an_unreachable_card_is_tried_again_before_any_attempt(one_target: Target) -> None:
     async with Bridge(one_target, attempts_max=10_000) as bridge:
         bridge.world.agent.card_answer = Unreachable("timeout")
         await bridge.receive(mention("a", text="reply x"))
-        await until_failures(bridge, 2)
+        await bridge.wait_for_failures(2)
         bridge.world.agent.card_answer = Card("agent", "1.0")
         assert await bridge.quiet() == [("delivered", "answered")]
         assert (await bridge.rows())[0]["never_left"] == 0
-
-
-async def until_failures(bridge: Bridge, count: int) -> None:
-    async def seen() -> bool:
-        return int((await bridge.rows())[0]["failures"]) >= count
-
-    await until_async(seen, PATIENCE_S, "failures")
 
 
 async def test_a_long_task_has_placeholder_progress_and_edit(one_target: Target) -> None:
@@ -114,13 +125,10 @@ async def test_artifacts_follow_the_primary_event_each_with_its_id(bridge: Bridg
 
 async def test_a_question_is_asked_and_answered_in_its_thread(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="ask color"))
-    await bridge.reaches("awaiting_input")
+    await bridge.wait_for_question()
     rooms = bridge.world.rooms
-    await until_true(lambda: len(rooms.said()) == 2, PATIENCE_S, "placeholder and question")
     assert rooms.said() == ["PLACEHOLDER", "QUESTION which one?"]
-    root = rooms.events[0].event_id
-    done = await bridge.receive(Continuation("$yes", ROOM, ALICE, root, "blue", 0))
-    assert done == Committed(controls=1)
+    assert await bridge.answer() == Committed(controls=1)
     assert await bridge.quiet() == [("delivered", "answered")]
     assert rooms.said()[0] == "color: blue"
     assert [one.text for one in bridge.world.agent.begun] == ["ask color", "blue"]
@@ -139,7 +147,7 @@ async def test_readiness_comes_back_with_any_answer_that_is_no_refusal_of_us(
     await until_true(lambda: pauses.failing == ["scout"], PATIENCE_S, "the refusal")
     assert await bridge.quiet() == [("ambiguous", "task_lost")]
     assert pauses.failing == []
-    # And in a room, that will not have what we say.
+    # Likewise for the homeserver.
     rooms = bridge.world.rooms
     rooms.problems = [AuthFailed("http_401"), TooLarge(), TooLarge()]
     await bridge.receive(mention("b", text="reply x"))
@@ -162,24 +170,11 @@ UNSENT: list[NotSent | AuthFailed] = [NotSent("refused")] * 7 + [AuthFailed("htt
 
 async def test_an_answer_that_never_left_is_sent_when_the_agent_is_back(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="ask color"))
-    await bridge.reaches("awaiting_input")
-    agent, rooms = bridge.world.agent, bridge.world.rooms
-    await until_true(lambda: len(rooms.said()) == 2, PATIENCE_S, "placeholder and question")
-    agent.unsent = [*UNSENT]
-    root = rooms.events[0].event_id
-    await bridge.receive(Continuation("$yes", ROOM, ALICE, root, "blue", 0))
-    assert await bridge.quiet() == [("delivered", "answered")]
-    assert rooms.said()[0] == "color: blue"
-    assert ("continuation", "applied", None) in await bridge.controls()
-
-
-async def test_a_cancel_that_never_left_is_sent_when_the_agent_is_back(bridge: Bridge) -> None:
-    await bridge.receive(mention("a", text="task 600 x"))
-    await bridge.reaches("awaiting_task")
     bridge.world.agent.unsent = [*UNSENT]
-    await bridge.receive(Cancel("$x", ROOM, ALICE, "$a", 0))
-    assert await bridge.quiet() == [("denied", "task_canceled")]
-    assert await bridge.controls() == [("cancel", "applied", None)]
+    await bridge.answer()
+    assert await bridge.quiet() == [("delivered", "answered")]
+    assert bridge.world.rooms.said()[0] == "color: blue"
+    assert ("continuation", "applied", None) in await bridge.controls()
 
 
 @pytest.mark.parametrize("word", ["ask", "task 600"])
@@ -210,7 +205,7 @@ async def test_the_tasks_deadline_ends_it(one_target: Target) -> None:
     async with Bridge(one_target, agent=AgentPolicy(task_timeout_s=0.3)) as bridge:
         await bridge.receive(mention("a", text="task 600 x"))
         assert await bridge.quiet() == [("ambiguous", "task_timeout")]
-        # Its place at the agent is given back: nobody waits for the answer.
+        # The task no longer takes up capacity at the agent.
         assert len(bridge.world.agent.cancels) == 1
 
 
@@ -232,7 +227,9 @@ async def test_a_refused_credential_blocks_a_room_for_an_hour_at_most(bridge: Br
     assert await bridge.quiet() == [("dead", "agent_unreachable")]
 
 
-async def test_a_task_is_cancelled_while_it_runs(bridge: Bridge) -> None:
+@pytest.mark.parametrize("unsent", [[], UNSENT])
+async def test_a_task_is_cancelled_while_it_runs(bridge, unsent):
+    bridge.world.agent.unsent = [*unsent]
     await bridge.receive(mention("a", text="task 600 x"))
     await bridge.reaches("awaiting_task")
     await bridge.receive(Cancel("$x", ROOM, ALICE, "$a", 0))
@@ -298,7 +295,7 @@ async def test_limits_are_obeyed_rooms_joined_and_outages_waited_for(bridge: Bri
 async def test_what_the_room_never_takes_ends_dead_with_a_reason(
     bridge: Bridge, problem: TooLarge | Forbidden, reason: str
 ) -> None:
-    bridge.world.rooms.problems = [problem] * 2
+    bridge.world.rooms.problems = [problem] * 4
     await bridge.receive(mention("a", text="reply hello"))
     assert await bridge.quiet() == [("dead", reason)]
 
@@ -317,22 +314,16 @@ async def test_denied_mentions_are_told_once(one_target: Target) -> None:
         assert (await bridge.rows())[1]["notice_event_id"]
 
 
-async def test_a_notice_at_which_a_fault_shows_holds_up_no_other_and_ends(
-    one_target: Target,
-) -> None:
-    async with Bridge(one_target) as bridge:
-        bridge.world.rooms.faulty, told = {"gone"}, ["NOTICE sender_not_allowed"]
-        refused = (
-            Refusal(mention(ghost, ghost=ghost), "sender_not_allowed")
-            for ghost in ("gone", "scout")
-        )
-        await bridge.receive(*refused)
-        await until_true(lambda: bridge.world.rooms.said() == told, PATIENCE_S, "the other")
-        await bridge.pool.execute(
-            "UPDATE bridge_delegations SET created_at = now() - interval '25 h'"
-        )
-        await bridge.quiet(2)
-        assert [row["error_code"] for row in await bridge.rows()] == ["budget", None]
+async def test_a_notice_at_which_a_fault_shows_holds_up_no_other_and_ends(bridge: Bridge) -> None:
+    bridge.world.rooms.faulty, told = {"gone"}, ["NOTICE sender_not_allowed"]
+    refused = (
+        Refusal(mention(ghost, ghost=ghost), "sender_not_allowed") for ghost in ("gone", "scout")
+    )
+    await bridge.receive(*refused)
+    await until_true(lambda: bridge.world.rooms.said() == told, PATIENCE_S, "the other")
+    await bridge.pool.execute("UPDATE bridge_delegations SET created_at = now() - interval '25 h'")
+    await bridge.quiet(2)
+    assert [row["error_code"] for row in await bridge.rows()] == ["budget", None]
 
 
 async def test_a_placeholder_is_pinned_and_unpinned(one_target: Target) -> None:

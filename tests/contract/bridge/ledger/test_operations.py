@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
+import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loop
 import pytest
 
 from corral.bridge.errors import JobStateError, NoSuchJobError
@@ -21,95 +22,84 @@ from tests.contract.bridge.ledger.kit import ROOM, mention
 SECRET = "zanzibar"
 
 
-async def test_an_uncertain_job_is_listed_explained_and_resolved(one_target: Target) -> None:
-    async with Bridge(one_target) as bridge:
-        await bridge.receive(mention("a", text=f"lost {SECRET}"))
-        await bridge.quiet()
-        [row] = await admin.list_jobs(bridge.pool, None, 10)
-        job_id = row["job_id"]
-        message_id = bridge.world.agent.sends[0].message_id
-        for any_id in (job_id, "$a", message_id, bridge.world.rooms.events[0].event_id):
-            assert await admin.find_job(bridge.pool, any_id) == job_id
-        shown = await admin.read_job(bridge.pool, job_id)
-        assert await admin.find_job(bridge.pool, shown["txn_id"]) == job_id
-        text = "\n".join(admin.explain_job(shown))
-        assert message_id in text
-        assert "will not be sent again" in text
-        assert SECRET not in json.dumps(shown)
-        await admin.resolve(bridge.pool, job_id, "the agent has no such message", by="operator:ann")
-        assert await admin.list_jobs(bridge.pool, None, 10) == []
-        assert "by operator:ann: the agent has no such message" in "\n".join(
-            admin.explain_job(await admin.read_job(bridge.pool, job_id))
-        )
-        with pytest.raises(JobStateError, match="resolved"):
-            await admin.resolve(bridge.pool, job_id, "again")
-        assert len(bridge.world.agent.sends) == 1
+async def test_an_uncertain_job_is_listed_explained_and_resolved(bridge: Bridge) -> None:
+    await bridge.receive(mention("a", text=f"lost {SECRET}"))
+    await bridge.quiet()
+    [row] = await admin.list_jobs(bridge.pool, None, 10)
+    job_id = row["job_id"]
+    message_id = bridge.world.agent.sends[0].message_id
+    for any_id in (job_id, "$a", message_id, bridge.world.rooms.events[0].event_id):
+        assert await admin.find_job(bridge.pool, any_id) == job_id
+    shown = await admin.read_job(bridge.pool, job_id)
+    assert await admin.find_job(bridge.pool, shown["txn_id"]) == job_id
+    text = "\n".join(admin.explain_job(shown))
+    assert message_id in text
+    assert "will not be sent again" in text
+    assert SECRET not in json.dumps(shown)
+    await admin.resolve(bridge.pool, job_id, "the agent has no such message", by="operator:ann")
+    assert await admin.list_jobs(bridge.pool, None, 10) == []
+    assert "by operator:ann: the agent has no such message" in "\n".join(
+        admin.explain_job(await admin.read_job(bridge.pool, job_id))
+    )
+    with pytest.raises(JobStateError, match="resolved"):
+        await admin.resolve(bridge.pool, job_id, "again")
+    assert len(bridge.world.agent.sends) == 1
 
 
-async def test_only_uncertain_and_dead_jobs_are_resolved(one_target: Target) -> None:
-    async with Bridge(one_target) as bridge:
-        await bridge.receive(mention("a", text="reply x"))
-        await bridge.quiet()
-        job_id = await admin.find_job(bridge.pool, "$a")
-        with pytest.raises(JobStateError, match="delivered"):
-            await admin.resolve(bridge.pool, job_id, "x")
-        with pytest.raises(JobStateError, match="nothing to cancel"):
-            await admin.cancel(bridge.pool, job_id)
-        with pytest.raises(NoSuchJobError):
-            await admin.find_job(bridge.pool, "$nothing")
+async def test_only_uncertain_and_dead_jobs_are_resolved(bridge: Bridge) -> None:
+    await bridge.receive(mention("a", text="reply x"))
+    await bridge.quiet()
+    job_id = await admin.find_job(bridge.pool, "$a")
+    with pytest.raises(JobStateError, match="delivered"):
+        await admin.resolve(bridge.pool, job_id, "x")
+    with pytest.raises(JobStateError, match="nothing to cancel"):
+        await admin.cancel(bridge.pool, job_id)
+    with pytest.raises(NoSuchJobError):
+        await admin.find_job(bridge.pool, "$nothing")
 
 
-async def test_a_transaction_of_several_jobs_names_them(one_target: Target) -> None:
-    async with Bridge(one_target) as bridge:
-        await bridge.receive(mention("a", text="reply x"), mention("b", text="reply y"))
-        await bridge.quiet(2)
-        jobs = [await admin.find_job(bridge.pool, event) for event in ("$a", "$b")]
-        shown = await admin.read_job(bridge.pool, jobs[0])
-        with pytest.raises(JobStateError, match="2 jobs belong to") as refused:
-            await admin.find_job(bridge.pool, shown["txn_id"])
-        assert all(job in refused.value.hint for job in jobs)
+async def test_a_transaction_of_several_jobs_names_them(bridge: Bridge) -> None:
+    await bridge.receive(mention("a", text="reply x"), mention("b", text="reply y"))
+    await bridge.quiet(2)
+    jobs = [await admin.find_job(bridge.pool, event) for event in ("$a", "$b")]
+    shown = await admin.read_job(bridge.pool, jobs[0])
+    with pytest.raises(JobStateError, match="2 jobs belong to") as refused:
+        await admin.find_job(bridge.pool, shown["txn_id"])
+    assert all(job in refused.value.hint for job in jobs)
 
 
-async def test_a_worker_that_is_gone_is_not_said_to_work(one_target: Target) -> None:
-    async with Bridge(one_target) as bridge:
-        await bridge.receive(mention("a", text="task 600 x"))
-        await bridge.reaches("awaiting_task")
-        job_id = await admin.find_job(bridge.pool, "$a")
-        shown = await admin.read_job(bridge.pool, job_id)
-        assert f"{shown['lease_owner']} is processing it." in "\n".join(admin.explain_job(shown))
-        gone = {**shown, "worker_seen": False}
-        assert "is dead or disconnected" in "\n".join(admin.explain_job(gone))
-        await bridge.pool.execute(
-            "UPDATE bridge_workers SET lock_id = DEFAULT WHERE worker_id = $1",
-            shown["lease_owner"],
-        )
-        assert not (await admin.read_job(bridge.pool, job_id))["worker_seen"]
+async def test_a_worker_that_is_gone_is_not_said_to_work(bridge: Bridge) -> None:
+    await bridge.receive(mention("a", text="task 600 x"))
+    await bridge.reaches("awaiting_task")
+    job_id = await admin.find_job(bridge.pool, "$a")
+    shown = await admin.read_job(bridge.pool, job_id)
+    assert f"{shown['lease_owner']} is processing it." in "\n".join(admin.explain_job(shown))
+    gone = {**shown, "worker_seen": False}
+    assert "is dead or disconnected" in "\n".join(admin.explain_job(gone))
+    await bridge.pool.execute(
+        "UPDATE bridge_workers SET lock_id = DEFAULT WHERE worker_id = $1",
+        shown["lease_owner"],
+    )
+    assert not (await admin.read_job(bridge.pool, job_id))["worker_seen"]
 
 
-async def test_the_operator_cancels_queued_and_running_jobs(one_target: Target) -> None:
-    async with Bridge(one_target) as bridge:
-        await bridge.receive(mention("a", text="task 600 x"), mention("b", text="reply never"))
-        await bridge.reaches("awaiting_task")
-        queued = await admin.find_job(bridge.pool, "$b")
-        text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
-        assert "waits for the older job" in text
-        assert await admin.cancel(bridge.pool, queued, by="operator:ann") == "ended"
-        assert await admin.cancel(bridge.pool, await admin.find_job(bridge.pool, "$a")) == "asked"
-        assert await bridge.quiet(2) == [("denied", "task_canceled"), ("denied", "canceled")]
-        assert bridge.world.rooms.said(ROOM) == ["NOTICE task_canceled", "NOTICE canceled"]
-        assert len(bridge.world.agent.begun) == 1
-        text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
-        assert "canceled by operator:ann" in text
+async def test_the_operator_cancels_queued_and_running_jobs(bridge: Bridge) -> None:
+    await bridge.receive(mention("a", text="task 600 x"), mention("b", text="reply never"))
+    await bridge.reaches("awaiting_task")
+    queued = await admin.find_job(bridge.pool, "$b")
+    text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
+    assert "waits for the older job" in text
+    assert await admin.cancel(bridge.pool, queued, by="operator:ann") == "ended"
+    assert await admin.cancel(bridge.pool, await admin.find_job(bridge.pool, "$a")) == "asked"
+    assert await bridge.quiet(2) == [("denied", "task_canceled"), ("denied", "canceled")]
+    assert bridge.world.rooms.said(ROOM) == ["NOTICE task_canceled", "NOTICE canceled"]
+    assert len(bridge.world.agent.begun) == 1
+    text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
+    assert "canceled by operator:ann" in text
 
 
-@pytest.fixture
-def metrics() -> Metrics:
-    return Metrics("bridge")
-
-
-async def test_metrics_tell_states_and_ages_without_rooms_or_users(
-    one_target: Target, metrics: Metrics
-) -> None:
+async def test_metrics_tell_states_and_ages_without_rooms_or_users(one_target):
+    metrics = Metrics("bridge")
     counts = JobMetrics(metrics)
     async with Ledger(one_target, 1) as ledger, Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="lost x"), mention("b", text="task 600 x"))

@@ -1,7 +1,7 @@
 """A reply survives a homeserver outage of any length. Only a definite rejection drops it."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
@@ -21,21 +21,8 @@ EARLY = "UPDATE bridge_delegations SET created_at = created_at - interval '3 day
 AWAY: list[PostResult] = [Unreachable("no_answer")]
 
 
-@pytest.fixture
-async def bridge(one_target: Target) -> AsyncIterator[Bridge]:
-    async with Bridge(one_target) as made:
-        yield made
-
-
-async def failed(bridge: Bridge, times: int) -> None:
-    async def seen() -> bool:
-        return max([row["failures"] for row in await bridge.rows()], default=0) >= times
-
-    await until_async(seen, PATIENCE_S, f"{times} failures")
-
-
 def faulty(monkeypatch: pytest.MonkeyPatch, faults: int) -> None:
-    """The first renderings of an answer show a fault of the program."""
+    """The first attempts to render a reply raise an internal error."""
     left, real = [None] * faults, Contents.answer
 
     def answer(contents: Contents, *args: Any, **more: Any) -> Any:
@@ -52,9 +39,9 @@ async def test_a_homeserver_that_is_away_for_days_gets_the_answer_in_the_end(
 ) -> None:
     bridge.world.rooms.problems = AWAY * 1_000
     await bridge.receive(mention("a", text="reply hello"))
-    await failed(bridge, 2)
+    await bridge.wait_for_failures(2)
     await bridge.pool.execute(LATE)
-    await failed(bridge, bridge.policy.attempts_max + 2)
+    await bridge.wait_for_failures(bridge.policy.attempts_max + 2)
     bridge.world.rooms.problems.clear()
     assert await bridge.quiet() == [("delivered", "answered")]
     assert bridge.world.rooms.said() == ["hello"]
@@ -65,7 +52,7 @@ async def test_what_fails_on_the_way_to_the_homeserver_is_as_if_it_were_away(
 ) -> None:
     bridge.world.rooms.faulty = {"scout"}
     await bridge.receive(mention("a", text="reply hello"))
-    await failed(bridge, bridge.policy.attempts_max + 2)
+    await bridge.wait_for_failures(bridge.policy.attempts_max + 2)
     assert (await bridge.rows())[0]["error_code"] == "fault_KeyError"
     bridge.world.rooms.faulty = set()
     assert await bridge.quiet() == [("delivered", "answered")]
@@ -198,9 +185,9 @@ async def test_what_one_room_alone_does_not_take_for_a_day_is_given_up(
 
     monkeypatch.setattr(rooms, "send", send)
     await bridge.receive(mention("a", text="reply x", room="!broken"))
-    await failed(bridge, bridge.policy.attempts_max + 2)
+    await bridge.wait_for_failures(bridge.policy.attempts_max + 2)
     await bridge.pool.execute(LATE)
-    await failed(bridge, bridge.policy.attempts_max + 4)
+    await bridge.wait_for_failures(bridge.policy.attempts_max + 4)
     assert await bridge.states() == [("reply_pending", "answered")]  # nobody else was served
     await bridge.receive(mention("b", text="reply b"))
     assert await bridge.quiet(2) == [("dead", "reply_undeliverable"), ("delivered", "answered")]

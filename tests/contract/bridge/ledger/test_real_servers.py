@@ -7,7 +7,7 @@ from corral.bridge.ports import Artifact
 from tests.contract.bridge.a2a.kit import agents, start_task, wait_until_stopped
 from tests.contract.bridge.ledger.bridge import Bridge
 from tests.contract.bridge.ledger.kit import mention
-from tests.contract.bridge.ledger.test_following import ANSWERED, answer, questions
+from tests.contract.bridge.ledger.test_following import ANSWERED, questions
 from tests.contract.bridge.ledger.test_with_agents import bridged
 from tests.harness.a2a.peers import fasta2a_agent, js_agent, sdk_agent
 from tests.harness.bridge.world import World
@@ -45,7 +45,7 @@ async def test_each_question_is_posted_once_though_the_status_changes_slowly(one
     async with bridged(one_target, peer.url) as bridge:
         await bridge.receive(mention("a", text="form Which city?"))
         for number, text in enumerate(("slowly again", "slowly again", "slowly Paris"), 1):
-            await answer(bridge, text, question=number)
+            await bridge.answer(text, question=number)
         assert await bridge.quiet() == [ANSWERED]
         assert bridge.world.rooms.said()[0] == "got slowly Paris"
         form = 'QUESTION ```json\n{\n  "ask": "Which city?"\n}\n```'

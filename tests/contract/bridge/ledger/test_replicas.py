@@ -213,23 +213,22 @@ async def test_whoever_stands_still_within_a_statement_is_cut_off_by_another_wor
         assert await harmless.fetchval("SELECT 1") == 1  # it held up nobody
 
 
-async def test_a_worker_that_was_forgotten_makes_itself_known_again(one_target: Target) -> None:
+async def test_a_worker_that_was_forgotten_makes_itself_known_again(bridge: Bridge) -> None:
     """PostgreSQL went away, and another worker was back first: it took this one for dead."""
-    async with Bridge(one_target) as bridge:
-        session = bridge.coordinator.session
-        await asyncio.wait_for(session.alive.wait(), PATIENCE_S)
-        async with connection(one_target) as made:
-            known = (
-                "SELECT count(*) FROM bridge_workers AS w JOIN pg_locks AS l"
-                " ON l.classid = 1129272899 AND l.objid = w.lock_id::oid"
-            )
-            assert await made.fetchval(known) == 1
-            await made.execute("DELETE FROM bridge_workers")
-            await made.execute(
-                "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE classid = 1129272899"
-            )
-            await until_async(lambda: made.fetchval(known), PATIENCE_S, "the worker to be known")
-            # Nobody forgets it while it lives, whatever was read before.
-            await made.execute(WORK["forget_workers"], [session.worker_id])
-            assert await made.fetchval(known) == 1
-        await until_true(lambda: session.may_claim, PATIENCE_S, "the worker to know it, too")
+    session = bridge.coordinator.session
+    await asyncio.wait_for(session.alive.wait(), PATIENCE_S)
+    async with connection(bridge.target) as made:
+        known = (
+            "SELECT count(*) FROM bridge_workers AS w JOIN pg_locks AS l"
+            " ON l.classid = 1129272899 AND l.objid = w.lock_id::oid"
+        )
+        assert await made.fetchval(known) == 1
+        await made.execute("DELETE FROM bridge_workers")
+        await made.execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE classid = 1129272899"
+        )
+        await until_async(lambda: made.fetchval(known), PATIENCE_S, "the worker to be known")
+        # Nobody forgets it while it lives, whatever was read before.
+        await made.execute(WORK["purge_workers"], [session.worker_id])
+        assert await made.fetchval(known) == 1
+    await until_true(lambda: session.may_claim, PATIENCE_S, "the worker to know it, too")

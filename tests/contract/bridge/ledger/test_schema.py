@@ -121,8 +121,8 @@ async def test_evidence_is_kept_as_long_as_it_must(one_target: Target) -> None:
 
         async def forget() -> tuple[int, int]:
             day = timedelta(hours=24)
-            jobs = await ledger.fetch(WORK["forget_jobs"], day, 100)
-            return len(jobs), len(await ledger.fetch(WORK["forget_transactions"], day, 100))
+            jobs = await ledger.fetch(WORK["purge_jobs"], day, 100)
+            return len(jobs), len(await ledger.fetch(WORK["purge_transactions"], day, 100))
 
         assert await forget() == (0, 0)
         await ledger.execute(

@@ -126,11 +126,13 @@ async def test_agent_that_is_down_is_tried_again(one_target: Target, tmp_path: P
 # ---- the gateway, in idempotent mode --------------------------------------------------------
 
 
-async def test_gateway_never_leaves_the_outcome_uncertain(
-    one_target: Target, tmp_path: Path
-) -> None:
-    token = tmp_path / "token"
-    token.write_text(CLIENTS["ann"])
+@pytest.fixture
+def token(tmp_path):
+    (tmp_path / "token").write_text(CLIENTS["ann"])
+    return tmp_path / "token"
+
+
+async def test_gateway_never_leaves_the_outcome_uncertain(one_target, tmp_path, token):
     place = tmp_path / "front"
     async with (
         gateway(tmp_path),
@@ -147,12 +149,8 @@ async def test_gateway_never_leaves_the_outcome_uncertain(
         assert bridge.world.rooms.said() == ["0", "1", "2"]
 
 
-async def test_gateway_without_room_is_asked_again_until_there_is_some(
-    one_target: Target, tmp_path: Path
-) -> None:
+async def test_gateway_without_room_is_asked_again_until_there_is_some(one_target, tmp_path, token):
     """A full gateway is a definite refusal, which spends no attempt."""
-    token = tmp_path / "token"
-    token.write_text(CLIENTS["ann"])
     url = f"unix:{tmp_path / 'socket'}:/a2a/scout/"
     async with (
         gateway(tmp_path, limits=Limits(open_tasks_max=1)) as found,
@@ -172,11 +170,7 @@ async def test_gateway_without_room_is_asked_again_until_there_is_some(
         assert bridge.world.rooms.said() == ["hi"]
 
 
-async def test_task_that_the_bridge_gives_up_makes_room_at_the_gateway(
-    one_target: Target, tmp_path: Path
-) -> None:
-    token = tmp_path / "token"
-    token.write_text(CLIENTS["ann"])
+async def test_task_that_the_bridge_gives_up_makes_room_at_the_gateway(one_target, tmp_path, token):
     url = f"unix:{tmp_path / 'socket'}:/a2a/scout/"
     policy = AgentPolicy(task_timeout_s=0.5)
     async with (

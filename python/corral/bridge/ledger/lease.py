@@ -1,0 +1,282 @@
+"""A leased job, and the fenced transitions that change it. Their SQL is in sql/jobs.sql."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import timedelta
+from typing import Any, TypeVar
+
+from corral.bridge import ids
+from corral.bridge.domain import (
+    TERMINAL_STATE_OF,
+    ControlKind,
+    ControlState,
+    Reason,
+    State,
+    error_code,
+)
+from corral.bridge.errors import LeaseLostError, LedgerError
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.jobs import LOCKING, RELEASING, SQL, Change, Clocks, Control, Job
+from corral.bridge.ports import TaskView
+from corral.core.backoff import Backoff
+
+T = TypeVar("T")
+
+
+def continuation_end(
+    control: Control, state: ControlState = ControlState.APPLIED, code: str | None = None
+) -> Change:
+    """The transition that ends an answer's control, for a commit together with another."""
+    return "answered", control.control_id, state.value, code and error_code(code)
+
+
+class LeasedJob:
+    """A job under our lease. Each transition updates `job`, or raises as `commit` does."""
+
+    def __init__(
+        self,
+        rows: Ledger,
+        owner: str,
+        row: Any,
+        patience_s: float,
+        changed: Callable[[State, Job], None] = lambda _before, _job: None,
+    ) -> None:
+        self.job = Job.of(row)
+        self.wake = asyncio.Event()
+        self._idle = asyncio.Event()
+        self._idle.set()
+        self._reading = False
+        self._ledger = rows
+        self._owner = owner
+        self._timeout_s = patience_s
+        self._on_change = changed
+        self._due_at_claim = self.job.due_at
+
+    # ---- the lease
+
+    async def release(self, pause_s: float) -> None:
+        """Release the lease. The job is due after `pause_s`, or at once if a control arrived."""
+        await self.change("release", timedelta(seconds=pause_s), self._due_at_claim)
+
+    async def release_after_failure(
+        self, code: str, *, delay: timedelta, failures: int, faults: int
+    ) -> None:
+        await self.change("failed", delay, failures, error_code(code), faults)
+
+    # ---- the call and its task
+
+    async def prepare_call(self, *, task_timeout_s: float, context_id: str | None) -> None:
+        await self.change("prepare", timedelta(seconds=task_timeout_s), context_id)
+
+    async def prepare_call_without_context(self) -> None:
+        await self.change("context_refused")
+
+    async def release_unsent(self, code: str, *, delay: timedelta, count_attempt: bool) -> None:
+        await self.change("never_left", delay, int(count_attempt), error_code(code))
+
+    async def record_task(self, view: TaskView) -> None:
+        await self.change("task_known", view.task_id, view.context_id or None)
+
+    async def record_poll(self) -> None:
+        await self.change("polled")
+
+    async def record_failed_poll(self, code: str) -> None:
+        await self.change("poll_failed", error_code(code))
+
+    async def await_input(
+        self, view: TaskView, *, question: str, files: bytes | None, timeout_s: float
+    ) -> None:
+        context_id = view.context_id or self.job.context_id
+        await self.commit(
+            ("resumed", view.status_id or None, view.status_time or None, files),
+            ("ask", view.task_id, context_id, question, timedelta(seconds=timeout_s)),
+        )
+
+    async def resume_task(self) -> None:
+        await self.change("resumed", None, None, None)
+
+    async def continue_in_task(self, control: Control, task_id: str) -> None:
+        await self.commit(continuation_end(control), ("next_task", task_id))
+
+    # ---- the result
+
+    async def store_result(
+        self,
+        reason: Reason,
+        *,
+        text: str | None = None,
+        files: bytes | None = None,
+        context_id: str | None = None,
+        task_id: str | None = None,
+        code: str | None = None,
+        together: Sequence[Change] = (),
+    ) -> None:
+        outcome = TERMINAL_STATE_OF[reason].value, reason.value
+        details = text, files, context_id, code and error_code(code), task_id
+        await self.commit(*together, ("result", *outcome, *details))
+
+    async def replace_result(self, reason: Reason, code: str) -> None:
+        state = TERMINAL_STATE_OF[reason]
+        await self.change("replaced", state.value, reason.value, error_code(code))
+
+    async def plan_placeholder(self) -> None:
+        await self.change("placeholder_planned")
+
+    async def record_primary_event(self, event_id: str) -> None:
+        await self.change("primary_sent", event_id)
+
+    async def set_unconfirmed_edit(self, txn_id: str | None) -> None:
+        await self.change("partial_edit", txn_id)
+
+    async def record_edit_event(self, event_id: str) -> None:
+        await self.change("edit_sent", event_id)
+
+    async def record_part_event(self, event_id: str, slot: int) -> None:
+        await self.change("part_sent", event_id, slot)
+
+    async def finish(self) -> None:
+        await self.change("finish")
+
+    # ---- controls
+
+    async def add_control(self, kind: ControlKind, slot: int, text: str | None, limit: int) -> None:
+        control_id = ids.control(self.job.job_id, kind, "", slot)
+        row = control_id, kind.value, slot, ids.fingerprint(kind, "", "", slot, text or ""), text
+        await self.change("control_add", *row, ids.control_txn(control_id), limit)
+
+    async def move_question_to_control(self) -> None:
+        kind, slot, text = ControlKind.QUESTION, self.job.input_generation, self.job.result or ""
+        control_id = ids.control(self.job.job_id, kind, "", slot)
+        fingerprint = ids.fingerprint(kind, "", "", slot, text)
+        await self.change("question", control_id, fingerprint, text, ids.control_txn(control_id))
+
+    async def prepare_control(self, control: Control) -> None:
+        await self.change("control_prepare", control.control_id)
+
+    async def retry_control(
+        self, control: Control, code: str, *, delay: timedelta, count_attempt: bool
+    ) -> None:
+        retry = delay, int(count_attempt), error_code(code)
+        await self.change("control_again", control.control_id, *retry)
+
+    async def end_control(
+        self, control: Control, state: ControlState, code: str | None, event_id: str | None
+    ) -> None:
+        outcome = state.value, code and error_code(code), event_id
+        await self.change("control_end", control.control_id, *outcome)
+
+    async def end_continuation(
+        self, control: Control, state: ControlState, code: str | None = None
+    ) -> None:
+        await self.commit(continuation_end(control, state, code))
+
+    # ---- reads
+
+    async def read_controls(self, *kinds: ControlKind) -> list[Control]:
+        """The job's controls in order: all of them, or those of the given kinds."""
+        rows = await self._retry_read(self._ledger.fetch, "controls")
+        return [Control.of(row) for row in rows if not kinds or row["kind"] in kinds]
+
+    async def read_clocks(self) -> Clocks:
+        return Clocks(**await self._retry_read(self._ledger.fetchrow, "clocks"))
+
+    async def read_context_id(self) -> str | None:
+        """The context id of this room's conversation with the agent."""
+        context_id: str | None = await self._ledger.fetchval(SQL["conversation"], self.job.job_id)
+        return context_id
+
+    async def _retry_read(self, fetch: Callable[[str, str], Awaitable[T]], statement: str) -> T:
+        """An outage must not discard a response that is not yet recorded."""
+        deadline, backoff = time.monotonic() + self._timeout_s, Backoff(0.05, 1.0)
+        self._reading = True
+        try:
+            while True:
+                try:
+                    return await fetch(SQL[statement], self.job.job_id)
+                except LedgerError:
+                    if time.monotonic() > deadline:
+                        raise
+                await asyncio.sleep(backoff.next_s())
+        finally:
+            self._reading = False
+
+    # ---- fenced writes
+
+    @property
+    def writing(self) -> bool:
+        """Whether a write is in progress."""
+        return not self._idle.is_set()
+
+    @property
+    def busy(self) -> bool:
+        """Whether a write, or a read that a write depends on, is in progress."""
+        return self.writing or self._reading
+
+    async def wait_for_write(self) -> None:
+        """Wait until no write is in progress."""
+        while self.writing:
+            await self._idle.wait()
+
+    async def change(self, name: str, *args: Any) -> Job:
+        """Commit one statement. Callers use the typed methods above."""
+        return await self.commit((name, *args))
+
+    async def commit(self, *changes: Change) -> Job:
+        """Commit fenced transitions in one database transaction, and return the updated job.
+
+        After a broken connection, the row's generation shows whether the commit happened.
+        Raises `LeaseLostError` if the fence fails, or `LedgerError` after `patience_s`.
+        """
+        before, unknown = self.job.state, False
+        deadline, backoff = time.monotonic() + self._timeout_s, Backoff(0.05, 1.0)
+        self._idle.clear()
+        try:
+            while True:
+                try:
+                    row = await (self._read_back(changes) if unknown else self._write(changes))
+                except LedgerError:
+                    if time.monotonic() > deadline:
+                        raise
+                    unknown = True
+                    await asyncio.sleep(backoff.next_s())
+                    continue
+                if row is not None:
+                    self.job = Job.of(row)
+                    self._on_change(before, self.job)
+                    return self.job
+                if not unknown:
+                    raise self._lease_lost()
+                unknown = False  # not committed: retry the write
+        finally:
+            self._idle.set()
+
+    async def _write(self, changes: tuple[Change, ...]) -> Any:
+        job_id, generation = self.job.job_id, self.job.generation
+        name, *args = changes[0]
+        if len(changes) == 1 and name not in LOCKING:
+            return await self._ledger.fetchrow(SQL[name], job_id, self._owner, generation, *args)
+        async with self._ledger.connection() as connection, connection.transaction():
+            await connection.execute(SQL["lock"], job_id)
+            row = None
+            for fence, (name, *args) in enumerate(changes, generation):
+                row = await connection.fetchrow(SQL[name], job_id, self._owner, fence, *args)
+                if row is None:
+                    raise self._lease_lost()
+            return row
+
+    async def _read_back(self, changes: tuple[Change, ...]) -> Any:
+        """Return the row if the changes were committed, or None if it is unchanged."""
+        row = await self._ledger.fetchrow(SQL["read"], self.job.job_id)
+        if row is not None:
+            steps, count = row["generation"] - self.job.generation, len(changes)
+            ours = row["lease_owner"] == self._owner
+            if (steps == count and ours) or (steps >= count and changes[-1][0] in RELEASING):
+                return row
+            if steps == 0 and ours:
+                return None
+        raise self._lease_lost()
+
+    def _lease_lost(self) -> LeaseLostError:
+        job_id = self.job.job_id
+        return LeaseLostError(f"lost the lease on job {job_id}", ids={"job_id": job_id})

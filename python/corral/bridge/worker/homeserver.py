@@ -1,0 +1,56 @@
+"""The worker's access to room state, downloads and typing indicators."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Self, cast
+
+from corral.bridge.limits import RoomRules
+from corral.bridge.matrix.activity import Activity
+from corral.bridge.matrix.directory import MAX_AGE_S, Room, RoomDirectory
+from corral.bridge.ports import Forbidden, Rooms
+
+if TYPE_CHECKING:  # mautrix is slow to import
+    from corral.bridge.matrix.client import MatrixRooms
+
+
+@dataclass(frozen=True, slots=True)
+class Homeserver:
+    client: "MatrixRooms"
+    directory: RoomDirectory
+    activity: Activity
+    rules: RoomRules
+    follows_rooms: Callable[[], bool]  # transactions keep this process's directory current
+
+    @property
+    def cache_age_s(self) -> float:
+        """How old a room's cached state may be."""
+        return MAX_AGE_S if self.follows_rooms() else 0.0
+
+    @classmethod
+    def send_only(cls, rooms: Rooms) -> Self:
+        """For a program that gives the worker only a `Rooms`: every room's state is unknown."""
+        client: Any = _SendOnly(rooms)
+        rules = RoomRules(message_age_max_s=0, attachment_max_bytes=0, encryption=True)
+        return cls(client, cast(RoomDirectory, client), Activity(client), rules, lambda: False)
+
+
+@dataclass(frozen=True, slots=True)
+class _SendOnly:
+    """Both client and directory. It refuses every request that `Rooms` does not have."""
+
+    rooms: Rooms
+
+    async def get(self, *_: object) -> Room:
+        return Room(known=False)
+
+    def invalidate(self, _room_id: str) -> None:
+        pass
+
+    async def upload(self, *file: Any) -> object:
+        return await self.rooms.upload(*file[:4])
+
+    def __getattr__(self, _name: str) -> object:
+        async def refuse(*_: object) -> Forbidden:
+            return Forbidden("m_unrecognized")
+
+        return refuse
