@@ -44,7 +44,9 @@ class Progress:
             await controls.post_progress(run, view.text)
         # Once the thread's posts are used up, the latest status goes into the placeholder.
         activity = status if posts_max and status not in self._statuses else ""
-        pieces = (piece[:PARTIAL_MAX_CHARS].rstrip() for piece in (content.partial_output(view), activity))
+        pieces = (
+            piece[:PARTIAL_MAX_CHARS].rstrip() for piece in (content.partial_output(view), activity)
+        )
         await self._edit_placeholder("\n\n".join(filter(None, pieces)), age_s)
 
     async def _edit_placeholder(self, text: str, age_s: float) -> None:
