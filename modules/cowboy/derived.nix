@@ -35,11 +35,16 @@ let
       + " processes_max idle_timeout_s mode working_directory";
   };
 
+  codexFor = import ../egress/codex.nix { inherit lib; };
+
   runner =
     agent: options:
     withoutNulls (lib.filterAttrs (key: _: lib.elem key runnerKeys.${options.kind}) options)
     // lib.optionalAttrs (options.kind == "tamq") {
       socket = "${cfg.tamqDirectory}/${agent.user}/tamq.sock";
+    }
+    // lib.optionalAttrs (options.preset or null == "codex" && agent.apis ? openai) {
+      command = options.command ++ (codexFor agent.apis.openai).arguments;
     };
 
   source =

@@ -3,6 +3,7 @@
 apis:
 let
   providers = import ./providers.nix;
+  codexFor = import ./codex.nix { inherit lib; };
   dummyKey = "corral-dummy-key";
 
   variables = lib.mapAttrsToList (_: api: {
@@ -11,17 +12,7 @@ let
     ${api.keyVariable} = dummyKey;
   }) apis;
 
-  # codex-acp has no variable for the base URL alone.
-  codex = lib.optional (apis ? openai) {
-    CODEX_CONFIG = builtins.toJSON {
-      model_provider = "proxy";
-      model_providers.proxy = {
-        name = "proxy";
-        base_url = apis.openai.baseUrl;
-        env_key = apis.openai.keyVariable;
-      };
-    };
-  };
+  codex = lib.optional (apis ? openai) (codexFor apis.openai).environment;
 
   # opencode's base URLs include the API version. Its own provider, the default, is unreachable.
   known = builtins.intersectAttrs providers apis;

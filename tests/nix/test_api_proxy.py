@@ -12,7 +12,7 @@ import pytest
 from corral.local.servers.wait import until
 from tests.contract.agents import Chat, house_with
 from tests.crash.test_real_agents import share_channels
-from tests.harness import conda
+from tests.harness import conda, npm
 from tests.harness.agents.lab import MODEL_PORT, AgentLab, write
 from tests.nix import hosts
 
@@ -22,6 +22,13 @@ HEADERS = {
     "gemini": ("X-Goog-Api-Key", KEY, "/v1beta/models/*"),
     "openai": ("Authorization", f"Bearer {KEY}", "/v1/responses"),
 }
+# The programs in nixpkgs, whose `codex-acp` is Zed's. opencode is the same minor version.
+IN_NIXPKGS = (
+    "@agentclientprotocol/claude-agent-acp@0.52.0",
+    "@google/gemini-cli@0.47.0",
+    "@zed-industries/codex-acp@0.13.0",
+    "opencode-ai@1.17.0",
+)
 UPSTREAM = "127.0.0.1:8443"
 CERTIFICATE = (
     "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mock"
@@ -43,8 +50,13 @@ def caddy():
 
 
 @pytest.fixture(scope="module")
-def lab(caddy):
-    with AgentLab(share=[caddy.parent]) as started:
+def nixpkgs_prefix():
+    return npm.prefix("nixpkgs", *IN_NIXPKGS)
+
+
+@pytest.fixture(scope="module")
+def lab(caddy, nixpkgs_prefix):
+    with AgentLab(share=[caddy.parent, nixpkgs_prefix]) as started:
         subprocess.run(CERTIFICATE.split(), cwd=started.root, check=True, capture_output=True)
         (started.root / "key").write_text(f"{KEY}\r\n")
         yield started
@@ -104,7 +116,10 @@ def start_proxy(stack, lab, caddy, host):
         ("opencode", "openai", {}),
     ],
 )
-async def test_a_preset_needs_only_a_key_file(lab, caddy, preset, api, model):
+@pytest.mark.parametrize("origin", ["npm", "nixpkgs"])
+async def test_a_preset_needs_only_a_key_file(
+    lab, caddy, nixpkgs_prefix, origin, preset, api, model
+):
     url = f"https://{UPSTREAM}{'/v1' if api == 'openai' else ''}"
     module = f"""{{ services.cowboy.enable = true; services.cowboy.agents.a = {{
       sources.a2a.runner.preset = "{preset}";
@@ -112,13 +127,14 @@ async def test_a_preset_needs_only_a_key_file(lab, caddy, preset, api, model):
     }}; }}"""
     host = hosts.one(f"[ {module} ]", WANTED)
     runner = json.loads(host["sources"])["sources"]["a2a"]["runner"]
-    home = lab.root / f"home-{preset}-{api}"
+    home = lab.root / f"home-{origin}-{preset}-{api}"
     write(home / ".codex/config.toml", 'model = "scripted"\n')
     of_unit = {name: value for name, value in host["run"].items() if "/nix/store" not in value}
     variables = of_unit | runner["environment"] | model | {"HOME": str(home)}
     assert KEY not in json.dumps(variables)
     # The lab's own keys and addresses are removed.
-    clean = 'exec env -i PATH="$PATH" TMPDIR="$TMPDIR" "$@"'
+    first = f"{nixpkgs_prefix}/node_modules/.bin:" if origin == "nixpkgs" else ""
+    clean = f'exec env -i PATH="{first}$PATH" TMPDIR="$TMPDIR" "$@"'
     command = lab.command("sh", "-c", clean, "-", *map("=".join, variables.items()))
 
     with ExitStack() as stack:
