@@ -11,10 +11,7 @@
   writeShellApplication,
 }:
 let
-  synapse = python3.withPackages (packages: [
-    (packages.toPythonModule matrix-synapse-unwrapped)
-    packages.psycopg2
-  ]);
+  synapse = import ./synapse-python.nix { inherit matrix-synapse-unwrapped python3; };
 in
 writeShellApplication {
   name = "corral-demo";

@@ -4,6 +4,7 @@
 python3Packages.callPackage (
   {
     lib,
+    python,
     setuptools,
     aiohttp,
     aiosqlite,
@@ -78,15 +79,21 @@ python3Packages.callPackage (
     ];
 
     # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
-    # operator's programs (operator.nix), and runs and sessions their own python3. So the
-    # programs only get their library path, and ignore the user's site packages (-s).
+    # operator's programs (operator.nix), and runs and sessions their own python3. It also gives the
+    # libraries only to the script, and not to children that are started with `sys.executable`. So
+    # the programs run in a virtual environment, which needs no environment variable.
     dontWrapPythonPrograms = true;
     postFixup = ''
       buildPythonPath "$out"
-      for program in "$out"/bin/*; do
-        patchPythonScript "$program"
-        sed -i '1s/$/ -s/' "$program"
-      done
+      venv=$out/libexec/corral
+      mkdir -p "$venv/bin" "$venv/${python.sitePackages}"
+      ln -s ${python.interpreter} "$venv/bin/python3"
+      printf '%s\n' "home = ${dirOf python.interpreter}" 'include-system-site-packages = false' \
+        >"$venv/pyvenv.cfg"
+      for directory in ''${program_PYTHONPATH//:/ }; do
+        echo "import site; site.addsitedir('$directory')"
+      done >"$venv/${python.sitePackages}/corral.pth"
+      sed -i "1c#!$venv/bin/python3" "$out"/bin/*
     '';
 
     # The tests need servers and a terminal: `./corral test` runs them, from a checkout.

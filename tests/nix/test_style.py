@@ -10,7 +10,7 @@ from tests.nix import nix, style
 
 FILES = repository.of_suffix(".nix")
 # Whole hosts are modules of NixOS; the library and the topology of the demo are neither.
-PURE_FILES = [path for path in FILES if path.parent == nix.LIB or path.name == "demo.nix"]
+PURE_FILES = [path for path in FILES if path.parent == nix.LIB] + [nix.EXAMPLES / "demo.nix"]
 
 
 def test_there_are_files() -> None:

@@ -8,6 +8,7 @@ let
       mainProgram = "python3";
     }
     // {
+      interpreter = "${python}/bin/python${version}";
       pythonVersion = version;
       sitePackages = "lib/python${version}/site-packages";
       pkgs = packages;
@@ -63,6 +64,7 @@ let
     }
     // {
       meta = args.meta or { };
+      postFixup = args.postFixup or "";
       passthru = args.passthru or { };
     }
     // args.passthru or { };
