@@ -5,32 +5,7 @@ let
   synapse = config.services.matrix-synapse;
   withoutNulls = lib.filterAttrs (_: value: value != null);
   gateway = import ../gateway/derived.nix { inherit lib config; };
-
-  servesClients =
-    listener:
-    # On a Unix socket, `port` and `tls` are null.
-    listener.port or null != null
-    && listener.type or "http" == "http"
-    && !(listener.tls or false)
-    && lib.any (resource: lib.elem "client" resource.names) listener.resources;
-
-  listenerUrl =
-    listener:
-    let
-      bound = listener.bind_addresses or [ "127.0.0.1" ];
-      has = address: lib.elem address bound;
-      first = lib.head bound;
-      host =
-        if has "127.0.0.1" || has "0.0.0.0" || has "" then
-          "127.0.0.1"
-        else if has "::1" || has "::" then
-          "[::1]"
-        else if lib.hasInfix ":" first then
-          "[${first}]"
-        else
-          first;
-    in
-    "http://${host}:${toString listener.port}";
+  postgresql = import ../common/postgresql.nix { inherit lib config; };
 
   # Defaults for an agent behind this host's gateway. The task timeout outlasts the turn, so that
   # the runner reports a timeout first. An explicit settings.task_timeout_s still applies.
@@ -50,13 +25,6 @@ let
     });
 in
 rec {
-  # The URL of the local Synapse's first plain-HTTP client listener, or null.
-  synapseUrl =
-    if synapse.settings ? listeners then
-      lib.mapNullable listenerUrl (lib.findFirst servesClients null synapse.settings.listeners)
-    else
-      "http://127.0.0.1:8008";
-
   user = "a2a-bridge";
   unit = "a2a-bridge";
   registrationUnit = "a2a-bridge-registration";
@@ -126,10 +94,7 @@ rec {
         agents = lib.mapAttrs agentSettings agents;
       }
       // lib.optionalAttrs cfg.encryption.enable { encryption = true; }
-      # Peer authentication: the URL contains no secret.
-      // lib.optionalAttrs cfg.database.createLocally {
-        database = "postgresql://${user}@/${user}?host=/run/postgresql";
-      }
+      // lib.optionalAttrs cfg.database.createLocally { database = postgresql.url user user; }
     )
     + "\n";
 }

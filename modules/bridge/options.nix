@@ -11,6 +11,7 @@ let
   optionTypes = import ../common/option-types.nix { inherit lib; };
   derived = import ./derived.nix { inherit lib config; };
   synapse = config.services.matrix-synapse;
+  synapseUrl = (import ../common/synapse.nix { inherit lib config; }).url;
 
   inherit (import ../common/settings-options.nix { inherit lib; }) setting count time;
   list = setting (types.listOf types.str);
@@ -205,7 +206,7 @@ in
     homeserver = {
       url = mkOption {
         type = types.nullOr (types.strMatching "https?://.+");
-        default = if synapse.enable then derived.synapseUrl else null;
+        default = if synapse.enable then synapseUrl else null;
         defaultText = lib.literalMD "the client listener of a local Synapse";
         example = "https://matrix.example.org";
         description = "The base address of the homeserver's client API.";

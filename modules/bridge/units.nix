@@ -59,7 +59,7 @@ in
     environment.etc = {
       "a2a-bridge/settings.json".source = settingsFile;
       # `corral backup` adds these directories to PATH, so that it works from any unit.
-      "corral/path" = lib.mkIf cfg.database.createLocally {
+      "corral/path" = lib.mkIf config.services.postgresql.enable {
         text = "${config.services.postgresql.package}/bin";
       };
     };

@@ -30,6 +30,10 @@ rec {
   ipv4Address = checked "IPv4 address" (matches 15 ipv4);
   ipv4Network = checked "IPv4 address or network" (matches 18 "${ipv4}(/(3[0-2]|[12]?[0-9]))?");
 
+  domainName = checked "DNS name in lower case" (
+    value: matches 253 hostName value && value == lib.toLower value
+  );
+
   hostPattern = checked "host name, optionally with a leading \"*.\" or a trailing \":port\"" (
     value: matches 259 "([*][.])?${hostName}(:[1-9][0-9]{0,4})?" value && portInRange value
   );

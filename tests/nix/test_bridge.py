@@ -128,9 +128,18 @@ def test_a_database_of_this_host_is_made_and_needs_no_secret(tmp_path: Path) -> 
     loaded = host["services"]["a2a-bridge"]["serviceConfig"]["LoadCredential"]
     assert not [one for one in loaded if one.startswith("database:")]
     made = settings(rendered(tmp_path))
-    assert made["database"] == "postgresql://a2a-bridge@/a2a-bridge?host=/run/postgresql"
+    assert made["database"] == "postgresql://a2a-bridge@/a2a-bridge?host=/run/postgresql&port=5432"
     assert host["services"]["a2a-bridge"]["serviceConfig"]["User"] == "a2a-bridge"
     assert "postgresql.service" in host["services"]["a2a-bridge"]["after"]
+
+
+def test_the_database_is_found_where_its_module_puts_it() -> None:
+    moved = 'services.postgresql.settings = { port = 5433; unix_socket_directories = "/a, /b"; };'
+    text = hosts.one(
+        refused_bridge.bridge(more=moved),
+        'config.environment.etc."a2a-bridge/settings.json".source.text',
+    )
+    assert json.loads(text)["database"] == "postgresql://a2a-bridge@/a2a-bridge?host=/a&port=5433"
 
 
 def test_a_database_elsewhere_is_a_credential_and_nothing_is_made_here() -> None:

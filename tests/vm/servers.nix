@@ -10,7 +10,10 @@ let
   inherit (config.services) postgresql;
   synapse = config.services.matrix-synapse;
 
-  url = (import ../../modules/bridge/derived.nix { inherit lib config; }).synapseUrl;
+  url = (import ../../modules/common/synapse.nix { inherit lib config; }).url;
+  databaseUnits = lib.optional (
+    postgresql.enable && synapse.settings.database.name == "psycopg2"
+  ) "postgresql.target";
 
   cluster = "/var/lib/postgresql/main";
 
@@ -43,6 +46,7 @@ let
   words = map (word: " -c ${word}") (listening ++ given);
 
   state = "/var/lib/matrix-synapse";
+  signingKey = synapse.settings.signing_key_path;
   # What nixpkgs' module sets, too.
   homeserver = {
     report_stats = false;
@@ -51,6 +55,7 @@ let
         type = "http";
         port = 8008;
         bind_addresses = [ "127.0.0.1" ];
+        x_forwarded = true;
         resources = [ { names = [ "client" ]; } ];
       }
     ];
@@ -59,12 +64,10 @@ let
   // {
     database = {
       inherit (synapse.settings.database) name;
-      args.database = "${state}/homeserver.db";
+      args = lib.filterAttrs (_: argument: argument != null) synapse.settings.database.args;
     };
     log_config = "/etc/matrix-synapse/log.json";
-    media_store_path = "${state}/media";
     pid_file = "/run/matrix-synapse.pid";
-    signing_key_path = "${state}/signing.key";
   };
   log = {
     version = 1;
@@ -82,6 +85,8 @@ let
   };
 in
 {
+  imports = [ ./nginx.nix ];
+
   config = lib.mkMerge [
     (lib.mkIf postgresql.enable {
       users.users.postgres = {
@@ -91,9 +96,19 @@ in
       };
       users.groups.postgres = { };
 
+      systemd.targets.postgresql = {
+        description = "PostgreSQL";
+        wantedBy = [ "multi-user.target" ];
+        requires = [
+          "postgresql.service"
+          "postgresql-setup.service"
+        ];
+      };
+
       systemd.services.postgresql = {
         description = "PostgreSQL Server";
-        wantedBy = [ "multi-user.target" ];
+        wants = [ "postgresql.target" ];
+        partOf = [ "postgresql.target" ];
         after = [ "network.target" ];
         environment.PGDATA = cluster;
         # The image has a cluster; one that was lost is made anew, as on NixOS.
@@ -127,10 +142,10 @@ in
 
       systemd.services.postgresql-setup = {
         description = "PostgreSQL's databases and users";
-        wantedBy = [ "multi-user.target" ];
         requires = [ "postgresql.service" ];
         after = [ "postgresql.service" ];
         path = [ pkgs.postgresql ];
+        environment.PGPORT = toString postgresql.settings.port;
         script = ''
           psql --quiet --no-psqlrc --set=ON_ERROR_STOP=1 <<'SQL'
           ${lib.concatMapStrings database postgresql.ensureDatabases}
@@ -170,12 +185,13 @@ in
       systemd.services.matrix-synapse = {
         description = "Synapse Matrix homeserver";
         wantedBy = [ "multi-user.target" ];
-        after = [ "network.target" ];
+        after = [ "network.target" ] ++ databaseUnits;
+        requires = databaseUnits;
         path = [ pkgs.coreutils ];
         preStart = ''
-          if [ ! -e ${state}/signing.key ]; then
+          if [ ! -e ${signingKey} ]; then
             umask 077
-            echo "ed25519 a_vm $(head -c 32 /dev/urandom | base64 | tr -d =)" >${state}/signing.key
+            echo "ed25519 a_vm $(head -c 32 /dev/urandom | base64 | tr -d =)" >${signingKey}
           fi
         '';
         serviceConfig = {

@@ -8,4 +8,5 @@
   ./systemd.nix
   ./tmpfiles.nix
   ./users.nix
+  ./web.nix
 ]

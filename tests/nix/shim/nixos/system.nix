@@ -109,6 +109,7 @@ in
     i18n.defaultLocale = option types.str "en_US.UTF-8";
     services.ollama = {
       enable = flag false;
+      host = option types.str "127.0.0.1";
       port = option types.port 11434;
       loadModels = option (types.listOf types.str) [ ];
     };

@@ -15,6 +15,7 @@ in
   curl = program "8.17" "curl";
   deadnix = program "1.3" "deadnix";
   diffutils = package "3.12";
+  element-web = package "1.12";
   findutils = package "4.10";
   gawk = program "5.3" "awk";
   gnugrep = program "3.12" "grep";
@@ -28,8 +29,10 @@ in
   libgcc = package "15.2";
   matrix-synapse-unwrapped = package "1.163";
   matrix-synapse = program "1.163" "synapse_homeserver";
+  mautrix-signal = program "26.06" "mautrix-signal";
   netcat = program "4.2" "nc";
   nftables = program "1.1" "nft";
+  nginx = program "1.30" "nginx";
   openssl = program "3.6" "openssl";
   postgresql = program "17.7" "psql";
   procps = package "4.0";

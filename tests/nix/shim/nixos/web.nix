@@ -1,0 +1,34 @@
+# The options of nginx and ACME that the public host sets or reads. Their units are not here.
+{ lib, ... }:
+let
+  inherit (lib) mkOption types;
+  option = type: default: mkOption { inherit type default; };
+  optional = type: option (types.nullOr type) null;
+  named = options: option (types.attrsOf (types.submodule { inherit options; })) { };
+  extraConfig = option types.lines "";
+in
+{
+  options.security.acme.acceptTerms = option types.bool false;
+
+  options.services.nginx = {
+    enable = option types.bool false;
+    defaultHTTPListenPort = option types.port 80;
+    defaultSSLListenPort = option types.port 443;
+    virtualHosts = named {
+      inherit extraConfig;
+      enableACME = option types.bool false;
+      forceSSL = option types.bool false;
+      sslCertificate = mkOption { type = types.path; };
+      sslCertificateKey = mkOption { type = types.path; };
+      serverAliases = option (types.listOf types.str) [ ];
+      root = optional types.path;
+      locations = named {
+        inherit extraConfig;
+        alias = optional types.path;
+        proxyPass = optional types.str;
+        recommendedProxySettings = option types.bool false;
+        return = optional (types.either types.str types.int);
+      };
+    };
+  };
+}
