@@ -16,10 +16,15 @@ def program(name, version):
     """Return the path of the program from the package of that name. One on PATH is preferred."""
     if found := shutil.which(name):
         return Path(found)
-    prefix = TOOLS / f"{name}-{version}"
-    with locked(TOOLS / f"{name}.lock"):
+    return install(name, version, name)
+
+
+def install(package, version, name):
+    """Return the path of the program `name` in exactly this version of the package."""
+    prefix = TOOLS / f"{package}-{version}"
+    with locked(TOOLS / f"{package}.lock"):
         if not (prefix / "bin" / name).exists():
             assert shutil.which("micromamba"), f"install {name}, or micromamba to install it"
             create = ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge"]
-            subprocess.run([*create, f"{name}={version}"], check=True)
+            subprocess.run([*create, f"{package}={version}"], check=True)
     return prefix / "bin" / name

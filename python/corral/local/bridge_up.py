@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from corral.local import hints, up_options
+from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import agent_host, own_agent
 from corral.local.stack.bridge import (
     A2A_NAME,
@@ -21,6 +22,7 @@ from corral.local.stack.bridge import (
     BridgeStack,
     Options,
 )
+from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
 
 
@@ -47,23 +49,26 @@ async def up(options: Options) -> None:
     async with BridgeStack(options) as stack:
         if options.own:
             own_agent.save(options.own, options.directory)
-        side = stack.side
-        if side is not None:
-            print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
-            await side.start(START_TIMEOUT_S)
-        for name in PROCESSES:
-            print(f"up: starting {name} …", file=sys.stderr, flush=True)
-            await stack.start(name)
-        person = await stack.person()
-        async with person:
-            await stack.room(person)
-        announce(stack.base, _default_agent(options))
-        print_usage(stack)
-        supervisors = [stack.supervisor, *([side.supervisor] if side is not None else [])]
-        await asyncio.gather(
-            *(print_events(supervisor) for supervisor in supervisors),
-            *(supervisor.failure() for supervisor in supervisors),
-        )
+        supervisors = [stack.supervisor, *([stack.side.supervisor] if stack.side else [])]
+        await run_watched(_serve(stack, supervisors), *supervisors)
+
+
+async def _serve(stack: BridgeStack, supervisors: Sequence[Supervisor]) -> None:
+    if stack.side is not None:
+        print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
+        await stack.side.start(START_TIMEOUT_S)
+    for name in PROCESSES:
+        print(f"up: starting {name} …", file=sys.stderr, flush=True)
+        await stack.start(name)
+    person = await stack.person()
+    async with person:
+        await stack.room(person)
+    announce(stack.base, _default_agent(stack.options))
+    print_usage(stack)
+    await asyncio.gather(
+        *(print_events(supervisor) for supervisor in supervisors),
+        *(supervisor.failure() for supervisor in supervisors),
+    )
 
 
 def print_usage(stack: BridgeStack) -> None:

@@ -27,7 +27,7 @@ from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, Person, replies_to, shown
 from corral.local.servers.ports import LOOPBACK
 from corral.local.servers.redis_client import client, command
-from corral.local.stack import lifecycle
+from corral.local.stack import lifecycle, location
 from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME, START_TIMEOUT_S
 from corral.local.stack.operator_env import OPERATOR
 from corral.local.stack.topology import load_rendered
@@ -143,7 +143,7 @@ async def say(given: argparse.Namespace) -> None:
 
 
 async def _find_deployment(chosen: Path | None) -> Path:
-    places = [chosen] if chosen else [lifecycle.BRIDGE_DIR, lifecycle.UP_DIR]
+    places = [chosen] if chosen else location.candidates(location.BRIDGE, location.UP)
 
     def running() -> list[Path]:
         return [
@@ -231,7 +231,9 @@ def main(argv: Sequence[str]) -> int:
         allow_abbrev=False,
     )
     parser.add_argument("text", nargs="+", help="the message; - reads standard input")
-    parser.add_argument("--dir", type=Path, help="default: the deployment running under .corral")
+    parser.add_argument(
+        "--dir", type=Path, help="default: the one that was started in this directory"
+    )
     parser.add_argument("--agent", help="default: your own agent, or the demo's")
     parser.add_argument("--answer", help="answer the agent's questions with this text")
     parser.add_argument("--cancel", action="store_true", help="cancel once the placeholder appears")

@@ -16,6 +16,7 @@ from corral.local import hints, up_options
 from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
 from corral.local.stack.cowboy import REDIS, Deployment, Options
+from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
 from corral.local.stack.operator_env import leave_only, write_environment
 from corral.local.up_options import PROCESSES
@@ -63,6 +64,10 @@ async def up(settings: Settings) -> None:
     if settings.own:
         own_agent.save(settings.own, settings.directory)
     leave_only(settings.agent, deployment.topology)
+    await run_watched(_serve(settings, deployment), deployment.supervisor)
+
+
+async def _serve(settings: Settings, deployment: Deployment) -> None:
     async with deployment:
         environment = write_environment(deployment)
         rest = [name for name in settings.processes if name != REDIS]

@@ -5,10 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from corral.local import hints
-from corral.local.stack import own_agent
+from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
-from corral.local.stack.lifecycle import BRIDGE_DIR, UP_DIR
 
 PROCESSES = (REDIS, RUNNER, DAEMON)
 
@@ -33,10 +32,16 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
         parser.error("PROCESS, --agent and --server cannot be combined with --bridge")
     if given.a2a_token_file and not given.a2a:
         parser.error("--a2a-token-file needs --a2a")
-    given.dir = (given.dir or (BRIDGE_DIR if given.bridge else UP_DIR)).resolve()
+    kind = location.BRIDGE if given.bridge else location.UP
+    given.dir = (given.dir or location.default_directory(kind)).resolve()
+    if given.print_dir:
+        print(given.dir)
+        parser.exit()
     given.own = own_agent.from_options(given, command)
     if given.own and given.agent != AGENT_NAME:
         parser.error(f"your own agent runs as {AGENT_NAME}; leave out --agent")
+    if given.own:
+        location.warn_if_inside(given.dir, given.own.directory)
     return given
 
 
@@ -47,7 +52,9 @@ def _parser() -> argparse.ArgumentParser:
         description="Run a local deployment until Ctrl-C. Its data is kept for the next start.",
         allow_abbrev=False,
     )
-    parser.add_argument("--dir", type=Path, help=f"default: {UP_DIR}; with --bridge {BRIDGE_DIR}")
+    add = parser.add_argument
+    add("--dir", type=Path, help="where the data is kept (default: under ~/.local/state/corral)")
+    add("--print-dir", action="store_true", help="print that directory and exit")
     own_agent.add_options(parser)
     add = parser.add_argument_group("with Matrix").add_argument
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")

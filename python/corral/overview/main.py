@@ -19,7 +19,7 @@ from corral.core.cli import EXIT_INTERRUPTED, EXIT_UNHEALTHY, Output, ProgramGro
 from corral.overview import ANSWER_S
 
 WATCH_S: Final = 2.0
-UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")
+UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")  # where 0.1 and 0.2 kept them
 COLOURS: Final = {"ok": "green", "warn": "yellow", "bad": "red"}
 
 
@@ -46,7 +46,7 @@ directories = click.option(
     multiple=True,
     type=click.Path(path_type=Path, file_okay=False),
     help="The directory of a `corral up`; may be repeated. Default: the environment's services, "
-    "else those of .corral/up and .corral/bridge, else the host's.",
+    "else those of a `corral up` in this directory, else the host's.",
 )
 patience = click.option(
     "--timeout",
@@ -82,7 +82,7 @@ def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: boo
     \b
     Examples:
       corral status --watch
-      corral status --dir .corral/up --json
+      corral status --json
     """
     if not watch:
         return _show(output, _asked("status", chosen, within_s), every=True)
@@ -166,9 +166,11 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
 def _deployments() -> list[Path]:
     """Return the running deployments of `corral up` in this directory, or else the stopped ones."""
     from corral import programs
+    from corral.local.stack import location
     from corral.local.stack.lifecycle import running
 
-    found = [one for one in UP if os.access(one / programs.ENV_FILE, os.F_OK)]
+    places = location.candidates(location.UP, location.BRIDGE)
+    found = [one for one in places if os.access(one / programs.ENV_FILE, os.F_OK)]
     live = [one for one in found if running(one)]
     if found and not live:
         click.echo(f"corral: `corral up` is not running in {found[-1]}", err=True)

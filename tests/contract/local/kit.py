@@ -25,6 +25,18 @@ class Shell:
     env: dict[str, str] = field(default_factory=base_environment)
     program: tuple[str, ...] = (sys.executable, "-P", "-m", "corral.overview.main")
 
+    def __post_init__(self):
+        self.env = {"XDG_STATE_HOME": str(self.folder / ".state"), **self.env}
+
+    def deployment(self, *options):
+        """Return the directory that `corral up` uses with these options."""
+        return Path(self.run("up", *options, "--print-dir").stdout.removesuffix("\n"))
+
+    def glob(self, pattern):
+        """Find files of the deployments, in the current place or in that of earlier releases."""
+        parents = (Path(self.env["XDG_STATE_HOME"]), self.folder / ".corral")
+        return [file for parent in parents for file in parent.rglob(pattern)]
+
     def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE):
         return subprocess.Popen(
             [*self.program, *words], cwd=self.folder, env=self.env, stdin=subprocess.DEVNULL,
@@ -67,13 +79,13 @@ class Shell:
 
     def kill(self, *names):
         for name in names:
-            (file,) = self.folder.glob(f".corral/**/pids/{name}")
+            (file,) = self.glob(f"pids/{name}")
             os.kill(int(file.read_text()), signal.SIGKILL)
 
     @asynccontextmanager
     async def room(self):
         """Log in to the room of `up --bridge`; yields the person and the room's id."""
-        facts = json.loads((self.folder / ".corral/bridge/facts.json").read_text())
+        facts = json.loads(self.glob("facts.json")[0].read_text())
         async with Person(f"http://127.0.0.1:{facts['synapse_port']}", PERSON) as person:
             await person.login(facts["password"])
             yield (

@@ -34,7 +34,7 @@ def test_the_agent_gets_the_users_folder_and_only_the_named_variables(reachable)
     (reachable / "vars").write_text("FROM_FILE=a b\n")
     with shell.up("--env", "KEY", "--env-file", "vars", "--", "./agent", "--bridge"):
         assert shell.say("hi") == f"{reachable}|/my home|s3cret-key|a b||--bridge"
-    for file in [*reachable.glob(".corral/**/*.json*"), *reachable.glob(".corral/**/*.log")]:
+    for file in [*shell.glob("*.json*"), *shell.glob("*.log")]:
         assert "s3cret-key" not in file.read_text(), file
 
 
@@ -47,11 +47,12 @@ def test_only_the_operator_sees_why_a_run_failed(reachable):
         trace = shlex.split(said.stderr.removeprefix("details: corral "))
         assert "out of credit" in shell.run(*trace).stdout
         assert shell.say("colour") == r"\x1b[31m"
-    assert not [f for f in reachable.glob(".corral/up/logs/*") if "out of credit" in f.read_text()]
+    assert not [f for f in shell.glob("logs/*") if "out of credit" in f.read_text()]
 
 
 def test_the_agent_is_remembered_and_an_edited_configuration_is_kept(reachable):
-    shell, file = Shell(reachable), reachable / ".corral/up/config/scout/sources.json"
+    shell = Shell(reachable)
+    file = shell.deployment() / "config/scout/sources.json"
     with shell.up("redis", "--", "cat"):
         pass
     with shell.up("redis", "--", "rev"):
@@ -149,6 +150,7 @@ def test_an_existing_a2a_server_answers_in_the_room(reachable):
 )
 def test_a_mistake_is_named_before_anything_starts(line, error, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     assert up.main(shlex.split(line)) in {64, 78}
     printed = capsys.readouterr().err
     assert error in printed

@@ -10,7 +10,9 @@ from contextlib import contextmanager
 
 import pytest
 
+from corral.local.servers.supervisor import Event, left_behind
 from corral.local.servers.wait import until
+from corral.local.stack.crash_loops import find_crash_loop
 from tests.contract.local.kit import WAIT_S, Shell
 
 
@@ -104,3 +106,93 @@ def test_a_directory_too_deep_for_sockets_is_refused_with_a_hint(shell, state):
     error = shell.run("up", "--dir", str(state / ("d" * 100)), status=69).stderr
     assert "bytes, more than 107" in error
     assert "--dir" in error
+
+
+def git(shell, *words):
+    return Shell(shell.folder, program=("git",)).run(*words).stdout
+
+
+@pytest.fixture
+def repository(reachable):
+    shell = Shell(reachable / "project")
+    shell.folder.mkdir()
+    shell.env["XDG_STATE_HOME"] = str(reachable / "state")
+    git(shell, "init")
+    (shell.folder / ".git/info/exclude").write_text("up.log\n")
+    return shell
+
+
+@pytest.mark.quick
+def test_git_can_neither_stage_nor_delete_a_new_deployment(repository):
+    with repository.up("--", "sh", "-c", "git add -A && git ls-files && git clean -qffdx; rev"):
+        assert "warning" not in repository.printed
+        assert repository.say("stressed") == "desserts"
+        assert repository.run("status").stdout.endswith(" 0 failed\n")
+    assert git(repository, "ls-files") == ""
+    assert read_secrets(repository.deployment())
+
+
+def test_a_deployment_in_the_old_place_still_opens_and_is_ignored_by_git(repository):
+    old = repository.folder / ".corral/up"
+    with repository.up("redis", "--dir", str(old), "--", "rev"):
+        secrets = read_secrets(old)
+    for file in repository.glob(".gitignore"):  # as an earlier release left it
+        file.unlink()
+    (old.with_name("bridge")).mkdir()
+    (old.with_name("bridge") / "as_token").write_text("secret")
+    with repository.up():
+        assert "is inside the agent's working directory" in repository.printed
+        git(repository, "add", "-A")
+        git(repository, "clean", "-fd")
+        trace = repository.run("say", "stressed")
+        assert trace.stdout == "reply: desserts\n"
+        assert repository.run("doctor").stdout.endswith(" 0 failed\n")
+    assert git(repository, "ls-files") == ""
+    assert read_secrets(old) == secrets
+
+
+@pytest.mark.parametrize("options", [(), ("--bridge",)])
+def test_up_prints_the_cause_of_a_crash_loop_and_exits(shell, reachable, options):
+    server = reachable / "bin/redis-server"
+    server.parent.mkdir()
+    server.write_text(
+        '#!/bin/sh\n[ "$1" = --version ] && exec echo v=7.2\necho no libfoo; exit 127'
+    )
+    server.chmod(0o755)
+    shell.env["PATH"] = f"{server.parent}:{shell.env['PATH']}"
+    error = shell.run("up", *options, status=69).stderr
+    assert "up: redis keeps exiting (status 127)" in error
+    assert "\n  no libfoo\n" in error
+
+
+def test_a_crash_loop_after_the_start_stops_every_process(shell, state):
+    with shell.up("--dir", str(state)) as process:
+        (state / "config/scout/sources.json").write_text("{")
+        os.kill(int((state / "pids/daemon").read_text()), signal.SIGKILL)
+        assert process.wait(WAIT_S) == 69
+    assert "daemon keeps exiting (status 78)" in shell.printed
+    assert "sources.json" in shell.printed.partition("keeps exiting")[2]
+    assert not left_behind(str(state))
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("code", "uptime_ms", "count", "loops"),
+    [
+        (1, 500, 21, True),
+        (0, 3000, 5, True),
+        (-signal.SIGSEGV, 3000, 5, True),
+        (-signal.SIGKILL, 500, 21, True),
+        (-signal.SIGKILL, 3000, 50, False),
+        (1, 100, 20, False),
+        (1, 60_000, 50, False),
+    ],
+)
+def test_only_repeated_early_exits_are_a_crash_loop(code, uptime_ms, count, loops):
+    timeline = []
+    for at_ms in range(0, uptime_ms * count, uptime_ms):
+        timeline += [
+            Event(at_ms, "a", "started"),
+            Event(at_ms + uptime_ms, "a", "ended", code=code),
+        ]
+    assert bool(find_crash_loop(timeline)) is loops

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from corral.local.servers.tether import tethered
 from corral.local.servers.wait import until
-from tests.harness import npm
+from tests.harness import conda, npm
 from tests.lint.repository import ROOT
 
 PACKAGES = {
@@ -29,6 +29,7 @@ PACKAGES = {
     "codex-acp": "@agentclientprotocol/codex-acp@2.13.0",
     "claude-agent-acp": "@agentclientprotocol/claude-agent-acp@0.49.0",  # the last for Node.js 20
 }
+CLAUDE_FOR_NODE_22 = "@agentclientprotocol/claude-agent-acp@0.101.0"
 ACP_COMMANDS = {
     "codex": ("codex-acp",),
     "claude": ("claude-agent-acp",),
@@ -63,6 +64,13 @@ ENVIRONMENT = {
 def install():
     """Return the npm prefix with all programs, installing it on first use."""
     return npm.prefix("agents", *PACKAGES.values())
+
+
+def install_claude_for_node_22():
+    """Return the command line of Claude's newer adapter, on Node.js 22."""
+    node = conda.install("nodejs", "22.22.3", "node")
+    prefix = npm.prefix("claude", CLAUDE_FOR_NODE_22)
+    return str(node), str(prefix / "node_modules/.bin/claude-agent-acp")
 
 
 def home_files(work):

@@ -5,13 +5,14 @@ Directives in the newest user message select the response:
 
 | directive            | effect                                                          |
 | -------------------- | --------------------------------------------------------------- |
-| `SAY{{text}}`        | reply with the text                                             |
+| `SAY{{text}}`        | reply with the text, or write it before the tool call           |
 | `RUN{{command}}`     | call the shell tool; with `ESCALATE`, outside Codex's sandbox   |
 | `CALL{{tool json }}` | call the tool whose name ends in `tool`                         |
 | `LINES20`            | stream 20 numbered lines before the reply                       |
 | `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
 | `DELAY200`           | wait 200 ms first                                               |
-| `HTTP400`            | fail with that status                                           |
+| `HTTP400`            | fail with that status; with a tool call, after its result       |
+| `ERROR{{text}}`      | the message of that failure                                     |
 
 In a directive, `@MESSAGE` and `@TURN` stand for the ids in a wake. The default reply lists every
 `WORD-x` that the user has written, which reveals lost or shared context. Requests are logged to
@@ -39,7 +40,7 @@ WAKE_IDS = {"@MESSAGE": r"tamq ack ([0-9a-f-]{32,})", "@TURN": r"cowboy reply ([
 
 @dataclass
 class Response:
-    """Either text, streamed in `chunks`, or a call of `tool`."""
+    """Text, streamed in `chunks`, and then an optional call of `tool`."""
 
     chunks: object = ()
     tool: str | None = None
@@ -135,16 +136,20 @@ def anthropic_message(response, content):
 
 
 def anthropic_events(response):
-    block = {"type": "text", "text": ""}
-    deltas = ({"type": "text_delta", "text": chunk} for chunk in response.chunks)
+    blocks = []
+    if response.chunks:
+        deltas = ({"type": "text_delta", "text": chunk} for chunk in response.chunks)
+        blocks.append(({"type": "text", "text": ""}, deltas))
     if response.tool:
         block = {"type": "tool_use", "id": response.id, "name": response.tool, "input": {}}
-        deltas = [{"type": "input_json_delta", "partial_json": json.dumps(response.arguments)}]
+        arguments = {"type": "input_json_delta", "partial_json": json.dumps(response.arguments)}
+        blocks.append((block, [arguments]))
     yield {"type": "message_start", "message": anthropic_message(response, [])}
-    yield {"type": "content_block_start", "index": 0, "content_block": block}
-    for delta in deltas:
-        yield {"type": "content_block_delta", "index": 0, "delta": delta}
-    yield {"type": "content_block_stop", "index": 0}
+    for index, (block, deltas) in enumerate(blocks):
+        yield {"type": "content_block_start", "index": index, "content_block": block}
+        for delta in deltas:
+            yield {"type": "content_block_delta", "index": index, "delta": delta}
+        yield {"type": "content_block_stop", "index": index}
     reason = "tool_use" if response.tool else "end_turn"
     yield {"type": "message_delta", "delta": {"stop_reason": reason}, "usage": USAGE}
     yield {"type": "message_stop"}
@@ -156,11 +161,7 @@ def openai_function(response):
 
 def responses_events(response):
     yield {"type": "response.created", "response": {"id": response.id}}
-    if response.tool:
-        item = {"type": "function_call", "call_id": response.id, **openai_function(response)}
-        if response.namespace:
-            item["namespace"] = response.namespace
-    else:
+    if response.chunks:
         item = {"type": "message", "id": f"msg_{response.id}", "role": "assistant", "content": []}
         yield {"type": "response.output_item.added", "output_index": 0, "item": item}
         place = {"item_id": item["id"], "output_index": 0, "content_index": 0}
@@ -169,7 +170,12 @@ def responses_events(response):
             sent.append(chunk)
             yield {"type": "response.output_text.delta", "delta": chunk, **place}
         item["content"] = [{"type": "output_text", "text": "".join(sent)}]
-    yield {"type": "response.output_item.done", "output_index": 0, "item": item}
+        yield {"type": "response.output_item.done", "output_index": 0, "item": item}
+    if response.tool:
+        item = {"type": "function_call", "call_id": response.id, **openai_function(response)}
+        if response.namespace:
+            item["namespace"] = response.namespace
+        yield {"type": "response.output_item.done", "output_index": 1, "item": item}
     usage = USAGE | {"total_tokens": 2}
     yield {"type": "response.completed", "response": {"id": response.id, "usage": usage}}
 
@@ -224,22 +230,28 @@ class Handler(BaseHTTPRequestHandler):
                 self.converse(body)
 
     def converse(self, body):
-        role, text = [("user", ""), *transcript(body)][-1]
+        messages = [("user", ""), *transcript(body)]
+        role, text = messages[-1]
+        prompt = next(written for author, written in reversed(messages) if author == "user")
         tools, directory = offered_tools(body), self.server.directory
         if not tools or "format" in (body.get("text") or {}) or "SUGGESTION MODE" in text:
             self.respond(Response(["A title"]), body)  # the agent's own housekeeping
             return
+        model = body.get("model") or self.path
         with (directory / "requests.jsonl").open("ab", buffering=0) as log:
-            log.write(json.dumps({"role": role, "text": text}).encode() + b"\n")
-        if role == "tool":
-            self.respond(Response([f"tool result: {text[:400]}"]), body)
-        elif status := number("HTTP", text):
-            error = {"type": "invalid_request_error", "message": "scripted failure"}
+            log.write(json.dumps({"role": role, "text": text, "model": model}).encode() + b"\n")
+        call = tool_call(text, tools) if role == "user" else None
+        if call is None and (status := number("HTTP", prompt)):
+            message = argument("ERROR", prompt) or "scripted failure"
+            error = {"type": "invalid_request_error", "message": message}
             self.send_json({"type": "error", "error": error}, status)
+        elif role == "tool":
+            self.respond(Response([f"tool result: {text[:400]}"]), body)
         else:
             asyncio.run(at(time.monotonic() + number("DELAY", text) / 1000))
-            reply = Response(reply_chunks(text, body, directory))
-            self.respond(tool_call(text, tools) or reply, body)
+            if call and call.tool and (explanation := argument("SAY", text)):
+                call.chunks = [explanation]
+            self.respond(call or Response(reply_chunks(text, body, directory)), body)
 
     def respond(self, response, body):
         events = next(stream for path, stream in STREAMS.items() if path in self.path)

@@ -18,9 +18,10 @@ from corral.core.errors import CorralError, UnavailableError
 from corral.local import hints
 from corral.local.servers import wait
 from corral.local.servers.supervisor import Supervisor
+from corral.local.stack import location
 
-UP_DIR = Path(".corral") / "up"
-BRIDGE_DIR = Path(".corral") / "bridge"
+UP_DIR = location.OLD_PARENT / location.UP
+BRIDGE_DIR = location.OLD_PARENT / location.BRIDGE
 LOCK_FILE = "lock"
 LOCK_WAIT_S = 0.5  # `running` holds the lock for an instant
 LOOK_S = 0.2
@@ -31,7 +32,7 @@ T = TypeVar("T")
 def locked(directory: Path) -> Iterator[None]:
     """Create the directory (0700) and hold its lock. Raises UnavailableError if it is taken."""
     try:
-        directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        location.create(directory)
         fd = os.open(directory / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
         raise UnavailableError(

@@ -46,6 +46,7 @@ def work(synapse_python: Path) -> Iterator[Path]:
     """A folder in which `./corral up --bridge` runs. PostgreSQL's user must reach it."""
     folder = Path(tempfile.mkdtemp(prefix="corral-up-"))
     folder.chmod(0o755)
+    (folder / ".corral/bridge").mkdir(parents=True)  # the place of earlier releases is still used
     environment = os.environ | {
         "PYTHONPATH": str(ROOT / "python"),
         PYTHON_VARIABLE: str(synapse_python),

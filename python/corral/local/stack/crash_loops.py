@@ -1,0 +1,83 @@
+"""End `corral up` with the cause when one of its processes keeps exiting."""
+
+import asyncio
+import os
+import signal
+import time
+from collections.abc import Coroutine, Iterable
+from pathlib import Path
+from typing import Any, Final
+
+from corral.core.errors import UnavailableError
+from corral.core.text import printable
+from corral.local.servers import wait
+from corral.local.servers.supervisor import Event, Supervisor
+
+EXITS_MIN: Final = 5
+DURATION_MIN_MS: Final = 10_000  # PostgreSQL fails to start until a killed one's children are gone
+STABLE_MS: Final = 30_000
+KILLED_AT_START_MS: Final = 1_000
+POLL_S: Final = 0.2
+LOG_TAIL_BYTES: Final = 4096
+LOG_TAIL_LINES: Final = 15
+
+
+class CrashLoopError(UnavailableError):
+    """A process exits again after every restart."""
+
+    code = "crash_loop"
+
+
+async def run_watched(work: Coroutine[Any, Any, None], *supervisors: Supervisor) -> None:
+    """Run `work`. If a process crash-loops, cancel it and raise `CrashLoopError`."""
+    tasks = [asyncio.create_task(work), asyncio.create_task(_watch(supervisors))]
+    try:
+        await next(asyncio.as_completed(tasks))
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+
+async def _watch(supervisors: Iterable[Supervisor]) -> None:
+    while True:
+        for supervisor in supervisors:
+            if last := find_crash_loop(supervisor.timeline):
+                log = supervisor.log_file(last.process)
+                code = last.code or 0
+                how = f"status {code}" if code >= 0 else f"signal {-code}"
+                raise CrashLoopError(
+                    f"{last.process} keeps exiting ({how}). The end of {log}:\n{_read_tail(log)}"
+                )
+        await wait.at(time.monotonic() + POLL_S)
+
+
+def find_crash_loop(timeline: Iterable[Event]) -> Event | None:
+    """Return the last exit of a process whose recent starts all ended early."""
+    started_ms: dict[str, int] = {}
+    streaks: dict[str, list[Event]] = {}
+    for event in timeline:
+        if event.what == "started":
+            started_ms[event.process] = event.at_ms
+        elif event.what == "ended":
+            # Users kill processes to watch them recover, but hardly within a second of each start.
+            killed = event.code in (-signal.SIGKILL, -signal.SIGTERM)
+            streak = streaks.setdefault(event.process, [])
+            uptime_ms = event.at_ms - started_ms[event.process]
+            if uptime_ms >= (KILLED_AT_START_MS if killed else STABLE_MS):
+                streak.clear()
+                continue
+            streak.append(event)
+            if len(streak) >= EXITS_MIN and event.at_ms - streak[0].at_ms >= DURATION_MIN_MS:
+                return event
+    return None
+
+
+def _read_tail(log: Path) -> str:
+    try:
+        with log.open("rb") as file:
+            file.seek(max(0, file.seek(0, os.SEEK_END) - LOG_TAIL_BYTES))
+            lines = file.read().decode(errors="replace").splitlines()
+    except OSError as error:
+        lines = [f"(unreadable: {error.strerror})"]
+    return "\n".join(f"  {printable(line)}" for line in lines[-LOG_TAIL_LINES:] or ["(empty)"])

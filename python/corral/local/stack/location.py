@@ -1,0 +1,76 @@
+"""Choose the directory of a `corral up`, and keep its secrets away from git.
+
+An agent works in the current directory, where it may run `git add -A` or `git clean`. A new
+deployment therefore goes into the user's state directory, under a name derived from the current
+one. Releases 0.1 and 0.2 used `.corral`, and a deployment that exists there is still used.
+"""
+
+import contextlib
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+from corral.core.ids import hex_id
+
+UP: Final = "up"
+BRIDGE: Final = "bridge"
+OLD_PARENT: Final = Path(".corral")
+ROOT_PARENT: Final = Path("/var/lib/corral-up")  # PostgreSQL's user cannot enter root's home
+ID_CHARS: Final = 10  # the path must stay short enough for Unix sockets
+IGNORE_ALL: Final = "# Corral's state and secrets.\n*\n"
+
+
+def default_directory(kind: str) -> Path:
+    """Return the current directory's deployment of this kind, which may not exist yet."""
+    new, old = _new_parent() / kind, OLD_PARENT / kind
+    return old if os.access(old, os.F_OK) and not os.access(new, os.F_OK) else new
+
+
+def candidates(*kinds: str) -> list[Path]:
+    """Return every directory that may hold a deployment of the current directory."""
+    return [parent / kind for kind in kinds for parent in (_new_parent(), OLD_PARENT)]
+
+
+def _new_parent() -> Path:
+    state_home = Path(os.environ.get("XDG_STATE_HOME", ""))
+    if state_home.is_absolute():
+        base = state_home / "corral"
+    elif os.geteuid() == 0:
+        base = ROOT_PARENT
+    else:
+        base = Path("~/.local/state/corral").expanduser()
+    return base / hex_id("corral.local.directory/1", os.fsencode(Path.cwd()))[:ID_CHARS]
+
+
+def create(directory: Path) -> None:
+    """Create a deployment's directory, which git then ignores. Raises `OSError`."""
+    for parent in reversed(directory.parents):
+        if not parent.exists():
+            parent.mkdir(exist_ok=True)
+            parent.chmod(0o711)  # whatever the umask: PostgreSQL may run as another user
+    directory.mkdir(exist_ok=True, mode=0o700)
+    if not _ignore_in_git(directory):
+        _warn(f"add a line with * to {directory / '.gitignore'}, or git may stage secrets")
+    with contextlib.suppress(OSError):  # it may hold a deployment of the other kind
+        _ignore_in_git(OLD_PARENT)
+
+
+def _ignore_in_git(directory: Path) -> bool:
+    """Return False if the user's own .gitignore there does not cover everything."""
+    file = directory / ".gitignore"
+    if not file.exists() or not file.stat().st_size:
+        file.write_text(IGNORE_ALL, encoding="ascii")
+    return b"*" in file.read_bytes().splitlines()
+
+
+def warn_if_inside(directory: Path, working_directory: str) -> None:
+    if directory.resolve().is_relative_to(Path(working_directory).resolve()):
+        _warn(
+            f"{directory} is inside the agent's working directory, where a command such as "
+            "`git clean -x` deletes it; --dir chooses another place"
+        )
+
+
+def _warn(message: str) -> None:
+    print(f"up: warning: {message}", file=sys.stderr, flush=True)
