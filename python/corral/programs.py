@@ -54,8 +54,8 @@ class Program:
 
     def argv(self, path: str | None = None) -> list[str]:
         """The command line that starts the program."""
-        found = shutil.which(self.name, path=path)
-        return [found] if found else [sys.executable, "-P", "-m", self.module]
+        program = shutil.which(self.name, path=path)
+        return [program] if program else [sys.executable, "-P", "-m", self.module]
 
 
 COWBOY: Final = (Question("agents", ("status",)),)
@@ -96,7 +96,7 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
 
     Raises ConfigError if a file is missing or malformed.
     """
-    found = dict(base)
+    variables = dict(base)
     for directory in directories:
         file = directory / ENV_FILE
         try:
@@ -106,44 +106,46 @@ def environment(directories: Sequence[Path], base: Mapping[str, str]) -> dict[st
                 f"{file}: {error.strerror}", hint="pass the directory of a `corral up`"
             ) from error
         for number, line in enumerate(lines, 1):
-            said = EXPORT.fullmatch(line)
-            if said is None:
+            match = EXPORT.fullmatch(line)
+            if match is None:
                 raise ConfigError(f"{file}: line {number} is not `export NAME=value`")
-            found[said[1]] = "".join(shlex.split(said[2]))
-    return found
+            variables[match[1]] = "".join(shlex.split(match[2]))
+    return variables
 
 
 def of_host(etc: Path = Path("/etc")) -> dict[str, str]:
     """Locate the services that the NixOS modules set up, and this user's TAMQ."""
     from corral.tamq import host_config
 
-    found = {
+    variables = {
         variable: str(etc / file) for variable, file in HOST_FILES.items() if (etc / file).is_file()
     }
     if any((etc / "cowboy").glob("*/sources.json")):
-        found["COWBOY_CONFIG_DIR"] = str(etc / "cowboy")
+        variables["COWBOY_CONFIG_DIR"] = str(etc / "cowboy")
     socket = host_config.socket_of(host_config.own_name())
     if socket is not None:
-        found["TAMQ_SOCKET"] = str(socket)
-    return found
+        variables["TAMQ_SOCKET"] = str(socket)
+    return variables
 
 
-def present(variables: Mapping[str, str]) -> list[Program]:
+def find_configured(variables: Mapping[str, str]) -> list[Program]:
     """Return the services that the environment configures."""
-    return [one for one in PROGRAMS if any(variables.get(mark) for mark in one.marks)]
+    return [program for program in PROGRAMS if any(variables.get(mark) for mark in program.marks)]
 
 
-async def ask(
+async def query(
     program: Program,
     questions: Sequence[Question],
     variables: Mapping[str, str],
     within_s: float = ANSWER_S,
 ) -> list[Answer]:
     """Run a program's subcommands concurrently. A timeout is reported as `trouble`."""
-    return await asyncio.gather(*(_one(program, one, variables, within_s) for one in questions))
+    return await asyncio.gather(
+        *(_run_question(program, question, variables, within_s) for question in questions)
+    )
 
 
-async def _one(
+async def _run_question(
     program: Program, question: Question, variables: Mapping[str, str], within_s: float
 ) -> Answer:
     argv = await asyncio.to_thread(program.argv, variables.get("PATH"))
@@ -168,10 +170,12 @@ async def _one(
             with suppress(ProcessLookupError):
                 process.kill()
             await process.wait()
-    return answer_of(program, question, printed, process.returncode)
+    return parse_answer(program, question, printed, process.returncode)
 
 
-def answer_of(program: Program, question: Question, printed: bytes, status: int | None) -> Answer:
+def parse_answer(
+    program: Program, question: Question, printed: bytes, status: int | None
+) -> Answer:
     """Parse a program's output. No I/O."""
     try:
         data = json.loads(printed)
@@ -185,6 +189,6 @@ def answer_of(program: Program, question: Question, printed: bytes, status: int 
     error = data.get("error")
     if data.get("ok") is False and isinstance(error, dict):
         hint = f" ({error['hint']})" if error.get("hint") else ""
-        said = f"{error.get('message', 'refused')}{hint}"
-        return Answer(question.key, trouble=said, code=str(error.get("code", "")))
+        message = f"{error.get('message', 'refused')}{hint}"
+        return Answer(question.key, trouble=message, code=str(error.get("code", "")))
     return Answer(question.key, data=data)

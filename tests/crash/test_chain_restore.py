@@ -18,7 +18,7 @@ import asyncpg
 import pytest
 import pytest_asyncio
 
-from corral.backup.create import make
+from corral.backup.create import create_backup
 from corral.backup.paths import COWBOY, GATEWAY, REDIS, Host, Place
 from corral.backup.restore import restore
 from corral.bridge.ledger.database import connection
@@ -164,7 +164,7 @@ async def test_what_was_begun_before_the_backup_is_not_begun_again(
     waiting = await says(chain, Case("wait", ("WAIT",)))
     await taken(waiting)  # and kept by the bridge, while another of its room is worked on
     before = chain.starts()
-    made = await asyncio.to_thread(make, host, tmp_path / "kept", said.append)
+    made = await asyncio.to_thread(create_backup, host, tmp_path / "kept", said.append)
     assert made.one_moment, said
     assert [one.part for one in made.taken] == ["bridge", "gateway", "cowboy-scout", "redis"]
 

@@ -28,7 +28,7 @@ def of_suffix(suffix: str) -> list[Path]:
 def under(*folders: str) -> list[Path]:
     """Python files below the folders."""
     roots = [ROOT / folder for folder in folders]
-    return [path for path in of_suffix(".py") if any(path.is_relative_to(one) for one in roots)]
+    return [path for path in of_suffix(".py") if any(path.is_relative_to(root) for root in roots)]
 
 
 def shell() -> list[Path]:

@@ -120,7 +120,7 @@ REGISTERED = 'READ = register("cowboy.read.done", "read")\n'
     ],
 )
 def test_crash_points(text: str, expected: str) -> None:
-    assert any(expected in one for one in rules.crash_points({"a.py": text}))
+    assert any(expected in point for point in rules.crash_points({"a.py": text}))
     assert not rules.crash_points({"a.py": REGISTERED, "b.py": "crashpoint(points.READ)\n"})
 
 

@@ -34,7 +34,7 @@ def backup(output: Output, folder: Path) -> None:
     from corral.backup.paths import Host
 
     _prepare_process()
-    done = create.make(Host(), folder.absolute(), _tell)
+    done = create.create_backup(Host(), folder.absolute(), _print_progress)
     text = f"{folder}: {len(done.files)} files"
     output.show({"path": str(folder), **done.model_dump(exclude={"format"})}, text)
 
@@ -58,15 +58,15 @@ def restore(output: Output, folder: Path, check: bool, replace: bool) -> None:
       corral restore /var/backup/corral/monday
     """
     from corral.backup.paths import Host
-    from corral.backup.restore import restore, verified
+    from corral.backup.restore import restore, verify_backup
 
     if check:
-        found = verified(folder.absolute(), _tell)
-        output.show(found.model_dump(exclude={"format"}), f"{folder} is intact")
+        manifest = verify_backup(folder.absolute(), _print_progress)
+        output.show(manifest.model_dump(exclude={"format"}), f"{folder} is intact")
         return
     _prepare_process()
-    commands = restore(Host(), folder.absolute(), _tell, replace=replace)
-    lines = ["Next:", *(f"  {one}" for one in commands), BLOCKED]
+    commands = restore(Host(), folder.absolute(), _print_progress, replace=replace)
+    lines = ["Next:", *(f"  {command}" for command in commands), BLOCKED]
     output.show({"restored": str(folder), "next": commands}, "\n".join(lines))
 
 
@@ -79,5 +79,5 @@ def _prepare_process() -> None:
     os.environ["PATH"] = Host().search_path(os.environ.get("PATH", os.defpath))
 
 
-def _tell(line: str) -> None:
+def _print_progress(line: str) -> None:
     click.echo(line, err=True)

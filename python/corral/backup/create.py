@@ -22,17 +22,17 @@ from corral.backup.paths import (
     Host,
     Place,
 )
-from corral.backup.redis_aof import Moment
+from corral.backup.redis_aof import Snapshot
 from corral.core.errors import StorageError, UnavailableError, UsageError
 
 DUMP: Final = "ledger.dump"
 BACKUPS: Final = "backups"  # where programs put their copies, in the service's own folder
-MOMENT_TRIES: Final = 5
-WITHIN_S: Final = 3_600.0
+SNAPSHOT_ATTEMPTS_MAX: Final = 5
+COMMAND_TIMEOUT_S: Final = 3_600.0
 Tell = Callable[[str], None]
 
 
-def make(host: Host, target: Path, tell: Tell) -> Manifest:
+def create_backup(host: Host, target: Path, tell: Tell) -> Manifest:
     """Create the backup. Raises `UsageError` if the folder is not empty."""
     places = host.places()
     if not places:
@@ -40,14 +40,14 @@ def make(host: Host, target: Path, tell: Tell) -> Manifest:
             "no Corral service is configured in /etc",
             hint="run this on a host with the NixOS modules",
         )
-    _empty(target)
-    taking = Taking(host, target, tell, places)
-    taking.bridge()
-    one_moment = taking.together()
+    _prepare_empty_folder(target)
+    taking = BackupRun(host, target, tell, places)
+    taking.dump_bridge()
+    one_moment = taking.copy_consistent_stores()
     if host.agents and not host.has_redis:
         tell("skipped Redis, which is external: back it up separately")
         one_moment = False
-    taking.rest()
+    taking.copy_remaining_files()
     done = Manifest(
         corral=__version__,
         host=socket.gethostname(),
@@ -62,7 +62,7 @@ def make(host: Host, target: Path, tell: Tell) -> Manifest:
     return done
 
 
-def _empty(target: Path) -> None:
+def _prepare_empty_folder(target: Path) -> None:
     try:
         target.mkdir(mode=0o700, parents=True, exist_ok=True)
         if any(target.iterdir()):
@@ -73,7 +73,7 @@ def _empty(target: Path) -> None:
 
 
 @dataclass
-class Taking:
+class BackupRun:
     """A backup in progress."""
 
     host: Host
@@ -87,121 +87,125 @@ class Taking:
 
     # ---- in message order ----------------------------------------------------------------
 
-    def bridge(self) -> None:
+    def dump_bridge(self) -> None:
         if not self.host.has_bridge:
             return
         address = self.host.ledger
         if not postgres.is_local(address):
             self.tell("skipped the bridge's ledger, which is elsewhere: dump it before each backup")
             return
-        self._folder(BRIDGE)
+        self._make_folder(BRIDGE)
         # pg_dump runs as the bridge's user and writes to our descriptor.
         with (self.target / BRIDGE / DUMP).open("xb") as file:
             postgres.dump(address, self.host.bridge_user, file)
             os.fsync(file.fileno())
-        size, digest = manifest.measured(self.target / BRIDGE / DUMP)
+        size, digest = manifest.measure_file(self.target / BRIDGE / DUMP)
         owner = Owner(user="root", group="root", mode="0600")
         self.kept[f"{BRIDGE}/{DUMP}"] = File(bytes=size, sha256=digest, **owner.model_dump())
-        self._took(BRIDGE, size)
+        self._record_part(BRIDGE, size)
 
-    def together(self) -> bool:
+    def copy_consistent_stores(self) -> bool:
         """Copy the gateway, Redis and cowboy. Returns whether the copies are consistent."""
-        for number in range(1, MOMENT_TRIES + 1):
+        for number in range(1, SNAPSHOT_ATTEMPTS_MAX + 1):
             with contextlib.ExitStack() as held:
-                before = self._moment(held)
-                self._databases([name for name in self.places if name == GATEWAY])
-                moment = self._moment(held)
-                self._databases([name for name in self.places if name.startswith(COWBOY)])
-                same = before == moment == self._moment(held)
-                if moment is not None and (same or number == MOMENT_TRIES):
-                    self._append_only(moment)
+                before = self._snapshot_redis(held)
+                self._copy_databases([name for name in self.places if name == GATEWAY])
+                moment = self._snapshot_redis(held)
+                self._copy_databases([name for name in self.places if name.startswith(COWBOY)])
+                same = before == moment == self._snapshot_redis(held)
+                if moment is not None and (same or number == SNAPSHOT_ATTEMPTS_MAX):
+                    self._copy_redis_files(moment)
             if same:
                 return True
-            self.tell(f"Redis was written to meanwhile: attempt {number} of {MOMENT_TRIES}")
+            self.tell(
+                f"Redis was written to meanwhile: attempt {number} of {SNAPSHOT_ATTEMPTS_MAX}"
+            )
         self.tell("replies sent during the backup may be missing: repeat it at a quieter time")
         return False
 
-    def rest(self) -> None:
-        self._databases([name for name in self.places if name.startswith(TAMQ)])
+    def copy_remaining_files(self) -> None:
+        self._copy_databases([name for name in self.places if name.startswith(TAMQ)])
         for place in self.places.values():
-            self._files(place)
+            self._copy_files(place)
 
     # ---- parts ---------------------------------------------------------------------------
 
-    def _moment(self, held: contextlib.ExitStack) -> Moment | None:
+    def _snapshot_redis(self, held: contextlib.ExitStack) -> Snapshot | None:
         place = self.places.get(REDIS)
-        return None if place is None else redis_aof.at_this_moment(place.folder, held)
+        return None if place is None else redis_aof.take_snapshot(place.folder, held)
 
-    def _append_only(self, moment: Moment) -> None:
+    def _copy_redis_files(self, moment: Snapshot) -> None:
         place = self.places[REDIS]
         owner = disk.owner_of(place.folder / moment.name)
         sizes = [
-            self._keep(place, name, file, owner, moment.sizes[name])
+            self._store_file(place, name, file, owner, moment.sizes[name])
             for name, file in moment.files.items()
         ]
-        self._keep(place, moment.name, io.BytesIO(moment.manifest), owner)
-        self._took(place.name, sum(sizes), moment.at)
+        self._store_file(place, moment.name, io.BytesIO(moment.manifest), owner)
+        self._record_part(place.name, sum(sizes), moment.at)
 
-    def _databases(self, names: Sequence[str]) -> None:
+    def _copy_databases(self, names: Sequence[str]) -> None:
         """Have each service copy its database, in parallel, and collect the copies."""
-        for name, path in zip(names, _copies(self.host, names), strict=True):
+        for name, path in zip(names, _run_backup_commands(self.host, names), strict=True):
             place = self.places[name]
             if path.parent != place.folder / BACKUPS:
                 raise StorageError(f"{path} is not in {place.folder / BACKUPS}")
             owner = disk.owner_of(place.folder / place.database)
             uid, _ = disk.ids_of(owner)
-            with disk.opened(place.folder, BACKUPS) as folder:
-                with disk.take(path.name, folder, uid) as file:
-                    size = self._keep(place, place.database, file, owner)
+            with disk.open_folder(place.folder, BACKUPS) as folder:
+                with disk.open_regular_file(path.name, folder, uid) as file:
+                    size = self._store_file(place, place.database, file, owner)
                 disk.unlink(path.name, folder)
-            self._took(name, size)
+            self._record_part(name, size)
 
-    def _files(self, place: Place) -> None:
+    def _copy_files(self, place: Place) -> None:
         there = [name for name in place.names if (place.folder / name).exists()]
         if not there:
             return
-        with disk.opened(place.folder) as folder:
+        with disk.open_folder(place.folder) as folder:
             for name in there:
-                with disk.take(name, folder) as file:
-                    self._keep(place, name, file, disk.owner_of(place.folder / name))
-        self._took(place.name, None)
+                with disk.open_regular_file(name, folder) as file:
+                    self._store_file(place, name, file, disk.owner_of(place.folder / name))
+        self._record_part(place.name, None)
 
-    def _keep(
+    def _store_file(
         self, place: Place, name: str, file: BinaryIO, owner: Owner, most: int = disk.ALL
     ) -> int:
         """Copy a file into the backup, replacing an earlier attempt. Returns its size."""
-        folder = self._folder(place.name)
-        self.folders[place.name] = [disk.owner_of(one) for one in place.folders]
+        folder = self._make_folder(place.name)
+        self.folders[place.name] = [disk.owner_of(folder) for folder in place.folders]
         (folder / name).unlink(missing_ok=True)
-        kept = disk.keep(file, folder / name, owner, most)
+        kept = disk.copy_to_backup(file, folder / name, owner, most)
         self.kept[f"{place.name}/{name}"] = kept
         return kept.bytes
 
-    def _folder(self, name: str) -> Path:
+    def _make_folder(self, name: str) -> Path:
         folder = self.target / name
         folder.mkdir(mode=0o700, exist_ok=True)
         return folder
 
-    def _took(self, name: str, size: int | None, at: str = "") -> None:
-        self.taken = [one for one in self.taken if one.part != name]
+    def _record_part(self, name: str, size: int | None, at: str = "") -> None:
+        self.taken = [part for part in self.taken if part.part != name]
         self.taken.append(Taken(part=name, at=at or manifest.now()))
         self.tell(name if size is None else f"{name}: {size:,} bytes")
 
 
-def _copies(host: Host, names: Sequence[str]) -> list[Path]:
+def _run_backup_commands(host: Host, names: Sequence[str]) -> list[Path]:
     """Run the services' backup commands and return their files. Raises `UnavailableError`."""
     # Use the host's TAMQ settings, not the caller's.
     shell = {key: text for key, text in os.environ.items() if not key.startswith("TAMQ_")}
     variables = shell | programs.of_host(host.etc)
     variables.pop("TAMQ_SOCKET", None)
 
-    async def made() -> list[Path]:
-        return await asyncio.gather(*(_copy(*_program(name), variables) for name in names))
+    async def run_all() -> list[Path]:
+        return await asyncio.gather(
+            *(_run_backup_command(*_backup_command(name), variables) for name in names)
+        )
 
-    return asyncio.run(made())
+    return asyncio.run(run_all())
 
 
-def _program(name: str) -> tuple[programs.Program, tuple[str, ...]]:
+def _backup_command(name: str) -> tuple[programs.Program, tuple[str, ...]]:
     """The program and arguments that back up a part."""
     cowboy, tamq, _, gateway = programs.PROGRAMS
     if name == GATEWAY:
@@ -211,11 +215,11 @@ def _program(name: str) -> tuple[programs.Program, tuple[str, ...]]:
     return tamq, ("--user", name.removeprefix(TAMQ), "backup")
 
 
-async def _copy(
+async def _run_backup_command(
     program: programs.Program, words: tuple[str, ...], variables: Mapping[str, str]
 ) -> Path:
     question = programs.Question("copy", words)
-    (answer,) = await programs.ask(program, [question], variables, WITHIN_S)
+    (answer,) = await programs.query(program, [question], variables, COMMAND_TIMEOUT_S)
     if answer.data is None:
         raise UnavailableError(
             f"{program.name} {' '.join(words)}: {answer.trouble}",

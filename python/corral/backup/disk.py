@@ -22,26 +22,26 @@ ALL: Final = 1 << 62
 
 
 @contextlib.contextmanager
-def opened(folder: Path, *below: str) -> Iterator[int]:
+def open_folder(folder: Path, *below: str) -> Iterator[int]:
     """Open a service's folder, or a subfolder, and yield the descriptor."""
-    with _faults(folder), contextlib.ExitStack() as stack:
-        found = os.open(folder, FOLDER_FLAGS)
-        stack.callback(os.close, found)
+    with _storage_errors(folder), contextlib.ExitStack() as stack:
+        descriptor = os.open(folder, FOLDER_FLAGS)
+        stack.callback(os.close, descriptor)
         for name in below:
-            found = os.open(name, FOLDER_FLAGS, dir_fd=found)
-            stack.callback(os.close, found)
-        yield found
+            descriptor = os.open(name, FOLDER_FLAGS, dir_fd=descriptor)
+            stack.callback(os.close, descriptor)
+        yield descriptor
 
 
 def owner_of(path: Path) -> Owner:
     """The user, group and mode of an existing file or folder."""
-    with _faults(path):
-        found = path.lstat()
+    with _storage_errors(path):
+        status = path.lstat()
     try:
         return Owner(
-            user=pwd.getpwuid(found.st_uid).pw_name,
-            group=grp.getgrgid(found.st_gid).gr_name,
-            mode=f"{stat.S_IMODE(found.st_mode):04o}",
+            user=pwd.getpwuid(status.st_uid).pw_name,
+            group=grp.getgrgid(status.st_gid).gr_name,
+            mode=f"{stat.S_IMODE(status.st_mode):04o}",
         )
     except KeyError:
         raise StorageError(f"{path} belongs to a uid or gid without a name") from None
@@ -58,11 +58,11 @@ def ids_of(owner: Owner) -> tuple[int, int]:
         ) from None
 
 
-def take(name: str, folder: int, uid: int | None = None) -> BinaryIO:
+def open_regular_file(name: str, folder: int, uid: int | None = None) -> BinaryIO:
     """Open a regular file for reading. With `uid`, it must belong to that user."""
     descriptor = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=folder)
-    found = os.fstat(descriptor)
-    if not stat.S_ISREG(found.st_mode) or uid not in {None, found.st_uid}:
+    status = os.fstat(descriptor)
+    if not stat.S_ISREG(status.st_mode) or uid not in {None, status.st_uid}:
         os.close(descriptor)
         raise StorageError(
             f"{name} is not a regular file of the service's user", hint="inspect it and remove it"
@@ -70,10 +70,10 @@ def take(name: str, folder: int, uid: int | None = None) -> BinaryIO:
     return os.fdopen(descriptor, "rb")
 
 
-def keep(source: BinaryIO, target: Path, owner: Owner, most: int = ALL) -> File:
+def copy_to_backup(source: BinaryIO, target: Path, owner: Owner, most: int = ALL) -> File:
     """Copy the first `most` bytes into the backup, durably."""
     digest, size = hashlib.sha256(), 0
-    with _faults(target), target.open("xb") as file:
+    with _storage_errors(target), target.open("xb") as file:
         while chunk := source.read(min(CHUNK_BYTES, most - size)):
             digest.update(chunk)
             size += file.write(chunk)
@@ -82,7 +82,7 @@ def keep(source: BinaryIO, target: Path, owner: Owner, most: int = ALL) -> File:
     return File(bytes=size, sha256=digest.hexdigest(), **owner.model_dump())
 
 
-def put(source: Path, name: str, folder: int, owner: Owner) -> None:
+def restore_file(source: Path, name: str, folder: int, owner: Owner) -> None:
     """Restore one file atomically, replacing any file of that name."""
     uid, gid = ids_of(owner)
     partial = f".{name}.partial"
@@ -90,7 +90,7 @@ def put(source: Path, name: str, folder: int, owner: Owner) -> None:
         os.unlink(partial, dir_fd=folder)
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     with (
-        _faults(source),
+        _storage_errors(source),
         source.open("rb") as content,
         os.fdopen(os.open(partial, flags, 0o600, dir_fd=folder), "wb") as file,
     ):
@@ -104,9 +104,9 @@ def put(source: Path, name: str, folder: int, owner: Owner) -> None:
     os.fsync(folder)
 
 
-def made(folder: Path, owner: Owner) -> None:
+def make_folder(folder: Path, owner: Owner) -> None:
     """Create a folder with its recorded owner. Missing parents belong to root."""
-    with _faults(folder):
+    with _storage_errors(folder):
         folder.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         folder.mkdir(mode=0o700, exist_ok=True)
         descriptor = os.open(folder, FOLDER_FLAGS)
@@ -115,14 +115,14 @@ def made(folder: Path, owner: Owner) -> None:
             os.fchmod(descriptor, int(owner.mode, 8))
         finally:
             os.close(descriptor)
-        manifest.sync(folder.parent)
+        manifest.sync_folder(folder.parent)
 
 
-def listed(folder: Path) -> list[str]:
+def list_names(folder: Path) -> list[str]:
     """The names in a folder; empty if it does not exist."""
-    with _faults(folder):
+    with _storage_errors(folder):
         try:
-            return sorted(one.name for one in folder.iterdir())
+            return sorted(path.name for path in folder.iterdir())
         except FileNotFoundError:
             return []
 
@@ -134,7 +134,7 @@ def unlink(name: str, folder: int) -> None:
 
 
 @contextlib.contextmanager
-def _faults(path: Path) -> Iterator[None]:
+def _storage_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

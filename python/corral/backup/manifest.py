@@ -73,7 +73,7 @@ def write(folder: Path, manifest: Manifest) -> None:
             file.flush()
             os.fsync(file.fileno())
         partial.replace(folder / name)
-    sync(folder)
+    sync_folder(folder)
 
 
 def read(folder: Path) -> Manifest:
@@ -89,12 +89,12 @@ def read(folder: Path) -> Manifest:
     except (OSError, ValueError) as error:
         raise StorageError(f"{folder}: {FILE} cannot be read: {type(error).__name__}") from error
     if digest.split() != [hashlib.sha256(text).hexdigest(), FILE]:
-        raise _damaged(folder / FILE, "its SHA-256 does not match")
+        raise _damage_error(folder / FILE, "its SHA-256 does not match")
     try:
         return Manifest.model_validate_json(text)
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
-        where = ".".join(str(one) for one in first["loc"])
+        where = ".".join(str(key) for key in first["loc"])
         raise StorageError(
             f"{folder / FILE}: {where}: {first['msg']}", hint="use the release that created it"
         ) from None
@@ -105,16 +105,16 @@ def verify(folder: Path, manifest: Manifest) -> None:
     for name, file in manifest.files.items():
         path = folder / name
         try:
-            size, digest = measured(path)
+            size, digest = measure_file(path)
         except OSError as error:
-            raise _damaged(path, error.strerror or type(error).__name__) from error
+            raise _damage_error(path, error.strerror or type(error).__name__) from error
         if size != file.bytes:
-            raise _damaged(path, f"it has {size} bytes, and had {file.bytes}")
+            raise _damage_error(path, f"it has {size} bytes, and had {file.bytes}")
         if digest != file.sha256:
-            raise _damaged(path, "its SHA-256 does not match")
+            raise _damage_error(path, "its SHA-256 does not match")
 
 
-def measured(path: Path) -> tuple[int, str]:
+def measure_file(path: Path) -> tuple[int, str]:
     """Size and SHA-256."""
     digest, size = hashlib.sha256(), 0
     with path.open("rb") as file:
@@ -124,7 +124,7 @@ def measured(path: Path) -> tuple[int, str]:
     return size, digest.hexdigest()
 
 
-def sync(folder: Path) -> None:
+def sync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
@@ -132,9 +132,9 @@ def sync(folder: Path) -> None:
         os.close(descriptor)
 
 
-def _damaged(path: Path, what: str) -> StorageError:
+def _damage_error(path: Path, problem: str) -> StorageError:
     return StorageError(
-        f"{path} is damaged: {what}",
+        f"{path} is damaged: {problem}",
         hint="nothing was restored; use another backup",
         ids={"path": str(path)},
     )

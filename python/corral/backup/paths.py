@@ -76,7 +76,7 @@ class Host:
     @property
     def ledger(self) -> str:
         """The URL of the bridge's ledger; empty if it is given as a secret."""
-        return str(_settings(self.etc / "a2a-bridge/settings.json").get("database", ""))
+        return str(_read_settings(self.etc / "a2a-bridge/settings.json").get("database", ""))
 
     @property
     def secrets(self) -> list[Path]:
@@ -89,13 +89,13 @@ class Host:
 
     def places(self) -> dict[str, Place]:
         """The folders by name, in backup order. The bridge's ledger is handled separately."""
-        return {one.name: one for one in self._places()}
+        return {place.name: place for place in self._list_places()}
 
-    def _places(self) -> Iterator[Place]:
+    def _list_places(self) -> Iterator[Place]:
         if self.has_bridge:
             yield Place(BRIDGE_TOKENS, self.lib / "a2a-bridge", names=BRIDGE_SECRETS)
         if self.has_gateway:
-            settings = _settings(self.etc / "a2a-gateway/settings.json")
+            settings = _read_settings(self.etc / "a2a-gateway/settings.json")
             yield Place(GATEWAY, Path(settings["state_dir"]), "gateway.db")
             clients = tuple(sorted(settings["clients"]))
             yield Place(GATEWAY_TOKENS, self.lib / "a2a-gateway-tokens", names=clients)
@@ -103,34 +103,34 @@ class Host:
             above = self.lib / "redis-cowboy"
             yield Place(REDIS, above / APPEND_ONLY, above=above)
         for agent in self.agents:
-            settings = _settings(self.etc / "cowboy" / agent / "settings.json")
+            settings = _read_settings(self.etc / "cowboy" / agent / "settings.json")
             yield Place(f"{COWBOY}{agent}", Path(settings["state_dir"]) / agent, "ledger.db")
         for user in self.tamq_users:
-            settings = _settings(self.etc / "tamq" / user / "settings.json")
+            settings = _read_settings(self.etc / "tamq" / user / "settings.json")
             yield Place(f"{TAMQ}{user}", Path(settings["state_dir"]), "queue.db")
         if self.secrets:
-            names = tuple(one.name for one in self.secrets)
+            names = tuple(secret.name for secret in self.secrets)
             yield Place(SECRETS, self.secrets[0].parent, names=names)
 
-    def makers(self) -> list[str]:
+    def secret_units(self) -> list[str]:
         """Units that generate missing secrets and distribute them."""
-        found = ["cowboy-secrets"] if self.agents else []
-        found += ["a2a-gateway-tokens"] if self.has_gateway else []
-        return found + (["a2a-bridge-registration"] if self.has_bridge else [])
+        units = ["cowboy-secrets"] if self.agents else []
+        units += ["a2a-gateway-tokens"] if self.has_gateway else []
+        return units + (["a2a-bridge-registration"] if self.has_bridge else [])
 
     def services(self) -> list[str]:
         """Units that must be stopped during a restore."""
-        found = ["cowboy-rotate.path"] if self.agents else []
-        found += ["redis-cowboy"] if self.has_redis else []
+        units = ["cowboy-rotate.path"] if self.agents else []
+        units += ["redis-cowboy"] if self.has_redis else []
         for agent in self.agents:
-            found += [f"cowboy-runner-{agent}", f"cowboy-{agent}"]
-        found += [f"tamq-{user}" for user in self.tamq_users]
-        found += ["a2a-gateway"] if self.has_gateway else []
-        return found + (["a2a-bridge"] if self.has_bridge else [])
+            units += [f"cowboy-runner-{agent}", f"cowboy-{agent}"]
+        units += [f"tamq-{user}" for user in self.tamq_users]
+        units += ["a2a-gateway"] if self.has_gateway else []
+        return units + (["a2a-bridge"] if self.has_bridge else [])
 
 
-def _settings(file: Path) -> dict[str, Any]:
+def _read_settings(file: Path) -> dict[str, Any]:
     if not file.is_file():
         return {}
-    found: dict[str, Any] = json.loads(file.read_text(encoding="utf-8"))
-    return found
+    settings: dict[str, Any] = json.loads(file.read_text(encoding="utf-8"))
+    return settings

@@ -18,8 +18,8 @@ from corral.core.errors import ConfigError, StorageError, UnavailableError
 TIMEOUT_S: Final = 3_600
 EXISTS: Final = b"already exists"
 EMPTY: Final = b"DROP OWNED BY CURRENT_USER CASCADE;\n"
-SAID_MAX_BYTES: Final = 65_536
-THERE: Final = (
+STDERR_MAX_BYTES: Final = 65_536
+SERVER_HINT: Final = (
     "check that PostgreSQL is running and has the bridge's database: systemctl start postgresql"
 )
 
@@ -32,10 +32,10 @@ def is_local(address: str) -> bool:
 def dump(address: str, user: str, file: BinaryIO) -> None:
     """Write a consistent snapshot while the bridge runs."""
     argv = ["pg_dump", "--format=custom", "--no-password", f"--dbname={address}"]
-    with _popen(argv, subprocess.DEVNULL, file, user=user) as done:
+    with _start_tool(argv, subprocess.DEVNULL, file, user=user) as done:
         done.wait(TIMEOUT_S)
     if done.returncode:
-        raise UnavailableError(f"pg_dump exited with {done.returncode}", hint=THERE)
+        raise UnavailableError(f"pg_dump exited with {done.returncode}", hint=SERVER_HINT)
 
 
 def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
@@ -43,18 +43,18 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
     psql = ["psql", "--no-psqlrc", "--quiet", "--no-password", "--set=ON_ERROR_STOP=1"]
     with (
         source.open("rb") as archive,
-        tempfile.TemporaryFile() as said,
-        _popen(
-            [*psql, f"--dbname={address}"], subprocess.PIPE, subprocess.DEVNULL, said, user
+        tempfile.TemporaryFile() as stderr,
+        _start_tool(
+            [*psql, f"--dbname={address}"], subprocess.PIPE, subprocess.DEVNULL, stderr, user
         ) as server,
-        _popen(["pg_restore", "--file=-"], archive, subprocess.PIPE) as script,
+        _start_tool(["pg_restore", "--file=-"], archive, subprocess.PIPE) as script,
     ):
         with contextlib.suppress(BrokenPipeError):  # psql exited; its status is checked below
-            _feed(server.stdin, script, replace=replace)
+            _pipe_script(server.stdin, script, replace=replace)
         server.wait(TIMEOUT_S)
         script.kill()
-        said.seek(0)
-        words = said.read(SAID_MAX_BYTES)
+        stderr.seek(0)
+        words = stderr.read(STDERR_MAX_BYTES)
     if EXISTS in words and not replace:
         raise StorageError(
             "the bridge's ledger is not empty",
@@ -62,10 +62,10 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
         )
     if server.returncode or script.returncode:
         ended = f"psql exited with {server.returncode}, pg_restore with {script.returncode}"
-        raise UnavailableError(ended, hint=THERE)
+        raise UnavailableError(ended, hint=SERVER_HINT)
 
 
-def _feed(into: Any, script: "subprocess.Popen[bytes]", *, replace: bool) -> None:
+def _pipe_script(into: Any, script: "subprocess.Popen[bytes]", *, replace: bool) -> None:
     """Pipe the script to psql, and commit only if pg_restore produced all of it."""
     with into:
         into.write(b"BEGIN;\n" + (EMPTY if replace else b""))
@@ -75,7 +75,7 @@ def _feed(into: Any, script: "subprocess.Popen[bytes]", *, replace: bool) -> Non
             into.write(b"COMMIT;\n")
 
 
-def _as(user: str) -> dict[str, Any]:
+def _user_options(user: str) -> dict[str, Any]:
     if os.geteuid() != 0:
         return {}
     try:
@@ -85,8 +85,8 @@ def _as(user: str) -> dict[str, Any]:
     return {"user": account.pw_uid, "group": account.pw_gid, "extra_groups": []}
 
 
-def _popen(
-    argv: list[str], source: Any, into: Any, said: Any = subprocess.DEVNULL, user: str = ""
+def _start_tool(
+    argv: list[str], source: Any, into: Any, stderr: Any = subprocess.DEVNULL, user: str = ""
 ) -> "subprocess.Popen[bytes]":
     try:
         return subprocess.Popen(
@@ -95,8 +95,8 @@ def _popen(
             env={"PATH": os.environ.get("PATH", os.defpath), "LC_ALL": "C"},
             stdin=source,
             stdout=into,
-            stderr=said,
-            **(_as(user) if user else {}),
+            stderr=stderr,
+            **(_user_options(user) if user else {}),
         )
     except OSError as error:
         raise UnavailableError(

@@ -22,7 +22,7 @@ COUNTED: Final = {"b", "i"}  # base and incremental files
 
 
 @dataclass(frozen=True)
-class Moment:
+class Snapshot:
     """A snapshot. Two are equal if Redis wrote nothing between them."""
 
     name: str
@@ -32,38 +32,41 @@ class Moment:
     at: str = field(compare=False, default_factory=now)
 
 
-def at_this_moment(folder: Path, held: contextlib.ExitStack) -> Moment:
+def take_snapshot(folder: Path, held: contextlib.ExitStack) -> Snapshot:
     """Take a snapshot. Its files stay open until `held` is closed."""
     for _ in range(TRIES):
-        with disk.opened(folder) as place, contextlib.ExitStack() as trying:
-            name = _manifest(folder)
+        with disk.open_folder(folder) as place, contextlib.ExitStack() as trying:
+            name = _find_manifest(folder)
             try:
-                text = _read(name, place)
-                files = {one: trying.enter_context(disk.take(one, place)) for one in counted(text)}
+                text = _read_file(name, place)
+                files = {
+                    part: trying.enter_context(disk.open_regular_file(part, place))
+                    for part in list_data_files(text)
+                }
             except FileNotFoundError:
                 continue  # a rewrite removed one meanwhile
-            sizes = {one: os.fstat(file.fileno()).st_size for one, file in files.items()}
-            if text == _read(name, place):
+            sizes = {part: os.fstat(file.fileno()).st_size for part, file in files.items()}
+            if text == _read_file(name, place):
                 held.enter_context(trying.pop_all())
-                return Moment(name, manifest_of(text), sizes, files)
+                return Snapshot(name, manifest_of(text), sizes, files)
     raise StorageError(
         f"{folder}: Redis rewrote its files {TRIES} times in a row", hint="try again"
     )
 
 
-def counted(manifest: bytes) -> list[str]:
+def list_data_files(manifest: bytes) -> list[str]:
     """The names of the base and incremental files, in order."""
-    rows = [_row(line) for line in manifest.decode("utf-8", "replace").splitlines()]
+    rows = [_parse_row(line) for line in manifest.decode("utf-8", "replace").splitlines()]
     return [row["file"] for row in rows if row.get("type") in COUNTED and _is_name(row["file"])]
 
 
 def manifest_of(manifest: bytes) -> bytes:
     """The manifest without its history files, which are not copied."""
     lines = manifest.decode("utf-8", "replace").splitlines(keepends=True)
-    return "".join(line for line in lines if _row(line).get("type") in COUNTED).encode()
+    return "".join(line for line in lines if _parse_row(line).get("type") in COUNTED).encode()
 
 
-def _row(line: str) -> dict[str, str]:
+def _parse_row(line: str) -> dict[str, str]:
     words = line.split()
     return dict(zip(words[::2], words[1::2], strict=False))
 
@@ -72,17 +75,17 @@ def _is_name(text: str) -> bool:
     return "/" not in text and not text.startswith(".")
 
 
-def _read(name: str, folder: int) -> bytes:
-    with disk.take(name, folder) as file:
+def _read_file(name: str, folder: int) -> bytes:
+    with disk.open_regular_file(name, folder) as file:
         return file.read()
 
 
-def _manifest(folder: Path) -> str:
-    found = [one for one in disk.listed(folder) if one.endswith(MANIFEST)]
-    found = [one for one in found if not one.startswith(UNFINISHED)]
-    if len(found) != 1:
+def _find_manifest(folder: Path) -> str:
+    names = [name for name in disk.list_names(folder) if name.endswith(MANIFEST)]
+    names = [name for name in names if not name.startswith(UNFINISHED)]
+    if len(names) != 1:
         raise StorageError(
             f"{folder}: Redis has no append-only files there",
             hint="check that Redis 7 or later is running with appendonly yes",
         )
-    return found[0]
+    return names[0]

@@ -15,40 +15,41 @@ from corral.core.errors import ConfigError, StorageError, UnavailableError, Usag
 
 SYSTEMCTL_TIMEOUT_S: Final = 60
 ENDED: Final = {"inactive", "failed"}
-BESIDE: Final = ("-wal", "-shm", "-journal")
+JOURNAL_SUFFIXES: Final = ("-wal", "-shm", "-journal")
 Tell = Callable[[str], None]
 
 
-def verified(source: Path, tell: Tell) -> Manifest:
+def verify_backup(source: Path, tell: Tell) -> Manifest:
     """Check every file and return the manifest. Raises `StorageError`."""
-    found = manifest.read(source)
-    manifest.verify(source, found)
-    size = sum(file.bytes for file in found.files.values())
-    tell(f"{len(found.files)} files, {size:,} bytes: checksums match the backup of {found.ended}")
-    tell(f"created on {found.host} by corral {found.corral} (this is {__version__})")
-    return found
+    contents = manifest.read(source)
+    manifest.verify(source, contents)
+    size = sum(file.bytes for file in contents.files.values())
+    total = f"{len(contents.files)} files, {size:,} bytes"
+    tell(f"{total}: checksums match the backup of {contents.ended}")
+    tell(f"created on {contents.host} by corral {contents.corral} (this is {__version__})")
+    return contents
 
 
 def restore(host: Host, source: Path, tell: Tell, *, replace: bool = False) -> list[str]:
     """Restore everything and return the commands to run next. A refusal changes nothing."""
-    found = verified(source, tell)
-    restoring = Restoring(host, source, tell, found, replace)
-    restoring.refuse()
-    restoring.bridge()
-    for name in found.folders:
-        restoring.place(host.places()[name])
-    return following(host)
+    contents = verify_backup(source, tell)
+    restoring = RestoreRun(host, source, tell, contents, replace)
+    restoring.check_preconditions()
+    restoring.restore_bridge()
+    for name in contents.folders:
+        restoring.restore_place(host.places()[name])
+    return next_commands(host)
 
 
-def following(host: Host) -> list[str]:
+def next_commands(host: Host) -> list[str]:
     """The commands to run after a restore, in order."""
-    commands = [f"systemctl restart {' '.join(host.makers())}"] if host.makers() else []
+    commands = [f"systemctl restart {' '.join(host.secret_units())}"] if host.secret_units() else []
     commands.append(f"systemctl start {' '.join(host.services())}")
     return [*commands, "corral doctor"]
 
 
 @dataclass(frozen=True)
-class Restoring:
+class RestoreRun:
     """A restore in progress."""
 
     host: Host
@@ -57,7 +58,7 @@ class Restoring:
     found: Manifest
     replace: bool
 
-    def refuse(self) -> None:
+    def check_preconditions(self) -> None:
         """Raise if any precondition fails."""
         places = self.host.places()
         unknown = sorted(self.found.folders.keys() - places.keys())
@@ -66,14 +67,14 @@ class Restoring:
                 f"the backup has {', '.join(unknown or [BRIDGE])}, which this host lacks",
                 hint="switch to the configuration of the backed-up host first",
             )
-        for owner in [one for several in self.found.folders.values() for one in several]:
+        for owner in [owner for several in self.found.folders.values() for owner in several]:
             disk.ids_of(owner)
         for file in self.found.files.values():
             disk.ids_of(file)
-        if running := working(self.host.services()):
+        if running := running_units(self.host.services()):
             names = " ".join(running)
             raise UsageError(f"{names}: still running", hint=f"systemctl stop {names}")
-        there = [place.folder for name in self.found.folders if _is_there(place := places[name])]
+        there = [place.folder for name in self.found.folders if _has_state(place := places[name])]
         if there and not self.replace:
             raise StorageError(
                 f"state already exists in {', '.join(map(str, there))}",
@@ -84,38 +85,38 @@ class Restoring:
     def _has_ledger(self) -> bool:
         return f"{BRIDGE}/{DUMP}" in self.found.files
 
-    def bridge(self) -> None:
+    def restore_bridge(self) -> None:
         if self._has_ledger:
             dump = self.source / BRIDGE / DUMP
             postgres.restore(self.host.ledger, self.host.bridge_user, dump, replace=self.replace)
             self.tell(f"{BRIDGE}: ledger restored")
 
-    def place(self, place: Place) -> None:
+    def restore_place(self, place: Place) -> None:
         for path, owner in zip(place.folders, self.found.folders[place.name], strict=True):
-            disk.made(path, owner)
-        with disk.opened(place.folder) as folder:
+            disk.make_folder(path, owner)
+        with disk.open_folder(place.folder) as folder:
             if place.database:
                 # SQLite would apply a leftover journal to the restored database.
-                for suffix in BESIDE:
+                for suffix in JOURNAL_SUFFIXES:
                     disk.unlink(f"{place.database}{suffix}", folder)
             if place.name == REDIS:
-                for name in disk.listed(place.folder):
+                for name in disk.list_names(place.folder):
                     disk.unlink(name, folder)
-            for name, file in self._files(place.name):
-                disk.put(self.source / place.name / name, name, folder, file)
+            for name, file in self._list_files(place.name):
+                disk.restore_file(self.source / place.name / name, name, folder, file)
         self.tell(f"{place.name}: {place.folder}")
 
-    def _files(self, name: str) -> list[tuple[str, File]]:
+    def _list_files(self, name: str) -> list[tuple[str, File]]:
         """The files of one part, with Redis' manifest last."""
-        found = [
+        files = [
             (path.removeprefix(f"{name}/"), file)
             for path, file in self.found.files.items()
             if path.startswith(f"{name}/")
         ]
-        return sorted(found, key=lambda one: one[0].endswith(".manifest"))
+        return sorted(files, key=lambda pair: pair[0].endswith(".manifest"))
 
 
-def working(units: Sequence[str]) -> list[str]:
+def running_units(units: Sequence[str]) -> list[str]:
     """The units that are running or restarting. Raises `UnavailableError` without systemd."""
     if not units:
         return []
@@ -132,8 +133,8 @@ def working(units: Sequence[str]) -> list[str]:
     return [unit for unit, state in zip(units, states, strict=True) if state not in ENDED]
 
 
-def _is_there(place: Place) -> bool:
+def _has_state(place: Place) -> bool:
     """Whether a restore would overwrite data. Generated secrets do not count."""
     if place.name == REDIS:
-        return bool(disk.listed(place.folder))
+        return bool(disk.list_names(place.folder))
     return bool(place.database) and (place.folder / place.database).exists()

@@ -55,10 +55,10 @@ class ProgramGroup(click.Group):
         **extra: Any,
     ) -> Any:
         output = Output(program=self.program)
-        given = sys.argv[1:] if args is None else list(args)
+        arguments = sys.argv[1:] if args is None else list(args)
         try:
             result = super().main(
-                given,
+                arguments,
                 prog_name or self.program,
                 complete_var,
                 standalone_mode=False,
@@ -68,7 +68,7 @@ class ProgramGroup(click.Group):
             )
         except click.ClickException as error:
             # Parsing may fail before click has processed `--json`.
-            output.as_json |= "--json" in given
+            output.as_json |= "--json" in arguments
             if output.as_json:
                 output.show_error(UsageError(error.format_message()))
             else:
@@ -78,31 +78,31 @@ class ProgramGroup(click.Group):
             click.echo(f"{self.program}: interrupted", err=True)
             sys.exit(EXIT_INTERRUPTED)
         except Exception as error:
-            _fail(error, output)
+            _exit_with_error(error, output)
         sys.exit(result if isinstance(result, int) else 0)
 
 
-def _fail(error: Exception, output: Output) -> NoReturn:
-    found = next((leaf for leaf in _leaves(error) if isinstance(leaf, CorralError)), None)
-    if found is None:
+def _exit_with_error(error: Exception, output: Output) -> NoReturn:
+    reported = next((leaf for leaf in _flatten_group(error) if isinstance(leaf, CorralError)), None)
+    if reported is None:
         # Print only the frames: an unexpected exception's text may quote content or a secret.
-        faults = list(_leaves(error))
+        faults = list(_flatten_group(error))
         for fault in faults:
             click.echo(f"{type(fault).__name__} at", err=True)
             click.echo("".join(traceback.format_tb(fault.__traceback__)), err=True, nl=False)
-        found = CorralError(
+        reported = CorralError(
             "internal error: " + ", ".join(type(fault).__name__ for fault in faults),
             hint="report it with the lines above",
         )
-    output.show_error(found)
-    sys.exit(EXIT_INTERNAL if found.code == CorralError.code else found.exit_code)
+    output.show_error(reported)
+    sys.exit(EXIT_INTERNAL if reported.code == CorralError.code else reported.exit_code)
 
 
-def _leaves(error: BaseException) -> Iterator[BaseException]:
+def _flatten_group(error: BaseException) -> Iterator[BaseException]:
     """Yield `error`, or the exceptions inside it if it is an exception group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from _leaves(inner)
+            yield from _flatten_group(inner)
     else:
         yield error
 
@@ -119,7 +119,7 @@ log_level_option = click.option(
 def json_option(command: CommandT) -> CommandT:
     """Add `--json`. The option is eager, so that it also applies to usage errors."""
 
-    def chosen(context: click.Context, _: click.Parameter, value: bool) -> None:
+    def set_format(context: click.Context, _: click.Parameter, value: bool) -> None:
         context.ensure_object(Output).as_json = value
 
     return click.option(
@@ -127,6 +127,6 @@ def json_option(command: CommandT) -> CommandT:
         is_flag=True,
         is_eager=True,
         expose_value=False,
-        callback=chosen,
+        callback=set_format,
         help="Print JSON, errors included.",
     )(command)

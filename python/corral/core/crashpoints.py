@@ -24,7 +24,7 @@ class _Armed:
         self.passes: dict[str, int] = {}
         self.observer: Callable[[str], None] | None = None
 
-    def passed(self, name: str) -> None:
+    def record_pass(self, name: str) -> None:
         if name not in _registry:
             raise LookupError(f"crash point {name!r} was passed but never registered")
         with self.lock:
@@ -42,16 +42,16 @@ _armed: _Armed | None = None
 
 def register(name: str, doc: str) -> str:
     """Register a point and return its name. Raises `ValueError` if it has another description."""
-    known = _registry.setdefault(name, doc)
-    if known != doc:
-        raise ValueError(f"crash point {name!r} is registered twice: {known!r} and {doc!r}")
+    existing = _registry.setdefault(name, doc)
+    if existing != doc:
+        raise ValueError(f"crash point {name!r} is registered twice: {existing!r} and {doc!r}")
     return name
 
 
 def crashpoint(name: str) -> None:
     """Pass a crash point. Does nothing unless a test has armed this process."""
     if _armed is not None:
-        _armed.passed(name)
+        _armed.record_pass(name)
 
 
 def arm(name: str, nth: int = 1) -> None:
@@ -61,12 +61,12 @@ def arm(name: str, nth: int = 1) -> None:
     """
     if nth < 1:
         raise ValueError(f"nth must be at least 1, not {nth}")
-    _arming().kill_at[name] = nth
+    _ensure_armed().kill_at[name] = nth
 
 
 def set_observer(observer: Callable[[str], None] | None) -> None:
     """Call `observer(name)` at every pass, in the passing thread and before any kill."""
-    _arming().observer = observer
+    _ensure_armed().observer = observer
 
 
 def disarm() -> None:
@@ -89,7 +89,7 @@ def passes() -> Mapping[str, int]:
         return dict(armed.passes)
 
 
-def _arming() -> _Armed:
+def _ensure_armed() -> _Armed:
     global _armed  # noqa: PLW0603
     if _armed is None:
         _armed = _Armed()

@@ -90,7 +90,7 @@ def read_secret(path: Path, max_bytes: int = FILE_MAX_BYTES, *, allow_empty: boo
 
 def read_toml(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
     """Read a TOML file, whatever its name."""
-    return _parse(path, read_text(path, max_bytes), toml=True)
+    return _parse_object(path, read_text(path, max_bytes), toml=True)
 
 
 def read_config(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
@@ -100,19 +100,19 @@ def read_config(path: Path, max_bytes: int = FILE_MAX_BYTES) -> dict[str, Any]:
     braced = text.lstrip().startswith("{")
     if suffix in {".yaml", ".yml"} and not braced:
         raise FileError(path, "YAML is not supported", "write the file as TOML or JSON")
-    return _parse(path, text, toml=not braced and suffix != ".json")
+    return _parse_object(path, text, toml=not braced and suffix != ".json")
 
 
 def syntax_hint(text: str, *, toml: bool = False) -> str:
     """Name a common editing mistake that may explain a syntax error, or return ""."""
     for name, pattern in (_MISTAKES if toml else _JSON_MISTAKES | _MISTAKES).items():
-        if found := re.search(pattern, text, re.MULTILINE):
-            line = text.count("\n", 0, found.start()) + 1
+        if match := re.search(pattern, text, re.MULTILINE):
+            line = text.count("\n", 0, match.start()) + 1
             return f"line {line} contains {name}"
     return ""
 
 
-def _parse(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
+def _parse_object(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
     def unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         for key, count in Counter(key for key, _ in pairs).items():
             if count > 1:
@@ -138,7 +138,7 @@ def _parse(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
 
 def parse_env(text: str) -> dict[str, str]:
     """Parse `[export] NAME=value` lines with shell quoting. Other lines are ignored."""
-    found = {}
+    variables = {}
     for line in text.splitlines():
         lexer = shlex.shlex(line, posix=True)
         # shlex would also start a comment inside a word, and so cut a password at its `#`.
@@ -152,5 +152,5 @@ def parse_env(text: str) -> dict[str, str]:
         for word in words[1:] if words[:1] == ["export"] else words[:1]:
             name, equals, value = word.partition("=")
             if equals:
-                found[name] = value
-    return found
+                variables[name] = value
+    return variables

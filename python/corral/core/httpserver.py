@@ -166,7 +166,7 @@ class _Server(web.Server):
 
     def admit(self, connection: "_Connection") -> bool:
         if len(self.clients) >= self.limits.connections_max:
-            stalled = next((one for one in self.clients if one.waits_for_client), None)
+            stalled = next((client for client in self.clients if client.waits_for_client), None)
             if stalled is None:
                 return False
             stalled.drop()

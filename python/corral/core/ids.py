@@ -18,7 +18,7 @@ def digest(domain_tag: str, *fields: bytes | str) -> bytes:
     encoded as UTF-8. Raises `ValueError` for an empty tag, and `UnicodeEncodeError` for text that
     cannot be encoded.
     """
-    parts = [_tagged(domain_tag)]
+    parts = [_encode_tag(domain_tag)]
     for field in fields:
         data = field.encode() if isinstance(field, str) else field
         parts += (len(data).to_bytes(8, "big"), data)
@@ -26,7 +26,7 @@ def digest(domain_tag: str, *fields: bytes | str) -> bytes:
 
 
 @functools.lru_cache(maxsize=64)  # there are few tags, and each is used for every event
-def _tagged(domain_tag: str) -> bytes:
+def _encode_tag(domain_tag: str) -> bytes:
     if not domain_tag:
         raise ValueError("the domain tag must not be empty")
     data = domain_tag.encode()

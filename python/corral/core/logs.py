@@ -71,7 +71,9 @@ def configure(
     as_json = ("JOURNAL_STREAM" in os.environ or not _on_terminal()) if json is None else json
     shared = _shared_processors(service)
     final = _json_renderers() if as_json else _terminal_renderers()
-    beside = [_copied(system_log)] if system_log and "JOURNAL_STREAM" not in os.environ else []
+    beside = (
+        [_syslog_processor(system_log)] if system_log and "JOURNAL_STREAM" not in os.environ else []
+    )
     _configure_structlog([*shared, *beside, *final], level)
     _configure_libraries(shared, final)
 
@@ -93,41 +95,45 @@ def fault(error: BaseException) -> dict[str, str]:
 
     Its text may quote content. A database error, for example, includes the rejected row.
     """
-    places = [f"{Path(file).name}:{line} {name}" for file, line, name in _frames(error)]
+    places = [f"{Path(file).name}:{line} {name}" for file, line, name in _list_frames(error)]
     return {"kind": type(error).__name__, "at": " < ".join(places[: -FRAMES_MAX - 1 : -1])}
 
 
-def _frames(error: BaseException) -> list[tuple[str, int, str]]:
+def _list_frames(error: BaseException) -> list[tuple[str, int, str]]:
     """Return each frame's file, line and function, innermost last, without blocking on I/O."""
     walked = traceback.walk_tb(error.__traceback__)
-    return [(one.f_code.co_filename, line, one.f_code.co_qualname) for one, line in walked]
+    return [(frame.f_code.co_filename, line, frame.f_code.co_qualname) for frame, line in walked]
 
 
 def withhold(
     _logger: Any, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
     """Processor: redact possible content and secrets, at any depth."""
-    return _safe(event)
+    return _redact_fields(event)
 
 
-def _safe(fields: Mapping[str, Any]) -> dict[str, Any]:
+def _redact_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {
-        key: WITHHELD if _withheld(key) else value if type(value) in _PLAIN else _cleaned(value)
+        key: WITHHELD
+        if _is_sensitive(key)
+        else value
+        if type(value) in _PLAIN
+        else _redact_value(value)
         for key, value in fields.items()
     }
 
 
 @functools.lru_cache(maxsize=1024)  # a program logs few distinct keys, repeatedly
-def _withheld(key: object) -> bool:
+def _is_sensitive(key: object) -> bool:
     name = str(key).lower()
     return name in CONTENT_KEYS or name.replace("-", "_").rpartition("_")[2] in SECRET_WORDS
 
 
-def _cleaned(value: object) -> object:
+def _redact_value(value: object) -> object:
     if isinstance(value, Mapping):
-        return _safe(value)
+        return _redact_fields(value)
     if isinstance(value, list | tuple):
-        return [_cleaned(item) for item in value]
+        return [_redact_value(item) for item in value]
     if isinstance(value, bytes | bytearray | memoryview):
         return f"[{len(value)} bytes]"
     return value
@@ -147,16 +153,16 @@ def _shared_processors(service: str) -> list[Processor]:
         origin,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
-        _traced,
+        _add_traceback,
         withhold,
     ]
 
 
-def _copied(program: str) -> Processor:
+def _syslog_processor(program: str) -> Processor:
     """Return a processor that copies each line to syslog as JSON, if available. Blocks briefly."""
     import socket
 
-    def copied(
+    def copy_line(
         _logger: Any, _method: str, event: MutableMapping[str, Any]
     ) -> MutableMapping[str, Any]:
         head = f"<{SYSTEM_LOG_PRIORITY}>{program}[{os.getpid()}]"
@@ -165,33 +171,33 @@ def _copied(program: str) -> Processor:
             out.sendto(line, SYSTEM_LOG)
         return event
 
-    return copied
+    return copy_line
 
 
-def _traced(
+def _add_traceback(
     _logger: Any, _method: str, event: MutableMapping[str, Any]
 ) -> MutableMapping[str, Any]:
     """Processor: format `exc_info`, withholding exception text that may quote content."""
-    found = event.pop("exc_info", None)
-    if found is True:
-        found = sys.exc_info()
-    error = found[1] if isinstance(found, tuple) else found
+    exc_info = event.pop("exc_info", None)
+    if exc_info is True:
+        exc_info = sys.exc_info()
+    error = exc_info[1] if isinstance(exc_info, tuple) else exc_info
     if isinstance(error, BaseException):
-        event["exception"] = "\n".join(_lines(error))
+        event["exception"] = "\n".join(_format_chain(error))
     return event
 
 
-def _lines(error: BaseException) -> list[str]:
+def _format_chain(error: BaseException) -> list[str]:
     """Format an exception chain without locals. Only `CorralError` and `OSError` show text."""
     lines = []
     before = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
     if before is not None:
-        lines = [*_lines(before), "", "then:", ""]
-    lines += [f'File "{file}", line {line}, in {name}' for file, line, name in _frames(error)]
-    told = str(error) if isinstance(error, CorralError | OSError) else WITHHELD
-    lines.append(f"{type(error).__qualname__}: {told}")
+        lines = [*_format_chain(before), "", "then:", ""]
+    lines += [f'File "{file}", line {line}, in {name}' for file, line, name in _list_frames(error)]
+    text = str(error) if isinstance(error, CorralError | OSError) else WITHHELD
+    lines.append(f"{type(error).__qualname__}: {text}")
     for inner in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
-        lines += [f"  {line}" for line in _lines(inner)]
+        lines += [f"  {line}" for line in _format_chain(inner)]
     return lines
 
 

@@ -144,7 +144,9 @@ async def discover_primary(endpoint: RedisEndpoint) -> tuple[str, int]:
     A Sentinel that missed a failover still names the old primary, so the first response is not
     enough. A majority is, because a failover needs one too.
     """
-    tasks = [asyncio.create_task(_ask_sentinel(endpoint, *each)) for each in endpoint.sentinels]
+    tasks = [
+        asyncio.create_task(_ask_sentinel(endpoint, *sentinel)) for sentinel in endpoint.sentinels
+    ]
     views: list[tuple[int, str, int]] = []
     problems: set[str] = set()
     try:
@@ -231,7 +233,7 @@ class ReplicaAck:
         """Return once enough replicas have confirmed. Raises `NotReplicatedError` on timeout."""
         if not self.required:
             return
-        confirmed = await self._count(connection)
+        confirmed = await self._count_replicas(connection)
         if confirmed < self.required:
             need = "be connected and have appendonly yes" if self._on_disk else "be connected"
             raise NotReplicatedError(
@@ -239,7 +241,7 @@ class ReplicaAck:
                 f"{self.timeout_ms} ms (redis_min_replicas); replicas must {need}"
             )
 
-    async def _count(self, connection: Any) -> int:
+    async def _count_replicas(self, connection: Any) -> int:
         if self._on_disk:
             try:
                 counts = await _call(connection, "WAITAOF", 0, self.required, self.timeout_ms)

@@ -73,13 +73,13 @@ def parse(url: str, instead: str = _CREDENTIALS) -> RedisEndpoint:
     if parts.scheme == "unix":
         if parts.netloc or not parts.path.startswith("/"):
             raise ValueError("must be unix:///path/of/the.sock")
-        database = _database(parts.query.removeprefix("db="))
+        database = _parse_database(parts.query.removeprefix("db="))
         return RedisEndpoint("", None, 3, socket=unquote(parts.path), database=database)
     if not parts.hostname or parts.query:
         raise ValueError("must be redis://host:port or redis://host:port/database")
     return RedisEndpoint(
         "", None, 3, host=parts.hostname, port=parts.port or PORT, tls=parts.scheme == "rediss",
-        database=_database(parts.path.removeprefix("/")),
+        database=_parse_database(parts.path.removeprefix("/")),
     )  # fmt: skip
 
 
@@ -90,12 +90,12 @@ def _parse_sentinels(text: str, instead: str, *, tls: bool) -> RedisEndpoint:
     if not service or set(text) & set("?#@") or not all(part.hostname for part in parts):
         raise ValueError("must be redis+sentinel://host:port,host:port/name-of-the-primary")
     return RedisEndpoint(
-        "", None, 3, tls=tls, database=_database(database), service=unquote(service),
+        "", None, 3, tls=tls, database=_parse_database(database), service=unquote(service),
         sentinels=tuple((str(part.hostname), part.port or SENTINEL_PORT) for part in parts),
     )  # fmt: skip
 
 
-def _database(text: str) -> int:
+def _parse_database(text: str) -> int:
     if text and not (text.isascii() and text.isdigit()):
         raise ValueError("must name the database by its number")
     return int(text or 0)

@@ -82,7 +82,7 @@ class ServiceSettings(BaseSettings):
             init_settings,
             env_settings,
             _FieldFiles(settings_cls, _named_file),
-            _FieldFiles(settings_cls, _credential),
+            _FieldFiles(settings_cls, _find_credential),
             _ConfigFile(settings_cls),
         )
 
@@ -93,17 +93,19 @@ def load(cls: type[Settings], **overrides: Any) -> Settings:
     Raises `ConfigError` for a missing, invalid or unknown value, or an unreadable file. The message
     starts with the key's path and never contains a value.
     """
-    given = {key: value for key, value in overrides.items() if value is not None}
+    explicit = {key: value for key, value in overrides.items() if value is not None}
     try:
-        return cls(**given)
+        return cls(**explicit)
     except ValidationError as error:
-        raise _config_error(cls, given, error) from None
+        raise _config_error(cls, explicit, error) from None
     except SettingsError as error:
         # The environment source could not read the JSON of a list or an object.
         quoted = re.search(r'field "(\w+)"', str(error))
         field = quoted[1] if quoted else "settings"
         raise ConfigError(
-            f"{field}: not valid JSON", hint=_origin(cls, given, field), ids={"key": field}
+            f"{field}: not valid JSON",
+            hint=_describe_origin(cls, explicit, field),
+            ids={"key": field},
         ) from None
 
 
@@ -116,40 +118,42 @@ def key_path(location: tuple[int | str, ...]) -> str:
 
 
 def _config_error(
-    cls: type[ServiceSettings], given: dict[str, Any], error: ValidationError
+    cls: type[ServiceSettings], explicit: dict[str, Any], error: ValidationError
 ) -> ConfigError:
     problems = [
         (item["loc"], f"{key_path(item['loc'])}: {_UNKNOWN.get(item['type'], item['msg'])}")
         for item in error.errors(include_url=False, include_input=False, include_context=False)
     ]
     location, first = problems[0]
-    others = "".join(f"; {text}" for _, text in problems[1:])
+    further = "".join(f"; {text}" for _, text in problems[1:])
     field = str(location[0]) if location else ""
     return ConfigError(
-        first + others, hint=_origin(cls, given, field), ids={"key": key_path(location)}
+        first + further,
+        hint=_describe_origin(cls, explicit, field),
+        ids={"key": key_path(location)},
     )
 
 
-def _prefix(cls: type[BaseSettings]) -> str:
+def _env_prefix(cls: type[BaseSettings]) -> str:
     return str(cls.model_config.get("env_prefix", ""))
 
 
-def _origin(cls: type[BaseSettings], given: dict[str, Any], field: str) -> str:
+def _describe_origin(cls: type[BaseSettings], explicit: dict[str, Any], field: str) -> str:
     """Name the source of an invalid value, for the hint. Sources are checked by priority."""
-    if field in given:
+    if field in explicit:
         return "given as an argument"
-    variable = f"{_prefix(cls)}{field}".upper()
+    variable = f"{_env_prefix(cls)}{field}".upper()
     if field in cls.model_fields:
         if any(name.upper() == variable for name in os.environ):
             return f"set by the environment variable {variable}"
-        for source, locate in (("the file", _named_file), ("the credential", _credential)):
-            found = locate(cls, field)
-            if found is not None:
-                return f"set by {source} {found[1]}"
-    config = os.environ.get(f"{_prefix(cls)}CONFIG")
+        for source, locate in (("the file", _named_file), ("the credential", _find_credential)):
+            located = locate(cls, field)
+            if located is not None:
+                return f"set by {source} {located[1]}"
+    config = os.environ.get(f"{_env_prefix(cls)}CONFIG")
     if config:
         return f"set in, or missing from, {config}"
-    return f"set {variable}, or name a file in {_prefix(cls)}CONFIG"
+    return f"set {variable}, or name a file in {_env_prefix(cls)}CONFIG"
 
 
 # A locator returns the variable that names a field's file (for messages) and the path, or None.
@@ -159,12 +163,12 @@ _Locator = Callable[[type[BaseSettings], str], tuple[str, Path] | None]
 def _named_file(cls: type[BaseSettings], field: str) -> tuple[str, Path] | None:
     if f"{field}_file" in cls.model_fields:  # the variable sets that field instead
         return None
-    variable = f"{_prefix(cls)}{field}_FILE".upper()
+    variable = f"{_env_prefix(cls)}{field}_FILE".upper()
     path = os.environ.get(variable)
     return (variable, Path(path)) if path else None
 
 
-def _credential(cls: type[BaseSettings], field: str) -> tuple[str, Path] | None:
+def _find_credential(cls: type[BaseSettings], field: str) -> tuple[str, Path] | None:
     directory = os.environ.get("CREDENTIALS_DIRECTORY")
     if not directory or field not in cls.model_fields:
         return None
@@ -180,11 +184,11 @@ class _FieldFiles(PydanticBaseSettingsSource):
         self._locate = locate
 
     def get_field_value(self, field: FieldInfo, field_name: str) -> tuple[Any, str, bool]:
-        found = self._locate(self.settings_cls, field_name)
-        if found is None:
+        located = self._locate(self.settings_cls, field_name)
+        if located is None:
             return None, field_name, False
-        variable, path = found
-        with _named(field_name, variable):
+        variable, path = located
+        with _name_setting_in_errors(field_name, variable):
             if SecretStr in (field.annotation, *get_args(field.annotation)):
                 text = files.read_secret(path, allow_empty=True)
             else:
@@ -212,14 +216,14 @@ class _ConfigFile(PydanticBaseSettingsSource):
         return None, field_name, False  # unused: __call__ returns the whole file
 
     def __call__(self) -> dict[str, Any]:
-        variable = f"{_prefix(self.settings_cls)}CONFIG"
+        variable = f"{_env_prefix(self.settings_cls)}CONFIG"
         name = os.environ.get(variable)
-        with _named(variable, variable):
+        with _name_setting_in_errors(variable, variable):
             return files.read_config(Path(name)) if name else {}
 
 
 @contextmanager
-def _named(key: str, variable: str) -> Iterator[None]:
+def _name_setting_in_errors(key: str, variable: str) -> Iterator[None]:
     """Add the setting, and the variable that named the file, to a file error."""
     try:
         yield

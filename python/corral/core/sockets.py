@@ -74,14 +74,14 @@ def private_folder(folder: Path, setting: str) -> None:
     """Create the folder, or check that it is private to this user. Raises `ConfigError`."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        found = folder.stat()
+        status = folder.stat()
     except OSError as error:
         raise ConfigError(f"{setting}: {folder} cannot be used: {error.strerror}") from error
-    if found.st_uid != os.getuid() or found.st_mode & 0o077:
+    if status.st_uid != os.getuid() or status.st_mode & 0o077:
         raise ConfigError(
             f"{setting}: the folder {folder} must be yours and of mode 0700",
             hint=f"chmod 700 {folder}, or use a folder of its own"
-            if found.st_uid == os.getuid() and not found.st_mode & stat.S_ISVTX
+            if status.st_uid == os.getuid() and not status.st_mode & stat.S_ISVTX
             else "use a folder of its own below it",
         )
 
@@ -97,7 +97,7 @@ def listen(
     check_path(path, setting)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        _clear(path, setting)
+        _remove_stale_socket(path, setting)
         # On Linux the file inherits the socket's mode. The umask covers other systems.
         os.fchmod(listener.fileno(), mode)
         before = os.umask(0o777 & ~mode)
@@ -126,7 +126,7 @@ def unlink_own(path: Path, inode: int) -> None:
             path.unlink()
 
 
-def _clear(path: Path, setting: str) -> None:
+def _remove_stale_socket(path: Path, setting: str) -> None:
     """Remove a stale socket. Raise if a server is listening or the path is not a socket."""
     try:
         mode = path.lstat().st_mode

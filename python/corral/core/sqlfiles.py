@@ -43,16 +43,16 @@ def migrations(package: str, folder: str = "sql/migrations") -> list[str]:
     """
     from importlib import resources
 
-    found = {
+    texts = {
         item.name: item.read_text(encoding="utf-8")
         for item in resources.files(package).joinpath(folder).iterdir()
         if item.name.endswith(".sql")
     }
-    for expected, name in enumerate(sorted(found), 1):
+    for expected, name in enumerate(sorted(texts), 1):
         numbered = _MIGRATION.fullmatch(name)
         if numbered is None or int(numbered[1]) != expected:
             raise ValueError(f"{folder}/{name}: expected a file named {expected:04d}_name.sql")
-    return [found[name] for name in sorted(found)]
+    return [texts[name] for name in sorted(texts)]
 
 
 def statements(script: str) -> Iterator[str]:

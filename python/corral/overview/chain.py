@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from corral.core.text import printable
 from corral.overview import gaps, hops
-from corral.overview.gaps import ENDED_TASKS, untaken
+from corral.overview.gaps import ENDED_TASKS, is_unpublished
 from corral.overview.hops import Hop
-from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Found, whose
+from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
 VERDICT: Final = re.compile(r"(?!std(?:err|out): )(.*?); not certain: (.*?); do: (.*)\.")
 WAKE_WORDS: Final = {
@@ -53,11 +53,11 @@ class Chain:
             yield "  ".join(part for part in (text, hop.state, hop.at) if part)
         if self.gap is not None:
             yield f"gap: {self.gap}"
-        yield from _by_service(self.certain)
+        yield from _group_by_service(self.certain)
         yield f"next: {self.todo or 'nothing is in transit; see the outcome above'}"
 
 
-def _by_service(facts: Sequence[str]) -> Iterator[str]:
+def _group_by_service(facts: Sequence[str]) -> Iterator[str]:
     """Print the facts under their service's name, and cowboy's verdict as three lines."""
     pairs = (fact.split(": ", 1) for fact in facts)
     for service, group in groupby(pairs, key=lambda pair: pair[0]):
@@ -70,45 +70,45 @@ def _by_service(facts: Sequence[str]) -> Iterator[str]:
     yield ""
 
 
-def of(found: Found) -> Chain:
+def build_chain(records: Records) -> Chain:
     """Build the trace. `found` must hold at least one record."""
-    way = hops.of(found)
-    gap, todo = gaps.after(found, way[-1])
-    return Chain(way, gap, tuple(_certain(found)), todo, _starts(found))
+    way = hops.list_hops(records)
+    gap, todo = gaps.find_gap(records, way[-1])
+    return Chain(way, gap, tuple(_list_facts(records)), todo, _count_starts(records))
 
 
-def _starts(found: Found) -> int | None:
-    if not found.turns:
-        job = found.job
-        called = job is not None and job["attempts"] > job["never_left"] and not found.tasks
-        return None if called or not all(map(untaken, found.tasks.values())) else 0
-    if any(whose(case["agent"]) in found.troubles for case in found.turns.values()):
+def _count_starts(records: Records) -> int | None:
+    if not records.turns:
+        job = records.job
+        called = job is not None and job["attempts"] > job["never_left"] and not records.tasks
+        return None if called or not all(map(is_unpublished, records.tasks.values())) else 0
+    if any(daemon_key(case["agent"]) in records.troubles for case in records.turns.values()):
         return None
-    return sum(int(case["turn"]["starts"]) for case in found.turns.values() if case["turn"])
+    return sum(int(case["turn"]["starts"]) for case in records.turns.values() if case["turn"])
 
 
-def _certain(found: Found) -> Iterator[str]:
+def _list_facts(records: Records) -> Iterator[str]:
     """Yield each service's recorded facts, starting at the sender's end."""
-    yield from (f"{BRIDGE}: {line}" for line in found.job_lines)
-    for task in found.tasks.values():
-        yield f"{GATEWAY}: {_of_task(task)}"
+    yield from (f"{BRIDGE}: {line}" for line in records.job_lines)
+    for task in records.tasks.values():
+        yield f"{GATEWAY}: {_describe_task(task)}"
         if task["late"]:
             yield (
                 f"{GATEWAY}: {len(task['late'])} replies arrived after task {task['task_id']} "
                 "had ended"
             )
-    for _, case in sorted(found.turns.items()):
+    for _, case in sorted(records.turns.items()):
         yield f"{COWBOY}: {case['sentence'].removeprefix('Certain: ')}"
         for stream, tail in (case["turn"] or {}).get("output", {}).items():
             yield from (f"{COWBOY}: {stream}: {printable(line)}" for line in tail.splitlines())
         if case.get("daemon"):
             yield f"{COWBOY}: its daemon is unreachable: {case['daemon']}"
-    for wake in found.wakes.values():
+    for wake in records.wakes.values():
         yield f"{TAMQ}: {WAKE_WORDS.get(wake['state'], wake['state'])}"
 
 
-def _of_task(task: Data) -> str:
-    if untaken(task):
+def _describe_task(task: Data) -> str:
+    if is_unpublished(task):
         return "the agent's inbox does not have its message: nothing was executed"
     if any(one["kind"] == "message" for one in task["deliveries"]):
         return "the agent's inbox may have its message: that is not recorded yet"

@@ -23,7 +23,7 @@ _DENIAL: Final = re.compile(
 _JOURNAL: Final = ("journalctl", "--since=-24h", "--lines=10000", "--output=cat", "--no-pager")
 
 
-def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
+def check_egress(variables: Mapping[str, str], within_s: float) -> list[Line]:
     """Run the checks for the allowances in modules/egress/inventory.nix. Blocks."""
     inventory = CONFIG / "allowances.json"
     if not inventory.exists():
@@ -41,19 +41,23 @@ def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
     lines = []
     for agent in sorted(file.parent.name for file in CONFIG.glob("*/egress.filter")):
         log = output(*_JOURNAL, f"--unit=corral-egress-{agent}")
-        lines.append(_unread(f"egress {agent}", "journal") if log is None else denials(agent, log))
+        lines.append(
+            _unchecked_line(f"egress {agent}", "journal")
+            if log is None
+            else summarise_denials(agent, log)
+        )
     listing = output(*allowances["list_denied"])
     if listing is None:
-        lines.append(_unread("firewall", "namespace's firewall"))
+        lines.append(_unchecked_line("firewall", "namespace's firewall"))
     else:
-        lines += rejections(listing, allowances["options"])
+        lines += summarise_rejections(listing, allowances["options"])
     lines += [host_service(**service) for service in allowances["services"]]
     return [*lines, *exposed_keys(allowances["key_files"])]
 
 
-def denials(agent: str, log: str) -> Line:
+def summarise_denials(agent: str, log: str) -> Line:
     """Summarise the denied requests in the log of an agent's egress proxy."""
-    counts = Counter("".join(found) for found in _DENIAL.findall(log))
+    counts = Counter("".join(match) for match in _DENIAL.findall(log))
     if not counts:
         return Line("host", f"egress {agent}", "ok", "no denied requests in 24 hours")
     top = ", ".join(f"{host} ({count})" for host, count in counts.most_common(DENIALS_SHOWN_MAX))
@@ -61,7 +65,7 @@ def denials(agent: str, log: str) -> Line:
     return Line("host", f"egress {agent}", "warn", f"denied in 24 hours: {top}", hint)
 
 
-def rejections(listing: str, options: Mapping[str, str]) -> Iterator[Line]:
+def summarise_rejections(listing: str, options: Mapping[str, str]) -> Iterator[Line]:
     """List by user the connections in the firewall's set `denied`, given as `nft --json` prints it.
 
     `options` maps each relay's address to the option that declares it.
@@ -72,12 +76,12 @@ def rejections(listing: str, options: Mapping[str, str]) -> Iterator[Line]:
             uid, address, port = element["elem"]["val"]["concat"]
             target = f"{address}:{port}"
             targets[uid].append(f"{target} ({options[target]})" if target in options else target)
-    for uid, found in targets.items():
-        shown = ", ".join(sorted(found)[:DENIALS_SHOWN_MAX])
-        more = len(found) - DENIALS_SHOWN_MAX
+    for uid, denied in targets.items():
+        shown = ", ".join(sorted(denied)[:DENIALS_SHOWN_MAX])
+        more = len(denied) - DENIALS_SHOWN_MAX
         text = f"denied in 24 hours: {shown}" + (f" and {more} more" if more > 0 else "")
         hint = "to allow a destination, add it to the agent's hostServices or egress.allowedHosts"
-        yield Line("host", f"firewall {_user(uid)}", "warn", text, hint)
+        yield Line("host", f"firewall {_user_name(uid)}", "warn", text, hint)
 
 
 def host_service(name: str, address: str, port: int) -> Line:
@@ -105,12 +109,12 @@ def exposed_keys(files: Sequence[str]) -> Iterator[Line]:
             yield Line("host", "API key", "bad", text, "give it the owner root and mode 0400")
 
 
-def _unread(check: str, source: str) -> Line:
+def _unchecked_line(check: str, source: str) -> Line:
     text = f"not checked: the {source} could not be read"
     return Line("host", check, "warn", text, "run the command as root")
 
 
-def _user(uid: int) -> str:
+def _user_name(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -7,57 +7,60 @@ prepared call may have arrived, and an unrecorded reply may be in the room.
 from typing import Final
 
 from corral.overview.hops import AS_SAID, Hop
-from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Found, whose
+from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
 ENDED_TASKS: Final = frozenset({"completed", "failed", "canceled", "rejected"})
-OVER_TURNS: Final = frozenset({"done", "dead", "cancelled", "empty"})
+ENDED_TURNS: Final = frozenset({"done", "dead", "cancelled", "empty"})
 WAITS_FOR_READER: Final = frozenset({"no_reader", "unread", "read"})
 
 Gap = tuple[str, str]  # the missing step, and the suggested action
 
 
-def after(found: Found, last: Hop) -> tuple[str | None, str]:
+def find_gap(records: Records, last: Hop) -> tuple[str | None, str]:
     """Return the step missing after the last hop (None if there is none) and the next action."""
-    job = found.job
+    job = records.job
     if job is not None and job.get("terminal_at"):
         if last.kind == "reply":
-            return _still(found) or (None, "")
-        told = "has no notice yet" if job.get("notice_pending") else "got no notice"
-        return f"the job ended, and the room {told}", _explain_job(job)
-    step = _step(found, last)
+            return _open_turn_gap(records) or (None, "")
+        notice = "has no notice yet" if job.get("notice_pending") else "got no notice"
+        return f"the job ended, and the room {notice}", _explain_job(job)
+    step = _agent_side_gap(records, last)
     if step is not None:
         return step
     if job is not None:
-        silent = _silent(found, GATEWAY) if last.kind in {"message", "task"} else None
-        return silent or (_at_bridge(job, last), f"{_explain_job(job)}; a2a-bridge doctor")
-    return _unseen(found, last) or (None, "")
+        silent = _unreachable_gap(records, GATEWAY) if last.kind in {"message", "task"} else None
+        return silent or (
+            _describe_bridge_step(job, last),
+            f"{_explain_job(job)}; a2a-bridge doctor",
+        )
+    return _unread_reply_gap(records, last) or (None, "")
 
 
-def _still(found: Found) -> Gap | None:
+def _open_turn_gap(records: Records) -> Gap | None:
     """Find a turn that is still open although its job has ended."""
-    for entry, case in sorted(found.turns.items()):
+    for entry, case in sorted(records.turns.items()):
         turn = case["turn"]
-        if turn is not None and turn["state"] not in OVER_TURNS:
-            why = f"the job has ended, but its turn is still {turn['state']}"
-            return why, f"cowboy explain {case['agent']} {entry}"
+        if turn is not None and turn["state"] not in ENDED_TURNS:
+            reason = f"the job has ended, but its turn is still {turn['state']}"
+            return reason, f"cowboy explain {case['agent']} {entry}"
     return None
 
 
-def _unseen(found: Found, last: Hop) -> Gap | None:
+def _unread_reply_gap(records: Records, last: Hop) -> Gap | None:
     """For a message without a job on this host, check whether its reply was fetched."""
-    task = _newest_task(found)
+    task = _newest_task(records)
     if task is not None:
-        if BRIDGE in found.troubles:
-            return f"{BRIDGE} is unreachable: {found.troubles[BRIDGE]}", "corral doctor"
+        if BRIDGE in records.troubles:
+            return f"{BRIDGE} is unreachable: {records.troubles[BRIDGE]}", "corral doctor"
         if task["read_at_ms"] is None:
-            why = f"its client {task['client']} has not fetched the result"
-            return why, f"corral-gateway tasks {task['task_id']}"
+            reason = f"its client {task['client']} has not fetched the result"
+            return reason, f"corral-gateway tasks {task['task_id']}"
         return None
-    for case in found.turns.values():
+    for case in records.turns.values():
         for one in case["redis"]["outbox"]:
             if one["outbox_id"] == last.id and one["delivery"] in WAITS_FOR_READER:
-                why = f"no reader has acknowledged the reply in the outbox: {one['delivery']}"
-                return why, f"cowboy status {case['agent']}"
+                reason = f"no reader has acknowledged the reply in the outbox: {one['delivery']}"
+                return reason, f"cowboy status {case['agent']}"
     return None
 
 
@@ -65,7 +68,7 @@ def _explain_job(job: Data) -> str:
     return f"a2a-bridge jobs explain {job['job_id']}"
 
 
-def _at_bridge(job: Data, last: Hop) -> str:
+def _describe_bridge_step(job: Data, last: Hop) -> str:
     """Describe the bridge's remaining step once the agent has done its part."""
     if last.kind == "reply":
         return "the reply is posted, but its job has not ended"
@@ -75,7 +78,7 @@ def _at_bridge(job: Data, last: Hop) -> str:
         case "reply_pending":
             return "the reply is stored, but not recorded as posted: the room may have it"
         case "awaiting_input":
-            return _asked(job)
+            return _describe_question(job)
         case "a2a_prepared" if last.kind == "message":
             if job["attempts"] == job["never_left"]:
                 return "the request was not sent: nothing was executed"
@@ -83,7 +86,7 @@ def _at_bridge(job: Data, last: Hop) -> str:
     return f"the bridge has not recorded the task's result: its job is {job['state']}"
 
 
-def _asked(job: Data) -> str:
+def _describe_question(job: Data) -> str:
     """Describe a job that waits for the sender's answer."""
     kind, open_ = "continuation", ("pending", "prepared")
     states = [one["state"] for one in job["controls"] if one["kind"] == kind]
@@ -95,17 +98,17 @@ def _asked(job: Data) -> str:
     return "the sender's answer may have been passed on: that is not recorded"
 
 
-def _step(found: Found, last: Hop) -> Gap | None:
-    job = found.job
+def _agent_side_gap(records: Records, last: Hop) -> Gap | None:
+    job = records.job
     if last.kind in {"event", "transaction", "job"} and job is not None:
-        why = "the agent was not called yet: nothing was executed"
-        return why, f"{_explain_job(job)}; a2a-bridge doctor"
+        reason = "the agent was not called yet: nothing was executed"
+        return reason, f"{_explain_job(job)}; a2a-bridge doctor"
     if last.kind in {"message", "task"}:
-        return _after_task(found)
+        return _after_task(records)
     if last.kind in {"entry", "turn", "wake"}:
-        return _after_entry(found)
-    newest = _newest_task(found)
-    if last.kind == "answer" and newest is not None and not _rests(newest):
+        return _after_entry(records)
+    newest = _newest_task(records)
+    if last.kind == "answer" and newest is not None and not _is_settled(newest):
         return (
             f"the gateway has not applied the reply to its task: it is {newest['state']}",
             f"corral-gateway doctor; corral-gateway tasks {newest['task_id']}",
@@ -113,19 +116,19 @@ def _step(found: Found, last: Hop) -> Gap | None:
     return None
 
 
-def _after_task(found: Found) -> Gap | None:
-    task = _newest_task(found)
+def _after_task(records: Records) -> Gap | None:
+    task = _newest_task(records)
     if task is None:
         return None  # an external agent: only its own host can trace it
-    if _rests(task):
+    if _is_settled(task):
         return None
     ask = f"corral-gateway tasks {task['task_id']}"
-    if untaken(task):
+    if is_unpublished(task):
         return (
             "the agent's inbox does not have it yet: nothing was executed",
             f"{ask}; corral-gateway doctor",
         )
-    silent = _silent(found, COWBOY, task["agent"])
+    silent = _unreachable_gap(records, COWBOY, task["agent"])
     if silent is not None:
         return silent
     if any(one["kind"] == "message" for one in task["deliveries"]):
@@ -139,54 +142,57 @@ def _after_task(found: Found) -> Gap | None:
     )
 
 
-def untaken(task: Data) -> bool:
+def is_unpublished(task: Data) -> bool:
     """Whether the task's newest message is certainly not in the agent's inbox."""
     return any(one["kind"] == "message" and not one["taken"] for one in task["deliveries"])
 
 
-def _after_entry(found: Found) -> Gap | None:
-    if not found.turns:  # only a wake was found
-        return _silent(found, COWBOY) or ("its turn is not in the ledger", "cowboy doctor")
-    entry, case = max(found.turns.items())
+def _after_entry(records: Records) -> Gap | None:
+    if not records.turns:  # only a wake was found
+        return _unreachable_gap(records, COWBOY) or (
+            "its turn is not in the ledger",
+            "cowboy doctor",
+        )
+    entry, case = max(records.turns.items())
     turn, agent = case["turn"], case["agent"]
-    if turn is not None and turn["state"] in OVER_TURNS:
+    if turn is not None and turn["state"] in ENDED_TURNS:
         return None
     ask = f"cowboy explain {agent} {entry}"
     if turn is None:
-        return _silent(found, COWBOY, agent) or ("no turn yet", case.get("do") or ask)
-    woken = ".".join(turn["turn_id"].split(".")[:2]) in found.wakers
+        return _unreachable_gap(records, COWBOY, agent) or ("no turn yet", case.get("do") or ask)
+    woken = ".".join(turn["turn_id"].split(".")[:2]) in records.wakers
     if turn["state"] == "dispatched" and woken:
-        return _after_wake(found, turn, agent)
+        return _after_wake(records, turn, agent)
     return f"its turn is {turn['state']}", case.get("do") or ask
 
 
-def _after_wake(found: Found, turn: Data, agent: str) -> Gap:
+def _after_wake(records: Records, turn: Data, agent: str) -> Gap:
     """Find the gap of a turn that a live session handles."""
-    wakes = [w for w in found.wakes.values() if w.get("correlation_id") == turn["turn_id"]]
+    wakes = [w for w in records.wakes.values() if w.get("correlation_id") == turn["turn_id"]]
     if not wakes:
         waits = "its session was not woken: TAMQ has no wake for it"
-        return _silent(found, TAMQ) or (waits, f"cowboy doctor {agent}; tamq doctor")
+        return _unreachable_gap(records, TAMQ) or (waits, f"cowboy doctor {agent}; tamq doctor")
     newest = max(wakes, key=lambda one: str(one["admitted_at"]))
     if newest["state"] == "pending":
-        why = newest.get("waiting_reason") or "next in the queue"
-        return f"the wake is not delivered yet: {why}", f"tamq message {newest['message_id']}"
+        reason = newest.get("waiting_reason") or "next in the queue"
+        return f"the wake is not delivered yet: {reason}", f"tamq message {newest['message_id']}"
     ask = f"cowboy explain {agent} {turn['turn_id']}"
     return f"the session has it ({newest['state']}), and has not replied", ask
 
 
-def _silent(found: Found, service: str, agent: str = "") -> Gap | None:
+def _unreachable_gap(records: Records, service: str, agent: str = "") -> Gap | None:
     """Return a gap if the service is unreachable or not configured on this host."""
-    why = found.troubles.get(whose(agent) if agent else service)
-    if why is not None:
-        return f"{service} is unreachable: {why}", "corral doctor"
-    if service not in found.here:
+    reason = records.troubles.get(daemon_key(agent) if agent else service)
+    if reason is not None:
+        return f"{service} is unreachable: {reason}", "corral doctor"
+    if service not in records.here:
         return f"{service} is not configured here", f"run this on the host of {service}"
     return None
 
 
-def _newest_task(found: Found) -> Data | None:
-    return max(found.tasks.values(), key=lambda one: int(one["created_at_ms"]), default=None)
+def _newest_task(records: Records) -> Data | None:
+    return max(records.tasks.values(), key=lambda one: int(one["created_at_ms"]), default=None)
 
 
-def _rests(task: Data) -> bool:
+def _is_settled(task: Data) -> bool:
     return task["state"] in ENDED_TASKS or task["state"] == "input-required"

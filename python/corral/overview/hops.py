@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Found
+from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records
 
 AS_SAID: Final = "agent"  # shown as the service of a task that no local gateway has
 
@@ -43,88 +43,97 @@ class Hop:
         }  # fmt: skip
 
 
-def of(found: Found) -> tuple[Hop, ...]:
+def list_hops(records: Records) -> tuple[Hop, ...]:
     """List the hops. `found` must hold at least one record."""
-    return (*_bridge(found), *_gateway(found), *_cowboy(found), *_reply(found))
+    return (
+        *_bridge_hops(records),
+        *_gateway_hops(records),
+        *_cowboy_hops(records),
+        *_reply_hops(records),
+    )
 
 
-def _bridge(found: Found) -> Iterator[Hop]:
-    job = found.job
+def _bridge_hops(records: Records) -> Iterator[Hop]:
+    job = records.job
     if job is None:
         return
     yield Hop("event", BRIDGE, job["event_id"])
     if job.get("txn_id") is not None:
         yield Hop("transaction", BRIDGE, str(job["txn_id"]))
     state = job["state"] + (f" ({job['reason']})" if job.get("reason") else "")
-    yield Hop("job", BRIDGE, job["job_id"], state, _short(job.get("created_at")))
+    yield Hop("job", BRIDGE, job["job_id"], state, _format_time(job.get("created_at")))
     if job["attempts"]:
-        sent = _sent(found, job)
-        yield Hop("message", BRIDGE, job["a2a_message_id"], sent, _short(job.get("prepared_at")))
-    if job.get("task_id") and not found.tasks:
+        sent = _send_state(records, job)
+        yield Hop(
+            "message", BRIDGE, job["a2a_message_id"], sent, _format_time(job.get("prepared_at"))
+        )
+    if job.get("task_id") and not records.tasks:
         yield Hop("task", AS_SAID, job["task_id"], "reported by the agent")
 
 
-def _sent(found: Found, job: Data) -> str:
+def _send_state(records: Records, job: Data) -> str:
     """A prepared call is only possibly sent, unless the gateway has its task."""
     if job["attempts"] == job["never_left"]:
         return "not sent"
     uncertain = job["state"] == "a2a_prepared" or job.get("reason") == "call_uncertain"
-    return "possibly sent" if uncertain and not found.tasks else "sent"
+    return "possibly sent" if uncertain and not records.tasks else "sent"
 
 
-def _gateway(found: Found) -> Iterator[Hop]:
-    for task in sorted(found.tasks.values(), key=lambda one: int(one["created_at_ms"])):
-        if found.job is None:
+def _gateway_hops(records: Records) -> Iterator[Hop]:
+    for task in sorted(records.tasks.values(), key=lambda one: int(one["created_at_ms"])):
+        if records.job is None:
             for one in task["messages"]:
                 if one["role"] == "user":
                     yield Hop("message", GATEWAY, one["message_id"])
-        yield Hop("task", GATEWAY, task["task_id"], task["state"], _time(task["created_at_ms"]))
+        yield Hop(
+            "task", GATEWAY, task["task_id"], task["state"], _format_ms(task["created_at_ms"])
+        )
 
 
-def _cowboy(found: Found) -> Iterator[Hop]:
-    for entry, case in sorted(found.turns.items()):
+def _cowboy_hops(records: Records) -> Iterator[Hop]:
+    for entry, case in sorted(records.turns.items()):
         turn, redis = case["turn"], case["redis"]
         there = {True: "in the inbox", False: "trimmed from the inbox", None: "Redis was not read"}
         yield Hop("entry", COWBOY, entry, there[redis["in_stream"]])
         if turn is not None:
             state = turn["state"] + (f" ({turn['outcome']})" if turn["outcome"] else "")
-            yield Hop("turn", COWBOY, turn["turn_id"], state, _time(turn["received_at_ms"]))
-        yield from _wakes(found, entry)
+            yield Hop("turn", COWBOY, turn["turn_id"], state, _format_ms(turn["received_at_ms"]))
+        yield from _wake_hops(records, entry)
         queued = {
             one["outbox_id"]: f"{one['outcome']}, {one['delivery']}" for one in redis["outbox"]
         }
         if turn is not None and turn["outbox_id"]:
-            queued.setdefault(turn["outbox_id"], _gone(redis))
+            queued.setdefault(turn["outbox_id"], _describe_trimmed(redis))
         for outbox_id, state in sorted(queued.items()):
             yield Hop("answer", COWBOY, outbox_id, state)
-    if not found.turns:
-        yield from _wakes(found, "")
+    if not records.turns:
+        yield from _wake_hops(records, "")
 
 
-def _gone(redis: Data) -> str:
+def _describe_trimmed(redis: Data) -> str:
     """Describe a reply that has left the outbox. Readers trim what they have acknowledged."""
     return "Redis was not read" if redis["in_stream"] is None else "no longer in the outbox"
 
 
-def _wakes(found: Found, entry: str) -> Iterator[Hop]:
-    for wake in sorted(found.wakes.values(), key=lambda one: str(one["admitted_at"])):
+def _wake_hops(records: Records, entry: str) -> Iterator[Hop]:
+    for wake in sorted(records.wakes.values(), key=lambda one: str(one["admitted_at"])):
         if str(wake.get("correlation_id")).endswith(entry):
             state = f"{wake['state']}, attempt {wake['attempts_total']}"
-            yield Hop("wake", TAMQ, wake["message_id"], state, _short(wake["admitted_at"]))
+            yield Hop("wake", TAMQ, wake["message_id"], state, _format_time(wake["admitted_at"]))
 
 
-def _reply(found: Found) -> Iterator[Hop]:
-    job = found.job or {}
+def _reply_hops(records: Records) -> Iterator[Hop]:
+    job = records.job or {}
     shown = job.get("edit_event_id") or job.get("notice_event_id")
     if job.get("terminal_at") or not job.get("placeholder"):  # a placeholder is not a reply
         shown = shown or job.get("primary_event_id")
     if shown:
-        yield Hop("reply", BRIDGE, shown, job["state"], _short(job.get("terminal_at")))
+        yield Hop("reply", BRIDGE, shown, job["state"], _format_time(job.get("terminal_at")))
 
 
-def _time(at_ms: int) -> str:
+def _format_ms(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds")
 
 
-def _short(text: Any) -> str:
+def _format_time(text: Any) -> str:
     return str(text) if text else ""

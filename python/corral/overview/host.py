@@ -9,7 +9,7 @@ from corral.core.files import read_secret
 from corral.overview.lines import Line
 
 
-def examine(variables: Mapping[str, str], _within_s: float) -> list[Line]:
+def check_secrets(variables: Mapping[str, str], _within_s: float) -> list[Line]:
     """Compare the secret files with those that the services loaded."""
     acl = Path(variables.get("COWBOY_RUNTIME_DIR", "/run/cowboy")) / "redis.acl"
     try:
@@ -24,8 +24,8 @@ def examine(variables: Mapping[str, str], _within_s: float) -> list[Line]:
 
 def stale_passwords(table: Path, acl: Path) -> Iterator[Line]:
     """Compare each Redis password file with the hash in the ACL."""
-    users = {row.split()[1]: row for row in _rows(acl)}
-    for row in _rows(table) if users else []:
+    users = {row.split()[1]: row for row in _read_rows(acl)}
+    for row in _read_rows(table) if users else []:
         credential, file, *_ = row.split()
         try:
             digest = _sha256(read_secret(Path(file)).encode())
@@ -39,9 +39,9 @@ def stale_passwords(table: Path, acl: Path) -> Iterator[Line]:
 
 def stale_files(table: Path, stamps: Path) -> Iterator[Line]:
     """Compare each token or key file with the digest that corral-rotate recorded."""
-    for row in _rows(table):
+    for row in _read_rows(table):
         unit, _, name = row.partition(" ")
-        file, recorded = Path(name), _rows(stamps / _sha256(row.encode()))
+        file, recorded = Path(name), _read_rows(stamps / _sha256(row.encode()))
         content = file.read_bytes() if file.is_file() else b""
         # An environment file may always have been empty, and a credential may be a directory.
         if not file.exists() or (recorded and not content):
@@ -52,7 +52,7 @@ def stale_files(table: Path, stamps: Path) -> Iterator[Line]:
             yield Line("host", unit, "bad", text, "systemctl start corral-rotate")
 
 
-def _rows(file: Path) -> list[str]:
+def _read_rows(file: Path) -> list[str]:
     return file.read_text(encoding="utf-8").splitlines() if file.exists() else []
 
 

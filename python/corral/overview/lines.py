@@ -36,21 +36,21 @@ class Line:
 
 def lines_of(service: str, answers: Sequence[Answer]) -> list[Line]:
     """Format one service's responses as table lines."""
-    troubles = list(dict.fromkeys(one.trouble for one in answers if one.data is None))
-    found = [Line(service, "service", "bad", trouble) for trouble in troubles]
-    known = {one.key: one.data for one in answers if one.data is not None}
-    if "agents" in known:
-        found += cowboy(known["agents"])
-    if "sessions" in known:
-        found += tamq(known)
-    if "doctor" in known:
-        found += checks(service, known["doctor"])
-    if "jobs" in known:
-        found += jobs(known["jobs"])
-    return found
+    troubles = list(dict.fromkeys(answer.trouble for answer in answers if answer.data is None))
+    lines = [Line(service, "service", "bad", error) for error in troubles]
+    responses = {answer.key: answer.data for answer in answers if answer.data is not None}
+    if "agents" in responses:
+        lines += format_cowboy(responses["agents"])
+    if "sessions" in responses:
+        lines += format_tamq(responses)
+    if "doctor" in responses:
+        lines += format_checks(service, responses["doctor"])
+    if "jobs" in responses:
+        lines += format_jobs(responses["jobs"])
+    return lines
 
 
-def cowboy(data: Data) -> Iterator[Line]:
+def format_cowboy(data: Data) -> Iterator[Line]:
     """`cowboy status`: a line for each source, and for an agent that does not respond."""
     for agent in data["agents"]:
         name = agent["agent"]
@@ -58,10 +58,10 @@ def cowboy(data: Data) -> Iterator[Line]:
             yield Line("cowboy", name, "bad", error["message"], error.get("hint") or "")
         streams = {one["source"]: one for one in agent.get("redis") or ()}
         for source in agent["sources"]:
-            yield _source(name, source, streams.get(source["source"]))
+            yield _format_source(name, source, streams.get(source["source"]))
 
 
-def _source(agent: str, source: Data, stream: Data | None) -> Line:
+def _format_source(agent: str, source: Data, stream: Data | None) -> Line:
     waits = [f"{source['open']} open"]
     if stream is not None:
         waits.append(f"{stream['inbox']['lag']} unread")
@@ -79,7 +79,7 @@ def _source(agent: str, source: Data, stream: Data | None) -> Line:
     return Line("cowboy", f"{agent}/{source['source']}", level, text, source.get("reason") or "")
 
 
-def tamq(known: Mapping[str, Data]) -> Iterator[Line]:
+def format_tamq(known: Mapping[str, Data]) -> Iterator[Line]:
     """Format TAMQ's sessions and message counts. A count ends in + if there are more pages."""
     for one in known["sessions"]["endpoints"]:
         repos, text = ",".join(one["repos"]), f"live, {one['ready']}"
@@ -90,16 +90,16 @@ def tamq(known: Mapping[str, Data]) -> Iterator[Line]:
             yield Line("tamq", repos, "ok", text)
     counts = []
     for state in ("pending", "awaiting_ack", "failed"):
-        if (found := known.get(state)) is not None:
-            more = "+" if found.get("cursor") else ""
-            counts.append((state, len(found["messages"]), more))
+        if (page := known.get(state)) is not None:
+            more = "+" if page.get("cursor") else ""
+            counts.append((state, len(page["messages"]), more))
     level: Level = "warn" if any(state == "failed" and n for state, n, _ in counts) else "ok"
     text = ", ".join(f"{n}{more} {state.replace('_', ' ')}" for state, n, more in counts)
     hint = "tamq history --state failed" if level != "ok" else ""
     yield Line("tamq", "messages", level, text, hint)
 
 
-def jobs(data: Data) -> Iterator[Line]:
+def format_jobs(data: Data) -> Iterator[Line]:
     """Summarise `a2a-bridge jobs list` by state."""
     counts = Counter(str(one["state"]) for one in data["jobs"])
     uncertain = sum(counts[state] for state in ("ambiguous", "dead"))
@@ -108,7 +108,7 @@ def jobs(data: Data) -> Iterator[Line]:
     yield Line("a2a-bridge", "jobs", "warn" if uncertain else "ok", text, hint)
 
 
-def checks(service: str, data: Data) -> Iterator[Line]:
+def format_checks(service: str, data: Data) -> Iterator[Line]:
     """Format a doctor's findings, naming each agent if there are several."""
     for agent in data.get("agents", [data]):
         prefix = f"{agent['agent']}: " if "agent" in agent else ""

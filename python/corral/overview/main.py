@@ -40,7 +40,7 @@ class LocalCommand(click.Command):
         return importlib.import_module(f"corral.local.{self.name}").main(ctx.args)
 
 
-directories = click.option(
+dir_option = click.option(
     "--dir",
     "chosen",
     multiple=True,
@@ -48,7 +48,7 @@ directories = click.option(
     help="The directory of a `corral up`; may be repeated. Default: the environment's services, "
     "else those of a `corral up` in this directory, else the host's.",
 )
-patience = click.option(
+timeout_option = click.option(
     "--timeout",
     "within_s",
     type=click.FloatRange(min=0, min_open=True),
@@ -71,8 +71,8 @@ def cli() -> None:
 
 
 @cli.command()
-@directories
-@patience
+@dir_option
+@timeout_option
 @click.option("--watch", is_flag=True, help="Refresh until Ctrl-C.")
 @json_option
 @click.pass_obj
@@ -85,12 +85,12 @@ def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: boo
       corral status --json
     """
     if not watch:
-        return _show(output, _asked("status", chosen, within_s), every=True)
+        return _print_table(output, _query_services("status", chosen, within_s), every=True)
     while True:
-        lines = _asked("status", chosen, within_s)
+        lines = _query_services("status", chosen, within_s)
         if not output.as_json:
             click.clear()
-        _show(output, lines, every=True)
+        _print_table(output, lines, every=True)
         try:
             time.sleep(WATCH_S)
         except KeyboardInterrupt:
@@ -98,8 +98,8 @@ def status(output: Output, chosen: tuple[Path, ...], within_s: float, watch: boo
 
 
 @cli.command()
-@directories
-@patience
+@dir_option
+@timeout_option
 @click.option("--all", "every", is_flag=True, help="Also show the checks that passed.")
 @json_option
 @click.pass_obj
@@ -110,13 +110,13 @@ def doctor(output: Output, chosen: tuple[Path, ...], within_s: float, every: boo
     Example:
       corral doctor --all
     """
-    return _show(output, _asked("doctor", chosen, within_s), every=every)
+    return _print_table(output, _query_services("doctor", chosen, within_s), every=every)
 
 
 @cli.command()
 @click.argument("any_id", metavar="ID")
-@directories
-@patience
+@dir_option
+@timeout_option
 @json_option
 @click.pass_obj
 def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float) -> None:
@@ -135,13 +135,13 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 
     from corral.overview import chain, tracing
 
-    here, variables, _ = _here(chosen)
-    found = asyncio.run(tracing.gather(any_id, here, variables, within_s))
-    traced = chain.of(found)
+    here, variables, _ = _find_services(chosen)
+    records = asyncio.run(tracing.collect_records(any_id, here, variables, within_s))
+    traced = chain.build_chain(records)
     output.show(traced.as_dict(any_id), "\n".join(traced.lines()))
 
 
-def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
+def _find_services(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
     """Return the configured services, their environment, and whether the NixOS modules run them."""
     from corral import programs
     from corral.core.errors import UnavailableError
@@ -151,11 +151,11 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
 
     places: list[Callable[[], dict[str, str]]] = [lambda: programs.environment(chosen, os.environ)]
     if not chosen:
-        places.append(lambda: programs.environment(_deployments(), os.environ))
+        places.append(lambda: programs.environment(_find_deployments(), os.environ))
         places.append(of_host)
     for place in places:
         variables = place()
-        if here := programs.present(variables):
+        if here := programs.find_configured(variables):
             return here, variables, place is of_host
     raise UnavailableError(
         "no Corral service found",
@@ -163,21 +163,21 @@ def _here(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
     )
 
 
-def _deployments() -> list[Path]:
+def _find_deployments() -> list[Path]:
     """Return the running deployments of `corral up` in this directory, or else the stopped ones."""
     from corral import programs
     from corral.local.stack import location
     from corral.local.stack.lifecycle import running
 
     places = location.candidates(location.UP, location.BRIDGE)
-    found = [one for one in places if os.access(one / programs.ENV_FILE, os.F_OK)]
-    live = [one for one in found if running(one)]
-    if found and not live:
-        click.echo(f"corral: `corral up` is not running in {found[-1]}", err=True)
-    return live or found
+    folders = [folder for folder in places if os.access(folder / programs.ENV_FILE, os.F_OK)]
+    live = [folder for folder in folders if running(folder)]
+    if folders and not live:
+        click.echo(f"corral: `corral up` is not running in {folders[-1]}", err=True)
+    return live or folders
 
 
-def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
+def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
     """Query all configured services. Raises `UnavailableError` if there are none."""
     import asyncio
 
@@ -185,36 +185,35 @@ def _asked(command: str, chosen: Sequence[Path], within_s: float) -> list[Any]:
     from corral.overview import egress, host, units
     from corral.overview.lines import Line, lines_of
 
-    here, variables, of_modules = _here(chosen)
+    here, variables, of_modules = _find_services(chosen)
 
     async def ask_all() -> list[Line]:
         answers = await asyncio.gather(*(
-            programs.ask(
-                one, one.status if command == "status" else one.doctor, variables, within_s
-            )
-            for one in here
+            programs.query(program, getattr(program, command), variables, within_s)
+            for program in here
         ))  # fmt: skip
         return [
             line
-            for one, said in zip(here, answers, strict=True)
-            for line in lines_of(one.name, said)
+            for program, responses in zip(here, answers, strict=True)
+            for line in lines_of(program.name, responses)
         ]
 
-    checks = (units, host, egress) if of_modules and command == "doctor" else ()
-    of_host = [line for check in checks for line in check.examine(variables, within_s)]
+    checks = [units.check_units, host.check_secrets, egress.check_egress]
+    on_host = of_modules and command == "doctor"
+    of_host = [line for check in checks if on_host for line in check(variables, within_s)]
     return of_host + asyncio.run(ask_all())
 
 
-def _show(output: Output, lines: Sequence[Any], *, every: bool) -> int:
+def _print_table(output: Output, lines: Sequence[Any], *, every: bool) -> int:
     bad = sum(line.level == "bad" for line in lines)
     warned = sum(line.level == "warn" for line in lines)
     fields = {"healthy": not bad, "lines": [line.as_dict() for line in lines]}
     total = f"{len(lines) - bad - warned} ok, {warned} with warnings, {bad} failed"
-    output.show(fields, "\n".join([*_texts(lines, every=every), total]))
+    output.show(fields, "\n".join([*_format_rows(lines, every=every), total]))
     return EXIT_UNHEALTHY if bad else 0
 
 
-def _texts(lines: Iterable[Any], *, every: bool) -> list[str]:
+def _format_rows(lines: Iterable[Any], *, every: bool) -> list[str]:
     shown = [line for line in lines if every or line.level != "ok"]
     of_service = max((len(line.service) for line in shown), default=0)
     of_what = max((len(line.what) for line in shown), default=0)

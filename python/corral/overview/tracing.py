@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from corral.core.errors import UsageError
 from corral.overview import ANSWER_S
-from corral.programs import Answer, Program, Question, ask
+from corral.programs import Answer, Program, Question, query
 
 BRIDGE, GATEWAY, COWBOY, TAMQ = "a2a-bridge", "corral-gateway", "cowboy", "tamq"
 ROUNDS_MAX: Final = 6
@@ -34,7 +34,7 @@ Data = Mapping[str, Any]
 
 
 @dataclass
-class Found:
+class Records:
     """The records found for one message.
 
     `here` names the configured services. `troubles` has the error of each one that did not respond.
@@ -56,41 +56,41 @@ class Found:
         return bool(self.job or self.tasks or self.turns or self.wakes)
 
 
-def whose(agent: str) -> str:
+def daemon_key(agent: str) -> str:
     """Return the key of an agent's cowboy daemon in `Found.troubles`."""
     return f"{COWBOY} {agent}"
 
 
-async def gather(
+async def collect_records(
     any_id: str,
     here: Sequence[Program],
     variables: Mapping[str, str],
     within_s: float = ANSWER_S,
-) -> Found:
+) -> Records:
     """Collect all records of the message with this id.
 
     Raises `UsageError` if no service knows the id, or if it matches several messages.
     """
-    agents = await asyncio.to_thread(_agents, here, variables)
+    agents = await asyncio.to_thread(_read_agents, here, variables)
     tracer = _Tracer(here, variables, agents, within_s)
-    await tracer.begin(any_id)
-    if tracer.found.several:
+    await tracer.look_up_id(any_id)
+    if tracer.records.several:
         raise UsageError(
-            f"{any_id!r} matches several messages", hint="; ".join(tracer.found.several)
+            f"{any_id!r} matches several messages", hint="; ".join(tracer.records.several)
         )
     for _ in range(ROUNDS_MAX):
-        if not await tracer.go_on():
+        if not await tracer.follow_new_ids():
             break
-    found = tracer.found
-    if not found.anything:
+    records = tracer.records
+    if not records.anything:
         if tracer.encrypted:
             raise UsageError(tracer.encrypted)
-        silent = [f"{name}: {trouble}" for name, trouble in found.troubles.items()]
+        silent = [f"{name}: {error}" for name, error in records.troubles.items()]
         raise UsageError(
             f"no reachable service has the id {any_id!r}",
             hint="; ".join(silent) or UNKNOWN_HINT,
         )
-    return found
+    return records
 
 
 class _Tracer:
@@ -103,57 +103,57 @@ class _Tracer:
     ) -> None:
         self.encrypted = ""
         self._within_s = within_s
-        self._programs = {one.name: one for one in here}
+        self._programs = {program.name: program for program in here}
         self._variables = variables
         self._asked: set[tuple[str, ...]] = set()
         self._agents = list(agents)
         wakers = (f"{agent}.{name}" for agent, names in agents.items() for name in names)
-        self.found = Found(here=frozenset(self._programs), wakers=frozenset(wakers))
+        self.records = Records(here=frozenset(self._programs), wakers=frozenset(wakers))
 
-    async def begin(self, any_id: str) -> None:
+    async def look_up_id(self, any_id: str) -> None:
         turn = TURN.fullmatch(any_id)
         agents = [turn["agent"]] if turn else self._agents
         await asyncio.gather(
-            self._job(any_id),
-            self._tasks(any_id),
-            self._wake(any_id),
-            *(self._turns(agent, any_id) for agent in agents),
+            self._load_job(any_id),
+            self._load_tasks(any_id),
+            self._load_wake(any_id),
+            *(self._load_turns(agent, any_id) for agent in agents),
         )
-        found = self.found
-        if found.job is not None and str(found.job.get("txn_id")) == any_id:
+        records = self.records
+        if records.job is not None and str(records.job.get("txn_id")) == any_id:
             # Transaction ids are short, so an unrelated record may have the same id.
-            others = [*found.tasks, *found.turns]
+            others = [*records.tasks, *records.turns]
             if others:
-                found.several += [f"job {found.job['job_id']}", *others]
+                records.several += [f"job {records.job['job_id']}", *others]
 
-    async def go_on(self) -> bool:
+    async def follow_new_ids(self) -> bool:
         """Look up every id that has not been looked up yet. Return whether there was any."""
-        known, found = len(self._asked), self.found
+        count, records = len(self._asked), self.records
         asking = []
-        if found.job is not None:
-            wanted = found.job.get("task_id") or found.job.get("a2a_message_id")
-            asking.append(self._tasks(str(wanted)))
-        for task in list(found.tasks.values()):
-            if found.job is None:
-                asking.append(self._job(task["task_id"]))
+        if records.job is not None:
+            task_id = records.job.get("task_id") or records.job.get("a2a_message_id")
+            asking.append(self._load_tasks(str(task_id)))
+        for task in list(records.tasks.values()):
+            if records.job is None:
+                asking.append(self._load_job(task["task_id"]))
             keys = [one["entry_key"] for one in task["messages"] if "entry_key" in one]
-            asking += [self._turns(task["agent"], key) for key in keys]
-        for case in list(found.turns.values()):
+            asking += [self._load_turns(task["agent"], key) for key in keys]
+        for case in list(records.turns.values()):
             turn = case["turn"]
             if turn and turn.get("thread"):
-                asking.append(self._tasks(turn["thread"]))
-                if found.job is None:  # the gateway may have purged the task
-                    asking.append(self._job(turn["thread"]))
+                asking.append(self._load_tasks(turn["thread"]))
+                if records.job is None:  # the gateway may have purged the task
+                    asking.append(self._load_job(turn["thread"]))
             if turn:
-                asking.append(self._wakes_of(turn["turn_id"]))
-        for wake in list(found.wakes.values()):
+                asking.append(self._load_turn_wakes(turn["turn_id"]))
+        for wake in list(records.wakes.values()):
             turn_id = wake.get("correlation_id")
             if wake.get("client_id") == COWBOY and turn_id and TURN.fullmatch(turn_id):
-                asking.append(self._turns(turn_id.split(".")[0], turn_id))
+                asking.append(self._load_turns(turn_id.split(".")[0], turn_id))
         await asyncio.gather(*asking)
-        return len(self._asked) > known
+        return len(self._asked) > count
 
-    async def _ask(self, name: str, *words: str, part: str = "") -> Data | None:
+    async def _query(self, name: str, *words: str, part: str = "") -> Data | None:
         """Query a service. Return None for a failure, an unknown id or a repeated query.
 
         An error is recorded under `part`, or by default under the service's name.
@@ -162,63 +162,63 @@ class _Tracer:
         if program is None or (name, *words) in self._asked:
             return None
         self._asked.add((name, *words))
-        asked = [Question("it", words)]
-        answer: Answer = (await ask(program, asked, self._variables, self._within_s))[0]
+        questions = [Question("it", words)]
+        answer: Answer = (await query(program, questions, self._variables, self._within_s))[0]
         if answer.code == SEVERAL:
-            self.found.several.append(answer.trouble)
+            self.records.several.append(answer.trouble)
         elif answer.code == ENCRYPTED:
             self.encrypted = answer.trouble
         elif answer.data is None and answer.code not in UNKNOWN:
-            self.found.troubles[part or name] = answer.trouble
+            self.records.troubles[part or name] = answer.trouble
         return answer.data
 
-    async def _job(self, any_id: str) -> None:
-        job = await self._ask(BRIDGE, "jobs", "show", any_id)
+    async def _load_job(self, any_id: str) -> None:
+        job = await self._query(BRIDGE, "jobs", "show", any_id)
         if job is None:
             return
-        told = await self._ask(BRIDGE, "jobs", "explain", str(job["job_id"]))
-        self.found.job = job
-        self.found.job_lines = tuple(told["lines"]) if told else ()
+        response = await self._query(BRIDGE, "jobs", "explain", str(job["job_id"]))
+        self.records.job = job
+        self.records.job_lines = tuple(response["lines"]) if response else ()
 
-    async def _tasks(self, any_id: str) -> None:
-        told = await self._ask(GATEWAY, "tasks", any_id)
-        tasks = told["tasks"] if told is not None else []
+    async def _load_tasks(self, any_id: str) -> None:
+        response = await self._query(GATEWAY, "tasks", any_id)
+        tasks = response["tasks"] if response is not None else []
         if len(tasks) > 1:  # a context id matches several tasks
-            self.found.several += [f"task {task['task_id']}" for task in tasks]
+            self.records.several += [f"task {task['task_id']}" for task in tasks]
         elif tasks:
-            self.found.tasks[tasks[0]["task_id"]] = tasks[0]
+            self.records.tasks[tasks[0]["task_id"]] = tasks[0]
 
-    async def _turns(self, agent: str, any_id: str) -> None:
-        told = await self._ask(COWBOY, "explain", agent, any_id, part=whose(agent))
-        for case in told["explanations"] if told else ():
+    async def _load_turns(self, agent: str, any_id: str) -> None:
+        response = await self._query(COWBOY, "explain", agent, any_id, part=daemon_key(agent))
+        for case in response["explanations"] if response else ():
             in_redis = case["redis"]
             if case.get("daemon"):
-                self.found.troubles[whose(agent)] = str(case["daemon"])
+                self.records.troubles[daemon_key(agent)] = str(case["daemon"])
             if case["turn"] or case["notes"] or in_redis["in_stream"] or in_redis["outbox"]:
-                self.found.turns[case["entry"]] = {**case, "agent": agent}
+                self.records.turns[case["entry"]] = {**case, "agent": agent}
 
-    async def _wake(self, any_id: str) -> None:
+    async def _load_wake(self, any_id: str) -> None:
         if WAKE.fullmatch(any_id):
-            told = await self._ask(TAMQ, "message", any_id)
-            if told is not None:
-                self.found.wakes[told["message_id"]] = told
+            response = await self._query(TAMQ, "message", any_id)
+            if response is not None:
+                self.records.wakes[response["message_id"]] = response
 
-    async def _wakes_of(self, turn_id: str) -> None:
-        told = await self._ask(TAMQ, "history", "--client", COWBOY, "--correlation", turn_id)
-        for wake in told["messages"] if told else ():
-            self.found.wakes[wake["message_id"]] = wake
+    async def _load_turn_wakes(self, turn_id: str) -> None:
+        response = await self._query(TAMQ, "history", "--client", COWBOY, "--correlation", turn_id)
+        for wake in response["messages"] if response else ():
+            self.records.wakes[wake["message_id"]] = wake
 
 
-def _agents(here: Sequence[Program], variables: Mapping[str, str]) -> dict[str, list[str]]:
+def _read_agents(here: Sequence[Program], variables: Mapping[str, str]) -> dict[str, list[str]]:
     """Map each agent on this host to its sources that wake a session."""
-    found: dict[str, list[str]] = {}
-    if all(one.name != COWBOY for one in here):
-        return found
+    agents: dict[str, list[str]] = {}
+    if all(source.name != COWBOY for source in here):
+        return agents
     for file in sorted(Path(variables.get("COWBOY_CONFIG_DIR", "")).glob("*/sources.json")):
         try:
             sources = json.loads(file.read_text(encoding="utf-8"))["sources"]
-            wakers = [name for name, one in sources.items() if one["runner"]["kind"] == TAMQ]
+            wakers = [name for name, source in sources.items() if source["runner"]["kind"] == TAMQ]
         except (OSError, ValueError, LookupError, TypeError, AttributeError):
             wakers = []  # `cowboy doctor` reports a broken file
-        found[file.parent.name] = wakers
-    return found
+        agents[file.parent.name] = wakers
+    return agents

@@ -18,7 +18,7 @@ MEANINGS: Final = {
 }
 
 
-def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
+def check_units(variables: Mapping[str, str], within_s: float) -> list[Line]:
     """Return a line for each unhealthy unit, or one line if all are healthy. Blocks."""
     try:
         listed = subprocess.check_output(
@@ -27,14 +27,14 @@ def examine(variables: Mapping[str, str], within_s: float) -> list[Line]:
     except (OSError, subprocess.SubprocessError):
         text = "could not be checked: systemctl is not responding"
         return [Line("systemd", "units", "bad", text, "systemctl --failed")]
-    found = [_line(row) for row in listed.splitlines()]
-    return found or [Line("systemd", "units", "ok", "none has failed")]
+    lines = [_format_unit(row) for row in listed.splitlines()]
+    return lines or [Line("systemd", "units", "ok", "none has failed")]
 
 
-def _line(row: str) -> Line:
+def _format_unit(row: str) -> Line:
     unit, _, state, *_ = row.split()
-    why = f"see 'journalctl -eu {unit}'"
+    hint = f"see 'journalctl -eu {unit}'"
     if state != "failed":
-        return Line("systemd", unit, "bad", "exited, and is waiting to restart", why)
+        return Line("systemd", unit, "bad", "exited, and is waiting to restart", hint)
     text = f"failed: {MEANINGS[unit]}" if unit in MEANINGS else "failed"
-    return Line("systemd", unit, "bad", text, f"{why}; then 'systemctl restart {unit}'")
+    return Line("systemd", unit, "bad", text, f"{hint}; then 'systemctl restart {unit}'")

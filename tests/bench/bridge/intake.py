@@ -107,7 +107,7 @@ async def put_all(
     stand: BridgeStand, process: Process, port: int, name: str, size: int, transactions: int
 ) -> dict[str, float]:
     """Over one connection, in steps of what a queue holds; between them it is emptied."""
-    contents = [body(one) for one in batches(name, size, transactions)]
+    contents = [body(batch) for batch in batches(name, size, transactions)]
     step = max(STEP_EVENTS // size, 1)
     line, took = Line(port), list[float]()
     before = process.usage().cpu_s

@@ -73,7 +73,7 @@ async def admit(target: Target, name: str, count: int) -> list[str]:
             await admission.admit(incoming(f"{name}-{first}", *part))
     finally:
         await admission.close()
-    return [one.event_id for one in jobs]
+    return [job.event_id for job in jobs]
 
 
 async def drain(rounds: int, *, jobs: int = QUEUE) -> dict[str, float]:

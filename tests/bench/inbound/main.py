@@ -62,18 +62,18 @@ def throughput(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     rounds: list[dict[str, Run]] = []
     for number in range(1, asked.rounds + 1):
         runs: dict[str, Run] = {}
-        for one in contenders:
-            slow = one.is_peer or one is NAIVE
+        for contender in contenders:
+            slow = contender.is_peer or contender is NAIVE
             count = max(asked.messages // (SLOW_SHARE if slow else 1), 100)
-            runs[one.name] = fresh_backlog(one, count)
-            progress(f"round {number}: {one.name} {runs[one.name].per_s:,.0f}/s")
+            runs[contender.name] = fresh_backlog(contender, count)
+            progress(f"round {number}: {contender.name} {runs[contender.name].per_s:,.0f}/s")
         rounds.append(runs)
     result: dict[str, Any] = {
-        one.name: {
-            field: statistics.median(getattr(runs[one.name], field) for runs in rounds)
-            for field in asdict(rounds[0][one.name])
+        contender.name: {
+            field: statistics.median(getattr(runs[contender.name], field) for runs in rounds)
+            for field in asdict(rounds[0][contender.name])
         }
-        for one in contenders
+        for contender in contenders
     }
     return {"contenders": result, "ratios": ratios(rounds)}
 
@@ -88,7 +88,7 @@ def ratios(rounds: Sequence[dict[str, Run]]) -> dict[str, float]:
     for name, others in (
         ("of_bare", [BARE.name]),
         ("of_naive", [NAIVE.name]),
-        ("of_best_peer", [one.name for one in PEERS]),
+        ("of_best_peer", [peer.name for peer in PEERS]),
     ):
         whole = [runs for runs in rounds if all(one in runs for one in (COWBOY.name, *others))]
         if not whole:

@@ -71,11 +71,11 @@ async def _claim(path: Path, count: int, name: str) -> float:
         ]  # fmt: skip
         done = await asyncio.gather(*(
             writer.submit(
-                lambda conn, one=one: admission.send(  # type: ignore[misc]
+                lambda conn, one=send: admission.send(  # type: ignore[misc]
                     conn, one, PEER, TIMES, wall_ms(), lambda: None
                 )
             )
-            for one in sends
+            for send in sends
         ))  # fmt: skip
         began = time.process_time()
         for one in done:

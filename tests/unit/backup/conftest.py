@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.backup.create import make
+from corral.backup.create import create_backup
 from corral.backup.manifest import Manifest
 from corral.backup.paths import Host
 from corral.backup.restore import restore
@@ -77,7 +77,7 @@ class House:
         }
 
     def backup(self) -> Manifest:
-        return make(self.host, self.target, self.said.append)
+        return create_backup(self.host, self.target, self.said.append)
 
     def restore(self, *, replace: bool = False) -> list[str]:
         return restore(self.host, self.target, self.said.append, replace=replace)

@@ -78,7 +78,7 @@ def test_a_rewrite_meanwhile_is_seen_and_what_it_removed_is_in_no_copy(house: Ho
     house.copies("cowboy", "cowboy/scout", "ledger.db", steps)
     assert house.backup().one_moment
     text = (house.target / "redis/appendonly.aof.manifest").read_bytes()
-    assert redis_aof.counted(text) == ["appendonly.aof.2.base.rdb"]
+    assert redis_aof.list_data_files(text) == ["appendonly.aof.2.base.rdb"]
     assert b"gone" not in text
 
 

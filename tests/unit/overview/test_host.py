@@ -35,8 +35,8 @@ def test_a_secret_file_is_compared_with_the_loaded_one(tmp_path, loaded, now, fi
 def test_many_rejected_connections_are_summarised():
     elements = [{"elem": {"val": {"concat": [0, "127.0.0.1", port]}}} for port in range(1, 8)]
     listing = json.dumps({"nftables": [{"metainfo": {}}, {"set": {"elem": elements}}]})
-    (line,) = egress.rejections(listing, {"127.0.0.1:1": "an.option"})
+    (line,) = egress.summarise_rejections(listing, {"127.0.0.1:1": "an.option"})
     assert line.what == "firewall root"
     assert line.text.startswith("denied in 24 hours: 127.0.0.1:1 (an.option), 127.0.0.1:2, ")
     assert line.text.endswith("127.0.0.1:5 and 2 more")
-    assert list(egress.rejections('{"nftables": [{"set": {}}]}', {})) == []
+    assert list(egress.summarise_rejections('{"nftables": [{"set": {}}]}', {})) == []

@@ -13,11 +13,11 @@ from corral.programs import (
     DOCTOR,
     PROGRAMS,
     Answer,
-    answer_of,
-    ask,
     environment,
+    find_configured,
     of_host,
-    present,
+    parse_answer,
+    query,
 )
 from corral.tamq import host_config
 
@@ -25,8 +25,10 @@ COWBOY = PROGRAMS[0]
 
 
 def test_the_environment_says_which_services_are_here() -> None:
-    assert present({}) == []
-    assert [one.name for one in present({"TAMQ_SOCKET": "/s", "COWBOY_CONFIG_DIR": ""})] == ["tamq"]
+    assert find_configured({}) == []
+    assert [
+        one.name for one in find_configured({"TAMQ_SOCKET": "/s", "COWBOY_CONFIG_DIR": ""})
+    ] == ["tamq"]
 
 
 def test_what_the_modules_set_up_on_a_host_is_found(
@@ -52,7 +54,7 @@ def test_what_the_modules_set_up_on_a_host_is_found(
         "GATEWAY_CONFIG": f"{tmp_path}/a2a-gateway/settings.json",
         "TAMQ_SOCKET": "/run/tamq/me/tamq.sock",
     }
-    assert present(found) == list(PROGRAMS)
+    assert find_configured(found) == list(PROGRAMS)
 
 
 def test_the_files_of_deployments_are_read_and_nothing_is_run(tmp_path: Path) -> None:
@@ -76,14 +78,14 @@ def test_a_directory_without_a_deployment_is_refused(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("printed", [b"", b"no json", b"[]", b"\xff"])
 def test_what_is_no_answer_is_trouble(printed: bytes) -> None:
-    found = answer_of(COWBOY, DOCTOR, printed, 70)
+    found = parse_answer(COWBOY, DOCTOR, printed, 70)
     assert found.data is None
     assert "`cowboy doctor` exited with 70" in found.trouble
 
 
 def test_a_refusal_keeps_its_words() -> None:
     error = {"code": "unavailable", "message": "nobody listens", "hint": "start it"}
-    found = answer_of(COWBOY, DOCTOR, json.dumps({"ok": False, "error": error}).encode(), 69)
+    found = parse_answer(COWBOY, DOCTOR, json.dumps({"ok": False, "error": error}).encode(), 69)
     assert found == Answer("doctor", trouble="nobody listens (start it)")
 
 
@@ -92,7 +94,7 @@ async def test_a_program_on_the_path_is_asked_before_the_module(tmp_path: Path) 
     program.write_text('#!/bin/sh\necho "{\\"words\\": \\"$*\\"}"\n', encoding="utf-8")
     program.chmod(stat.S_IRWXU)
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
-    assert await ask(COWBOY, [DOCTOR], {"PATH": path}) == [
+    assert await query(COWBOY, [DOCTOR], {"PATH": path}) == [
         Answer("doctor", {"words": "doctor --json"})
     ]
 
@@ -106,5 +108,5 @@ async def test_a_program_that_hangs_is_ended(tmp_path: Path) -> None:
     program.write_text("#!/bin/sh\nexec sleep 600\n", encoding="utf-8")
     program.chmod(stat.S_IRWXU)
     path = f"{tmp_path}{os.pathsep}{os.environ['PATH']}"
-    (found,) = await ask(COWBOY, [DOCTOR], {"PATH": path}, 0.2)
+    (found,) = await query(COWBOY, [DOCTOR], {"PATH": path}, 0.2)
     assert found.trouble == "no response within 0.2 s (see --timeout)"

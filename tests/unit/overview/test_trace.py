@@ -114,7 +114,7 @@ class Host:
             "PATH": f"{bin_}{os.pathsep}{os.environ['PATH']}",
             "COWBOY_CONFIG_DIR": str(config.parent),
         }
-        return chain.of(await tracing.gather(any_id, PROGRAMS, variables))
+        return chain.build_chain(await tracing.collect_records(any_id, PROGRAMS, variables))
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from corral.overview.units import examine
+from corral.overview.units import check_units
 
 LISTED = """\
 cowboy-runner-scout.service loaded activating auto-restart Runs of scout
@@ -32,9 +32,9 @@ def test_what_is_listed_is_named(
     program = tmp_path / "systemctl"
     program.write_text(f"#!/bin/sh\n{script}\n")
     program.chmod(0o755)
-    lines = examine({"PATH": str(tmp_path)}, 60)
+    lines = check_units({"PATH": str(tmp_path)}, 60)
     assert [(line.what, line.level, line.text) for line in lines] == found
 
 
 def test_without_systemctl_nothing_is_called_well(tmp_path: Path) -> None:
-    assert [line.level for line in examine({"PATH": str(tmp_path)}, 60)] == ["bad"]
+    assert [line.level for line in check_units({"PATH": str(tmp_path)}, 60)] == ["bad"]

@@ -156,7 +156,11 @@ class EventQueue:
         except CorralError as error:
             _log.warning("could not admit an event; retrying", room_id=room_id, code=error.code)
         except Exception as error:
-            _log.error("internal error in the event queue", room_id=room_id, **logs.fault(error))
+            _log.error(
+                "internal error in the event queue",
+                room_id=room_id,
+                **logs.fault(error),
+            )
         finally:
             del self._draining[room_id]
 

@@ -65,10 +65,10 @@ def storage_error(error: BaseException, path: Path) -> StorageError:
     else:
         text, name = type(error).__name__, ""  # its text may hold content
     message = f"{path}: {text}" + (f" [{name}]" if name else "")
-    return StorageError(message, hint=_hint(name, error), ids={"path": str(path)})
+    return StorageError(message, hint=_hint_for(name, error), ids={"path": str(path)})
 
 
-def _hint(name: str, error: BaseException) -> str:
+def _hint_for(name: str, error: BaseException) -> str:
     if name == "SQLITE_FULL":
         return "the disk is full: free space, work resumes automatically"
     if name.startswith("SQLITE_IOERR"):
@@ -112,7 +112,7 @@ def open_database(
     except (OSError, sqlite3.Error) as error:
         raise storage_error(error, path) from error
     try:
-        _recognise(connection, path, schema)
+        _check_identity(connection, path, schema)
         _configure(connection, path, journal_size_limit_bytes)
         _migrate(connection, path, schema)
         _pragma(connection, "foreign_keys = ON")
@@ -146,14 +146,14 @@ def check_database(path: Path) -> list[str]:
     """Return the file's integrity errors, one line each."""
     try:
         with contextlib.closing(_read_only(path)) as connection:
-            found = [str(row[0]) for row in connection.execute("PRAGMA integrity_check")]
+            problems = [str(row[0]) for row in connection.execute("PRAGMA integrity_check")]
             broken = connection.execute("PRAGMA foreign_key_check").fetchall()
     except sqlite3.DatabaseError as error:
         if getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
             return [str(error)]
         raise storage_error(error, path) from error
     orphans = [f"row {row[1]} of {row[0]} refers to a missing {row[2]}" for row in broken]
-    return [line for line in found if line != "ok"] + orphans
+    return [line for line in problems if line != "ok"] + orphans
 
 
 def examine_database(path: Path, schema: Schema) -> None:
@@ -163,7 +163,7 @@ def examine_database(path: Path, schema: Schema) -> None:
     """
     try:
         with contextlib.closing(_read_only(path)) as connection:
-            _recognise(connection, path, schema)
+            _check_identity(connection, path, schema)
     except sqlite3.Error as error:
         raise storage_error(error, path) from error
 
@@ -177,15 +177,15 @@ def copy_database(path: Path, dest: Path) -> None:
     try:
         if dest.exists() and dest.samefile(path):
             raise StorageError(f"{dest}: is the database itself", ids={"path": str(dest)})
-        _remove(partial)  # left behind by a killed process
+        _remove_database(partial)  # left behind by a killed process
         try:
             _create_private(partial)
             _copy_into(path, partial)
-            _sync(partial)
+            _sync_file(partial)
             partial.replace(dest)
-            _sync(dest.parent)
+            _sync_file(dest.parent)
         finally:
-            _remove(partial)
+            _remove_database(partial)
     except (OSError, sqlite3.Error) as error:
         raise storage_error(error, dest) from error
 
@@ -230,21 +230,21 @@ def _prepare_file(path: Path, *, create: bool) -> None:
                 f"{path}: is read-only", hint=f"chmod 600 {path}", ids={"path": str(path)}
             )
         _make_private(path)
-        for file in _beside(path):
+        for file in _journal_files(path):
             with contextlib.suppress(FileNotFoundError):
                 _make_private(file)
         return
     with contextlib.suppress(FileExistsError):
         _create_private(path)
-        _sync(path.parent)
+        _sync_file(path.parent)
 
 
-def _beside(path: Path) -> Iterator[Path]:
+def _journal_files(path: Path) -> Iterator[Path]:
     return (path.with_name(path.name + suffix) for suffix in ("-wal", "-shm", "-journal"))
 
 
-def _remove(path: Path) -> None:
-    for file in (path, *_beside(path)):
+def _remove_database(path: Path) -> None:
+    for file in (path, *_journal_files(path)):
         file.unlink(missing_ok=True)
 
 
@@ -259,7 +259,7 @@ def _create_private(path: Path) -> None:
     os.close(os.open(path, os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_CLOEXEC, 0o600))
 
 
-def _sync(path: Path) -> None:
+def _sync_file(path: Path) -> None:
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -277,12 +277,12 @@ def _pragma(connection: sqlite3.Connection, text: str) -> object:
     return row[0] if row is not None else None
 
 
-def _recognise(connection: sqlite3.Connection, path: Path, schema: Schema) -> None:
+def _check_identity(connection: sqlite3.Connection, path: Path, schema: Schema) -> None:
     """Check, before the first write, that the file is ours and its schema is not too new."""
     ids = {"path": str(path)}
     try:
-        found = _pragma(connection, "application_id")
-        version = _version(connection)
+        application_id = _pragma(connection, "application_id")
+        version = _read_version(connection)
         used = connection.execute(_sql()["used"]).fetchone() is not None
     except sqlite3.DatabaseError as error:
         if getattr(error, "sqlite_errorname", "") != "SQLITE_NOTADB":
@@ -290,28 +290,28 @@ def _recognise(connection: sqlite3.Connection, path: Path, schema: Schema) -> No
         raise ForeignDatabaseError(
             f"{path}: is not a database", hint="move the file away or restore a backup", ids=ids
         ) from None
-    if found != schema.application_id and (found != 0 or version != 0 or used):
+    if application_id != schema.application_id and (application_id != 0 or version != 0 or used):
         raise ForeignDatabaseError(
-            f"{path}: application_id is {found}, expected {schema.application_id}",
+            f"{path}: application_id is {application_id}, expected {schema.application_id}",
             hint="the file belongs to another program: check the state directory",
             ids=ids,
         )
-    known = len(schema.migrations)
-    if version > known and not _usable(connection, known):
+    supported = len(schema.migrations)
+    if version > supported and not _is_compatible(connection, supported):
         raise ForeignDatabaseError(
-            f"{path}: the schema is version {version}, this program supports {known}",
+            f"{path}: the schema is version {version}, this program supports {supported}",
             hint="written by a newer release: run that one, or restore a backup made before it",
             ids=ids,
         )
 
 
-def _usable(connection: sqlite3.Connection, known: int) -> bool:
+def _is_compatible(connection: sqlite3.Connection, supported: int) -> bool:
     """Whether this schema is compatible with a release that has `known` migrations."""
     try:
-        (oldest,) = connection.execute(_sql()["oldest"], (known,)).fetchone()
+        (oldest,) = connection.execute(_sql()["oldest"], (supported,)).fetchone()
     except sqlite3.OperationalError:  # its history does not record compatibility
         return False
-    return oldest is not None and oldest <= known
+    return oldest is not None and oldest <= supported
 
 
 def _configure(connection: sqlite3.Connection, path: Path, journal_size_limit_bytes: int) -> None:
@@ -327,16 +327,16 @@ def _configure(connection: sqlite3.Connection, path: Path, journal_size_limit_by
     )
     for name, value, expected in settings:
         _pragma(connection, f"{name} = {value}")
-        found = _pragma(connection, name)
-        if found != expected:
+        actual = _pragma(connection, name)
+        if actual != expected:
             raise StorageError(
-                f"{path}: {name} is {found!r} and not {expected!r}",
+                f"{path}: {name} is {actual!r} and not {expected!r}",
                 hint="the file system must support shared memory and locks: use a local one",
                 ids={"path": str(path)},
             )
 
 
-def _version(connection: sqlite3.Connection) -> int:
+def _read_version(connection: sqlite3.Connection) -> int:
     return int(connection.execute("PRAGMA user_version").fetchone()[0])
 
 
@@ -349,10 +349,10 @@ def _migrate(connection: sqlite3.Connection, path: Path, schema: Schema) -> None
             if _narrow(connection):  # another process may have done it meanwhile
                 connection.execute(_sql()["widen"])
                 connection.execute(_sql()["fill"])
-    for number in range(_version(connection) + 1, len(digests) + 1):
+    for number in range(_read_version(connection) + 1, len(digests) + 1):
         with _transaction(connection):
-            if _version(connection) < number:  # another process may have applied it meanwhile
-                _apply(connection, path, schema, number, digests[number - 1])
+            if _read_version(connection) < number:  # another process may have applied it meanwhile
+                _apply_migration(connection, path, schema, number, digests[number - 1])
     _compare_history(connection, path, digests)
 
 
@@ -360,7 +360,7 @@ def _narrow(connection: sqlite3.Connection) -> bool:
     return bool(connection.execute(_sql()["narrow"]).fetchone()[0])
 
 
-def _apply(
+def _apply_migration(
     connection: sqlite3.Connection, path: Path, schema: Schema, number: int, text_digest: bytes
 ) -> None:
     if number == 1:
@@ -374,8 +374,8 @@ def _apply(
             f"{path}: migration {number} leaves rows of {orphan[0]} without their {orphan[2]}",
             ids={"path": str(path)},
         )
-    said = _OLDEST.match(schema.migrations[number - 1])
-    oldest = int(said[1]) if said else number
+    match = _OLDEST.match(schema.migrations[number - 1])
+    oldest = int(match[1]) if match else number
     applied_ms = time.time_ns() // 1_000_000
     connection.execute(_sql()["record"], (number, text_digest, applied_ms, oldest))
     _pragma(connection, f"user_version = {number}")
@@ -386,7 +386,7 @@ def _compare_history(connection: sqlite3.Connection, path: Path, digests: Sequen
         return
     applied = dict(connection.execute(_sql()["applied"]).fetchall())
     edited = [n for n, expected in enumerate(digests, 1) if applied.get(n) != expected]
-    if edited or len(applied) != max(len(digests), _version(connection)):
+    if edited or len(applied) != max(len(digests), _read_version(connection)):
         raise ForeignDatabaseError(
             f"{path}: migration {(edited or [len(digests) + 1])[0]} changed after it was applied",
             hint="migrations are append-only: run the release that wrote the file",

@@ -33,12 +33,12 @@ class Callback(Generic[T]):
         return False
 
     def set_result(self, value: T, /) -> None:
-        self._tell(value, None)
+        self._invoke(value, None)
 
     def set_exception(self, error: BaseException, /) -> None:
-        self._tell(None, error)
+        self._invoke(None, error)
 
-    def _tell(self, value: T | None, error: BaseException | None) -> None:
+    def _invoke(self, value: T | None, error: BaseException | None) -> None:
         try:
             self._call(value, error)
         except Exception as fault:  # the rest of the group must still get their results
@@ -68,7 +68,7 @@ class Request(Generic[T]):
         """
         cause: BaseException | None = None
         try:
-            self.value = _checked(self.fn(connection))
+            self.value = _check_result(self.fn(connection))
         except sqlite3.Error as error:
             cause = error
             self.fail(error, path)
@@ -117,7 +117,7 @@ def _let_go(error: BaseException) -> None:
         link = link.__cause__ or link.__context__
 
 
-def _checked(value: T) -> T:
+def _check_result(value: T) -> T:
     if isinstance(value, sqlite3.Cursor | CoroutineType | GeneratorType):
         if not isinstance(value, sqlite3.Cursor):
             value.close()

@@ -188,9 +188,9 @@ class SqliteWriter:
 
     # In the event loop, on behalf of the thread.
 
-    def _opened(self, opened: "asyncio.Future[None]") -> None:
+    def _finish_opening(self, opened: "asyncio.Future[None]") -> None:
         self._accepting = not self._closing
-        _settle(opened)
+        _resolve_future(opened)
 
     def _not_opened(
         self,
@@ -199,7 +199,7 @@ class SqliteWriter:
         error: BaseException,
     ) -> None:
         self._closed = None
-        _settle(closed)
+        _resolve_future(closed)
         if not opened.done():
             opened.set_exception(error)
 
@@ -209,18 +209,18 @@ class SqliteWriter:
         try:
             self._connect(create=True)
         except BaseException as error:
-            self._tell(self._not_opened, opened, closed, error)
+            self._call_in_loop(self._not_opened, opened, closed, error)
             return
-        self._tell(self._opened, opened)
+        self._call_in_loop(self._finish_opening, opened)
         last = False
         while not last:
             group, last = self._next_group()
             if group:
-                self._serve(group)
+                self._serve_group(group)
                 self._bound_wal()
             del group  # a waiting thread must not keep values and callers alive
         self._disconnect()
-        self._tell(_settle, closed)
+        self._call_in_loop(_resolve_future, closed)
 
     def _next_group(self) -> tuple[list[Request[Any]], bool]:
         """Return the waiting requests, at least one, and whether the thread then exits."""
@@ -237,12 +237,12 @@ class SqliteWriter:
             return group, self._loop_gone and not group
         return group, True
 
-    def _serve(self, group: list[Request[Any]]) -> None:
+    def _serve_group(self, group: list[Request[Any]]) -> None:
         try:
             self._commit(group)
         except BaseException as error:  # no caller may be left waiting
-            self._lose(group, error)
-        self._tell(answer, group)
+            self._fail_group(group, error)
+        self._call_in_loop(answer, group)
 
     def _commit(self, group: list[Request[Any]]) -> None:
         connection = self._connection or self._connect(create=False)
@@ -263,7 +263,7 @@ class SqliteWriter:
         self._wal_bytes = self._same_file()
         self.commits += 1
 
-    def _lose(self, group: list[Request[Any]], error: BaseException) -> None:
+    def _fail_group(self, group: list[Request[Any]], error: BaseException) -> None:
         """Fail every request of a group that was not committed, and reset the connection."""
         cause = error.__cause__ if isinstance(error, TransactionEndedError) else error
         for request in group:
@@ -340,13 +340,13 @@ class SqliteWriter:
         grown = 0 if done else self._wal_bytes
         self._truncate_at_bytes = self._journal_size_limit_bytes + grown
 
-    def _tell(self, callback: Callable[..., None], *arguments: object) -> None:
+    def _call_in_loop(self, callback: Callable[..., None], *arguments: object) -> None:
         try:
             self._loop.call_soon_threadsafe(callback, *arguments)
         except RuntimeError:  # the loop is closed, so no caller is waiting
             self._loop_gone = True
 
 
-def _settle(future: "asyncio.Future[None]") -> None:
+def _resolve_future(future: "asyncio.Future[None]") -> None:
     if not future.done():
         future.set_result(None)
