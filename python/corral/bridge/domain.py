@@ -159,6 +159,8 @@ class Reason(StrEnum):
     ATTACHMENT_UNAVAILABLE = "attachment_unavailable"
     ROOM_ENCRYPTED = "room_encrypted"
     UNDECRYPTABLE = "undecryptable"
+    NOT_THE_ASKER = "not_the_asker"
+    MERGED = "merged"
 
 
 # The terminal state that each reason leads to: `denied`, unless it is listed.

@@ -55,10 +55,14 @@ class Mention:
     age_s: float | None = None
     direct: bool = False  # written in a direct chat, without a mention or thread
     may_answer: bool = True
+    quotes_question: bool = False  # it replies or reacts to an agent's question
+    answer_only: bool = False  # a yes or no that must not become a job
+    history: str = ""  # the room's recent messages, formatted for the agent
+    mergeable: bool = False  # may share a turn with its sender's other waiting messages
 
     @property
     def prompt(self) -> str:
-        return f"{self.text}\n\n{self.quote}" if self.quote else self.text
+        return "\n\n".join([self.text, *filter(None, (self.quote, self.history))])
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +80,11 @@ class Cancel:
     position: int
     by_power: bool = False
     otherwise: "RoomNotice | None" = None
+    ghost: str = ""  # set if intake chose the target: a redelivery must not choose another
+    only_ghost: bool = False  # other agents that got the same message keep it
+
+    def applies_to(self, ghost: str) -> bool:
+        return not self.only_ghost or ghost == self.ghost
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,13 +105,24 @@ class Continuation:
 
 @dataclass(frozen=True, slots=True)
 class Redaction:
-    """`target` was redacted: its job is dropped if it has not started."""
+    """`target` was redacted: its job is dropped, or cancelled if it has started."""
 
     event_id: str
     room_id: str
     sender: str
     target: str
     position: int
+    by_power: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Edit:
+    """A new version of a request. `otherwise` is posted if the old one was already sent."""
+
+    event_id: str
+    mention: Mention  # has the original's event id
+    sent_ms: int
+    otherwise: "RoomNotice | None" = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +154,8 @@ class NoticeKind(StrEnum):
     STATUS = "status"
     NEW = "new"
     NOTHING_TO_CANCEL = "nothing_to_cancel"
+    EDIT_TOO_LATE = "edit_too_late"
+    REACTION_UNENCRYPTED = "reaction_unencrypted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +173,7 @@ class RoomNotice:
     position: int = 0
 
 
-Classified = Mention | Refusal | Cancel | Continuation | Redaction | Ignored | RoomNotice
+Classified = Mention | Refusal | Cancel | Continuation | Redaction | Ignored | RoomNotice | Edit
 
 
 @dataclass(slots=True, unsafe_hash=True)

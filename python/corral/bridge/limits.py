@@ -5,7 +5,7 @@ Rate limits are kept in memory. A restart resets them, which allows one extra bu
 
 import re
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,6 +13,7 @@ from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, Classified, Ignored, Mention, Refusal
 
 KEYS_MAX: Final = 10_000  # buckets and cached verdicts; the oldest are evicted
+PROMPT_SAFE_BYTES: Final = 7_168  # what a live session accepts, the smallest known limit
 UNLISTED_SENDER: Final = "sender_not_on_list"
 UNLISTED_ROOM: Final = "room_not_on_list"
 
@@ -107,6 +108,9 @@ class RoomRules:
     per_thread: frozenset[str] = frozenset()  # agents with one context per thread
     welcome: bool = True
     encryption: bool = False
+    merge_messages: bool = False
+    history_messages: Mapping[str, int] = field(default_factory=dict)  # by agent
+    prompt_max_bytes: Mapping[str, int] = field(default_factory=dict)  # by agent, where known
 
     def refusal(self, files: Sequence[Attachment]) -> Reason | None:
         """Check the declared types and sizes. The download enforces the real size."""

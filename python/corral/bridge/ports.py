@@ -292,6 +292,7 @@ class Place:
     reply_to: str
     thread_root: str | None = None
     notify: str | None = None  # the user who gets a notification
+    canceled_by: str | None = None  # named in the notice of a cancellation
 
 
 class Contents(Protocol):

@@ -70,6 +70,18 @@ class AgentSettings(BaseModel):
     context: Literal["room", "thread"] = Field(
         default="room", description="Keep one conversation per room, or one per thread."
     )
+    history_messages: int = Field(
+        default=0,
+        ge=0,
+        le=100,
+        description="Add this many recent messages to each prompt, of those the asker may read.",
+    )
+    prompt_max_bytes: int | None = Field(
+        default=None,
+        ge=1,
+        description="Largest prompt that the agent accepts. Quotes, history and merged messages "
+        "are cut to fit; the asker's text never is.",
+    )
 
 
 class BridgeSettings(ServiceSettings):
@@ -173,6 +185,9 @@ class BridgeSettings(ServiceSettings):
     )
     attachment_types: tuple[str, ...] = Field(
         default=("*",), description="Accepted media types, such as `image/*`. Empty: all."
+    )
+    merge_messages: bool = Field(
+        default=False, description="One sender's consecutive waiting messages become one turn."
     )
     welcome: bool = Field(default=True, description="A ghost introduces itself when it joins.")
 
@@ -295,4 +310,11 @@ class BridgeSettings(ServiceSettings):
             frozenset(key for key, one in self.agents.items() if one.context == "thread"),
             self.welcome,
             encryption=self.encryption,
+            merge_messages=self.merge_messages,
+            history_messages={key: agent.history_messages for key, agent in self.agents.items()},
+            prompt_max_bytes={
+                key: agent.prompt_max_bytes
+                for key, agent in self.agents.items()
+                if agent.prompt_max_bytes
+            },
         )

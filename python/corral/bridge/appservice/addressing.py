@@ -10,6 +10,7 @@ The first row that applies wins:
 | is in a thread where its sender asked an agent, and is not meant for another person | that agent |
 | is in a room of one person and one ghost | that agent |
 | is a command | the room's agents |
+| is a stop word, or a file after a waiting request | the agent of its sender's open request |
 
 docs/how-to/talk-to-an-agent.md describes the same rules for users.
 """
@@ -22,15 +23,26 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.appservice import events, mentions, quotes
+from corral.bridge.appservice import (
+    answers,
+    events,
+    keywords,
+    mentions,
+    prompts,
+    quotes,
+    visibility,
+)
 from corral.bridge.appservice.events import CANCEL_WORD, Message, Users
 from corral.bridge.appservice.lookups import Lookups
+from corral.bridge.appservice.prompts import PromptBuilder
 from corral.bridge.appservice.room_changes import RoomChanges
+from corral.bridge.appservice.visibility import Reader
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
     Cancel,
     Classified,
     Continuation,
+    Edit,
     Ignored,
     Mention,
     NoticeKind,
@@ -40,7 +52,8 @@ from corral.bridge.incoming import (
 from corral.bridge.ledger.conversations import Conversations, Link
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.directory import Room
-from corral.bridge.matrix.fields import as_dict, as_id, as_int
+from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id, as_int
+from corral.bridge.matrix.messages import SEPARATE
 from corral.core.text import storable
 
 UNDECRYPTABLE: Final = "corral.undecryptable"  # set on an event whose key never arrived
@@ -53,6 +66,9 @@ COMMANDS: Final = {
 }
 DELIVERY_WINDOW_MAX_S: Final = 86_400.0
 CLOCK_MARGIN_S: Final = 3_600.0
+FILE_FOLLOWS_S: Final = 300.0
+LOST_AGE_MAX_S: Final = 3_600.0
+RATE_LIMITS: Final = (Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
 
 
@@ -122,6 +138,8 @@ class _Batch:
             return await self._resolve_plain(event, events.parse_message(event, position))
         if reason == "other_type" and (message := events.as_message(event)):
             return await self._resolve_plain(message, events.parse_message(message, position))
+        if reason == "reaction":
+            return await self._resolve_reaction(event, position)
         if reason == "edit":
             return await self._resolve_edit(event, position)
         if reason == "encrypted" and event.get(UNDECRYPTABLE) and self._rules.encryption:
@@ -151,10 +169,18 @@ class _Batch:
         if not ghosts:
             ghosts = await self._direct_partner(event)
             direct = bool(ghosts) and message.thread_root is None
-        if not ghosts and (command := COMMANDS.get(text.lower())):
+        if not ghosts and (command := _find_command(text)):
             usable = await self._usable_agents(message.room_id, message.sender)
             ghosts = usable if command is NoticeKind.NEW else usable[:1]
             ghosts = ghosts or (await self._get_room(message.room_id)).ghosts[:1]
+        related = message.reply_to or message.thread_root
+        if not ghosts and not related and keywords.is_stop(text):
+            for link in (await self._open_requests(message.room_id, message.sender))[:1]:
+                stop = await self._complete_request(message.to(link.ghost, text), event)
+                return [stop] if isinstance(stop, Cancel) else []
+        if not ghosts and (waiting := await self._find_waiting_request(message)):
+            file = replace(message.to(waiting.ghost, text), context_key=waiting.context_key)
+            return [await self._complete_request(replace(file, may_answer=False), event)]
         results = []
         for ghost in ghosts:
             results += await self._split_new(replace(message.to(ghost, text), direct=direct), event)
@@ -210,34 +236,108 @@ class _Batch:
                 return as_id(event.get("sender")) or ""
         return ""
 
+    async def _find_waiting_request(self, message: Message) -> Link | None:
+        """A file without a mention belongs to the request that its sender has just made."""
+        if not self._rules.merge_messages or message.thread_root or message.reply_to:
+            return None
+        if not quotes.extract_attachments(message.content):
+            return None
+        recent = [
+            link
+            for link in await self._open_requests(message.room_id, message.sender)
+            if link.waiting_s is not None and link.waiting_s < FILE_FOLLOWS_S
+            if link.event_id == link.request  # not in a thread
+        ]
+        return recent[-1] if recent and not mentions.linked_users(message.content) else None
+
+    # ------------------------------------------------------------ edits and reactions
+
     async def _resolve_edit(self, event: dict[str, Any], position: int) -> list[Classified]:
         """The job takes the original's event id, so a message runs once however it is edited."""
         new = as_dict(event, "content", "m.new_content")
         original_id = as_id(as_dict(event, "content", "m.relates_to").get("event_id"))
         if original_id is None or events.why_ignored(event, new):
             return []
+        room_id, sender = event["room_id"], event["sender"]
+        recipients = await self._store.recipients(original_id, sender, room_id)
+        for link in await self._open_requests(room_id, sender):
+            if link.request == original_id:  # perhaps of this transaction
+                recipients.setdefault(link.ghost, True)
         text = mentions.reply_text(new, storable(new["body"]))
-        users = mentions.find(new, text, self._ghosts).users
-        if not users:
+        named = [self._ghosts.by_user[key] for key in mentions.find(new, text, self._ghosts).users]
+        readers = [*(await self._get_room(room_id)).ghosts, *recipients, *named]
+        if not readers or not (recipients or named or await self._was_lost(event, original_id)):
             return []
-        members = (await self._get_room(event["room_id"])).ghosts
-        reader = members[0] if members else self._ghosts.by_user[users[0]]
         # An original from before the ghost's invitation may be unreadable.
-        original = await self._lookups.event(reader, event["room_id"], original_id)
-        content = as_dict(original, "content")
-        # A message from before the ghost joined stays encrypted, except for its relation.
-        sealed = original.get("type") == "m.room.encrypted" and "ciphertext" in content
-        ignored = not sealed and events.why_ignored(original, content)
-        if original and (original.get("sender") != event["sender"] or ignored):
+        original = await self._lookups.event(readers[0], room_id, original_id)
+        if not (_may_edit(event, original) if original else recipients or named):
             return []
-        content = new | {"m.relates_to": as_dict(content, "m.relates_to")}
-        merged = event | {"event_id": original_id, "content": content}
-        message = events.parse_message(merged, position)
-        mentioned, results = mentions.find(content, text, self._ghosts), []
+        content = new | {"m.relates_to": as_dict(original, "content", "m.relates_to")}
+        edited = event | {"event_id": original_id, "content": content}
+        message = events.parse_message(edited, position)
+        message = message._replace(body=quotes.add_location(text, new))
+        mentioned = mentions.find(content, message.body, self._ghosts)
+        results = [] if mentioned.users else await self._resolve_plain(edited, message)
         for user in mentioned.users:
             request = message.to(self._ghosts.by_user[user], mentioned.text)
-            results += await self._resolve_mention(request, merged)
+            results += await self._resolve_mention(request, edited)
+        for ghost, waits in recipients.items():
+            results = self._replace_request(message.to(ghost, ""), event, results, waits=waits)
         return results
+
+    async def _was_lost(self, edit: dict[str, Any], original_id: str) -> bool:
+        """Whether an edit in a direct chat has overtaken its original, which catch-up may find."""
+        if not (ghosts := await self._direct_partner(edit)):
+            return False
+        original = await self._lookups.event(ghosts[0], edit["room_id"], original_id)
+        if not original or _age_s(original, local=False) > LOST_AGE_MAX_S:
+            return False
+        return bool(await self._store.undelivered([original_id], timedelta(days=1)))
+
+    def _replace_request(
+        self, old: Mention, edit: dict[str, Any], results: list[Classified], *, waits: bool
+    ) -> list[Classified]:
+        """Turn an agent's request in `results` into an edit. Without one, withdraw the old one."""
+        source = replace(old, event_id=edit["event_id"])
+        notice: RoomNotice | None = None
+        if self._policy.judge([source], self._now_s) == (source,):
+            notice = replace(_make_notice(NoticeKind.EDIT_TOO_LATE, source), reply_to=old.event_id)
+        for index, item in enumerate(results):
+            limited = isinstance(item, Refusal) and item.reason in RATE_LIMITS
+            new = item.mention if isinstance(item, Refusal) and limited else item
+            if isinstance(new, Mention) and new.ghost == old.ghost:
+                results[index] = Edit(source.event_id, new, visibility.sent_ms(edit), notice)
+                return results
+        if not waits:
+            return [*results, *filter(None, [notice])]
+        withdrawn = Cancel(
+            source.event_id, old.room_id, old.sender, old.event_id, old.position,
+            otherwise=notice, ghost=old.ghost, only_ghost=True,
+        )  # fmt: skip
+        return [withdrawn, *results]
+
+    async def _resolve_reaction(self, event: dict[str, Any], position: int) -> list[Classified]:
+        """A thumb on a question is its asker's yes or no. Anybody else's is only a reaction."""
+        relation, room_id = as_dict(event, "content", "m.relates_to"), event["room_id"]
+        answer, target = keywords.reaction_answer(relation.get("key")), relation["event_id"]
+        links = await self._get_links(room_id) if answer else []
+        ghosts = [
+            link.ghost
+            for link in links
+            if link.asker == event["sender"]
+            and (link.unrecorded or (link.own and link.event_id == target))
+        ]
+        question = await self._lookups.event(ghosts[0], room_id, target) if ghosts else {}
+        ghost = self._ghosts.by_user.get(question.get("sender", ""))
+        if ghost is None or not prompts.is_question(question):
+            return []
+        reply = {"m.in_reply_to": {"event_id": target}}
+        message = event | {"content": {"msgtype": "m.text", "body": answer, "m.relates_to": reply}}
+        request = events.parse_message(message, position).to(ghost, answer or "")
+        if question.get(DECRYPTED) or (await self._get_room(room_id)).encrypted:
+            notice = _make_notice(NoticeKind.REACTION_UNENCRYPTED, request)
+            return [replace(notice, reply_to=target)]
+        return [await self._complete_request(request, message)]
 
     # ------------------------------------------------------------ completing the request
 
@@ -252,7 +352,7 @@ class _Batch:
         return [result]
 
     async def _complete_request(self, request: Mention, event: dict[str, Any]) -> Classified:
-        content, command = event["content"], COMMANDS.get(request.text.lower())
+        content, command, room_id = event["content"], _find_command(request.text), request.room_id
         local = request.sender.partition(":")[2] == self._ghosts.server_name
         request.age_s = _age_s(event, local=local)
         request.attachments = quotes.extract_attachments(content)
@@ -263,15 +363,18 @@ class _Batch:
         allowed = not self._policy.access_refusal(request.sender, request.room_id, request.ghost)
         if allowed and 0 < self._rules.message_age_max_s < request.age_s:
             return Refusal(request, Reason.MESSAGE_TOO_OLD)
-        if command is NoticeKind.NOTHING_TO_CANCEL and (
-            cancel := await self._cancel_oldest(request)
-        ):
+        if cancel := await self._cancel_oldest(request):
             return cancel
-        target = request.reply_to if allowed else None
-        if target and not await self._add_quote(request, target, content):
+        reader = Reader(self._lookups, request, visibility.sent_ms(event), local)
+        prompt = PromptBuilder(reader, self._ghosts, self._rules)
+        if allowed and request.reply_to and not await prompt.add_quote(request.reply_to, content):
             return Ignored(request.event_id, "no_mention", request.position)
         if allowed and command is None and request.thread_root and not request.reply_to:
-            await self._add_thread_root(request, request.thread_root)
+            await prompt.add_thread_root(request.thread_root, await self._get_links(room_id))
+        if allowed and request.may_answer and keywords.is_decision(request.text):
+            links = await self._get_links(room_id)
+            request.answer_only = await answers.is_answer_only(reader, self._store, links)
+        request.mergeable = self._rules.merge_messages and not content.get(SEPARATE)
         [verdict] = self._policy.judge([request], self._now_s)
         if allowed and request.attachments and (reason := self._rules.refusal(request.attachments)):
             return Refusal(request, reason)
@@ -279,59 +382,47 @@ class _Batch:
             # The ledger lets a rate-limited message answer a question, which a command must not.
             request.may_answer &= command is None
             return verdict
-        if request.ghost in self._rules.per_thread:
-            request.context_key = await self._thread_context(request)
-        return request if command is None else await self._resolve_command(request, command)
+        if request.ghost in self._rules.per_thread and request.context_key is None:
+            related = request.thread_root or request.reply_to
+            links = await self._get_links(room_id) if related else []
+            request.context_key = await prompt.choose_context(links)
+        if command is not None:
+            return await self._resolve_command(request, command)
+        if self._rules.history_messages.get(request.ghost) and not await self._will_merge(request):
+            await prompt.add_history(self._policy)
+        return request
 
-    async def _add_quote(self, request: Mention, target: str, content: dict[str, Any]) -> bool:
-        """Return False if the mention was only copied from the quoted message by the client."""
-        quoted = await self._lookups.event(request.ghost, request.room_id, target)
-        latest = await self._lookups.latest_content(request.ghost, request.room_id, quoted)
-        files = quotes.extract_attachments(latest)
-        if as_id(quoted.get("sender")) in self._ghosts.by_user:
-            relation = as_dict(quoted, "content", "m.relates_to")
-            request.quoted_thread = as_id(relation.get("event_id"))
-            files = () if self._rules.refusal(files) else files
-        elif quoted.get("sender") != request.sender and mentions.is_inherited(
-            content, quoted, self._ghosts
-        ):
-            return False
-        request.quote = quotes.format_quote(quoted.get("sender"), latest)
-        request.attachments += files
-        return True
-
-    async def _add_thread_root(self, request: Mention, root_id: str) -> None:
-        """Show an agent the message that a thread is about, when it is first asked there."""
-        links = await self._get_links(request.room_id)
-        if any((link.event_id, link.ghost) == (root_id, request.ghost) for link in links):
-            return
-        root = await self._lookups.event(request.ghost, request.room_id, root_id)
-        latest = await self._lookups.latest_content(request.ghost, request.room_id, root)
-        author = as_id(root.get("sender")) or ""
-        if "body" not in latest or self._ghosts.by_user.get(author) == request.ghost:
-            return
-        request.quote = quotes.format_quote(author, latest)
-        files = request.attachments + quotes.extract_attachments(latest)
-        if not self._rules.refusal(files):
-            request.attachments = files
-
-    async def _thread_context(self, request: Mention) -> str:
-        """A thread or reply on an agent's answer continues the context of that answer."""
-        anchor = request.thread_root or request.reply_to
-        for link in await self._get_links(request.room_id) if anchor else ():
-            if (link.event_id, link.ghost) == (anchor, request.ghost) and link.context_key:
-                return link.context_key
-        return f"{request.room_id} {request.thread_root or request.event_id}"
+    async def _will_merge(self, request: Mention) -> bool:
+        """Whether the request follows a waiting one of its sender, which has the history."""
+        links = await self._get_links(request.room_id) if request.mergeable else []
+        queued = [link for link in links if link.request and link.ghost == request.ghost]
+        return any(
+            link.waiting_s is not None
+            and link.request != request.event_id
+            and link.event_id == (request.thread_root or link.request)
+            and (link.asker, link.context_key) == (request.sender, request.context_key)
+            for link in queued[-1:]
+        )
 
     async def _cancel_oldest(self, request: Mention) -> Cancel | None:
-        """`!cancel` without a target means the sender's oldest open request, this agent's first."""
-        own = await self._open_requests(request.room_id, request.sender)
-        if not own:
+        """A stop word cancels the request that it refers to, or else the sender's oldest."""
+        command = keywords.is_cancel_command(request.text)
+        if not command and (request.attachments or not keywords.is_stop(request.text)):
             return None
-        oldest = min(own, key=lambda link: (link.ghost != request.ghost, not link.asking))
+        own = await self._open_requests(request.room_id, request.sender)
+        anchors = {request.reply_to, request.thread_root} - {None}
+        own.sort(
+            key=lambda link: (
+                link.request not in anchors, link.event_id not in anchors,
+                link.ghost != request.ghost, not link.asking,
+            )
+        )  # fmt: skip
+        if not own or not (command or keywords.is_stop(request.text, asking=own[0].asking)):
+            return None
         return Cancel(
-            request.event_id, request.room_id, request.sender, oldest.request or "",
+            request.event_id, request.room_id, request.sender, own[0].request or "",
             request.position, otherwise=_make_notice(NoticeKind.NOTHING_TO_CANCEL, request),
+            ghost=request.ghost,
         )  # fmt: skip
 
     async def _with_notice(self, cancel: Cancel) -> Cancel:
@@ -382,10 +473,28 @@ class _Batch:
                 result.sender,
                 context_key=result.context_key,
                 request=result.event_id,
+                waiting_s=0.0,
             )
             for result in self._results
             if isinstance(result, Mention) and result.room_id == room_id
         ]
+
+
+def _find_command(text: str) -> NoticeKind | None:
+    return COMMANDS.get(CANCEL_WORD if keywords.is_cancel_command(text) else text.lower())
+
+
+def _may_edit(edit: dict[str, Any], original: dict[str, Any]) -> bool:
+    content = as_dict(original, "content")
+    # A message from before the ghost joined stays encrypted, except for its relation.
+    sealed = original.get("type") == "m.room.encrypted" and "ciphertext" in content
+    if original.get("sender") != edit["sender"] or "state_key" in original:
+        return False
+    if (sealed or original.get(DECRYPTED)) and not edit.get(DECRYPTED):
+        return False
+    return sealed or (
+        original["type"] == edit["type"] and not events.why_ignored(original, content)
+    )
 
 
 def _make_notice(kind: NoticeKind, command: Mention) -> RoomNotice:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from corral.bridge.appservice import mentions
+from corral.bridge.appservice import keywords, mentions, quotes
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.incoming import (
     Cancel,
@@ -45,6 +45,10 @@ POLL: Final = "org.matrix.msc3381.poll.start"
 TRACEPARENT_KEY: Final = "corral.traceparent"
 _EMOJI_STYLE: Final = "\N{VARIATION SELECTOR-16}"
 _TEXT_TYPES: Final = frozenset({"m.text", "m.emote"})
+# What people write. Other types, such as a key verification request, are meant for clients.
+_MESSAGE_TYPES: Final = (
+    *_TEXT_TYPES, *quotes.FILE_TYPES, "m.location", "nic.custom.", "io.element.effect"
+)  # fmt: skip
 _TRACEPARENT: Final = re.compile(r"00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 _ENCODER: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"))
 
@@ -157,7 +161,7 @@ def as_message(event: Mapping[str, Any]) -> dict[str, Any] | None:
     if event["type"] == STICKER:
         content = content | {"msgtype": "m.image"}
     elif event["type"] == POLL:
-        content = content | {"msgtype": "m.text", "body": content.get("org.matrix.msc1767.text")}
+        content = content | {"msgtype": "m.text", "body": content.get(quotes.POLL_TEXT)}
     else:
         return None
     return None if why_ignored(event, content) else {**event, "content": content}
@@ -209,6 +213,7 @@ def parse_message(event: Mapping[str, Any], position: int) -> Message:
         reply_to = None  # only a fallback for clients without threads
     body = storable(str(content["body"]))
     body = mentions.reply_text(content, body) if "m.in_reply_to" in relation else body
+    body = quotes.add_location(body, content)
     source = event["event_id"], event["room_id"], event["sender"]
     return Message(*source, position, content, body, reply_to, thread_root)
 
@@ -224,7 +229,7 @@ def why_ignored(event: Mapping[str, Any], content: Mapping[str, Any]) -> str | N
         return "edit"
     if not isinstance(content.get("body"), str) or not isinstance(content.get("msgtype"), str):
         return "malformed"
-    return None
+    return None if content["msgtype"].startswith(_MESSAGE_TYPES) else "other_type"
 
 
 def _classify_message(message: Message, users: Users) -> list[Classified]:
@@ -236,7 +241,7 @@ def _classify_message(message: Message, users: Users) -> list[Classified]:
     written = content["msgtype"] in _TEXT_TYPES or captioned
     if not written and not as_dict(content, "m.mentions").get("user_ids"):
         return [Ignored(message.event_id, "not_text", message.position)]
-    if mentioned.text.lower() == CANCEL_WORD and (
+    if keywords.is_cancel_command(mentioned.text) and (
         target := message.reply_to or message.thread_root
     ):
         return [Cancel(*at, target, message.position)]

@@ -7,7 +7,7 @@ room that keeps failing must not block all others: after a few attempts, intake 
 import asyncio
 import copy
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -59,12 +59,47 @@ class Lookups:
     async def latest_content(
         self, ghost: str, room_id: str, event: dict[str, Any]
     ) -> dict[str, Any]:
-        """Return an event's content after its last edit."""
+        """Return an event's content after its bundled edit, as the ghost sees it."""
         if edit_id := as_id(as_dict(event, "unsigned", "m.relations", "m.replace").get("event_id")):
             edit = await self.event(ghost, room_id, edit_id)
             if edit.get("sender") == event.get("sender"):
                 return as_dict(edit, "content", "m.new_content")
         return as_dict(event, "content")
+
+    async def edits(self, ghost: str, room_id: str, event: dict[str, Any]) -> list[dict[str, Any]]:
+        """Return the events that claim to be its sender's edits. Not every server bundles one."""
+        bundled = as_dict(event, "unsigned", "m.relations", "m.replace")
+        if as_id(bundled.get("event_id")) and bundled.get("sender") == event.get("sender"):
+            return [bundled]
+        request = partial(self._client.edits, ghost, room_id, event["event_id"])
+        edits = await self._fetch_optional(room_id, "edits", request) or []
+        return [edit for edit in edits if edit["sender"] == event.get("sender")]
+
+    async def context(
+        self, ghost: str, room_id: str, event_id: str, types: Sequence[str], limit: int = 0
+    ) -> dict[str, Any]:
+        request = partial(self._client.context, ghost, room_id, event_id, types, limit)
+        return await self._fetch_optional(room_id, "context", request) or {}
+
+    async def members(self, ghost: str, room_id: str) -> list[dict[str, Any]]:
+        request = partial(self._client.member_events, ghost, room_id)
+        return await self._fetch(room_id, "members", request) or []
+
+    async def decrypt(self, ghost: str, event: dict[str, Any]) -> dict[str, Any]:
+        request = partial(self._client.decrypt, ghost, event)
+        return await self._fetch_optional(event["room_id"], "decrypt", request) or event
+
+    async def _fetch_optional(
+        self, room_id: str, kind: str, request: Callable[[], Awaitable[T | Problem]]
+    ) -> T | None:
+        """Make a request that some servers always fail, so the transaction is not retried."""
+        if (room_id, kind) in self._skipped:
+            return None
+        result = await _call_with_timeout(request())
+        if isinstance(result, Unreachable | Limited | AuthFailed):
+            self._skipped.add((room_id, kind))
+            _log.warning("optional lookup failed", kind=kind, room_id=room_id)
+        return None if isinstance(result, Problem) else result
 
     async def _fetch(
         self, room_id: str, kind: str, request: Callable[[], Awaitable[T | Problem]], key: str = ""

@@ -22,8 +22,16 @@ from corral.bridge.matrix.fields import as_dict
 _LINK: Final = re.compile(r"(?:\b[a-z][a-z0-9+.-]{0,31}://|\bwww\.|\bmailto:)\S+", re.IGNORECASE)
 _MATRIX_TO: Final = re.compile(r"https?://matrix\.to/#/((?:@|%40)[^/?#]+)", re.IGNORECASE)
 _MATRIX_URI: Final = re.compile(r"matrix:u/([^/?#]+)", re.IGNORECASE)
-_BEFORE: Final = r"(?<![\w@/:.+=-])"
-_AFTER: Final = r"(?![\w@/=+-]|[.:]\w)"
+# Scripts that put no space after a name: Thai, Lao, Tibetan, Myanmar, Khmer, Chinese, Japanese
+# and Korean. Their letters end a mention as a space would.
+_UNSPACED: Final = (
+    "\u0e00-\u109f\u1100-\u11ff\u1780-\u17ff\u3000-\u9fff\uac00-\ud7af\uf900-\ufaff"
+    "\uff61-\uffdc\U00020000-\U0003ffff"
+)
+_LETTER: Final = rf"[^\W{_UNSPACED}]"
+_AT: Final = "[@\N{FULLWIDTH COMMERCIAL AT}]"
+_BEFORE: Final = rf"(?<!{_LETTER})(?<![@/=+-])(?<![^{_UNSPACED}][:.])"
+_AFTER: Final = rf"(?![@/=+-]|[.:]?{_LETTER})"
 _FALLBACK_LINE: Final = ">"
 _FALLBACK_AUTHOR: Final = re.compile(r"> (?:\* )?<(@[^\s<>]{1,255})>")
 _NOT_SPOKEN: Final = re.compile(r"^ {0,3}>.*+|```(?s:.*?)(?:```|\Z)|`[^`\n]*+`", re.MULTILINE)
@@ -32,7 +40,9 @@ _OWN_QUOTATION: Final = re.compile(r"(?:>.*+\n)++\n++")
 _MARKDOWN_LINK: Final = re.compile(
     r"\[((?:\\.|[^\[\]\n]|\[[^\[\]\n]{0,255}+\]){1,255}+)\]\(<?([^\s()<>]{1,600}+)>?\)"
 )
-_TYPED_ADDRESS: Final = re.compile(r"@[\w.=+-]++(?::\S++)?[:,]?\s++\S")
+_TYPED_ADDRESS: Final = re.compile(
+    rf"@[\w.=+-]++(?::\S++)?[:,]?\s++\S|@[a-z0-9_.=+-]++[:,\uff0c\uff1a]?[{_UNSPACED}]"
+)
 _SEPARATOR: Final = "[:,\N{FULLWIDTH COLON}\N{FULLWIDTH COMMA}\N{IDEOGRAPHIC COMMA}]"
 FORMATTED_MAX: Final = 65_536  # characters; a whole event has no more bytes
 LABEL_MAX: Final = 255  # characters of a link's label
@@ -241,19 +251,19 @@ def _find_in_text(body: str, ghosts: Ghosts, *, typed_only: bool = False) -> lis
 
     `typed_only` requires the `@`, and reads a full user id inside a sentence as a reference.
     """
-    if (typed_only and "@" not in body) or not ghosts.by_user:
+    if (typed_only and not re.search(_AT, body)) or not ghosts.by_user:
         return []
     by_name = {ghosts.names.get(key, "").lower(): user for user, key in ghosts.by_user.items()}
     by_name |= ghosts.localparts()
     shown = _LINK.sub(" ", _NOT_SPOKEN.sub(" ", _unescape(body))).lstrip()
     name = f"(?P<name>{_any_of(by_name)})"
-    pattern = rf"{_BEFORE}@{name}(?::{re.escape(ghosts.server_name)})?{_AFTER}"
+    pattern = rf"{_BEFORE}{_AT}{name}(?::{re.escape(ghosts.server_name)})?{_AFTER}"
     named = [
         match["name"]
         for match in re.finditer(pattern, shown, re.IGNORECASE)
         if not (typed_only and match.start() and ":" in match[0])
     ]
-    front = re.match(rf"{name}[:,](?:\s|$)", shown, re.IGNORECASE)
+    front = re.match(rf"{name}(?:[:,](?:\s|$)|{_SEPARATOR}[{_UNSPACED}])", shown, re.IGNORECASE)
     if front and not typed_only:
         named.insert(0, front[1])
     # Case-insensitive matching also accepts letters such as the long s, which name nobody.
@@ -289,14 +299,19 @@ def _address_patterns(
     """Return patterns for the first mention, for those that follow it, and for a trailing one."""
     bare = {user[1:].partition(":")[0] for user in users} | set(filter(None, labels + names))
     typed = _any_of({*users, *(f"@{name}" for name in bare), *(f"@[{name}]" for name in bare)})
+    typed += "|\N{FULLWIDTH COMMERCIAL AT}" + f"(?:{_any_of(bare)})"
     certain = f"{typed}|(?-i:{_any_of(labels)})"
     server = _any_of({user.partition(":")[2] for user in users})
     # A bare name needs its colon: `scout ahead` may be the request itself.
     punctuated = rf"(?:{typed}|{_any_of(bare)})(?!:(?:{server}))(?:\s*+{_SEPARATOR}\s*|$)"
     further = certain if len(users) > 1 else typed
+    unspaced = rf"(?=\w)(?=[{_UNSPACED}])"
     patterns = (
-        *(rf"(?:{pattern})\s++(?![:,]\s)|{punctuated}" for pattern in (certain, further)),
-        rf"(?<=\s)(?:{certain}):?$",
+        *(
+            rf"(?:{pattern})\s++(?![:,]\s)|{punctuated}|(?:{pattern}){unspaced}"
+            for pattern in (certain, further)
+        ),
+        rf"(?:(?<=\s)(?:{certain})|(?<=[{_UNSPACED}\uff0c])(?:{typed})):?$",
     )
     return tuple(re.compile(pattern, re.IGNORECASE) for pattern in patterns)
 

@@ -12,7 +12,9 @@ from corral.core.text import storable
 FILE_TYPES: Final = ("m.file", "m.image", "m.audio", "m.video")
 NAME_MAX_CHARS: Final = 200
 QUOTE_MAX_CHARS: Final = 24_000
-UNREADABLE: Final = "[This is a reply to a message that could not be read.]"
+UNREADABLE: Final = "[This is a reply to a message that is unavailable.]"
+SHORTENED: Final = " [shortened] "
+POLL_TEXT: Final = "org.matrix.msc1767.text"
 _FILE_DEPTH: Final = 3  # an encrypted file's deepest field is the list `key.key_ops`
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}", re.ASCII)
 
@@ -42,12 +44,38 @@ def _prune(value: Any, depth: int) -> Any:
     return value
 
 
-def format_quote(author: object, content: Mapping[str, Any]) -> str:
-    """Format a message as a Markdown quotation with its author."""
-    body = content.get("body")
-    if not isinstance(body, str) or not as_text(author):
-        return UNREADABLE
-    text = storable(mentions.without_fallback(body) if "m.relates_to" in content else body)
+def format_quote(author: object, content: Mapping[str, Any], max_bytes: int = 2**31) -> str:
+    """Format a message as a Markdown quotation with its author, shortened to fit."""
+    text = extract_text(content)
+    if text is None or not as_text(author):
+        return UNREADABLE if len(UNREADABLE) <= max_bytes else ""
     if len(text) > QUOTE_MAX_CHARS:
-        text = f"{text[:QUOTE_MAX_CHARS]} [shortened]"
-    return "\n> ".join([f"Quoted message from {author}:", *text.splitlines()])
+        text = shorten(text, len(text[:QUOTE_MAX_CHARS].encode()))
+    heading = f"Quoted message from {author}:"
+    lines = "".join(f"\n> {line}" for line in text.splitlines())
+    free_bytes = max_bytes - len(heading.encode())
+    return heading + shorten(lines, free_bytes) if free_bytes > 2 * len(SHORTENED) else ""
+
+
+def extract_text(content: Mapping[str, Any]) -> str | None:
+    """Return the text of a message that is shown to an agent."""
+    body = content.get("body", content.get(POLL_TEXT))
+    if not isinstance(body, str):
+        return None
+    return add_location(
+        storable(mentions.without_fallback(body) if "m.relates_to" in content else body), content
+    )
+
+
+def add_location(text: str, content: Mapping[str, Any]) -> str:
+    uri = as_text(content.get("geo_uri")) if content.get("msgtype") == "m.location" else None
+    return f"{text}\n{uri}".lstrip() if uri and uri not in text else text
+
+
+def shorten(text: str, max_bytes: int) -> str:
+    """Cut out the middle: a follow-up refers to the end as often as to the beginning."""
+    data = text.encode()
+    if len(data) <= max_bytes:
+        return text
+    half = (max_bytes - len(SHORTENED)) // 2
+    return data[:half].decode(errors="ignore") + SHORTENED + data[-half:].decode(errors="ignore")

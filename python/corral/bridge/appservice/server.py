@@ -41,6 +41,7 @@ from corral.bridge.incoming import (
     Classified,
     Committed,
     Conflict,
+    Edit,
     EncryptedEvents,
     Ignored,
     Incoming,
@@ -221,7 +222,7 @@ class Intake:
 
     async def _with_power(self, item: Classified) -> Classified:
         """Look up whether the sender may cancel for others. A timeout means no."""
-        if not isinstance(item, Cancel) or self._powerful is None:
+        if not isinstance(item, Cancel | Redaction) or self._powerful is None:
             return item
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(POWER_TIMEOUT_S):
@@ -231,7 +232,7 @@ class Intake:
     def _record_commit(self, incoming: Incoming, committed: Committed) -> None:
         for answer in committed.answers:
             self._policy.refund(answer, self._options.clock())
-        if any(isinstance(item, RoomNotice | Cancel) for item in incoming.classified):
+        if any(isinstance(item, RoomNotice | Cancel | Edit) for item in incoming.classified):
             self._noticed()
         meanings = Counter(
             item.reason if isinstance(item, Ignored | Refusal) else type(item).__name__.lower()

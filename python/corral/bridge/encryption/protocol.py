@@ -17,6 +17,7 @@ import vodozemac
 from vodozemac import Account, Curve25519PublicKey, GroupSession, InboundGroupSession, Session
 
 from corral.bridge.encryption.attachments import from_base64, to_base64
+from corral.bridge.matrix.fields import DECRYPTED
 
 OLM: Final = "m.olm.v1.curve25519-aes-sha2"
 MEGOLM: Final = "m.megolm.v1.aes-sha2"
@@ -349,4 +350,4 @@ def decrypt_event(session: InboundGroupSession, room_id: str, event: Json) -> Js
     content = section(payload, "content")
     if relation := section(event, "content", RELATION):
         content[RELATION] = relation
-    return event | {"type": read_identifier(payload, "type"), "content": content}
+    return event | {"type": read_identifier(payload, "type"), "content": content, DECRYPTED: True}

@@ -89,13 +89,11 @@ class EncryptingRooms(MatrixRooms):
         ready = await self._with_keys(ghost, lambda keys: keys.olm.wait_until_ready())
         return ready if isinstance(ready, Problem) else await super().accept(ghost, room_id, via)
 
-    async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any] | Problem:
-        """Fetch an event, decrypted if its key is known."""
-        event = await super().event(ghost, room_id, event_id)
-        if not isinstance(event, dict) or event.get("type") != ENCRYPTED:
+    async def decrypt(self, ghost: str, event: dict[str, Any]) -> dict[str, Any] | Problem:
+        """Decrypt an event if its key is known."""
+        if event.get("type") != ENCRYPTED:
             return event
-        placed = event | {"room_id": room_id}
-        decrypted = await self._with_keys(ghost, lambda _: self.encryption.decrypt(placed))
+        decrypted = await self._with_keys(ghost, lambda _: self.encryption.decrypt(event))
         return event if isinstance(decrypted, Failure) else decrypted
 
     async def _with_keys(self, ghost: str, work: Callable[[Ghost], Awaitable[T]]) -> T | Problem:

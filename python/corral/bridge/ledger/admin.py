@@ -110,6 +110,8 @@ async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
 def explain_job(row: Row) -> list[str]:
     """Describe a job's state and the next step, one sentence per line."""
     lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
+    if row.get("merged"):
+        lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")
     if row["waits_for"]:
         lines.append(f"It waits for the older job {row['waits_for']} of its room.")
     lines += _describe_call(row)
@@ -167,8 +169,9 @@ def _describe_ended_job(row: Row) -> list[str]:
     lines = [f"It ended {row['terminal_at']}: {row['reason']}."]
     if row["error_code"]:
         lines.append(f"Cause: {row['error_code']}.")
-    if row["canceled_by"]:
-        lines.append(f"It was canceled by {row['canceled_by']}, before the agent was called.")
+    if row["canceled_by"] and row["reason"] in ("canceled", "task_canceled"):
+        when = "" if row["task_id"] else ", before the agent was called"
+        lines.append(f"It was canceled by {row['canceled_by']}{when}.")
     shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
     if shown_as:
         lines.append(f"The result was posted as {shown_as}.")

@@ -164,7 +164,7 @@ class LedgerAdmission:
         if several:
             await connection.execute(SQL["begin"])
         written = await self._write_jobs(connection, incoming, plan, known.admissions, epoch)
-        written = written and await self._lock_asking_jobs(connection, plan)
+        written = written and await self._lock_jobs(connection, plan)
         if written and epoch:
             await _record_conflict(connection, incoming, "epoch")
         if written and several:
@@ -198,10 +198,13 @@ class LedgerAdmission:
         return written is not None
 
     @staticmethod
-    async def _lock_asking_jobs(connection: Any, plan: Plan) -> bool:
-        """Lock the jobs that get an answer. If one has moved on, the plan must be made again."""
-        jobs = {new.job_id for new in plan.controls if new.kind is ControlKind.CONTINUATION}
-        return not jobs or len(await connection.fetch(SQL["still_asking"], list(jobs))) == len(jobs)
+    async def _lock_jobs(connection: Any, plan: Plan) -> bool:
+        """Lock the jobs whose state the plan relies on. If one has moved on, plan again."""
+        asking = {new.job_id for new in plan.controls if new.kind is ControlKind.CONTINUATION}
+        for statement, jobs in (("still_asking", asking), ("still_waiting", plan.waiting)):
+            if jobs and len(await connection.fetch(SQL[statement], list(jobs))) != len(jobs):
+                return False
+        return True
 
     async def _write_rest(self, connection: Any, plan: Plan) -> list[str]:
         """Write the rest of the plan, and return the jobs that a redaction ended."""
@@ -261,6 +264,8 @@ def _log_plan(txn_id: str, plan: Plan, epoch: int, redacted: list[str]) -> None:
         audit.log_conflict(txn_id, "epoch")
     audit.log_admission(txn_id, plan)
     audit.log_redactions(redacted)
+    for job_id, event_id in plan.edited:
+        audit.log_edit(job_id, event_id)
 
 
 async def drain(admission: LedgerAdmission) -> None:

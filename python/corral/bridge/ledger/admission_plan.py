@@ -5,7 +5,7 @@ so the same events may have a different age, be redacted or be missing.
 """
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -23,6 +23,7 @@ from corral.bridge.incoming import (
     Cancel,
     Conflict,
     Continuation,
+    Edit,
     Incoming,
     Mention,
     Redaction,
@@ -54,6 +55,7 @@ class OpenJob:
     answered: bool = False  # its current question has a pending answer
     earlier: tuple[str, ...] = ()  # events of its earlier questions and their answers
     asked_s: float | None = None  # age of its current question
+    merged: Sequence[str] = ()  # later messages that share its turn
 
     @classmethod
     def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
@@ -68,11 +70,14 @@ class OpenJob:
         return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
 
     def addressed_by(self, event: Mention) -> bool:
-        """Whether a message is in this job's thread, replies to it, or is in its direct chat."""
+        """Whether the asker's message refers to this job, or is in its direct chat."""
         asker = self.room_id, self.sender, self.ghost
-        return asker == (event.room_id, event.sender, event.ghost) and (
-            event.direct
-            or event.reply_to in self.ours
+        same = asker == (event.room_id, event.sender, event.ghost)
+        return same and (event.direct or self.is_referenced_by(event))
+
+    def is_referenced_by(self, event: Mention) -> bool:
+        return (
+            event.reply_to in self.ours
             or self.answers_in(event.thread_root)
             or self.answers_in(event.quoted_thread)
         )
@@ -143,7 +148,7 @@ class Plan:
 
     jobs: list[NewJob] = field(default_factory=list)
     controls: list[NewControl] = field(default_factory=list)
-    answered: list[bytes] = field(default_factory=list)  # mentions that answered a question
+    answered: list[bytes] = field(default_factory=list)  # keys of answers, edits and stop words
     # Cancellations of unclaimed jobs. Each becomes a control if its job is claimed meanwhile.
     canceled: list[NewControl] = field(default_factory=list)
     redacted: list[str] = field(default_factory=list)  # event ids
@@ -152,12 +157,15 @@ class Plan:
     notices: list[RoomNotice] = field(default_factory=list)
     detailed: list[NewJob] = field(default_factory=list)  # jobs with files or a context key
     answers: list[Mention] = field(default_factory=list)
+    edits: list[Edit] = field(default_factory=list)
+    edited: list[tuple[str, str]] = field(default_factory=list)  # job and edit, once written
+    waiting: set[str] = field(default_factory=set)  # jobs that must still be unclaimed
 
     @property
     def jobs_alone(self) -> bool:
         """Whether the plan writes only the transaction and its new jobs."""
         older = self.controls or self.answered or self.canceled or self.redacted
-        return not (older or self.notices or self.detailed)
+        return not (older or self.edits or self.notices or self.detailed)
 
     def job_columns(self) -> list[list[Any]]:
         """The arrays of the statement `admit`, from the seventh parameter on."""
@@ -195,14 +203,18 @@ def build_query(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[s
     """The parameters of the statement `read_admission_state`."""
     items = [item.mention if isinstance(item, Refusal) else item for item in incoming.classified]
     mentions = [item for item in items if isinstance(item, Mention)]
-    controls = [item for item in items if isinstance(item, Cancel | Continuation)]
+    controls = [item for item in items if isinstance(item, Cancel | Continuation | Redaction)]
+    keyed: list[Mention | Cancel]
+    keyed = [*mentions, *(item for item in controls if isinstance(item, Cancel) and item.ghost)]
+    keys = [ids.mention_key(item.event_id, item.ghost) for item in keyed]
+    edits = [item for item in items if isinstance(item, Edit)]
     return (
         incoming.txn_id,
-        [ids.mention_key(mention.event_id, mention.ghost) for mention in mentions],
+        keys + [ids.mention_key(edit.event_id, edit.mention.ghost) for edit in edits],
         [mention.event_id for mention in mentions],
         list({item.room_id for item in mentions} | {item.room_id for item in controls}),
         bool(controls)
-        or any(item.thread_root or item.reply_to or item.direct for item in mentions),
+        or any(item.thread_root or item.reply_to or item.answer_only for item in mentions),
     )
 
 
@@ -258,8 +270,10 @@ class _Planner:
                     self._plan.notices.append(item)
                 case Cancel():
                     self._plan_cancel(item)
-                case Redaction():  # a target in the same transaction is admitted, then denied
-                    self._plan.redacted.append(item.target)
+                case Redaction():
+                    self._plan_redaction(item)
+                case Edit() if self._take_key(item.event_id, item.mention.ghost):
+                    self._plan.edits.append(item)
                 case _:
                     self._plan.ignored += 1
         return self._plan
@@ -274,19 +288,32 @@ class _Planner:
         if refused in _MAY_ANSWER and mention.may_answer and self._plan_answer(mention):
             self._plan.answers.append(mention)
             return
+        if refused in _MAY_ANSWER and mention.answer_only:
+            asked = {job.sender for job in self._asking_jobs(mention)}
+            foreign = asked and mention.sender not in asked
+            refused = Reason.NOT_THE_ASKER if foreign else Reason.ANSWER_NOT_DELIVERED
         reason = refused or self._queue.admit(mention.room_id)
         self._plan.denied += reason is not None
         job_id = ids.job(mention.event_id, mention.ghost)
         self._plan.jobs.append(NewJob(job_id, mention, reason))
-        if mention.attachments or mention.context_key:
+        if mention.attachments or mention.context_key or mention.mergeable:
             self._plan.detailed.append(self._plan.jobs[-1])
+
+    def _asking_jobs(self, message: Mention) -> list[OpenJob]:
+        place = State.AWAITING_INPUT, message.room_id, message.ghost
+        return [job for job in self._known.jobs if (job.state, job.room_id, job.ghost) == place]
 
     def _plan_answer(self, event: Mention) -> bool:
         """Plan the message as the answer to an open question, if it is one."""
-        for job in self._known.jobs:
-            if job.state is State.AWAITING_INPUT and job.addressed_by(event):
+        asking = [job for job in self._asking_jobs(event) if job.sender == event.sender]
+        for job in asking:
+            if job.is_referenced_by(event):
                 return self._answer_job(job, event)
-        return False
+        # Outside a thread, any message to the agent answers the sender's only open question.
+        if len(asking) != 1 or event.thread_root or event.quotes_question:
+            return False
+        saw_question = event.age_s is not None and not asking[0].asked_after(event)
+        return (saw_question or event.direct) and self._answer_job(asking[0], event)
 
     def _answer_job(self, job: OpenJob, event: Mention) -> bool:
         kind, stale = ControlKind.CONTINUATION, job.asked_after(event)
@@ -307,29 +334,56 @@ class _Planner:
 
     def _plan_cancel(self, cancel: Cancel) -> None:
         """Cancel every job of the target: one message can address several agents."""
+        if cancel.ghost and not self._take_key(cancel.event_id, cancel.ghost):
+            self._plan.ignored += 1
+            return
         done = False
         for new in self._plan.jobs:  # admitted in this transaction
             mention = new.mention
             named = (mention.event_id, mention.sender) == (cancel.target, cancel.sender)
-            if named and new.reason is None:
+            if named and new.reason is None and cancel.applies_to(mention.ghost):
                 self._plan.canceled.append(
                     _make_control(new.job_id, 0, ControlKind.CANCEL, cancel, "")
                 )
                 done = True
         for job in self._known.jobs:
-            named = cancel.target in {job.event_id, job.thread_root} or cancel.target in job.ours
+            named = cancel.target in (job.event_id, job.thread_root, *job.ours, *job.merged)
             allowed = job.sender == cancel.sender or (cancel.by_power and self._by_power)
-            if named and allowed and job.room_id == cancel.room_id:
+            if named and allowed and job.room_id == cancel.room_id and cancel.applies_to(job.ghost):
                 done |= self._cancel_job(job, cancel)
         self._plan.ignored += not done
         if cancel.otherwise and not done:
             self._plan.notices.append(cancel.otherwise)
+
+    def _plan_redaction(self, redaction: Redaction) -> None:
+        """Drop a waiting job silently, even one of this transaction. Cancel a running one."""
+        self._plan.redacted.append(redaction.target)
+        source = redaction.event_id, redaction.room_id, redaction.sender
+        for job in self._known.jobs:
+            if job.room_id != redaction.room_id:
+                continue
+            waits = job.state is State.PENDING and not job.leased
+            allowed = job.sender == redaction.sender or (redaction.by_power and self._by_power)
+            if waits and redaction.target == job.event_id:
+                self._plan.waiting.add(job.job_id)
+            elif allowed and redaction.target in (job.event_id, *job.merged):
+                self._cancel_job(job, Cancel(*source, redaction.target, redaction.position))
+
+    def _take_key(self, event_id: str, ghost: str) -> bool:
+        """Mark an event that makes no job as seen. False if it was seen before."""
+        key = ids.mention_key(event_id, ghost)
+        if key in self._taken:
+            return False
+        self._taken.add(key)
+        self._plan.answered.append(key)
+        return True
 
     def _cancel_job(self, job: OpenJob, cancel: Cancel) -> bool:
         kind = ControlKind.CANCEL
         control = _make_control(job.job_id, job.input_generation, kind, cancel, "")
         if job.state is State.PENDING and not job.leased:
             self._plan.canceled.append(control)
+            self._plan.waiting.add(job.job_id)
             return True
         if job.state is State.REPLY_PENDING or not control_fits(kind, job.controls, self._limits):
             return False

@@ -78,3 +78,11 @@ def log_job_end(job: Job) -> None:
         event_id=job.event_id, message_id=job.message_id, task_id=job.task_id,
         primary_event_id=job.primary_event_id, attempts=job.attempts,
     )  # fmt: skip
+
+
+def log_merge(job_id: str, merged: Iterable[str]) -> None:
+    logs.info_each(_log, "merged", [{"job_id": other, "into": job_id} for other in merged])
+
+
+def log_edit(job_id: str, event_id: str) -> None:
+    _log.info("edited", job_id=job_id, event_id=event_id)

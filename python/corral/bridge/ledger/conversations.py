@@ -5,12 +5,15 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge.incoming import NoticeKind, RoomNotice, pack_attachments
+from corral.bridge import ids
+from corral.bridge.incoming import Edit, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
 from corral.core.sqlfiles import load_sql
+from corral.core.text import storable
 
 SQL: Final = load_sql("corral.bridge", "sql/conversations.sql")
+_INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +29,7 @@ class Link:
     request: str | None = None  # the event of a job that is still open
     unrecorded: bool = False  # the ghost may have sent an event that has no link yet
     asking: bool = False  # the job waits for an answer
+    waiting_s: float | None = None  # age of a job that has not started
 
 
 class Conversations:
@@ -39,6 +43,14 @@ class Conversations:
         rows = await self._ledger.fetch(SQL["links"], list(event_ids), list(room_ids))
         return [Link(*row) for row in rows]
 
+    async def recipients(self, event_id: str, sender: str, room_id: str) -> dict[str, bool]:
+        """Return the agents that got a message, each with whether the message still waits."""
+        rows = await self._ledger.fetch(SQL["recipients"], event_id, sender, room_id)
+        return {row[0]: row[1] for row in rows}
+
+    async def latest_turn(self, room_id: str, ghost: str, anchor: str | None) -> Any:
+        return await self._ledger.fetchrow(SQL["latest_turn"], room_id, ghost, anchor)
+
     async def knows_room(self, room_id: str) -> bool:
         return bool(await self._ledger.fetchval(SQL["knows_room"], room_id))
 
@@ -48,10 +60,12 @@ class Conversations:
 
 
 async def write(connection: Any, plan: Plan) -> None:
-    """Store a plan's attachments, context keys and notices, inside the admission's transaction."""
+    """Store a plan's files, context keys, edits and notices, in the admission's transaction."""
     for job in plan.detailed:
         details = pack_attachments(job.mention.attachments), job.mention.context_key
-        await connection.execute(SQL["job_details"], job.job_id, *details)
+        await connection.execute(SQL["job_details"], job.job_id, *details, job.mention.mergeable)
+    for edit in plan.edits:
+        await _write_edit(connection, edit, plan)
     for control in plan.controls:
         if control.attachments:
             await connection.execute(
@@ -64,6 +78,17 @@ async def write(connection: Any, plan: Plan) -> None:
         )  # fmt: skip
         if added:
             await _apply(connection, notice, plan)
+
+
+async def _write_edit(connection: Any, edit: Edit, plan: Plan) -> None:
+    request = edit.mention
+    job_id = ids.job(request.event_id, request.ghost)
+    version = storable(request.prompt), pack_attachments(request.attachments), edit.sent_ms
+    await connection.execute(_INTAKE["lock_job"], job_id)
+    if await connection.fetchval(_INTAKE["edit"], job_id, request.sender, *version):
+        plan.edited.append((job_id, edit.event_id))
+    elif edit.otherwise:
+        plan.notices.append(edit.otherwise)
 
 
 async def _apply(connection: Any, notice: RoomNotice, plan: Plan) -> None:

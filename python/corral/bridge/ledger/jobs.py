@@ -68,6 +68,8 @@ class Job:
     expires: bool = False
     took_s: float = 0.0  # from admission to the result
     partial_txn_id: str | None = None  # of a partial edit whose outcome is unknown
+    canceled_by: str | None = None
+    mergeable: bool = False
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

@@ -66,6 +66,15 @@ class LeasedJob:
 
     # ---- the call and its task
 
+    async def read_followers(self) -> list[Job]:
+        """Return the jobs that wait behind this one in its conversation, in order."""
+        return [Job.of(row) for row in await self._ledger.fetch(SQL["followers"], self.job.job_id)]
+
+    async def merge(self, jobs: Sequence[Job], *, prompt: str, attachments: str | None) -> None:
+        """Take over the messages of these jobs, unless one has changed since it was read."""
+        versions = [job.job_id for job in jobs], [job.generation for job in jobs]
+        await self.change("merge", *versions, prompt, attachments)
+
     async def prepare_call(self, *, task_timeout_s: float, context_id: str | None) -> None:
         await self.change("prepare", timedelta(seconds=task_timeout_s), context_id)
 

@@ -32,7 +32,7 @@ from mautrix.types import (
 
 from corral.bridge.matrix import sync
 from corral.bridge.matrix.api import Api, HomeserverError
-from corral.bridge.matrix.fields import as_dict, as_int, as_list
+from corral.bridge.matrix.fields import as_dict, as_int, as_list, is_event_of
 from corral.bridge.matrix.messages import OUR_ID
 from corral.bridge.ports import (
     AuthFailed,
@@ -304,7 +304,50 @@ class MatrixRooms:
     # ------------------------------------------------------------ timelines
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any] | Problem:
-        return await self._get(ghost, Path.v3.rooms[room_id].event[event_id])
+        """Fetch an event of this room, decrypted if possible."""
+        event = await self._get(ghost, Path.v3.rooms[room_id].event[event_id])
+        if not isinstance(event, dict):
+            return event
+        if not is_event_of(event, room_id) or event["event_id"] != event_id:
+            return Forbidden("wrong_event")
+        return await self.decrypt(ghost, event)
+
+    async def decrypt(self, ghost: str, event: dict[str, Any]) -> dict[str, Any] | Problem:
+        """Return the event as it is. A subclass that has keys decrypts it."""
+        return event
+
+    async def context(
+        self, ghost: str, room_id: str, event_id: str, types: Sequence[str], limit: int
+    ) -> dict[str, Any] | Problem:
+        """Return `events_before` an event, newest first, and with `limit` 0 the `state` at it."""
+        only = {"types": list(types), "lazy_load_members": limit > 0}
+        query = {"limit": str(2 * limit), "filter": json.dumps(only)}
+        response = await self._get(ghost, Path.v3.rooms[room_id].context[event_id], query)
+        if not isinstance(response, dict):
+            return response
+        return {
+            key: [event for event in as_list(response.get(key)) if is_event_of(event, room_id)]
+            for key in ("events_before", "state")
+        }
+
+    async def edits(
+        self, ghost: str, room_id: str, event_id: str
+    ) -> list[dict[str, Any]] | Problem:
+        """Return an event's latest edits. Without `/relations`, recent events are searched."""
+        query = {"dir": "b", "limit": str(self.options.find_page_events)}
+        path = Path.v1.rooms[room_id].relations[event_id]["m.replace"]
+        page = await self._get(ghost, path, query)
+        if not isinstance(page, dict):
+            page = await self._get(ghost, Path.v3.rooms[room_id].messages, query)
+        if not isinstance(page, dict):
+            return page
+        wanted = {"rel_type": "m.replace", "event_id": event_id}
+        return [
+            event
+            for event in as_list(page.get("chunk"))
+            if is_event_of(event, room_id)
+            and all(as_dict(event, "content", "m.relates_to").get(k) == wanted[k] for k in wanted)
+        ]
 
     async def since_invitation(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
         """Return the latest events since the ghost was invited, oldest first."""

@@ -19,11 +19,15 @@ _TEXTS: Final[Mapping[str, str]] = {
         "- `!agents`: list the agents you can use\n"
         "- `!status`: show this room's open requests\n"
         "- `!new`: start a new conversation (your first message may follow it)\n"
-        "- `!cancel`: cancel your request (or react to it with \N{CROSS MARK})\n"
+        "- `!cancel` or `stop`: cancel your request (or react to it with \N{CROSS MARK})\n"
         "- `!help`: show this text"
     ),
     NoticeKind.NEW: "Started a new conversation with {name}.",
     NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
+    NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
+    NoticeKind.REACTION_UNENCRYPTED: (
+        "Reactions are not encrypted, so they cannot answer in this room. Reply with yes or no."
+    ),
     NoticeKind.ENCRYPTED: NOTICES[Reason.ROOM_ENCRYPTED],
 }
 _STATES: Final = {

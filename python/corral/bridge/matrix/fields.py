@@ -5,6 +5,7 @@ from typing import Any, Final
 from corral.core.text import is_storable
 
 ID_MAX_BYTES: Final = 255  # the specification's limit for event, room and user ids
+DECRYPTED: Final = "corral.decrypted"  # set on an event that the bridge has decrypted
 
 
 def as_dict(value: object, *path: str) -> dict[str, Any]:
@@ -33,3 +34,10 @@ def as_id(value: object) -> str | None:
 def as_int(value: object) -> int | None:
     """Return `value` if it is an integer in the range that Matrix allows."""
     return value if type(value) is int and abs(value) < 2**53 else None
+
+
+def is_event_of(event: object, room_id: str) -> bool:
+    """Whether an event is well formed and in this room. Some servers return any room's events."""
+    values = as_dict(event)
+    named = all(as_id(values.get(key)) for key in ("event_id", "sender", "type"))
+    return named and values.get("room_id") == room_id

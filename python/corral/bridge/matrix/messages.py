@@ -15,6 +15,7 @@ from corral.bridge.ports import Artifact, Content, Place
 
 OUR_ID: Final = "corral.id"
 AUTOMATED: Final = "org.matrix.msc1767.automated"
+SEPARATE: Final = "corral.separate"  # a request with this field is never merged with others
 PARTIAL: Final = "corral.partial"  # marks an event that is not the final reply
 CONTINUED: Final = "corral.continued"  # marks a reply's event that another part or a file follows
 # An event may have 65,536 bytes. Encryption adds a third, and relations and ids need some.
@@ -29,6 +30,7 @@ _ROOM_PING: Final = re.compile(r"@(?=room\b)", re.IGNORECASE)
 
 PLACEHOLDER: Final = "Working on it …"
 FAILED: Final = "The agent reports that it failed."
+CANCELED_BY: Final = "Canceled by"
 HOW_TO_ANSWER: Final = "(Reply to this message to answer.)"
 QUESTION_ENDINGS: Final = (HOW_TO_ANSWER, "(Answer in this thread.)")  # also release 0.1's
 WAITING_SIGN: Final = "\N{HOURGLASS WITH FLOWING SAND}"
@@ -81,6 +83,8 @@ NOTICES: Final[Mapping[Reason, str]] = {
         "I cannot read or answer messages in this encrypted room. Use an unencrypted room, or ask"
         " the operator to turn on encryption for the bridge."
     ),
+    Reason.NOT_THE_ASKER: "This message was not applied: only the person who asked can answer.",
+    Reason.MERGED: "This message is answered together with your earlier one.",
     Reason.UNDECRYPTABLE: (
         "I could not decrypt this message because its key did not arrive. Please send it again. "
         "If that fails too, let your client send to unverified sessions, or reset the room's "
@@ -114,10 +118,10 @@ class RoomContents:
         ]
 
     def notice(self, place: Place, reason: str, *, our_id: str) -> Content:
-        return _notify(_m_notice(_text_of(reason), our_id) | _reply_to(place), place)
+        return _notify(_m_notice(_text_of(reason, place), our_id) | _reply_to(place), place)
 
     def edit_notice(self, place: Place, primary: str, reason: str, *, our_id: str) -> Content:
-        return _notify(_edit_content(_text_of(reason), primary, our_id), place)
+        return _notify(_edit_content(_text_of(reason, place), primary, our_id), place)
 
     def placeholder(self, place: Place, *, our_id: str) -> Content:
         return _m_notice(PLACEHOLDER, our_id) | _reply_to(place)
@@ -242,7 +246,10 @@ def _without_room_ping(content: dict[str, Any]) -> dict[str, Any]:
     return defused if grown < FALLBACK_CHARS else content | {"msgtype": "m.notice"}
 
 
-def _text_of(reason: str) -> str:
+def _text_of(reason: str, place: Place) -> str:
+    if place.canceled_by and reason in (Reason.CANCELED, Reason.TASK_CANCELED):
+        by = place.canceled_by if place.canceled_by.startswith("@") else "the operator"
+        return f"{CANCELED_BY} {by}."
     return NOTICES[Reason(reason) if reason in NOTICES else Reason.RETRIES_EXHAUSTED]
 
 

@@ -6,9 +6,10 @@ SELECT EXISTS (SELECT FROM bridge_access WHERE open_by_default);
 -- name: links
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
-SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 FROM (
+SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2,
+       waiting_s FROM (
     SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
-           false AS unrecorded, 0 AS rank, used_at
+           false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s
       FROM bridge_links WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
@@ -16,14 +17,34 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
            state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
                OR EXISTS (SELECT FROM bridge_delegation_controls AS c
                            WHERE c.job_id = d.job_id AND c.state = 'prepared'),
-           1 + (state = 'awaiting_input')::integer, created_at
+           1 + (state = 'awaiting_input')::integer, created_at,
+           CASE WHEN state = 'pending'
+                THEN extract(epoch FROM statement_timestamp() - created_at)::float8 END
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
     UNION ALL
-    SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at
+    SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL
       FROM bridge_room_notices
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
+
+-- name: recipients
+-- The agents that got the message $1 of sender $2 in room $3, as a request or as an answer, and
+-- whether it still waits.
+SELECT ghost, state = 'pending' FROM bridge_delegations
+ WHERE event_id = $1 AND sender = $2 AND room_id = $3
+UNION
+SELECT d.ghost, false FROM bridge_delegation_controls AS c JOIN bridge_delegations AS d USING (job_id)
+ WHERE c.kind = 'continuation' AND c.source_event = $1 AND c.sender = $2 AND d.room_id = $3;
+
+-- name: latest_turn
+-- The last job that reached agent $2 in room $1; if $3 is set, of those that this event belongs to.
+SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS reply,
+       extract(epoch FROM statement_timestamp() - terminal_at)::float8 AS ended_s
+  FROM bridge_delegations
+ WHERE coalesce(moved_to, room_id) = $1 AND ghost = $2 AND attempts > 0
+   AND ($3::text IS NULL OR $3 IN (thread_root, event_id, primary_event_id, edit_event_id))
+ ORDER BY seq DESC LIMIT 1;
 
 -- name: knows_room
 SELECT EXISTS (SELECT FROM bridge_contexts WHERE room_id = $1)
@@ -37,7 +58,7 @@ SELECT unnest(event_ids) FROM bridge_appservice_transactions
  WHERE committed_at > statement_timestamp() - $2::interval;
 
 -- name: job_details
-UPDATE bridge_delegations SET attachments = $2, context_key = $3
+UPDATE bridge_delegations SET attachments = $2, context_key = $3, mergeable = $4
  WHERE job_id = $1 AND terminal_at IS NULL;
 
 -- name: control_attachments

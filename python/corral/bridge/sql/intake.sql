@@ -11,7 +11,8 @@ COMMIT;
 ROLLBACK;
 
 -- name: read_admission_state
--- $1 transaction id, $2 digests of mentions, $3 event ids, $4 rooms, $5 whether to return open jobs
+-- $1 transaction id, $2 digests of mentions, $3 event ids, $4 rooms, $5 whether to return all of
+-- their open jobs, or only those that wait for an answer
 SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
        (SELECT array_agg(mention) FROM bridge_seen WHERE mention = ANY ($2::bytea[])) AS seen,
        (SELECT array_agg(event_id) FROM bridge_processed_events
@@ -25,7 +26,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
            SELECT room_id, count(*) AS queued FROM bridge_delegations
             WHERE terminal_at IS NULL AND room_id = ANY ($4::text[]) GROUP BY room_id
        ) AS rooms) AS rooms,
-       CASE WHEN $5::boolean THEN (
+       (
            SELECT json_agg(json_build_object(
                'job_id', job_id, 'event_id', event_id, 'sender', sender,
                'room_id', coalesce(moved_to, room_id),
@@ -35,6 +36,7 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                'ours', (SELECT array_agg(event_id) FROM bridge_delegation_controls AS c
                          WHERE c.job_id = d.job_id AND c.event_id IS NOT NULL)
                        || primary_event_id,
+               'merged', ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id),
                'controls', (SELECT count(*) FROM bridge_delegation_controls AS c
                              WHERE c.job_id = d.job_id),
                'answered', EXISTS (SELECT FROM bridge_delegation_controls AS c
@@ -55,7 +57,8 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
            ) ORDER BY seq)
              FROM bridge_delegations AS d
             WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($4::text[])
-       ) END AS jobs
+              AND ($5::boolean OR state = 'awaiting_input')
+       ) AS jobs
   FROM (SELECT 1) AS one
   LEFT JOIN LATERAL (
       SELECT epoch, body_digest, event_ids, event_digests FROM bridge_appservice_transactions
@@ -109,9 +112,11 @@ SELECT id, pg_notify('bridge_work', '') FROM txn;
 NOT EXISTS (SELECT FROM bridge_appservice_transactions WHERE txn_id = $2::text);
 
 -- name: new_mentions
--- Likewise, for `admit`.
+-- Likewise, for `admit`. A mention by someone who has been asked a question may be its answer.
 NOT EXISTS (SELECT FROM bridge_seen WHERE mention = ANY ($17::bytea[]))
-AND NOT EXISTS (SELECT FROM bridge_processed_events WHERE event_id = ANY ($8::text[]));
+AND NOT EXISTS (SELECT FROM bridge_processed_events WHERE event_id = ANY ($8::text[]))
+AND NOT EXISTS (SELECT FROM bridge_delegations
+                 WHERE terminal_at IS NULL AND state = 'awaiting_input' AND sender = ANY ($11::text[]));
 
 -- name: answered
 -- Mark mentions that became controls as seen, so that a redelivery does not turn them into jobs.
@@ -121,6 +126,29 @@ INSERT INTO bridge_seen SELECT unnest($1::bytea[]) ON CONFLICT DO NOTHING;
 -- Lock the jobs that get an answer. One that stopped waiting since `read_admission_state` is not returned.
 SELECT job_id FROM bridge_delegations
  WHERE job_id = ANY ($1::text[]) AND state = 'awaiting_input' FOR UPDATE;
+
+-- name: still_waiting
+-- Likewise for jobs that the plan ends at once: one may have been claimed or merged.
+SELECT job_id FROM bridge_delegations
+ WHERE job_id = ANY ($1::text[]) AND state = 'pending' AND lease_owner IS NULL FOR UPDATE;
+
+-- name: edit
+-- Give job $1 of sender $2 the prompt $3 and files $4 of an edit from time $5, unless it has a
+-- later one. The new generation fences a worker that is about to send the old text. No row means
+-- that the text was possibly sent, or is part of a merged turn. Run `lock_job` first, so that
+-- a merge in progress is seen.
+UPDATE bridge_delegations AS d
+   SET prompt = CASE WHEN edited_ms > $5 THEN prompt ELSE $3 END,
+       attachments = CASE WHEN edited_ms > $5 THEN attachments ELSE $4 END,
+       edited_ms = greatest(edited_ms, $5), generation = generation + 1,
+       lease_owner = NULL, lease_expires_at = NULL
+ WHERE job_id = $1 AND sender = $2
+   AND state IN ('pending', 'a2a_prepared') AND attempts = never_left
+   AND NOT EXISTS (SELECT FROM bridge_delegations WHERE merged_into = d.job_id)
+RETURNING job_id, pg_notify('bridge_work', '');
+
+-- name: lock_job
+SELECT FROM bridge_delegations WHERE job_id = $1 FOR UPDATE;
 
 -- name: control
 -- Add controls from arrays, in order. Their jobs are locked, so that none ends meanwhile.
@@ -140,10 +168,13 @@ WITH parent AS (
       JOIN parent USING (job_id)
      ORDER BY ord
     ON CONFLICT DO NOTHING
-    RETURNING job_id
+    RETURNING job_id, kind, sender
 ), due AS (
-    UPDATE bridge_delegations AS d SET due_at = statement_timestamp()
-      FROM (SELECT DISTINCT job_id FROM added) AS a WHERE d.job_id = a.job_id
+    UPDATE bridge_delegations AS d
+       SET due_at = statement_timestamp(), canceled_by = coalesce(canceled_by, a.by)
+      FROM (SELECT job_id, min(sender) FILTER (WHERE kind = 'cancel') AS by
+              FROM added GROUP BY job_id) AS a
+     WHERE d.job_id = a.job_id
     RETURNING d.job_id
 )
 SELECT count(*), count(pg_notify('bridge_work', job_id)) FROM due;

@@ -27,6 +27,40 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
 RETURNING *;
 
+-- name: followers
+SELECT later.* FROM bridge_delegations AS head
+  JOIN bridge_delegations AS later
+    ON later.terminal_at IS NULL AND later.room_id = head.room_id AND later.seq > head.seq
+   AND later.ghost = head.ghost AND later.context_key IS NOT DISTINCT FROM head.context_key
+ WHERE head.job_id = $1 AND later.state = 'pending' ORDER BY later.seq;
+
+-- name: merge
+-- End the jobs $4, at generations $5, as merged into this one, which gets the prompt $6 and the
+-- files $7. If one of them was edited, cancelled or claimed meanwhile, nothing is merged.
+WITH free AS MATERIALIZED (
+    SELECT job_id FROM bridge_delegations AS d
+     WHERE (job_id, generation) IN (SELECT * FROM unnest($4::text[], $5::bigint[]))
+       AND state = 'pending' AND lease_owner IS NULL
+       AND NOT EXISTS (SELECT FROM bridge_delegation_controls WHERE job_id = d.job_id)
+       FOR UPDATE SKIP LOCKED
+), complete AS (
+    SELECT count(*) = cardinality($4::text[]) AS ok FROM free
+), job AS (
+    UPDATE bridge_delegations
+       SET generation = generation + 1,
+           prompt = CASE WHEN (SELECT ok FROM complete) THEN $6 ELSE prompt END,
+           attachments = CASE WHEN (SELECT ok FROM complete) THEN $7 ELSE attachments END
+     WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'pending'
+    RETURNING *
+), merged AS (
+    UPDATE bridge_delegations AS d
+       SET state = 'denied', reason = 'merged', merged_into = $1, prompt = NULL,
+           generation = generation + 1, terminal_at = statement_timestamp()
+     WHERE job_id IN (SELECT free.job_id FROM free, job, complete WHERE ok)
+    RETURNING bridge_link(d, '{}')
+)
+SELECT * FROM job;
+
 -- name: prepare
 -- Start an attempt: the message now counts as possibly sent. The first attempt sets the deadline.
 UPDATE bridge_delegations

@@ -14,7 +14,8 @@ SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, erro
 -- name: find
 -- Find jobs by any related id. A transaction id can match several: one transaction may hold several
 -- mentions, and a homeserver may reuse the id.
-SELECT job_id FROM bridge_delegations AS d
+-- A merged message leads to the job that has its turn.
+SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
  WHERE $1 IN (job_id, event_id, a2a_message_id, task_id, primary_event_id, edit_event_id,
               notice_event_id)
     OR $1 = ANY (part_event_ids)
@@ -23,7 +24,7 @@ SELECT job_id FROM bridge_delegations AS d
                 WHERE c.job_id = d.job_id AND $1 IN (c.control_id, c.source_event, c.event_id)
                   -- An undelivered answer has a job of its own.
                   AND NOT EXISTS (SELECT FROM bridge_delegations WHERE job_id = c.control_id))
- ORDER BY seq LIMIT 20;
+ GROUP BY 1 ORDER BY min(seq) LIMIT 20;
 
 -- name: show
 SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root, d.traceparent,
@@ -33,6 +34,8 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        d.task_id, d.task_known_at, d.polls, d.input_generation, d.input_deadline_at,
        d.reply_pending_at, d.placeholder, d.primary_event_id, d.edit_event_id, d.part_event_ids,
        d.notice_pending, d.notice_event_id, d.resolved_at, d.resolved_note, d.resolved_by,
+       ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
+              ORDER BY seq) AS merged,
        d.canceled_by, d.faults, t.txn_id, t.epoch,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,

@@ -167,7 +167,9 @@ async def _is_misdirected(run: JobRun, control: Control) -> bool:
         return False
     if answered_ms < asked_ms:
         return True
-    target = as_id(as_dict(answer, "content", "m.relates_to", "m.in_reply_to").get("event_id"))
+    relation = as_dict(answer, "content", "m.relates_to")
+    reaction = answer.get("type") == "m.reaction"
+    target = as_id((relation if reaction else as_dict(relation, "m.in_reply_to")).get("event_id"))
     if target == asked[-1].event_id:
         return False
     quoted = await _fetch_event(run, target)

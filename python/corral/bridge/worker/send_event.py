@@ -43,7 +43,7 @@ class _Target(NamedTuple):
 
 def reply_place(run: JobRun) -> ports.Place:
     job = run.job
-    return ports.Place(job.room_id, job.event_id, job.thread_root)
+    return ports.Place(job.room_id, job.event_id, job.thread_root, canceled_by=job.canceled_by)
 
 
 def event_txn_id(run: JobRun, stage: Stage, slot: int = 0) -> str:

@@ -12,7 +12,7 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.worker import preflight
+from corral.bridge.worker import merge, preflight
 from corral.bridge.worker.context import JobRun, Released, pack_artifacts
 from corral.core.crashpoints import crashpoint
 
@@ -52,6 +52,9 @@ async def _attempt_call(run: JobRun) -> None:
         return
     card = await _fetch_card(run, clocks.since_created_s)
     if card is None:
+        return
+    if refusal := await merge.merge_waiting(run):
+        await run.commit_result(refusal)
         return
     known = await run.lease.read_context_id()
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.

@@ -20,7 +20,7 @@ from corral.local.stack.bridge import BRIDGE, BridgeStack, Options, ghost_of
 from tests.crash.test_bridge_matrix_kills import Killed
 from tests.harness.bridge.nio_person import TIMEOUT_S
 
-ECHO, SCRIBE, VAULT = map(ghost_of, ("echo", "scribe", "vault"))
+ECHO, SCRIBE, VAULT, DIGEST = map(ghost_of, ("echo", "scribe", "vault", "digest"))
 ATTACHMENT_MAX_BYTES = 1_000
 RATES = ("sender_rate_per_min", "sender_burst", "room_rate_per_min", "room_burst")
 
@@ -58,6 +58,7 @@ class Deployment:
         agent_url, proxy_url = (f"http://{LOOPBACK}:{port}/" for port in self.ports)
         self.agent = EchoAgent(agent_url)
         self.received, self.requests, self.failing, self.script = [], [], {}, {}
+        self.rewrite_url = self.rewrite_body = None  # imitate another homeserver
         (folder / "echo.png").write_bytes(avatar())
         agents = {
             "echo": {"display_name": "Echo", "avatar": str(folder / "echo.png")},
@@ -66,6 +67,7 @@ class Deployment:
                 "context": "thread",
                 "description": "Takes notes.",
             },
+            "digest": {"history_messages": 3},
             "vault": {"allowed_senders": ["@alice-*"], "allowed_inviters": ["@alice-*"]},
         }
         settings = {name: BridgeSettings.model_fields[name].default for name in RATES} | {
@@ -128,10 +130,15 @@ class Deployment:
             if fragment in request.path:
                 return web.json_response({"errcode": errcode}, status=status)
         url = URL(self.url + request.raw_path, encoded=True)
+        if self.rewrite_url:
+            url = url.with_path(self.rewrite_url(url.path)).with_query(url.query)
         async with self.http.request(
             request.method, url, data=await request.read(), headers=request.headers
         ) as got:
-            return web.Response(status=got.status, body=await got.read())
+            body = await got.read()
+        if self.rewrite_body and "/event/" in request.path:
+            body = self.rewrite_body(body.decode()).encode()
+        return web.Response(status=got.status, body=body)
 
     def prompts(self):
         return [one.text for one in self.received]

@@ -5,7 +5,7 @@ import asyncio
 import nio
 import pytest
 
-from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER, WAITING_SIGN
+from corral.bridge.matrix.messages import PLACEHOLDER, WAITING_SIGN
 from corral.local.say import Conversation
 from corral.local.servers.matrix_client import Person
 from tests.contract.bridge.conversation.deployment import (
@@ -115,7 +115,7 @@ async def test_cancel_needs_no_target(alice, direct):
     await alice.say(direct, "slow 999 never")
     await alice.sees(direct, ECHO, PLACEHOLDER)
     await alice.say(direct, "!cancel")
-    await alice.sees(direct, ECHO, NOTICES["task_canceled"])
+    await alice.sees(direct, ECHO, f"Canceled by {alice.user_id}.")
 
 
 @pytest.mark.quick
@@ -134,7 +134,7 @@ async def test_the_creator_of_a_version_12_room_may_cancel(alice, bob, group):
     asked = await bob.say(group, "@echo slow 999 never")
     await bob.sees(group, ECHO, PLACEHOLDER)
     await alice.say(group, "!cancel", reply_to=asked)
-    await bob.sees(group, ECHO, NOTICES["task_canceled"])
+    await bob.sees(group, ECHO, f"Canceled by {alice.user_id}.")
 
 
 async def test_the_ghost_has_its_avatar(alice, direct):

@@ -116,7 +116,7 @@ async def test_an_encrypted_reaction_cancels(alice, direct):
     _, content = alice.client.encrypt(direct, "m.reaction", {"m.relates_to": relation})
     async with alice.raw() as raw:  # matrix-nio sends reactions unencrypted
         await raw.send(direct, content, "m.room.encrypted")
-    await alice.sees(direct, ECHO, NOTICES["task_canceled"])
+    await alice.sees(direct, ECHO, f"Canceled by {alice.user_id}.")
 
 
 async def test_a_three_day_old_message_gets_a_notice(bridge, alice, direct):

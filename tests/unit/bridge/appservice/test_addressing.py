@@ -17,12 +17,15 @@ from tests.unit.bridge.sample_events import ALICE, USERS, event, reply, text
 
 @pytest.fixture
 def client():
-    return AsyncMock(**{"whoami.return_value": "@bridge:x", "event.return_value": event(text("a"))})
+    client = AsyncMock(**{"whoami.return_value": "@bridge:x", "edits.return_value": []})
+    client.event.return_value = event(text("a"))
+    return client
 
 
 @pytest.fixture
 def resolve(client):
     store = AsyncMock(**{"links.return_value": [], "knows_room.return_value": True})
+    store.recipients.return_value = {}
     directory = AsyncMock(**{"get.return_value": Room(("scout",), 2, 0)})
     reads = lookups.Lookups(client, directory, store)
     made = Addressing(USERS, Policy(Rate(0, 1), Rate(0, 1)), RoomRules(0, 100), store, reads)

@@ -161,3 +161,23 @@ def test_a_name_typed_without_a_pill(body, listed, named):
 )
 def test_only_the_pill_is_removed(body, label, prompt):
     assert find(body, f"{PILL}{label}</a>").text == prompt
+
+
+@pytest.mark.parametrize(
+    ("body", "prompt"),
+    [
+        ("@scout你好", "你好"),
+        ("你好@scout", "你好"),
+        ("请问@scout今天怎么样", "请问@scout今天怎么样"),
+        ("\uff20scoutこんにちは", "こんにちは"),
+        ("@scout\uff0c看看", "看看"),
+        ("@scoutสวัสดี", "สวัสดี"),
+        (f"{SCOUT}안녕", "안녕"),
+        ("张三@scout.com", None),
+        ("@scoutés", None),
+        ("@scouting你好", None),
+    ],
+)
+def test_a_mention_in_a_script_without_spaces(body, prompt):
+    mentioned = find(body, **{"m.mentions": {}})
+    assert (mentioned.text if mentioned.users else None) == prompt

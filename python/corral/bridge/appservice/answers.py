@@ -1,0 +1,36 @@
+"""Recognise a yes or no that can only be meant for a question, so that it starts no turn.
+
+An agent that gets such a message as a prompt may take it as approval of its last proposal.
+"""
+
+from collections.abc import Sequence
+
+from corral.bridge.appservice import keywords
+from corral.bridge.appservice.visibility import Reader
+from corral.bridge.domain import Reason
+from corral.bridge.ledger.conversations import Conversations, Link
+
+_QUESTION_MARKS = "?\N{FULLWIDTH QUESTION MARK}\N{ARABIC QUESTION MARK}"
+
+
+async def is_answer_only(reader: Reader, store: Conversations, links: Sequence[Link]) -> bool:
+    """A yes to a question in the agent's final reply is an ordinary message."""
+    request = reader.request
+    if request.attachments or not keywords.is_decision(request.text):
+        return False
+    anchor = request.thread_root or request.quoted_thread or request.reply_to
+    asking = any(link.asking and link.ghost == request.ghost for link in links)
+    if request.quotes_question or (asking and anchor is None):
+        return True
+    job = await store.latest_turn(request.room_id, request.ghost, anchor)
+    if job is None or not job["input_generation"]:
+        return False
+    if job["reason"] != Reason.ANSWERED or job["ended_s"] is None:
+        return True
+    if (request.age_s or 0) > job["ended_s"]:
+        return True
+    if keywords.is_acknowledgement(request.text):
+        return False
+    reply = await reader.fetch(job["reply"]) if job["reply"] else {}
+    text = str((await reader.read(reply)).get("body", ""))
+    return not any(mark in text for mark in _QUESTION_MARKS)
