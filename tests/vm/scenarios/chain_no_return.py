@@ -41,4 +41,12 @@ with subtest("forward again: what was said meanwhile is answered"):
     machine.succeed("systemctl restart " + " ".join(SERVICES), timeout=300)
     machine.succeed(MENTION)
 
+with subtest("control: a notice does not pass as a reply"):
+    machine.succeed("corral-vm mention --work 120 --no-wait")
+    machine.wait_until_succeeds(
+        "test $(grep -c '\"start\"' /var/lib/cowboy-agents/scout/effects.jsonl) = 4"
+    )
+    machine.succeed("corral-vm kill cowboy-runner-scout")
+    assert "said-3 did not get the agent's reply" in machine.fail("corral-vm mention --count 0")
+
 machine.shutdown()

@@ -3,6 +3,7 @@
 # ruff: noqa: F821 - the driver defines the machines, subtest and start_all
 
 import shlex
+import uuid
 
 REGISTRATION = "a2a-bridge-registration"
 UNITS = ["matrix-synapse", "cowboy-scout", "cowboy-runner-scout", "a2a-gateway", "a2a-bridge"]
@@ -26,12 +27,19 @@ def assert_answers() -> None:
     machine.wait_until_succeeds('test -z "$(systemctl list-jobs --no-legend)"', timeout=300)
     for unit in UNITS:
         machine.wait_for_unit(f"{unit}.service", timeout=300)
-    assert "reply: hello" in machine.succeed("corral-vm say hello")
+    probe = uuid.uuid4().hex
+    output = machine.succeed(f"corral-vm say {probe}")
+    assert output.endswith(f": {probe}\n"), output
 
 
 with subtest("the bridge finds a Synapse on [::1], and repeated use hits no login limit"):
     for _ in range(6):
         assert_answers()
+
+with subtest("control: with the agent stopped, a probe gets no reply"):
+    machine.succeed("systemctl stop cowboy-scout")
+    assert "an answer" in machine.fail("corral-vm say --timeout 3 hello")
+    machine.succeed("systemctl start cowboy-scout")
 
 with subtest("the five steps of the operator's redis-cli procedure work"):
     script = "until test -e ~/go; do sleep 0.2; done; echo finished"

@@ -4,7 +4,6 @@ It calls the client API directly, so tests see events exactly as the homeserver 
 """
 
 import contextlib
-import itertools
 import json
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -53,7 +52,6 @@ class Person:
     timeline: dict[str, list[Event]] = field(default_factory=dict)
     since: str | None = None
     _http: aiohttp.ClientSession | None = field(default=None, repr=False)
-    _numbers: "itertools.count[int]" = field(default_factory=itertools.count, repr=False)
 
     async def __aenter__(self) -> Self:
         timeout = aiohttp.ClientTimeout(total=ANSWER_TIMEOUT_S)
@@ -139,8 +137,9 @@ class Person:
         txn: str | None = None,
     ) -> str:
         """Send an event and return its id. Sends with the same `txn` are idempotent."""
-        number = txn or f"p{next(self._numbers)}"
-        path = f"/rooms/{quote(room_id)}/send/{quote(kind)}/{quote(number)}"
+        # The homeserver remembers the ids of a session, which may outlive this object.
+        txn = txn or secrets.token_hex(8)
+        path = f"/rooms/{quote(room_id)}/send/{quote(kind)}/{quote(txn)}"
         event_id: str = (await self.call("PUT", path, content))["event_id"]
         return event_id
 
@@ -181,7 +180,7 @@ class Person:
         return await self.send(room_id, {"m.relates_to": relation}, "m.reaction")
 
     async def redact(self, room_id: str, event_id: str) -> str:
-        path = f"/rooms/{quote(room_id)}/redact/{quote(event_id)}/p{next(self._numbers)}"
+        path = f"/rooms/{quote(room_id)}/redact/{quote(event_id)}/{secrets.token_hex(8)}"
         redaction_id: str = (await self.call("PUT", path, {}))["event_id"]
         return redaction_id
 
