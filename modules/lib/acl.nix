@@ -31,7 +31,8 @@ let
 
   # No client can log in as it, but Redis 7.0 replays its append-only file as this user and checks
   # the commands of a transaction. Without the right to write, a restart drops every script's work.
-  default = "user default off resetpass ~* resetchannels -@all +@write";
+  # Redis 8.0 also puts SELECT inside the transaction.
+  default = "user default off resetpass ~* resetchannels -@all +@write +select";
 
   # The wait, the poll, the trim, the outbox script. No XPENDING: the agent has no use for it.
   agent =

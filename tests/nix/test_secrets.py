@@ -17,7 +17,7 @@ from tests.nix import nix
 
 SCRIPT = nix.ROOT / "modules" / "secrets" / "secrets.sh"
 ACL = (
-    "user default off resetpass ~* resetchannels -@all +@write\n"
+    "user default off resetpass ~* resetchannels -@all +@write +select\n"
     "user agent-a on #@redis-agent-a@ resetchannels -@all ~a:* +get\n"
     "user operator on #@redis-operator@ resetchannels -@all %R~* +get (%W~*:inbox +xadd)\n"
 )

@@ -28,7 +28,7 @@ with subtest("everything is up"):
 
 with subtest("the runner is killed while an agent works: that is told, and not begun again"):
     machine.succeed(f"mkdir -p {RECORD}; touch {RECORD}/sent.jsonl")
-    long = "--count 1 --plain --sources a2a --seconds 0.1 --work 60"
+    long = "--count 1 --plain --sources a2a --seconds 0.1 --work 60 --allow-notice"
     machine.succeed(f"systemd-run --unit=waits corral-vm client --seed {SEED + 1} {long}")
     machine.wait_until_succeeds(f"grep -q '\"start\"' {EFFECTS}")
     machine.succeed(f"corral-vm kill {RUNNER}")
@@ -59,5 +59,10 @@ with subtest("what was sent, seen, done and remembered agrees"):
     assert summary["interrupted"] >= 1
     assert (summary["lost"], summary["duplicated"], summary["order_violations"]) == (0, 0, 0)
     assert summary["kills"] >= len(victims)
+
+with subtest("Redis replayed its append-only file without an error"):
+    journal = machine.succeed(f"journalctl --no-pager -o cat -u {REDIS}")
+    assert "DB loaded from append only file" in journal, journal
+    assert "CRITICAL" not in journal, journal
 
 machine.shutdown()

@@ -13,9 +13,13 @@ redis.call('XADD', KEYS[1], '*', 'content', 'x')
 redis.call('HSET', KEYS[2], 'field', 'x')
 return 1
 """
+MULTI = b"*1\r\n$5\r\nMULTI\r\n"
+SELECT = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"
 
 
-def replay(kind: str, default_line: str | None) -> tuple[int, list[str], str]:
+def replay(
+    kind: str, default_line: str | None, *, as_redis_80: bool = False
+) -> tuple[int, list[str], str]:
     """Run a script, SIGKILL the server, start it again: entries kept, users logged, anonymous."""
     base = private_base()
     topology = Topology.materialise(load_rendered(), base)
@@ -33,6 +37,11 @@ def replay(kind: str, default_line: str | None) -> tuple[int, list[str], str]:
             with server.client(protocol=2) as admin:
                 admin.eval(SCRIPT, 2, "scout:a2a:outbox", "scout:a2a:replies")
             server.kill()
+            if as_redis_80:
+                (file,) = server.directory.glob("appendonlydir/*.incr.aof")
+                content = file.read_bytes().replace(SELECT, b"")
+                assert content.count(MULTI) == 1
+                file.write_bytes(content.replace(MULTI, MULTI + SELECT))
             server.start()
             with server.client(protocol=2) as admin:
                 length = int(admin.xlen("scout:a2a:outbox"))
@@ -61,6 +70,11 @@ def test_what_a_script_wrote_survives_a_kill_of_the_server(kind: str) -> None:
     assert length == 1
     assert logged == []
     assert refused.startswith("-NOAUTH")
+
+
+def test_select_inside_a_transaction_is_replayed_without_a_denial(kind: str) -> None:
+    """Redis 8.0 writes it there."""
+    assert replay(kind, None, as_redis_80=True)[:2] == (1, [])
 
 
 def test_redis_70_drops_it_when_default_may_not_write() -> None:
