@@ -317,6 +317,8 @@ def _is_compatible(connection: sqlite3.Connection, supported: int) -> bool:
 def _configure(connection: sqlite3.Connection, path: Path, journal_size_limit_bytes: int) -> None:
     page_bytes = connection.execute("PRAGMA page_size").fetchone()[0] + _WAL_FRAME_HEADER_BYTES
     checkpoint_pages = max(journal_size_limit_bytes * 3 // 4 // page_bytes, 1)
+    if _pragma(connection, "page_count") == 0:  # it can be set only before the first write
+        _pragma(connection, "auto_vacuum = INCREMENTAL")
     settings: tuple[tuple[str, str, object], ...] = (
         ("journal_mode", "WAL", "wal"),
         ("synchronous", "FULL", _FULL_SYNCHRONOUS),

@@ -7,12 +7,17 @@ A result, or an exception from the request's own function, means that its group 
 the request changed nothing. After `StorageError` the request is not in the database, although a
 crash may bring it back if the COMMIT failed during its flush. Cancelling the caller does not cancel
 the request.
+
+Deleted rows are overwritten in the database, but remain in its write-ahead log. So the writer
+empties the log every `COMPACT_INTERVAL_S`, even when idle, and releases free pages.
 """
 
 import asyncio
 import contextlib
+import math
 import sqlite3
 import threading
+import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from queue import Empty, SimpleQueue
@@ -21,6 +26,7 @@ from typing import Any, Final, Self, TypeVar
 
 from corral.core.crashpoints import crashpoint, register
 from corral.core.errors import StorageError
+from corral.core.sqlite.compaction import release_free_pages
 from corral.core.sqlite.files import (
     Schema,
     check_database,
@@ -39,6 +45,9 @@ COMMIT_AFTER: Final = register(
     "core.sqlite.commit.after", "a group is committed; no caller has its result"
 )
 JOURNAL_SIZE_LIMIT_BYTES: Final = 16 * 1024 * 1024
+COMPACT_INTERVAL_S: Final = 30.0
+COMPACT_STEP_INTERVAL_S: Final = 0.1  # while there are more pages to release
+REWRITE_MAX_BYTES: Final = 64 * 1024 * 1024  # a larger old file is rewritten only when it is opened
 
 # After these errors the connection is still usable; after others it is reopened.
 _HARMLESS: Final = frozenset(
@@ -80,6 +89,8 @@ class SqliteWriter:
         self._loop_gone = False
         self._identity: tuple[int, int] | None = None
         self._bytes = 0
+        self._shrinking = False  # the next checkpoint may make the file smaller
+        self._compact_at_s = 0.0
         self._wal_path = Path(f"{path}-wal")
         self._wal_inode: int | None = None  # of the log that the connection has open
         self._wal_bytes = 0
@@ -211,6 +222,7 @@ class SqliteWriter:
         except BaseException as error:
             self._call_in_loop(self._not_opened, opened, closed, error)
             return
+        self._compact(rewrite_max_bytes=math.inf)
         self._call_in_loop(self._finish_opening, opened)
         last = False
         while not last:
@@ -218,16 +230,19 @@ class SqliteWriter:
             if group:
                 self._serve_group(group)
                 self._bound_wal()
+            if time.monotonic() >= self._compact_at_s:
+                self._compact(rewrite_max_bytes=REWRITE_MAX_BYTES)
             del group  # a waiting thread must not keep values and callers alive
         self._disconnect()
         self._call_in_loop(_resolve_future, closed)
 
     def _next_group(self) -> tuple[list[Request[Any]], bool]:
-        """Return the waiting requests, at least one, and whether the thread then exits."""
+        """Return the waiting requests, none if compaction is due, and whether the thread exits."""
         group: list[Request[Any]] = []
         try:
             # A closed loop submits nothing more: finish the queued requests.
-            request = self._queue.get(block=not self._loop_gone)
+            timeout_s = max(self._compact_at_s - time.monotonic(), 0)
+            request = self._queue.get(block=not self._loop_gone, timeout=timeout_s)
             while request is not None:
                 group.append(request)
                 if len(group) == self._group_max:
@@ -313,9 +328,9 @@ class SqliteWriter:
             file = self.path.stat()
             identity = (file.st_dev, file.st_ino)
             self._identity = self._identity or identity
-            if file.st_size < self._bytes:  # we never shrink the file
+            if file.st_size < self._bytes:  # only compaction shrinks the file
                 self._identity = (-1, -1)  # keep failing even if it grows again
-            self._bytes = file.st_size
+            self._bytes = 0 if self._shrinking else file.st_size
             if identity == self._identity:
                 if self._connection is None:  # the last connection to close removes the log
                     return 0
@@ -330,6 +345,23 @@ class SqliteWriter:
             "was removed, replaced or truncated while in use",
             "stop the service, restore its database and start it again",
         )
+
+    def _compact(self, *, rewrite_max_bytes: float) -> None:
+        """Release free pages and empty the log. After a failure, the next interval retries."""
+        connection, released = self._connection, False
+        if connection is not None:
+            with contextlib.suppress(StorageError, OSError):
+                self._same_file()
+                with contextlib.suppress(sqlite3.Error):
+                    released = release_free_pages(connection, rewrite_max_bytes=rewrite_max_bytes)
+                if released:
+                    self._shrinking, self._bytes = True, 0
+                if released or self._wal_bytes:
+                    if truncate_wal(connection, busy_timeout_ms=self._busy_timeout_ms):
+                        self._shrinking = False
+                    self._wal_bytes = self._same_file()
+        delay_s = COMPACT_STEP_INTERVAL_S if released else COMPACT_INTERVAL_S
+        self._compact_at_s = time.monotonic() + delay_s
 
     def _bound_wal(self) -> None:
         """Truncate an oversized log. Readers can prevent SQLite from resetting it."""
