@@ -16,6 +16,7 @@ from corral.bridge.doctor.checks import check_ledger
 from corral.bridge.doctor.collect import ledger_facts
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger, Target, connection, migrate
+from corral.core.errors import ConfigError
 from corral.local.servers.ports import LOOPBACK
 from corral.local.servers.postgres import SUPERUSER, find_postgres
 from corral.local.servers.wait import at, until_true
@@ -127,3 +128,55 @@ def test_a_frozen_first_host_is_skipped_and_a_missing_primary_is_named(nodes):
         LedgerError, match=f"no PostgreSQL host accepts.*{standby.port} is read-only"
     ):
         asyncio.run(port())
+
+
+@pytest.mark.parametrize("used", [0, 1], ids=["old", "promoted"])
+def test_of_two_writable_hosts_the_bridge_keeps_one(nodes, used):
+    target = standby_first(nodes)
+
+    async def ports():
+        seen = set()
+        for _ in range(10):
+            async with connection(target) as made:
+                seen.add(await made.fetchval("SELECT inet_server_port()"))
+        return seen
+
+    async def write():
+        async with connection(target) as made:
+            await made.execute("SET synchronous_commit = local")
+            await migrate(made)
+            await made.execute(
+                "INSERT INTO bridge_appservice_transactions (txn_id, body_digest, event_ids, "
+                "event_digests) VALUES (clock_timestamp()::text, sha256(''), '{}', '{}')"
+            )
+
+    asyncio.run(write())
+    if used:
+        nodes[0].stop()
+    nodes[1].promote()
+    asyncio.run(write())
+    if used:
+        nodes[0].start()
+    assert asyncio.run(ports()) == {nodes[used].port}
+    target = Target(target.dsn + "&connect_timeout=9")  # a new URL stands for a new process
+    assert asyncio.run(ports()) == {nodes[used].port}
+    finding = next(check_ledger(asyncio.run(ledger_facts(target)), room_capacity=1, capacity=1))
+    assert finding.code == "split_brain"
+    if used:
+        nodes[1].stop()
+        with pytest.raises(LedgerError, match="older timeline"):
+            asyncio.run(ports())
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_libpq_options_work_and_a_misspelt_one_is_named(nodes, hosts):
+    dsn = nodes[0].dsn() if hosts == 1 else standby_first(nodes).dsn
+
+    async def search_path(options):
+        async with Ledger(Target(f"{dsn}&{options}"), 1) as ledger:
+            return await ledger.fetchval("SHOW search_path")
+
+    options = "connect_timeout=10&keepalives_idle=30&tcp_user_timeout=9000&gssencmode=disable"
+    assert asyncio.run(search_path(f"{options}&options=-c%20search_path%3Dx")) == "x"
+    with pytest.raises(ConfigError, match="conect_timeout"):
+        asyncio.run(search_path("conect_timeout=10"))

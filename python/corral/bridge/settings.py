@@ -10,7 +10,9 @@ from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator, m
 from pydantic_settings import SettingsConfigDict
 
 from corral.bridge import domain
+from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, Policy, Rate, RoomRules
+from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
 
 
@@ -227,6 +229,16 @@ class BridgeSettings(ServiceSettings):
                 "`openssl rand -hex 32` in a file, and set BRIDGE_ENCRYPTION_KEY_FILE"
             )
         return self
+
+    @field_validator("database")
+    @classmethod
+    def _check_database(cls, value: SecretStr) -> SecretStr:
+        try:
+            parse_url(value.get_secret_value())
+        except ConfigError as error:
+            problem = error.message.removeprefix("database: ")
+            raise ValueError(f"{problem}; {error.hint}" if error.hint else problem) from None
+        return value
 
     @field_validator("homeserver_url", "url")
     @classmethod

@@ -69,6 +69,14 @@ class ServiceSettings(BaseSettings):
         optional_path = cls.model_fields[str(info.field_name)].annotation == Path | None
         return None if optional_path and value == "" else value
 
+    @field_validator("*")
+    @classmethod
+    def _secret_is_not_empty(cls, value: object, info: ValidationInfo) -> object:
+        empty = isinstance(value, SecretStr) and not value.get_secret_value().strip()
+        if empty and value != cls.model_fields[str(info.field_name)].default:
+            raise ValueError("is empty")
+        return value
+
     @classmethod
     def settings_customise_sources(
         cls,

@@ -37,6 +37,7 @@ class LedgerFacts:
     rooms: Sequence[tuple[str, str]] = ()  # room and agent
     open_by_default: bool = False  # the ledger predates the own-server default
     commit_stalled: bool = False
+    primaries: Sequence[str] = ()  # of a URL with several hosts
 
 
 def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
@@ -47,7 +48,11 @@ def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> It
         }.get(facts.error.code, facts.error.code)
         yield fault("database", code, facts.error.message, facts.error.hint)
         return
-    if facts.commit_stalled:
+    if len(facts.primaries) > 1:
+        text = f"several PostgreSQL hosts accept writes: {', '.join(facts.primaries)}"
+        hint = "stop the one without a2a-bridge in pg_stat_activity, and rebuild it as a standby"
+        yield fault("database", "split_brain", text, hint)
+    elif facts.commit_stalled:
         text = f"a test commit did not finish within {COMMIT_TIMEOUT_S:.0f} s"
         hint = "start the standby that synchronous_standby_names requires, or check the disk"
         yield fault("database", "commit_stalled", text, hint)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import product
 from typing import Any, Final
@@ -20,7 +21,14 @@ from corral.bridge.doctor.checks import (
     check_ledger,
 )
 from corral.bridge.ledger import conversations
-from corral.bridge.ledger.database import Target, check, check_sessions, connection, faults_named
+from corral.bridge.ledger.database import (
+    Target,
+    check,
+    check_sessions,
+    connection,
+    faults_named,
+    find_primaries,
+)
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.ports import Forbidden, Limited, Problem
 from corral.bridge.settings import BridgeSettings
@@ -66,7 +74,9 @@ async def ledger_facts(target: Target) -> LedgerFacts:
         async with connection(target) as conn:
             await check(conn)
             await check_sessions(target)
-            return await _query_ledger(conn, pooled=target.pooled)
+            facts = await _query_ledger(conn, pooled=target.pooled)
+        primaries = [f"{p.address} (timeline {p.timeline})" for p in await find_primaries(target)]
+        return replace(facts, primaries=primaries)
     except CorralError as error:
         return LedgerFacts(error)
 

@@ -11,7 +11,7 @@ from typing import Any, Final, Self
 import asyncpg
 
 from corral.bridge.errors import LedgerError, PooledError
-from corral.bridge.ledger.primary import connect_primary
+from corral.bridge.ledger.primary import Primary, connect_primary, list_primaries
 from corral.core.errors import ForeignDatabaseError
 from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql, migrations
@@ -97,6 +97,12 @@ async def connect(target: Target) -> "asyncpg.Connection[asyncpg.Record]":
     """Open a connection to the primary. Raises `LedgerError`."""
     with faults_named():
         return await connect_primary(**_options(target))
+
+
+async def find_primaries(target: Target) -> list[Primary]:
+    """Return the servers of a multi-host URL that accept writes. There should be one."""
+    with faults_named():
+        return await list_primaries(**_options(target))
 
 
 async def check_sessions(target: Target) -> None:

@@ -1,0 +1,78 @@
+"""Translate the libpq options of a PostgreSQL URL that asyncpg does not know.
+
+asyncpg sends each unknown option to the server as a setting, and the server rejects libpq's own.
+"""
+
+import re
+import socket
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import unquote
+
+from corral.core.errors import ConfigError
+
+_TCP_OPTIONS: Final = {
+    "keepalives_idle": socket.TCP_KEEPIDLE,
+    "keepalives_interval": socket.TCP_KEEPINTVL,
+    "keepalives_count": socket.TCP_KEEPCNT,
+    "tcp_user_timeout": socket.TCP_USER_TIMEOUT,
+}
+_NUMBER_MAX: Final = {
+    "connect_timeout": 2**31 - 1, "keepalives": 1, "keepalives_idle": 32_767,
+    "keepalives_interval": 32_767, "keepalives_count": 127, "tcp_user_timeout": 2**31 - 1,
+}  # fmt: skip
+# Options that asyncpg lacks, and the values that ask for nothing beyond what it does.
+_UNSUPPORTED: Final[Mapping[str, tuple[str, ...]]] = {
+    "channel_binding": ("disable", "prefer"), "gssencmode": ("disable", "prefer"),
+    "gssdelegation": ("0",), "load_balance_hosts": ("disable", "random"),
+    "sslcertmode": ("allow",), "sslcompression": ("0", "1"), "sslsni": ("1",),
+    "requiressl": ("0",), "replication": ("0", "false", "off", "no"),
+    "min_protocol_version": ("3.0",), "max_protocol_version": ("3.0", "3.2", "latest"),
+    **dict.fromkeys((
+        "hostaddr", "require_auth", "requirepeer", "sslcrldir", "sslkeylogfile", "oauth_issuer",
+        "oauth_client_id", "oauth_client_secret", "oauth_scope", "scram_client_key",
+        "scram_server_key",
+    ), ()),
+}  # fmt: skip
+# Options that asyncpg knows, and the values that suit a process that writes.
+_CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
+    "sslmode": ("disable", "allow", "prefer", "require", "verify-ca", "verify-full"),
+    "target_session_attrs": ("any", "read-write", "primary"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class DatabaseUrl:
+    """A URL that asyncpg accepts, and the options that were taken out of it."""
+
+    dsn: str
+    connect_timeout_s: int  # 0: not set
+    socket_options: tuple[tuple[int, int, int], ...]  # arguments of `setsockopt`, for TCP
+
+
+def parse_url(url: str) -> DatabaseUrl:
+    """Raises `ConfigError` with the name of an option that cannot be honoured."""
+    address, _, query = url.partition("?")
+    kept, numbers = [], dict.fromkeys(_NUMBER_MAX, 0) | {"keepalives": 1}
+    for item in filter(None, query.split("&")):
+        name, equals, value = map(unquote, item.partition("="))
+        if not equals:
+            raise ConfigError("database: each option of the URL must have the form name=value")
+        if not value or name == "fallback_application_name":  # the bridge always sets a name
+            continue
+        allowed = _UNSUPPORTED.get(name, _CHOICES.get(name))
+        if allowed is not None and value not in allowed:
+            hint = f"remove it, or use one of: {', '.join(allowed)}" if allowed else "remove it"
+            problem = f"this value of {name}" if allowed else f"the option {name}"
+            raise ConfigError(f"database: {problem} is not supported", hint=hint)
+        if name in numbers:
+            if not re.fullmatch("[0-9]{1,10}", value) or int(value) > _NUMBER_MAX[name]:
+                raise ConfigError(f"database: {name} must be a number up to {_NUMBER_MAX[name]}")
+            numbers[name] = int(value)
+        elif name not in _UNSUPPORTED:
+            kept.append(item)
+    options = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, numbers["keepalives"])]
+    options += [(socket.IPPROTO_TCP, v, numbers[k]) for k, v in _TCP_OPTIONS.items() if numbers[k]]
+    dsn = f"{address}?{'&'.join(kept)}" if kept else address
+    return DatabaseUrl(dsn, numbers["connect_timeout"], tuple(options))
