@@ -102,7 +102,8 @@ let
       connections_max = count 500 "Maximum open connections.";
       header_timeout_s = time 5 "Timeout for reading request headers.";
       body_timeout_s = time 60 "Timeout for reading a request body.";
-      open_tasks_max = count 1000 "Maximum open tasks per client.";
+      open_tasks_max = count 1000 "Maximum open tasks per client and agent.";
+      inbox_max_bytes = count 67108864 "Size of an agent's large, unanswered messages in Redis.";
       tasks_max = count 5000000 "Maximum stored tasks, including finished ones.";
       task_timeout_s = time 3600 "A task fails after this time without an update.";
       input_timeout_s = time 3600 "Timeout for answering an agent's question.";

@@ -131,6 +131,20 @@ async def test_killed_when_an_overdue_task_has_ended(house: House, gateway: Gate
             await until_async(told, WAIT_S, "the agent's side to be told")
 
 
+async def test_killed_after_requeueing_a_lost_entry(house: House, gateway: GatewayProcess) -> None:
+    await house.stop("daemon")
+    async with gateway.client() as agents:
+        with running(gateway, points.REQUEUED):
+            view = (await task_of(agents, message("hello"))).view
+            await until_async(lambda: is_in(agents, view, TaskState.WORKING), WAIT_S, "the entry")
+            await house.admin("FLUSHALL")
+            await gateway.died()
+        await house.start("daemon")
+        with running(gateway):
+            await until_async(lambda: is_in(agents, view, TaskState.COMPLETED), WAIT_S, "the reply")
+    assert starts(house) == 1
+
+
 async def is_in(agents: HttpAgents, view: TaskView, state: TaskState) -> bool:
     answer = await agents.get(AGENT, view.task_id)
     return isinstance(answer, Task) and answer.view.state is state
@@ -138,4 +152,4 @@ async def is_in(agents: HttpAgents, view: TaskView, state: TaskState) -> bool:
 
 def test_every_point_is_killed_at() -> None:
     registered = {name for name in crashpoints.registered() if name.startswith("gateway.")}
-    assert registered == {*POINTS, points.CANCELED, points.SWEPT}
+    assert registered == {*POINTS, points.CANCELED, points.SWEPT, points.REQUEUED}

@@ -34,7 +34,7 @@ in_thread = asyncio.to_thread
 class Site:
     """An agent that logs each start and echoes, behind a replicated Redis."""
 
-    def __init__(self, backend, folder, min_replicas, tls):
+    def __init__(self, backend, folder, min_replicas, tls, replicas):
         self.log = folder / "starts"
         runner = {"kind": "exec", "command": ["tee", "-a", str(self.log)]}
         self.house = House(
@@ -46,7 +46,7 @@ class Site:
         if backend.server == "valkey":
             acl = [line.replace("+wait", "+wait +waitaof") for line in acl]
         self.redis = replication.ReplicatedRedis(
-            self.house.base, self.house.server.binary, acl, tls
+            self.house.base, self.house.server.binary, acl, tls, replicas
         )
         self.min_replicas = min_replicas
         self.accepted = []
@@ -133,8 +133,8 @@ class Site:
 
 
 @contextlib.asynccontextmanager
-async def running(backend, folder, min_replicas, tls=None):
-    site = Site(backend, folder, min_replicas, tls)
+async def running(backend, folder, min_replicas, tls=None, replicas=1):
+    site = Site(backend, folder, min_replicas, tls, replicas)
     async with site.house:
         try:
             await in_thread(site.redis.start)
@@ -190,6 +190,50 @@ async def test_with_replica_acknowledgement_each_message_has_one_reply(backend, 
         f"\n{backend}: {len(times)} failovers, {len(site.accepted)} messages; median "
         f"{promotion_s:.1f} s to promote, {resume_s:.1f} s to resume once a replica is back"
     )
+
+
+@pytest.mark.parametrize("cowboy", ["stopped", "running"])
+async def test_a_planned_failover_loses_no_task_of_the_gateway(cowboy, tmp_path, seed):
+    """One replica confirms the writes, and Sentinel promotes the other."""
+    rng = random.Random(seed)
+    async with running(rng.choice(PAIRS), tmp_path, 1, replicas=2) as site:
+        gateway = GatewayProcess(site.house.base / "gateway", site.house.topology, AGENT)
+        gateway.environ |= site.environment("GATEWAY")
+        gateway.start()
+        tasks = {}
+
+        async def publish(count):
+            for name in [f"t-{len(tasks) + n}" for n in range(count)]:
+                message = Submission(AGENT, name, name, None, f"{name}\n", "@a:b.test")
+                tasks[name] = message
+                await until_state(message, set(TaskState) - {TaskState.SUBMITTED})
+
+        async def until_state(message, states):
+            async def reached():
+                task = await agents.send(message)
+                return isinstance(task, Task) and task.view.state in states and task.view
+
+            return await site.house.until_async(reached, f"{states}", PATIENCE_S)
+
+        try:
+            async with gateway.client() as agents:
+                await site._ask(agents, "first")
+                if cowboy == "stopped":
+                    await site.house.stop(DAEMON)
+                await publish(rng.randint(1, 10))
+                await in_thread(site.redis.cut_replication)
+                await publish(rng.randint(1, 10))
+                await in_thread(site.redis.switch_over)
+                await publish(rng.randint(0, 5))
+                if cowboy == "stopped":
+                    await site.house.start(DAEMON)
+                for name, message in tasks.items():
+                    view = await until_state(message, {TaskState.COMPLETED, TaskState.FAILED})
+                    lost = cowboy == "running" and "lost the reply" in view.text
+                    assert lost or view.text.strip() == name
+        finally:
+            gateway.kill()
+        assert site.starts() == Counter(["first", *tasks])
 
 
 async def test_over_mutual_tls_and_without_acknowledgement_a_lost_reply_is_reported(tmp_path):

@@ -87,10 +87,10 @@ class SentinelServer(ServerProcess):
 class ReplicatedRedis:
     """A primary, a replica and three Sentinels, with the generated ACL."""
 
-    def __init__(self, folder, binary, acl, tls=None):
+    def __init__(self, folder, binary, acl, tls=None, replicas=1):
         self.nodes, self.sentinels, self.tls = [], [], tls
         self.folder = folder
-        for name in ("one", "two"):
+        for name in ("one", "two", "three")[: replicas + 1]:
             node = RedisServer(folder / name, binary, acl=acl)
             node.port = free_port()
             self.nodes.append(node)
@@ -101,7 +101,7 @@ class ReplicatedRedis:
                 "masterauth": node.admin.password,
                 "repl-diskless-sync-delay": 0,
             }
-        self.primary, self.replica = self.nodes
+        self.primary, self.replica, *self.spares = self.nodes
 
     @property
     def url(self):
@@ -111,6 +111,10 @@ class ReplicatedRedis:
     def start(self):
         self.primary.start()
         self.start_replica()
+        for spare in self.spares:  # it confirms writes, but is never promoted
+            spare._settings["replicaof"] = f"{LOOPBACK} {self.primary.port}"
+            spare._settings["replica-priority"] = 0
+            spare.start()
         for n in range(3):
             self.sentinels.append(SentinelServer(self.folder / f"s{n}", self.primary, self.tls))
             self.sentinels[-1].start()
@@ -140,6 +144,14 @@ class ReplicatedRedis:
     def fail_over(self):
         """SIGKILL the primary, and wait for the Sentinels to promote the replica."""
         self.primary.kill()
+        self.primary, self.replica = self.replica, self.primary
+        self._until_agreed()
+
+    def switch_over(self):
+        """A planned failover. The old primary stays up, and what it accepts meanwhile is lost."""
+        sock = self.sentinels[0].directory / "sock"
+        with blocking_client(sock, "default", SENTINEL_PASSWORD, protocol=2) as client:
+            client.execute_command("SENTINEL", "FAILOVER", NAME)
         self.primary, self.replica = self.replica, self.primary
         self._until_agreed()
 

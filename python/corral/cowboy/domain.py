@@ -158,6 +158,8 @@ METADATA_FIELDS = ("sender", "channel", "thread", "message_id", "traceparent")
 _METADATA_KEYS = tuple(name.encode() for name in METADATA_FIELDS)
 APPROVAL_FIELD = "corral_approval"
 EXPIRES_FIELD = "corral_expires_at_ms"
+RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
+LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits
 _APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.encode()
 
 
@@ -189,6 +191,10 @@ class Entry(NamedTuple):  # one per message: a frozen dataclass is five times sl
 
     entry: bytes  # packed id
     fields: Mapping[bytes, bytes] | None
+
+    @property
+    def size(self) -> int:
+        return sum(map(len, self.fields.values())) if self.fields else 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,6 +73,12 @@ class Turn:
         return self.channel or b""
 
     @property
+    def reply_bytes(self) -> int:
+        """The size of the reply that waits for the outbox."""
+        fields = sum(map(len, self.reply_fields.values())) if self.reply_fields else 0
+        return fields + len(self.body or b"")
+
+    @property
     def terminal(self) -> bool:
         return self.state in TERMINAL
 

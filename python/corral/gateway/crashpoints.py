@@ -9,3 +9,4 @@ PUBLISHED = register("gateway.publish.committed", "delivery recorded as publishe
 READ = register("gateway.answer.read", "outbox entry read but not applied")
 SETTLED = register("gateway.settle.committed", "outbox entry applied but not acknowledged")
 SWEPT = register("gateway.sweep.committed", "tasks timed out; client and agent not notified")
+REQUEUED = register("gateway.requeue.committed", "lost entries are queued, but not published")

@@ -34,6 +34,8 @@ async def run(settings: GatewaySettings) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     clients = await asyncio.to_thread(tokens.read, settings.clients)
+    for agent in settings.agents:
+        await asyncio.to_thread(settings.stream(agent).password)
     with contextlib.ExitStack() as held:
         await asyncio.to_thread(_lock, settings, held)
         async with Gateway(settings.database, limits=settings.limits) as gateway:

@@ -25,6 +25,7 @@ from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
 DAY_S: Final = 86_400
 ATTACHMENTS_MAX_BYTES: Final = 8 * 1024 * 1024  # the most that cowboy accepts
+INBOX_MAX_BYTES: Final = 24 * 1024 * 1024
 
 
 class State(StrEnum):
@@ -60,7 +61,7 @@ class Limits:
     body_max_bytes: int = 1024 * 1024
     parts_max: int = 64
     id_max_chars: int = 256
-    open_tasks_max: int = 256  # per client
+    open_tasks_max: int = 256  # per client and agent
     tasks_max: int = 1_000_000  # all clients, finished tasks included
     task_timeout_s: float = DAY_S  # since the last update
     input_timeout_s: float = DAY_S  # for the answer to a question
@@ -70,6 +71,7 @@ class Limits:
     page_max: int = 100
     history_max: int = 1000
     attachments_max_bytes: int = ATTACHMENTS_MAX_BYTES  # per message, encoded
+    inbox_max_bytes: int = INBOX_MAX_BYTES  # of an agent's large, unanswered messages in Redis
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ The tables are the reference: docs/reference/gateway.md is checked against them.
 task, a user or a message.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -18,8 +19,8 @@ NAMESPACE: Final = "gateway"
 GAUGES: Final = {
     "tasks": (("agent", "client", "state"), "Open tasks by state."),
     "oldest_task_seconds": (("agent",), "Age of the oldest open task."),
-    "open_tasks_max": ((), "Limit on open tasks per client."),
-    "open_tasks": (("client",), "Open tasks per client."),
+    "open_tasks_max": ((), "Limit on open tasks per client and agent."),
+    "open_tasks": (("client",), "Open tasks of the client at its busiest agent."),
     "known_tasks": ((), "Upper estimate of stored tasks, finished ones included."),
     "tasks_max": ((), "Limit on stored tasks."),
     "deliveries": (("agent",), "Messages and cancellations not yet published."),
@@ -49,7 +50,11 @@ class TaskCounts:
     known: int
 
     def open_of(self, client: str) -> int:
-        return sum(count for (_, whose, _), count in self.tasks.items() if whose == client)
+        """Count the client's open tasks at its busiest agent."""
+        by_agent: Counter[str] = Counter()
+        for (agent, owner, _), count in self.tasks.items():
+            by_agent[agent] += count if owner == client else 0
+        return max(by_agent.values(), default=0)
 
 
 async def count_tasks(reader: SqliteReader) -> TaskCounts:

@@ -76,7 +76,7 @@ class Stream:
 
     def password(self) -> str:
         """Read the password file. Blocks. The `ConfigError` never quotes its content."""
-        return files.read_secret(self.password_file, PASSWORD_MAX_BYTES, allow_empty=True)
+        return files.read_secret(self.password_file, PASSWORD_MAX_BYTES)
 
 
 async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "redis.asyncio.Redis":

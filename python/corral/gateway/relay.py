@@ -4,11 +4,15 @@ The publisher adds each entry with a script that also sets a deduplication key. 
 SQLite has recorded the entry, so a retry never adds it twice. Each connection takes a new fence,
 and the script refuses older ones, so a delayed command from a dead connection adds nothing.
 
+The script also stores the id of the newest entry. If Redis returns with an older id, after a
+failover or a restore, the publisher sends the later entries again. cowboy deduplicates them.
+
 The reader acknowledges an entry after committing it. An entry that is read twice is applied once.
 After any failure both reconnect with backoff.
 """
 
 import asyncio
+import contextlib
 import importlib.resources
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
@@ -35,6 +39,7 @@ CONSUMER: Final = "gateway"
 BATCH: Final = 64
 READ_BATCH: Final = 4  # each entry may carry 8 MiB of attachments
 BLOCK_MS: Final = 5_000  # below the connection's response timeout
+ROLLBACK_CHECK_S: Final = 2.0  # an idle publisher would not notice a failover otherwise
 ROLES: Final = ("publish", "read")
 
 _log = logs.get(__name__)
@@ -60,6 +65,7 @@ class Relay:
     def __init__(self, gateway: Gateway, stream: Stream) -> None:
         self._gateway = gateway
         self._stream = stream
+        self._read_count = 1
         self.trouble: dict[str, str] = dict.fromkeys(ROLES, "not_connected")
         self._backoff = {role: Backoff(0.1, 10.0) for role in ROLES}
 
@@ -110,17 +116,23 @@ class Relay:
         agent = self._stream.agent
         inbox = Inbox(client, self._stream)
         await inbox.attach(await self._gateway.unrecorded_keys(agent))
+        if count := await self._gateway.requeue_lost(agent, inbox.last_id):
+            _log.warning("Redis lost entries; publishing them again", agent=agent, entries=count)
         while True:
             while taken := await self._gateway.take_deliveries(agent, BATCH):
                 for delivery in taken:
-                    await inbox.add(delivery)
+                    entry_id = await inbox.add(delivery)
                     crashpoint(crashpoints.ADDED)
-                    await self._gateway.mark_published(delivery)
+                    await self._gateway.mark_published(delivery, entry_id)
                     inbox.schedule_key_deletion(delivery.entry_key)
                     self._record_success("publish")
             await inbox.delete_scheduled_keys()
             self._record_success("publish")
-            await self._gateway.wait_for_delivery(agent)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(ROLLBACK_CHECK_S):
+                    await self._gateway.wait_for_delivery(agent)
+                continue
+            await inbox.check_no_rollback()
 
     async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
         """Create the group only if it is missing: a full Redis refuses XGROUP CREATE."""
@@ -138,15 +150,17 @@ class Relay:
                 answer = parse_outbox_entry(self._stream.agent, outbox_id, fields)
                 if answer is not None:
                     await self._gateway.apply_answer(answer)
+            large = any(b"corral_attachments" in fields for _, fields in entries)
+            self._read_count = 1 if large else READ_BATCH
             ids = [outbox_id for outbox_id, _ in entries]
             await run_command(client, "XACK", self._stream.outbox, GROUP, *ids)
-            await run_command(client, "XTRIM", self._stream.outbox, "MINID", "=", ids[-1])
+            await run_command(client, "XTRIM", self._stream.outbox, "MINID", "=", _next_id(ids[-1]))
             self._record_success("read")
 
     async def _read_entries(
         self, client: "redis.asyncio.Redis", start: str
     ) -> list[tuple[bytes, Mapping[bytes, bytes]]]:
-        words = ("GROUP", GROUP, CONSUMER, "COUNT", READ_BATCH, "BLOCK", BLOCK_MS)
+        words = ("GROUP", GROUP, CONSUMER, "COUNT", self._read_count, "BLOCK", BLOCK_MS)
         try:
             reply = await run_command(
                 client, "XREADGROUP", *words, "STREAMS", self._stream.outbox, start
@@ -181,6 +195,7 @@ class Inbox:
         self._fence: bytes = b""
         self._add = ""
         self._recorded: list[str] = []
+        self.last_id = ""  # of the newest entry that Redis has from this gateway
 
     async def attach(self, unrecorded: frozenset[str]) -> None:
         """Fence off older connections and delete deduplication keys not in `unrecorded`."""
@@ -189,9 +204,18 @@ class Inbox:
         fence = _text(await run_command(self._client, "SCRIPT LOAD", FENCE))
         self._fence = await run_command(self._client, "EVALSHA", fence, 1, sent, wall_ms())
         markers = {_text(field) for field in await run_command(self._client, "HKEYS", sent)}
-        stale = sorted(markers - unrecorded - {"fence"})
+        stale = sorted(markers - unrecorded - {"fence", "last"})
         for first in range(0, len(stale), BATCH):
             await run_command(self._client, "HDEL", sent, *stale[first : first + BATCH])
+        self.last_id = await self._read_last_id()
+
+    async def _read_last_id(self) -> str:
+        return _text(await run_command(self._client, "HGET", self._stream.sent, "last") or "")
+
+    async def check_no_rollback(self) -> None:
+        """Raise `UnavailableError` if Redis no longer has this connection's newest entry."""
+        if await self._read_last_id() != self.last_id:
+            raise UnavailableError("Redis has lost data; reconnecting")
 
     async def add(self, one: Delivery) -> str:
         """Add an entry at most once and return its id. Raises `FencedError`.
@@ -218,6 +242,8 @@ class Inbox:
         # Also for a known entry: the attempt that added it may not have reached a replica.
         await self._replicas.wait(self._client.connection)
         del self._recorded[: len(gone)]
+        if reply[0] == b"added":
+            self.last_id = _text(reply[1])
         return _text(reply[1])
 
     def schedule_key_deletion(self, marker: str) -> None:
@@ -243,6 +269,8 @@ def inbox_fields(delivery: Delivery) -> list[str]:
         fields |= {"kind": "cancel", "cancels": delivery.message_key}
     else:
         fields |= {"content": delivery.text}
+        if task.state is State.WORKING:  # it was published before
+            fields["corral_resent"] = "1"
         if delivery.user:
             fields["sender"] = delivery.user
         if delivery.traceparent:
@@ -282,6 +310,11 @@ def parse_outbox_entry(
     attached, note = attachments.from_outbox(fields.get(b"corral_attachments", b""))
     content = "\n\n".join(filter(None, (answer.text, note)))
     return replace(answer, text=content, attachments=attached)
+
+
+def _next_id(entry_id: bytes) -> bytes:
+    ms, sequence = map(int, entry_id.split(b"-"))
+    return b"%d-%d" % divmod((ms << 64) + sequence + 1, 1 << 64)
 
 
 def _text(reply: bytes | str) -> str:

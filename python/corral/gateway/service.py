@@ -139,17 +139,29 @@ class Gateway:
 
     async def take_deliveries(self, agent: str, count: int) -> Sequence[Delivery]:
         """Return the next deliveries in order. Each is repeated until marked as published."""
-        return await self._writer.submit(lambda conn: store.take_deliveries(conn, agent, count))
+        return await self._writer.submit(
+            lambda conn: store.take_deliveries(conn, agent, count, self.limits.inbox_max_bytes)
+        )
+
+    async def requeue_lost(self, agent: str, last_id: str) -> int:
+        """Queue again what was published after the entry `last_id`. Return how many deliveries."""
+        now_ms = self.clock.wall_ms()
+        count = await self._writer.submit(
+            lambda conn: store.requeue_lost(conn, agent, last_id, now_ms)
+        )
+        if count:
+            crashpoint(crashpoints.REQUEUED)
+        return count
 
     async def unrecorded_keys(self, agent: str) -> frozenset[str]:
         """Return the entry keys of deliveries that were taken but not marked as published."""
         return await self._writer.submit(lambda conn: store.unrecorded_keys(conn, agent))
 
-    async def mark_published(self, delivery: Delivery) -> None:
+    async def mark_published(self, delivery: Delivery, entry_id: str = "") -> None:
         """Record that a delivery is in the agent's inbox."""
         now_ms = self.clock.wall_ms()
         await self._commit(
-            lambda conn: store.mark_published(conn, delivery, now_ms),
+            lambda conn: store.mark_published(conn, delivery, now_ms, entry_id),
             crashpoints.PUBLISHED,
             delivery.task.task_id,
         )

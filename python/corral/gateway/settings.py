@@ -84,7 +84,7 @@ class GatewaySettings(RedisSettings):
         default=DEFAULTS.open_tasks_max,
         ge=1,
         le=100_000,
-        description="Limit on open tasks per client.",
+        description="Limit on open tasks per client and agent.",
     )
     tasks_max: int = Field(
         default=DEFAULTS.tasks_max,
@@ -121,6 +121,12 @@ class GatewaySettings(RedisSettings):
         ge=0,
         le=DEFAULTS.attachments_max_bytes,
         description="Size limit for a message's base64-encoded attachments. 0 allows only text.",
+    )
+    inbox_max_bytes: int = Field(
+        default=DEFAULTS.inbox_max_bytes,
+        ge=1,
+        le=2**40,
+        description="Large messages wait on disk while an agent's unanswered ones have this size.",
     )
     connections_max: int = Field(
         default=HTTP_DEFAULTS.connections_max,

@@ -5,8 +5,8 @@ by the state and generation that the same transaction read.
 """
 
 import sqlite3
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,8 +30,12 @@ APPLICATION_ID: Final = 0x4741_5445  # identifies a gateway database; never chan
 _SQL: Final = load_sql("corral.gateway", "sql/tasks.sql")
 MIGRATIONS: Final = migrations("corral.gateway")
 SCHEMA: Final = Schema(APPLICATION_ID, tuple(MIGRATIONS))
+_BATCH_BYTES: Final = 1024 * 1024  # a batch of deliveries ends once it has this size
 _NO_FINGERPRINT: Final = bytes(32)  # for the agent's messages
 HISTORY_ATTACHMENTS_MAX_BYTES: Final = 64 * 1024  # larger ones are left out of a task's history
+SMALL_MESSAGE_MAX_BYTES: Final = 32 * 1024  # these do not count against `inbox_max_bytes`
+# cowboy deduplicates for at least 24 hours. An older message could start the agent again.
+REPUBLISH_MAX_AGE_MS: Final = 23 * 3_600_000
 # A page token is the decimal number _TOKEN_BASE + changed_at_ms * _ROW_IDS + row id.
 _TOKEN_BASE: Final = 10**27
 _ROW_IDS: Final = 10**12
@@ -106,7 +110,7 @@ def send(
 def _create_task(
     conn: sqlite3.Connection, caller: Caller, message: Send, limits: Limits, now_ms: int
 ) -> sqlite3.Row:
-    open_tasks = _fetch_all(conn, "count_open", {"client": caller.client})[0]["open"]
+    open_tasks = _fetch_all(conn, "count_open", asdict(caller))[0]["open"]
     if _fetch_all(conn, "is_full", {"tasks_max": limits.tasks_max})[0]["full"]:
         raise TasksFullError(
             f"stored task limit reached ({limits.tasks_max}, GATEWAY_TASKS_MAX)",
@@ -115,7 +119,7 @@ def _create_task(
     if open_tasks >= limits.open_tasks_max:
         raise TasksFullError(
             f"open task limit reached ({limits.open_tasks_max}, GATEWAY_OPEN_TASKS_MAX)",
-            hint="retry after a task has finished",
+            hint=f"retry after a task of {caller.agent} has finished",
         )
     task_id = domain.task_id(caller.client, message.message_id)
     named = message.context_id or domain.context_id(caller.client, message.message_id)
@@ -169,19 +173,63 @@ def end_task(
 # ---- publishing and agent replies -------------------------------------------------------------
 
 
-def take_deliveries(conn: sqlite3.Connection, agent: str, count: int) -> list[Delivery]:
-    """Return the next deliveries in order, and mark them as possibly sent.
+def take_deliveries(
+    conn: sqlite3.Connection, agent: str, count: int, inbox_max_bytes: int = domain.INBOX_MAX_BYTES
+) -> list[Delivery]:
+    """Return the next deliveries, and mark them as possibly sent.
 
     A delivery is returned again until it is marked as published, so publishing must be idempotent.
     """
-    taken, size = [], 0
-    for row in _fetch_all(conn, "deliveries", {"agent": agent, "count": count}):
-        conn.execute(_SQL["take_delivery"], {"delivery": row["id"]})
-        taken.append(_load_delivery(conn, row))
-        size += len(taken[-1].attachments)
-        if size >= domain.ATTACHMENTS_MAX_BYTES:
+    rows, size = [], 0
+    for row in _publishable(conn, agent, inbox_max_bytes):
+        rows.append({"delivery": row["id"]})
+        size += row["bytes"]
+        if len(rows) >= count or size >= _BATCH_BYTES:
             break
-    return taken
+    conn.executemany(_SQL["take_delivery"], rows)
+    return [_load_delivery(conn, _fetch_all(conn, "delivery", key)[0]) for key in rows]
+
+
+def _publishable(conn: sqlite3.Connection, agent: str, max_bytes: int) -> Iterator[sqlite3.Row]:
+    """Yield the deliveries that were possibly sent, then those for which the inbox has room.
+
+    A large message waits while the agent's unanswered ones fill `max_bytes`. Later tasks of its
+    channel wait behind it. Cancellations and small answers do not: the agent may wait for them.
+    """
+    cursor = conn.cursor()
+    cursor.row_factory = sqlite3.Row
+    used = 0
+    for row in cursor.execute(_SQL["deliveries"], {"agent": agent, "taken": 1}):
+        used += row["bytes"]
+        yield row
+    counted, waiting_channels = False, set()
+    for row in cursor.execute(_SQL["deliveries"], {"agent": agent, "taken": 0}):
+        if row["kind"] == "message" and not row["follow_up"] and row["channel"] in waiting_channels:
+            continue
+        if row["bytes"] > SMALL_MESSAGE_MAX_BYTES:
+            if not counted:
+                used += _fetch_all(conn, "unanswered_bytes", {"agent": agent})[0]["bytes"]
+                counted = True
+            if used >= max_bytes:
+                waiting_channels.add(row["channel"])
+                continue
+            used += row["bytes"]
+        yield row
+
+
+def requeue_lost(conn: sqlite3.Connection, agent: str, last_id: str, now_ms: int) -> int:
+    """Queue again what was published after `last_id`, the newest entry that Redis remembers.
+
+    An empty id means that Redis remembers none. Return the number of new deliveries.
+    """
+    since_ms = now_ms - REPUBLISH_MAX_AGE_MS
+    values = {"agent": agent, "last_id": _sortable(last_id), "since_ms": since_ms}
+    names = ("requeue_messages", "requeue_cancels")
+    return sum(conn.execute(_SQL[name], values).rowcount for name in names)
+
+
+def _sortable(entry_id: str) -> str:
+    return entry_id and "-".join(part.zfill(20) for part in entry_id.split("-"))
 
 
 def _load_delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
@@ -221,11 +269,19 @@ def _newest_message(conn: sqlite3.Connection, row: sqlite3.Row) -> sqlite3.Row:
     return _fetch_all(conn, "newest_message", {"task": row["id"]})[0]
 
 
-def mark_published(conn: sqlite3.Connection, delivery: Delivery, now_ms: int) -> None:
+def mark_published(
+    conn: sqlite3.Connection, delivery: Delivery, now_ms: int, entry_id: str = ""
+) -> None:
     """Record that a delivery is in the inbox. `GuardError` if that was already recorded."""
     row = task_row(conn, delivery.task.task_id)
     if conn.execute(_SQL["delete_delivery"], {"delivery": delivery.key}).rowcount != 1:
         raise GuardError("the delivery no longer exists", ids=_ids(row))
+    size = len(delivery.text.encode()) + len(delivery.attachments)
+    values = {
+        "task": row["id"], "entry_id": _sortable(entry_id), "kind": delivery.kind,
+        "bytes": size if size > SMALL_MESSAGE_MAX_BYTES else 0,
+    }  # fmt: skip
+    conn.execute(_SQL["record_entry"], values)
     if delivery.kind == "message" and row["state"] == State.SUBMITTED:
         _transition(conn, row, State.WORKING, "", now_ms)
 

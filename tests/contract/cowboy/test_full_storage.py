@@ -243,13 +243,13 @@ async def test_a_full_redis_stops_work_and_loses_nothing(
     async with House(every_backend, only=(source,), changes=changes) as house:
         await house.start(RUNNER)
         async with house.inside():
-            first = await house.send(source, "first")
-            await house.until_answered(source, [first])
+            # Two unread replies: with fewer, a reply may exceed maxmemory.
+            await house.until_answered(source, [await house.send(source, text) for text in "ab"])
             await house.until_quiet(source)
             hangs = prompt_for(b"", action="hang")
             entries = [await house.send(source, hangs, channel=f"c{n}") for n in range(6)]
             await house.until_status(source, open=6)
-            await house.until(lambda: len(house.starts()) == 3, "two runs to start")
+            await house.until(lambda: len(house.starts()) == 4, "two runs to start")
             await full(house)
             before = len(await house.outbox(source))
             finishing = asyncio.gather(*map(house.finish, entries))
@@ -260,7 +260,7 @@ async def test_a_full_redis_stops_work_and_loses_nothing(
             async def all_replying() -> bool:
                 found = await house.source(source)
                 assert (found["state"], found["healthy"]) == ("redis_full", False)
-                return bool(found["turns"].get("replying") == 7 - before)
+                return bool(found["turns"].get("replying") == 8 - before)
 
             await house.until_async(all_replying, "every answer to wait")
             await finishing
@@ -274,7 +274,26 @@ async def test_a_full_redis_stops_work_and_loses_nothing(
             await house.until_quiet(source)
             state = await house.until_state(source, "running")
             assert (state["healthy"], state["events"]) == (True, [])
-        assert len(house.starts()) == 7
+        assert len(house.starts()) == 8
+
+
+async def test_replies_leave_a_redis_that_is_full_of_unanswered_messages(backend: Backend) -> None:
+    async with House(backend, only=("echo",)) as house:
+        await house.start()
+        await house.until_state("echo", "running")
+        await house.stop(DAEMON)
+        waiting = {await house.send("echo", b"%d" % n * 500_000) for n in range(8)}
+        await full(house)
+        await house.start(DAEMON)
+
+        async def all_read() -> bool:
+            for entry, (answer,) in (await house.by_entry("echo")).items():
+                assert answer.outcome == "completed"
+                waiting.remove(entry)
+                await house.admin("XDEL", f"{AGENT}:echo:outbox", answer.outbox_id)
+            return not waiting
+
+        await house.until_async(all_read, "all replies")
 
 
 async def test_a_full_redis_recovers_without_a_restart(backend: Backend) -> None:

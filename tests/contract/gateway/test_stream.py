@@ -120,8 +120,7 @@ async def test_lost_answer_to_the_addition_starts_nothing_twice(
             await lost.until_added()
     async with carried(house, tmp_path) as gateway:
         assert (await rested(gateway, task)).text == "hello"
-    runs = [one for one in await house.outbox(SOURCE) if one.content == b"hello"]
-    assert len(runs) == 1
+    assert await asyncio.to_thread(house.ledger_rows, "SELECT sum(starts) FROM turns") == [(1,)]
 
 
 async def test_lost_answer_to_the_addition_adds_nothing_twice(house: House, tmp_path: Path) -> None:
@@ -132,13 +131,14 @@ async def test_lost_answer_to_the_addition_adds_nothing_twice(house: House, tmp_
         for _ in range(3):
             await Unrecorded(gateway, stream(house)).until_added()
         assert await house.admin("XLEN", f"{AGENT}:{SOURCE}:inbox") == 1
-        assert await house.admin("HLEN", f"{AGENT}:{SOURCE}:sent") == 2  # the marker, the fence
+        assert await house.admin("HLEN", f"{AGENT}:{SOURCE}:sent") == 3  # with `fence` and `last`
     async with carried(house, tmp_path) as gateway:
         later = await gateway.send(ANN, Send("m-2", "bye"))
         await until_async(lambda: passed_on(gateway, later), WAIT_S, "the message to be passed on")
 
         async def tidy() -> bool:
-            return bool(await house.admin("HKEYS", f"{AGENT}:{SOURCE}:sent") == [b"fence"])
+            keys = await house.admin("HKEYS", f"{AGENT}:{SOURCE}:sent")
+            return set(keys) == {b"fence", b"last"}
 
         await until_async(tidy, WAIT_S, "the markers to be removed")
         assert await house.admin("XLEN", f"{AGENT}:{SOURCE}:inbox") == 2
@@ -227,7 +227,7 @@ class _Stops(Gateway):
     def __init__(self, gateway: Gateway) -> None:
         self.__dict__ = gateway.__dict__
 
-    async def published(self, _delivery: object) -> None:
+    async def mark_published(self, *_: object) -> None:
         raise _Stopped
 
 

@@ -36,6 +36,11 @@ from corral.cowboy.turn import Turn
 
 PURGE_ROWS = 1_000  # rows scanned per purge
 PURGE_INTERVAL_MS = 1_000
+PURGE_PASS_INTERVAL_MS = 60_000
+CONTENT_MAX_BYTES = 48 * 1024 * 1024  # of large messages in memory; then reading pauses
+UNSENT_MAX_BYTES = 16 * 1024 * 1024  # of large replies that wait for Redis; then no run starts
+PREPARE_MAX_BYTES = 4 * 1024 * 1024  # sent to the runner by one tick, plus one turn
+PREPARE_DELAY_MS = 200  # for the turns beyond that
 NOTES_SHOWN = 20
 SCAN_INTERVAL_MAX_S = 5.0  # between two scans of the pending list
 TRIM_MARKS = 64  # resolution of the watermark history
@@ -90,6 +95,8 @@ class Engine:
         While other sources wait, this one gives up slots beyond its fair share as its runs end.
         """
         shared, machine = self.shared, self.machine
+        if machine.turns.reply_bytes >= UNSENT_MAX_BYTES:
+            return 0
         used_by_others = shared.count_used_slots() - machine.turns.slots_used
         waiting = sum(
             m is not machine and m.runner_up and bool(m.turns.ready) for m in shared.machines
@@ -249,6 +256,7 @@ class Engine:
         ledger.bind(conn)
         position = ledger.load_position()
         waiting = self.intake.load_open_turns(ledger.open_turns(), ledger.parked_counts())
+        self.machine.turns.measure(self.machine.turns.open.values())
         return position, waiting, ledger.read_tallies()
 
     # ------------------------------------------------------------ the tick
@@ -278,14 +286,15 @@ class Engine:
         turns.requeue_due(batch.now_ms)
         for event in events:
             event()
+        turns.measure((*batch.created, *batch.changed.values()))
         if self.verified:
             machine.dispatch_waiting()
-            self._purge_expired(batch.now_ms)
+        self._purge_expired(batch.now_ms)
         sequence = 0
         if batch.created or batch.changed or batch.notes or batch.tallies:
             ledger.write_batch(batch)
             sequence = ledger.raise_sequence()
-        ledger.load_attachments(turns.orders.prepare)
+        self._load_prepares(batch.now_ms)
         ledger.load_attachments([turn for turn in turns.effects.values() if turn.dead_copy])
         if self.drained:
             first = ledger.first_open_entry(intake.stream_epoch)
@@ -303,9 +312,21 @@ class Engine:
         }
         return Tick(sequence, turns.orders, batch.points, fetch, turns.slots_used < busy)
 
+    def _load_prepares(self, now_ms: int) -> None:
+        """Load the attachments of the turns to prepare, and delay those beyond the byte limit."""
+        turns, size = self.machine.turns, 0
+        due, turns.orders.prepare = turns.orders.prepare, []
+        for turn in due:
+            if size >= PREPARE_MAX_BYTES:
+                turns.prepare_again.append((now_ms + PREPARE_DELAY_MS, turn))
+                continue
+            self.ledger.load_attachments([turn])
+            turns.orders.prepare.append(turn)
+            size += len(turn.content or b"") + len(turn.attachments or b"")
+
     def _purge_expired(self, now_ms: int) -> None:
-        """Periodically delete a limited batch of expired tombstones."""
-        if now_ms < self._purge_at_ms:
+        """Periodically delete a limited batch of expired tombstones and output tails."""
+        if 0 < self._purge_at_ms - now_ms <= PURGE_PASS_INTERVAL_MS:  # the clock may have gone back
             return
         position = Position(
             self.ledger.source_id, self.intake.stream_epoch, self.intake.watermark, ZERO_ID, 0
@@ -315,10 +336,10 @@ class Engine:
         gone = self.ledger.purge_expired(position, self._purge_row, upto, cutoff)
         past_end = upto >= self.ledger.last_row()
         self._purge_row = 0 if past_end else upto
-        if gone:
+        if not gone:
+            self._purge_at_ms = now_ms + (PURGE_PASS_INTERVAL_MS if past_end else PURGE_INTERVAL_MS)
+        elif self.verified:  # a count raises the sequence, by which an older copy is recognised
             self.machine.batch.increment("purged", gone)
-        else:
-            self._purge_at_ms = now_ms + PURGE_INTERVAL_MS * (60 if past_end else 1)
 
     def _perform_side_effects(self, tick: Tick) -> None:
         """Perform the tick's side effects. Runs in the event loop, after the commit."""
@@ -337,6 +358,8 @@ class Engine:
             self._failure_until_s = shared.clock.mono_s() + STORAGE_PROBATION_S
         shared.send(self.machine, tick.orders)
         self.outgoing.queue_writes(tick.fetch)
+        for turn in tick.orders.prepare:
+            turn.attachments = None  # the runner has them now
         self.ticked.set()
         if tick.freed:
             shared.slot_freed()
@@ -366,22 +389,24 @@ class Engine:
         return next_id(marks[0][1]) if marks and marks[0][0] <= until_s else ZERO_ID
 
     def _arm_timer(self) -> None:
-        """Schedule a tick for the earliest retry."""
+        """Schedule a tick for the earliest retry or the next purge."""
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
-        due_ms = self.machine.turns.next_due_ms()
-        if due_ms is not None:
-            wait_ms = due_ms - self.shared.clock.wall_ms()
-            loop = asyncio.get_running_loop()
-            # A clock that jumped back must not delay a retry for ever.
-            self._timer = loop.call_later(min(max(wait_ms, 10), 30_000) / 1000, self.schedule_tick)
+        due_ms = min(self.machine.turns.next_due_ms() or self._purge_at_ms, self._purge_at_ms)
+        wait_ms = due_ms - self.shared.clock.wall_ms()
+        loop = asyncio.get_running_loop()
+        # A clock that jumped back must not delay a retry for ever.
+        self._timer = loop.call_later(min(max(wait_ms, 10), 30_000) / 1000, self.schedule_tick)
 
     # ------------------------------------------------------------ interface for the Redis session
 
     def read_capacity(self) -> int:
         """How many entries may be read now."""
-        return self.config.backlog_max - len(self.machine.turns.open) - self.offered
+        turns = self.machine.turns
+        echoes_waiting = self.machine.echoes and turns.reply_bytes >= UNSENT_MAX_BYTES
+        if echoes_waiting or turns.content_bytes >= CONTENT_MAX_BYTES:
+            return 0
+        return self.config.backlog_max - len(turns.open) - self.offered
 
     def mark_drained(self) -> None:
         """Record that this consumer's pending list has been read to its end."""

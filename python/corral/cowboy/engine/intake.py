@@ -6,6 +6,7 @@ from typing import Protocol
 from corral.core.errors import UsageError
 from corral.cowboy.crashpoints import RECEIVED
 from corral.cowboy.domain import (
+    RESENT_KEY,
     ZERO_ID,
     Ack,
     Entry,
@@ -129,6 +130,8 @@ class Intake:
             same, conflicts = lookup.same_message(parsed.identity)
             now = turns.batch.said.get(parsed.identity[:16], set())
             conflicts = conflicts or bool(now - {parsed.identity})
+            if same and RESENT_KEY in fields and self._report_lost_reply(entry, parsed, lookup):
+                return
             if same or parsed.identity in now:
                 turns.batch.note_anomaly("duplicate", entry)
                 turns.loose_acks[entry] = None
@@ -153,6 +156,26 @@ class Intake:
             turns.enqueue(turn)  # never parked: its channel is waiting for it
         else:
             self._enqueue_or_park(turn)
+
+    def _report_lost_reply(self, entry: bytes, parsed: Parsed, lookup: Lookup) -> bool:
+        """Send `reply_lost` for a resent message whose turn has ended. Return whether it had.
+
+        If the reply did survive, it precedes this notice in the outbox.
+        """
+        turns, row = self.machine.turns, lookup.next_row()
+        stored = lookup.by_message(parsed.message_id or b"", row)
+        if stored is None:
+            return False
+        current = turns.batch.changed.get(stored.row, stored)
+        if not current.terminal:
+            return False
+        turn = self._build_turn(entry, parsed._replace(identity=None, content=None), row)
+        turns.add_new(turn)
+        turns.batch.increment("entries")
+        self.machine.queue_reply(
+            turn, State.DONE, Outcome.REPLY_LOST, detail=f"outcome: {current.outcome}"
+        )
+        return True
 
     def _build_turn(self, entry: bytes, parsed: Parsed, row: int) -> Turn:
         machine = self.machine

@@ -4,9 +4,10 @@ No I/O. After a failed commit this state is rebuilt from the ledger, so it needs
 """
 
 from collections import Counter, deque
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from corral.cowboy.domain import Ack, Kind, State
+from corral.cowboy.domain import LARGE_BYTES, Ack, Kind, State
 from corral.cowboy.turn import ANSWER_KEY_SUFFIX, Guard, Turn
 
 RETRY_MS = (250, 500, 1_000, 2_000, 5_000, 10_000, 30_000)  # the last delay repeats
@@ -84,6 +85,9 @@ class OpenTurns:
         self.in_flight: set[int] = set()  # rows with an acknowledgement or effect in flight
         self.possibly_acked: set[int] = set()  # rows that may already be acknowledged
         self.lost_entries: set[bytes] = set()  # removed from the pending list by Redis itself
+        self.large: set[Turn] = set()  # open turns with a large message or reply
+        self.content_bytes = 0  # of their messages, as of the last `measure`
+        self.reply_bytes = 0  # of their replies
         self.batch = Batch(0)
         self.orders = Orders()
 
@@ -125,6 +129,16 @@ class OpenTurns:
             self.by_id.pop(turn.id, None)
             self.possibly_acked.discard(turn.row)
             self.lost_entries.discard(turn.entry)
+
+    def measure(self, changed: Iterable[Turn]) -> None:
+        """Update the byte counts. Held turns do not count, because they may never end."""
+        self.large.update(
+            turn for turn in changed if len(turn.content or b"") + turn.reply_bytes >= LARGE_BYTES
+        )
+        self.large = {t for t in self.large if self.open.get(t.row) is t and not t.terminal}
+        active = [turn for turn in self.large if turn.state is not State.HELD]
+        self.content_bytes = sum(len(turn.content or b"") for turn in active)
+        self.reply_bytes = sum(turn.reply_bytes for turn in active)
 
     # ------------------------------------------------------------ channel queues
 

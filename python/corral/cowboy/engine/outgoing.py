@@ -11,7 +11,7 @@ from corral.cowboy import attachments
 from corral.cowboy.domain import METADATA_FIELDS, NOTICES, Ack, Slot, State, unpack_id
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.streams.connection import NotNow, RedisFault
-from corral.cowboy.streams.consumer import SETTLE_MAX, Effect, Settled, Settlement
+from corral.cowboy.streams.consumer import BATCH_BYTES, SETTLE_MAX, Effect, Settled, Settlement
 from corral.cowboy.turn import Turn
 
 NOT_NOW_RETRY_MS = 500
@@ -40,6 +40,7 @@ class Packet:
     acks: list[Turn] = field(default_factory=list)
     effects: list[tuple[Turn, str, bool]] = field(default_factory=list)  # turn, field, dead copy
     room: int = SETTLE_MAX
+    size: int = 0  # bytes of replies and dead letters
 
     @property
     def empty(self) -> bool:
@@ -184,7 +185,7 @@ class Outgoing:
                 packet.acks.append(owner)
             packet.room -= 1
         for turn in turns.effects.values():
-            if packet.room < 2:
+            if packet.room < 2 or packet.size >= BATCH_BYTES:
                 packet = self._start_packet()
             self._add_effect(packet, turn)
             packet.room -= 1
@@ -219,7 +220,9 @@ class Outgoing:
         name = turn.deduplication_key
         dead = turn.dead_copy and turn.dead_id is None
         effects = packet.work.effects
+        packet.size += turn.reply_bytes
         if dead:
+            packet.size += len(turn.content or b"") + len(turn.attachments or b"")
             effects.append(Effect(f"{name}:dead", True, b"", dead_letter_fields(turn)))
         own_ack = b""
         at_reply = not packet.machine.acks_at_dispatch and turn.intent is not State.HELD

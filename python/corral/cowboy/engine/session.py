@@ -18,7 +18,7 @@ from corral.cowboy.engine.engine import SCAN_INTERVAL_MAX_S, Engine
 from corral.cowboy.engine.store import SourceLedger
 from corral.cowboy.engine.trimming import Trimmer
 from corral.cowboy.streams.connection import Full, NotNow, RedisFault, Refused, Unreachable, Wire
-from corral.cowboy.streams.consumer import Attachment, Claimed, Reader, Settler
+from corral.cowboy.streams.consumer import BATCH_BYTES, Attachment, Claimed, Reader, Settler
 
 RETRY_INITIAL_S = 0.05
 RETRY_MAX_S = 2.0
@@ -242,6 +242,7 @@ class Session:
         awaited = await self._next_expected_entry(reader, last_seen)
         scan_at_s = 0.0
         while True:
+            await self._wait_for_ingestion(reader)
             count = await self._wait_for_capacity()
             woken = False
             if idle and count:
@@ -312,10 +313,11 @@ class Session:
 
         engine.post(ingest)
 
-    async def _wait_for_ingestion(self) -> None:
+    async def _wait_for_ingestion(self, reader: Reader) -> None:
         """Wait while too many entries are read but not yet ingested."""
         engine = self._engine
-        while engine.offered > OFFERED_MAX_BATCHES * engine.config.read_count:
+        batches = 0 if reader.read_bytes >= BATCH_BYTES else OFFERED_MAX_BATCHES
+        while engine.offered > batches * engine.config.read_count:
             engine.ticked.clear()
             await engine.ticked.wait()
 
@@ -323,7 +325,6 @@ class Session:
         """Return how many entries may be read; 0 if the backlog is full (reclaiming continues)."""
         engine = self._engine
         limit = engine.config.read_count
-        await self._wait_for_ingestion()
         if engine.read_capacity() <= 0:
             with suppress(TimeoutError):
                 async with asyncio.timeout(1.0):
@@ -340,7 +341,7 @@ class Session:
         engine = self._engine
         at = ZERO_ID
         while True:
-            await self._wait_for_ingestion()
+            await self._wait_for_ingestion(reader)
             page = await reader.pending(at)
             self._record_poll_time()
             if not page:

@@ -262,6 +262,7 @@ class SourceLedger:
         """Delete expired tombstones with row numbers in (first, last]. Return their number."""
         values = (first, last, before_ms, self.source_id, position.incarnation, position.watermark)
         gone = self.conn.execute(SQL["purge_turns"], values).rowcount
+        self.conn.execute(EXTRAS_SQL["purge_output"], (first, last, before_ms, self.source_id))
         self.conn.execute(SQL["purge_notes"], (self.source_id, self.source_id, before_ms, 500))
         return gone
 

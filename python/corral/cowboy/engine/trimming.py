@@ -11,7 +11,7 @@ from typing import Final
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.cowboy import crashpoints
-from corral.cowboy.domain import ZERO_ID, Entry, next_id
+from corral.cowboy.domain import LARGE_BYTES, ZERO_ID, Entry, next_id
 from corral.cowboy.engine.engine import Engine
 from corral.cowboy.engine.rollback import SQL
 from corral.cowboy.streams.connection import NotNow, Refused
@@ -22,7 +22,7 @@ from corral.cowboy.streams.consumer import Settler
 # is, so PRESSURE_BYTES of them count as pressure too.
 PROBE_BYTES: Final = 256 * 1024
 PRESSURE_BYTES: Final = 4 * 1024 * 1024
-LARGE_ENTRY_BYTES: Final = 32 * 1024
+LARGE_ENTRY_BYTES: Final = LARGE_BYTES
 PAGE_ENTRIES: Final = 256
 
 _log = logs.get("cowboy.session")
@@ -50,9 +50,7 @@ class Trimmer:
         now_s = self._now_s()
         if now_s > self._large_until_s:
             self._large_bytes, self._large_until_s = 0, now_s + self._engine.trim_delay_s
-        for _, fields in entries:
-            if fields and (size := sum(map(len, fields.values()))) >= LARGE_ENTRY_BYTES:
-                self._large_bytes += size
+        self._large_bytes += sum(size for e in entries if (size := e.size) >= LARGE_ENTRY_BYTES)
         if full or self._large_bytes >= PRESSURE_BYTES:
             self._pressure_until_s = now_s + self._engine.trim_delay_s
         if self.urgent:

@@ -15,9 +15,18 @@ if tonumber(ARGV[6]) > 0 then
                        'COUNT', ARGV[6])
 end
 local new = {}
-if tonumber(ARGV[7]) > 0 then
-  local read = redis.call('XREADGROUP', 'GROUP', ARGV[2], ARGV[3], 'COUNT', ARGV[7],
+-- An entry's size is unknown until it is read, so read in steps, and stop after a megabyte.
+local count, step, bytes = tonumber(ARGV[7]), 1, 0
+while #new < count and bytes < 1048576 do
+  step = math.min(step, count - #new)
+  local read = redis.call('XREADGROUP', 'GROUP', ARGV[2], ARGV[3], 'COUNT', step,
                           'STREAMS', KEYS[2], '>')
-  if read then new = read[1][2] end
+  if not read then break end
+  for _, entry in ipairs(read[1][2]) do
+    new[#new + 1] = entry
+    for _, part in ipairs(entry[2]) do bytes = bytes + #part end
+  end
+  if #read[1][2] < step then break end
+  step = 4
 end
 return {'ok', claimed[1], claimed[2], claimed[3] or {}, new, full and 1 or 0}

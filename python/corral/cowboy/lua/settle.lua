@@ -37,6 +37,14 @@ local first_field, effects = list()
 local out = {'ok', 0}
 local made = {}
 local newest
+-- A Redis that is full of unanswered messages gets room only through replies. So a batch may exceed
+-- maxmemory when the reader has emptied the outbox (a trim by MINID leaves the newest entry).
+-- The probe sets nothing, as the key exists. A script that has written is refused nothing more.
+local probe = effects > 0 and answer(redis.pcall('SET', KEYS[1], fence, 'NX'))
+if type(probe) == 'string' and string.sub(probe, 1, 4) == '!OOM' then
+  local waiting = redis.pcall('XRANGE', KEYS[5], '-', '+', 'COUNT', 2)
+  if not waiting['err'] and #waiting < 2 then redis.pcall('HDEL', KEYS[2], '-') end
+end
 for i = 1, effects do
   local target, own_ack, n = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2])
   local first = at + 3

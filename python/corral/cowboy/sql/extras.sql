@@ -12,3 +12,8 @@ SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('stderr', 'stdou
 
 -- name: drop_content
 DELETE FROM turn_extras WHERE turn = ? AND name NOT IN ('stderr', 'stdout');
+
+-- A held turn keeps the tombstones after it, but must not keep their output.
+-- name: purge_output
+DELETE FROM turn_extras WHERE turn > ? AND turn <= ? AND EXISTS (
+  SELECT 1 FROM turns WHERE id = turn_extras.turn AND terminal_at_ms < ? AND +source_id = ?);

@@ -31,6 +31,8 @@ from corral.cowboy.streams.connection import (
 
 CLAIM_COUNT = 10
 DRAIN_COUNT = 100
+DRAIN_STEP = 4  # entries per request: their size is unknown until they arrive
+BATCH_BYTES = 1024 * 1024  # a page of entries or a batch of replies ends once it has this size
 SETTLE_MAX = 256  # turns per script: limited by Lua's unpack and by fairness to other clients
 _PAST_ALL = f"{2**64 - 1}-0"  # not the maximum id, which Redis treats as ">"
 _LUA = files("corral.cowboy.lua")
@@ -160,23 +162,34 @@ class Reader:
         self._config = config
         self._fence = fence
         self._scripts = _Scripts(wire)
+        self._claim_count = CLAIM_COUNT
         self.cursor = b"0-0"
+        self.read_bytes = 0  # of the last poll or page
         self.full = False  # at the last poll, Redis had reached maxmemory
 
     async def pending(self, after: bytes) -> list[Entry]:
         """Return a page of this consumer's pending list after this packed id."""
         config = self._config
-        reply = await self._wire.call(
-            "XREADGROUP", "GROUP", config.group, config.consumer, "COUNT", DRAIN_COUNT,
-            "STREAMS", config.stream, unpack_id(after),
-        )  # fmt: skip
-        return parse_read(reply)
+        page: list[Entry] = []
+        self.read_bytes = 0
+        while len(page) < DRAIN_COUNT and self.read_bytes < BATCH_BYTES:
+            count = min(DRAIN_STEP, DRAIN_COUNT - len(page)) if page else 1
+            reply = await self._wire.call(
+                "XREADGROUP", "GROUP", config.group, config.consumer, "COUNT", count,
+                "STREAMS", config.stream, unpack_id(page[-1].entry if page else after),
+            )  # fmt: skip
+            entries = parse_read(reply)
+            page += entries
+            self._measure(page)
+            if len(entries) < count:
+                break
+        return page
 
     async def poll(self, count: int, *, claim: bool = True) -> tuple[Claimed, list[Entry]]:
         """Reclaim, then read up to `count` new entries. The cursor advances only on a response."""
         config = self._config
         args = (self._fence, config.group, config.consumer, config.reclaim_idle_ms, self.cursor,
-                CLAIM_COUNT if claim else 0, count)  # fmt: skip
+                self._claim_count if claim else 0, count)  # fmt: skip
         reply = await self._scripts.run("poll", (config.fence_key, config.stream), *args)
         if reply[0] == b"fenced":
             raise Fenced("another connection has taken over this source")
@@ -187,7 +200,16 @@ class Reader:
             # Never start work on an entry that a failover could still remove.
             await self._wire.wait_for_replicas()
         self.cursor, self.full = claimed.cursor, bool(reply[5])
-        return claimed, flat_entries(reply[4])
+        new = flat_entries(reply[4])
+        self._measure(claimed.entries + new)
+        return claimed, new
+
+    def _measure(self, entries: Sequence[Entry]) -> None:
+        """Record a read's size. After a very large entry, reclaim entries one at a time."""
+        sizes = [entry.size for entry in entries]
+        self.read_bytes = sum(sizes)
+        if max(sizes, default=0) >= BATCH_BYTES:
+            self._claim_count = 1
 
     async def wait(self, after: bytes | None) -> bool:
         """Block until an entry above this packed id exists (None: until one is added).
@@ -321,13 +343,12 @@ class Settler:
 
     async def fetch(self, entries: Sequence[bytes]) -> dict[bytes, bytes | None]:
         """Fetch the content of entries by id. A missing entry or content gives None."""
-        ids = [unpack_id(entry) for entry in entries]
-        commands = [("XRANGE", self._config.stream, item, item) for item in ids]
         contents: dict[bytes, bytes | None] = {}
-        for entry, reply in zip(entries, await self._wire.pipeline(commands), strict=True):
-            if isinstance(reply, RedisFault):
-                raise reply
-            page = flat_entries(reply or [])
+        for entry in entries:  # one at a time, because each comes with its attachments
+            key = unpack_id(entry)
+            page = flat_entries(
+                await self._wire.call("XRANGE", self._config.stream, key, key) or []
+            )
             fields = page[0].fields if page else None
             only_files = b"" if fields and attachments.FIELD.encode() in fields else None
             contents[entry] = fields.get(b"content", only_files) if fields else None

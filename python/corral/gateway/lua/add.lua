@@ -1,5 +1,6 @@
 -- Add an entry to an inbox, once: a marker says that it is there. Markers whose entries are
 -- recorded by the producer are removed.
+-- The field `last` holds the newest entry's id, from which the producer detects a rollback.
 -- KEYS: inbox, sent.  ARGV: fence, 'add' or 'look' (then nothing is added), number of markers to
 --   remove, the markers, the entry's marker, its fields and values.
 -- Answers {'fenced'}, {'added' or 'known', id of the entry}, or {'absent', ''}.
@@ -11,5 +12,5 @@ local id = redis.call('HGET', KEYS[2], marker)
 if id then return {'known', id} end
 if ARGV[2] ~= 'add' then return {'absent', ''} end
 id = redis.call('XADD', KEYS[1], '*', unpack(ARGV, 5 + gone))
-redis.call('HSET', KEYS[2], marker, id)
+redis.call('HSET', KEYS[2], marker, id, 'last', id)
 return {'added', id}

@@ -3,8 +3,8 @@ SELECT m.fingerprint, t.task_id FROM messages m JOIN tasks t ON t.id = m.task
 WHERE m.client = :client AND m.message_id = :message_id AND m.role = 'user';
 
 -- name: count_open
-SELECT count(*) AS open FROM tasks
-WHERE client = :client AND state IN ('submitted', 'working', 'input-required');
+SELECT count(*) AS open FROM tasks INDEXED BY open_tasks
+WHERE client = :client AND agent = :agent AND state IN ('submitted', 'working', 'input-required');
 
 -- The range of row ids is an upper bound on the count, so this usually reads only two rows.
 -- name: is_full
@@ -61,10 +61,43 @@ WHERE id = :task;
 -- name: insert_late
 INSERT INTO late (task, state, at_ms) VALUES (:task, :state, :now_ms);
 
+-- `follow_up`: the task has an earlier message.
 -- name: deliveries
+SELECT d.id, d.kind, d.taken, t.channel,
+       coalesce(length(CAST(m.text AS BLOB)), 0) + coalesce(length(a.items), 0) AS bytes,
+       EXISTS (SELECT 1 FROM messages WHERE task = d.task AND id < d.message) AS follow_up
+FROM deliveries d CROSS JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.id = d.message
+  LEFT JOIN attachments a ON a.message = d.message
+WHERE t.agent = :agent AND d.taken = :taken ORDER BY d.id;
+
+-- name: delivery
 SELECT d.id, d.kind, t.task_id, m.message_id, m.text, m.user, m.traceparent, m.approval
 FROM deliveries d JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.id = d.message
-WHERE t.agent = :agent ORDER BY d.id LIMIT :count;
+WHERE d.id = :delivery;
+
+-- name: unanswered_bytes
+SELECT coalesce(sum(published_bytes), 0) AS bytes FROM tasks INDEXED BY open_tasks
+WHERE state IN ('submitted', 'working', 'input-required') AND state = 'working' AND agent = :agent;
+
+-- name: record_entry
+UPDATE tasks SET published_id = :entry_id, published_kind = :kind, published_bytes = :bytes
+WHERE id = :task;
+
+-- name: requeue_messages
+INSERT INTO deliveries (task, kind, message, taken)
+SELECT t.id, 'message', m.id, 1 FROM tasks t INDEXED BY open_tasks
+JOIN messages m ON m.id = (SELECT max(id) FROM messages WHERE task = t.id AND role = 'user')
+WHERE t.state IN ('submitted', 'working', 'input-required') AND t.state = 'working'
+  AND t.agent = :agent AND (t.published_id > :last_id OR :last_id = '') AND m.at_ms >= :since_ms
+  AND NOT EXISTS (SELECT 1 FROM deliveries WHERE task = t.id)
+ORDER BY t.published_id, t.id;
+
+-- name: requeue_cancels
+INSERT INTO deliveries (task, kind, message, taken)
+SELECT id, 'cancel', NULL, 1 FROM tasks t INDEXED BY ended_tasks
+WHERE state NOT IN ('submitted', 'working', 'input-required') AND changed_at_ms >= :since_ms
+  AND agent = :agent AND published_kind = 'cancel' AND published_id > :last_id
+  AND NOT EXISTS (SELECT 1 FROM deliveries WHERE task = t.id);
 
 -- name: taken
 SELECT t.client, t.task_id, m.message_id

@@ -23,7 +23,7 @@ from corral.cowboy.engine.open_turns import Orders
 from corral.cowboy.engine.store import APPLICATION_ID, RowCounter, open_ledger
 from corral.cowboy.engine.tick import Shared
 from corral.cowboy.runner.protocol import Finished, RunResult
-from corral.local.servers.wait import until_true
+from corral.local.servers.wait import until_async, until_true
 from tests.unit.cowboy.engine.samples import AGENT, SOURCE, entry_id, source_config
 
 T = TypeVar("T")
@@ -142,3 +142,28 @@ async def test_a_fetch_that_is_due_while_no_session_is_there_is_made_by_the_next
     assert engine.machine.turns.by_id[first].state is State.REPLYING
     engine.outgoing.attach_session([])
     await bench.until(lambda: engine.outgoing.fetches, "a fetch")
+
+
+async def test_an_idle_engine_erases_expired_output(bench: Bench, monkeypatch) -> None:
+    """Also behind an open turn, which keeps the tombstone."""
+    engine = bench.engine
+    monkeypatch.setattr("corral.cowboy.engine.engine.PURGE_PASS_INTERVAL_MS", 50, raising=False)
+    _, failed = bench.offer(1, b"red"), bench.offer(2, b"blue")
+    await bench.until(lambda: failed in bench.prepared, "the dispatch")
+    result = RunResult("exit_nonzero", b"", "", went=True, stderr_tail=b"private")
+    engine.on_runner_event(Finished(failed, 1, result))
+    turn = engine.machine.turns.by_id[failed]
+    await engine.run_command(
+        lambda: engine.machine.on_outbox_written(
+            turn, turn.deduplication_key, b"1-0", None, acked=True
+        )
+    )
+
+    async def erased() -> bool:
+        query = "SELECT 1 FROM turn_extras"
+        return not await bench.writer.submit(lambda conn: conn.execute(query).fetchall())
+
+    assert not await erased()
+    later_ms = engine.shared.clock.wall_ms() + 25 * 3_600_000
+    monkeypatch.setattr(SystemClock, "wall_ms", lambda _: later_ms)
+    await until_async(erased, 20, "the purge")
