@@ -128,6 +128,13 @@ let
         '';
       };
       concurrency = count 32 "Maximum concurrent jobs.";
+      order = setting (types.enum [
+        "room"
+        "conversation"
+      ]) "conversation" "Run requests one at a time per room, or per agent and thread.";
+      plain_direct_chats = setting types.bool false ''
+        Whether to answer in direct chats without quotes and placeholders. Unset: true.
+      '';
       room_queue_capacity = count 64 "Maximum open jobs per room.";
       global_queue_capacity = count 512 "Maximum open jobs in total.";
       control_capacity_per_job = count 32 ''

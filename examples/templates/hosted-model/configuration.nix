@@ -9,6 +9,7 @@
 
     a2a-bridge = {
       encryption.enable = true;
+      settings.order = "conversation";
       # Unset, every user of this homeserver may invite and address the agents.
       # settings.allowed_senders = [ "@alice:example.org" ];
     };

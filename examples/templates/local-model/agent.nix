@@ -23,6 +23,7 @@ in
         ];
       };
       path = [ config.services.cowboy.package ];
+      sources.a2a.on_interrupt = "resume"; # it has no side effects
       hostServices = [ "ollama" ];
       resources.memoryMax = "512M";
     };

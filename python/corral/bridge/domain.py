@@ -15,7 +15,8 @@
 `a2a_prepared` is committed before the agent is called. From then on the message is possibly sent,
 until `never_left(n)` records that attempt n was not. `reply_pending` holds the intended terminal
 state until the room has its reply or notice. Reaching a terminal state clears the job's content.
-A job denied at admission goes straight to `denied` and gets its notice separately.
+A job that is denied at admission or cancelled while it waits goes straight to `denied`, and gets
+its notice separately.
 
 | control | goes to |
 | --- | --- |
@@ -136,6 +137,10 @@ class Reason(StrEnum):
     INPUT_TIMEOUT = "input_timeout"
     TASK_TIMEOUT = "task_timeout"
     TASK_LOST = "task_lost"
+    TASK_INTERRUPTED = "task_interrupted"
+    CALL_ABANDONED = "call_abandoned"
+    NOTHING_TO_RETRY = "nothing_to_retry"
+    GHOST_MUTED = "ghost_muted"
     TASK_UNREACHABLE = "task_unreachable"
     RESULT_TOO_LARGE = "result_too_large"
     ANSWER_NOT_DELIVERED = "answer_not_delivered"
@@ -169,6 +174,8 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
     Reason.TASK_FAILED: State.DELIVERED,
     Reason.TASK_TIMEOUT: State.AMBIGUOUS,
     Reason.TASK_LOST: State.AMBIGUOUS,
+    Reason.TASK_INTERRUPTED: State.AMBIGUOUS,
+    Reason.GHOST_MUTED: State.DEAD,
     Reason.TASK_UNREACHABLE: State.DEAD,
     Reason.RESULT_TOO_LARGE: State.DEAD,
     Reason.CALL_UNCERTAIN: State.AMBIGUOUS,
@@ -178,6 +185,11 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
     Reason.RETRIES_EXHAUSTED: State.DEAD,
     Reason.CONTROLS_EXHAUSTED: State.DEAD,
 }
+# Outcomes after which the asker may send `!retry`.
+RETRYABLE: Final = (
+    Reason.TASK_INTERRUPTED, Reason.TASK_LOST, Reason.TASK_TIMEOUT, Reason.TASK_UNREACHABLE,
+    Reason.CALL_UNCERTAIN,
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,6 +59,8 @@ class Mention:
     answer_only: bool = False  # a yes or no that must not become a job
     history: str = ""  # the room's recent messages, formatted for the agent
     mergeable: bool = False  # may share a turn with its sender's other waiting messages
+    plain: bool = False  # answered as in a chat: without quote or placeholder
+    retry_of: str | None = None  # the job that this `!retry` repeats
 
     @property
     def prompt(self) -> str:
@@ -149,6 +151,8 @@ class NoticeKind(StrEnum):
     FOLLOW = "follow"  # join the successor of an upgraded room
     MOVED = "moved"  # the ghost has joined it; nothing is posted
     WAITING = "waiting"
+    AUTH_FAILED = "auth_failed"
+    RETRY = "retry"  # only names the command: a retry is a job
     HELP = "help"
     AGENTS = "agents"
     STATUS = "status"

@@ -111,6 +111,7 @@ class RoomRules:
     merge_messages: bool = False
     history_messages: Mapping[str, int] = field(default_factory=dict)  # by agent
     prompt_max_bytes: Mapping[str, int] = field(default_factory=dict)  # by agent, where known
+    plain_direct_chats: bool = False
 
     def refusal(self, files: Sequence[Attachment]) -> Reason | None:
         """Check the declared types and sizes. The download enforces the real size."""

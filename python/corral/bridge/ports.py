@@ -62,6 +62,7 @@ class Submission:
     traceparent: str | None = None
     files: tuple[Artifact, ...] = ()
     question_id: str | None = None  # the status message that this message answers
+    timeout_s: float | None = field(default=None, compare=False)  # extends the request timeout
 
 
 @dataclass(frozen=True, slots=True)

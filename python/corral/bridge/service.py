@@ -126,6 +126,7 @@ def job_policy(settings: BridgeSettings) -> Policy:
         reconcile_timeout_s=settings.reconcile_timeout_s,
         placeholder_after_s=settings.placeholder_after_s,
         pin=settings.pin_placeholders,
+        order_per_conversation=settings.order == "conversation",
         poll_attempts_max=settings.poll_attempts,
         partial_output_interval_s=settings.partial_output_interval_s,
     )

@@ -124,6 +124,11 @@ class BridgeSettings(ServiceSettings):
     agents: dict[str, AgentSettings] = Field(min_length=1, max_length=1_000)
 
     concurrency: int = Field(default=16, ge=1, le=1_000, description="Jobs that run at once.")
+    order: Literal["room", "conversation"] = Field(
+        default="room",
+        description="Requests run one at a time per `room`, or per `conversation`: an agent in a "
+        "room, and its thread if contexts are per thread.",
+    )
     room_queue_capacity: int = Field(
         default=32, ge=1, le=100_000, description="Open jobs per room."
     )
@@ -166,6 +171,11 @@ class BridgeSettings(ServiceSettings):
     )  # fmt: skip
     catch_up_age_max_s: float = Field(
         default=900.0, gt=0, le=86_400, description="Catch-up ignores older events."
+    )
+    plain_direct_chats: bool = Field(
+        default=True,
+        description="Answer in direct chats with plain messages: no quote, placeholder, progress "
+        "or partial output.",
     )
     pin_placeholders: bool = Field(
         default=False, description="Pin the placeholders of running jobs."
@@ -321,6 +331,7 @@ class BridgeSettings(ServiceSettings):
             AllowList(tuple(one.lower() for one in self.attachment_types)),
             frozenset(key for key, one in self.agents.items() if one.context == "thread"),
             self.welcome,
+            plain_direct_chats=self.plain_direct_chats,
             encryption=self.encryption,
             merge_messages=self.merge_messages,
             history_messages={key: agent.history_messages for key, agent in self.agents.items()},

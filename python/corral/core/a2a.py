@@ -20,6 +20,11 @@ RETENTION_PARAMETER: Final = "retentionSeconds"
 TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
 TURN_TIMEOUT_PARAMETER: Final = "turnTimeoutSeconds"
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metadata
+# The whole text of a failed task at the gateway whose run was interrupted. It is cowboy's notice.
+INTERRUPTED_TEXTS: Final = (
+    "The agent was interrupted while working on this. The outcome is unknown.",
+    "The agent was interrupted on every attempt. Ask the operator for help.",
+)
 
 # Item keys and their names in a 1.0 part and in the `file` object of a 0.3 part.
 PART_FIELDS: Final = {

@@ -34,7 +34,7 @@ def options_from(given: argparse.Namespace) -> Options:
     a2a = {"url": given.a2a, "display_name": A2A_NAME.capitalize()} if given.a2a else {}
     if given.a2a_token_file:
         a2a["token_file"] = str(given.a2a_token_file.absolute())
-    settings = {"encryption": True}
+    settings = {"order": "conversation", "encryption": True}
     return Options(
         given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a
     )

@@ -40,6 +40,11 @@ def model_api(respond):
             server.shutdown()
 
 
+async def read_room(shell):
+    async with shell.room() as room:
+        return await visible_replies(*room)
+
+
 def completion(text):
     return 200, {"choices": [{"message": {"role": "assistant", "content": text}}]}
 
@@ -78,6 +83,27 @@ def test_a_failure_names_its_cause_on_standard_error(tmp_path):
     assert "cannot reach the model server" in ask(url, tmp_path, "a").stderr
 
 
+@pytest.mark.timeout(900)
+def test_twenty_messages_are_answered_once_although_everything_is_killed_six_times(reachable):
+    ready_to_start()
+    shell, killed = Shell(reachable), set()
+
+    def respond(body):
+        """Kill all of Corral's processes while the model works on every third message."""
+        number = int(body["messages"][-1]["content"].split()[-1])
+        if number % 3 == 2 and number not in killed:
+            killed.add(number)
+            shell.kill("bridge", "gateway", "daemon", "runner")
+        return completion(f"answer {number}")
+
+    with model_api(respond) as (url, _), shell.up("--bridge", "--model-url", url, "--model", "m"):
+        for number in range(20):
+            assert shell.say(f"question {number}") == f"answer {number}"
+        replies = asyncio.run(read_room(shell))
+    assert shell.printed.count("ended (status -9)") == 6 * 4
+    assert replies == {f"@scout question {n}": [f"answer {n}"] for n in range(20)}
+
+
 @pytest.mark.timeout(1200)
 def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
     ready_to_start()
@@ -98,10 +124,6 @@ def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
         generated.append("".join(tokens).strip())
         return completion(generated[-1])
 
-    async def read_room():
-        async with shell.room() as room:
-            return await visible_replies(*room)
-
     with (
         llama_server() as model,
         model_api(relay) as (url, requests),
@@ -109,7 +131,7 @@ def test_a_real_model_replies_once_although_the_services_are_killed(reachable):
     ):
         for question in questions:
             shell.say(question)
-        replies = asyncio.run(read_room())
+        replies = asyncio.run(read_room(shell))
     assert "Paris" in generated[0]
     assert requests[1] == [questions[0], generated[0], questions[1]]
     assert shell.printed.count("ended (status -9)") == 3

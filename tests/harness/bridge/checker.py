@@ -1,19 +1,22 @@
 """Invariants of the ledger, the agent and the rooms that must hold after any kills."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any
 
-from corral.bridge.domain import CONTROL_TERMINAL, TERMINAL_STATE_OF, Reason, State
+from corral.bridge.domain import CONTROL_TERMINAL, RETRYABLE, TERMINAL_STATE_OF, Reason, State
 from corral.bridge.incoming import Mention
 from corral.bridge.ports import TaskState
 from tests.harness.bridge.world import Event, World
 
 BESIDE = ("QUESTION ", "PROGRESS ", "ARTIFACT ")
+OUTCOMES = {"fail": Reason.TASK_FAILED, "lost": Reason.CALL_UNCERTAIN}  # otherwise answered
 # The user cancels at once, midway or too late.
 CANCELLED = frozenset({Reason.ANSWERED, Reason.TASK_CANCELED, Reason.CANCELED})
 # Always possible: the worker was killed during a call, or the room's queue was full.
-AT_ANY_TIME = frozenset({Reason.CALL_UNCERTAIN, Reason.ROOM_QUEUE_FULL})
+# `check_turns` judges a refused retry.
+AT_ANY_TIME = frozenset({Reason.CALL_UNCERTAIN, Reason.ROOM_QUEUE_FULL, Reason.NOTHING_TO_RETRY})
 ANSWER = "blue"  # to every question
 UNDELIVERED = Reason.ANSWER_NOT_DELIVERED.value
 
@@ -60,6 +63,43 @@ def check_invariants(world, rows, controls):
         if posted > planned:
             errors.append(f"{posted} events for {planned} controls: {kind}")
     return errors + [f"{room} has a pin still" for room, pins in world.rooms.pinned.items() if pins]
+
+
+def check_turns(mentions, edits, too_late, world, rows):
+    """Check edits, merges and retries. Returns the errors, and the turns with their rows.
+
+    `edits` maps events to their new texts, and `too_late` has those whose edit got a notice.
+    """
+    errors, by_job = [], {row["job_id"]: row for row in rows}
+    turns = {
+        asked.event_id: replace(asked, text=edits[asked.event_id])
+        if asked.event_id in edits.keys() - too_late
+        else replace(asked)
+        for asked in mentions
+    }
+    retries = defaultdict(list)
+    for row in rows:
+        name, head = row["event_id"], by_job.get(row["merged_into"])
+        if name in turns and turns[name].retry_of:
+            retries[turns[name].retry_of].append(row["reason"])
+        if row["reason"] == Reason.MERGED:
+            if not head or head["room_id"] != row["room_id"] or head["seq"] > row["seq"]:
+                errors.append(f"{name} was merged into no earlier job of its room")
+            else:
+                turns[head["event_id"]].text += "\n\n" + turns.pop(name).text
+    for job_id, reasons in retries.items():
+        admitted = [reason for reason in reasons if reason != Reason.ROOM_QUEUE_FULL]
+        ran = len(admitted) - admitted.count(Reason.NOTHING_TO_RETRY)
+        if ran != (bool(admitted) and by_job[job_id]["reason"] in RETRYABLE):
+            errors.append(f"{by_job[job_id]['event_id']} was retried {ran} times")
+    prompts = {call.message_id: call.text for call in world.agent.begun}
+    errors += [
+        f"{row['event_id']} ran as {prompt!r}, not {turns[row['event_id']].text!r}"
+        for row in rows
+        if (prompt := prompts.get(row["a2a_message_id"])) and row["event_id"] in turns
+        if prompt != turns[row["event_id"]].text
+    ]
+    return errors, list(turns.values()), [row for row in rows if row["reason"] != Reason.MERGED]
 
 
 def violations(
@@ -112,7 +152,8 @@ def _check_answers(world: World, rows: Sequence[Any], controls: Sequence[Any]) -
 
 def _check_outcome(row: Any, text: str, *, canceled: bool) -> list[str]:
     name, reason = row["event_id"], Reason(row["reason"])
-    allowed = CANCELLED if canceled else {Reason.TASK_FAILED if text == "fail" else Reason.ANSWERED}
+    expected = OUTCOMES.get(text.partition(" ")[0], Reason.ANSWERED)
+    allowed = CANCELLED if canceled else {expected}
     errors = []
     if reason not in allowed | AT_ANY_TIME:
         errors.append(f"{name} ({text}) ended {reason.value}")

@@ -14,13 +14,14 @@ import tempfile
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from corral.bridge import ids
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
-from corral.bridge.incoming import Cancel, Conflict
+from corral.bridge.incoming import Cancel, Conflict, Edit, NoticeKind, RoomNotice
 from corral.bridge.ledger.database import Ledger, Target
 from corral.core.errors import CorralError
 from corral.local.servers.postgres import PostgresServer
@@ -28,7 +29,7 @@ from corral.local.servers.wait import at, until_true
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness import postgres
 from tests.harness.armed import read_hits
-from tests.harness.bridge.checker import ANSWER, UNDELIVERED, finished, violations
+from tests.harness.bridge.checker import ANSWER, UNDELIVERED, check_turns, finished, violations
 from tests.harness.bridge.process import BridgeProcess, ledger, over
 from tests.harness.bridge.world import World
 
@@ -39,7 +40,11 @@ START_S = 120.0
 CANCELLED = ("task 1.5 {n}", "slow 0.5 {n}")  # at a random time
 INTERRUPTED = "quiz 3 {n}"  # cancelled at one of its questions, which is then answered too
 TWICE_SHARE = 0.25  # of the questions get two answers in one transaction
+EDITED = "reply {n} draft"  # edited while it waits, or too late
+BURST = "reply {n} more"  # three mergeable messages in a row in one room
+LOST = "lost {n}"  # retried twice
 TEXTS = (
+    EDITED, EDITED, BURST, LOST,
     "reply {n}", "reply {n}", "task 0.05 {n}", "task 0.4 {n}", "task 0.8 {n}", "artifacts 1 {n}",
     "down 1 {n}", "fail", "progress 0.6 {n}", "ask {n}", "slow 0.3 {n}", "quiz 2 {n}",
     "stream 0.6 {n}", "show {n}", INTERRUPTED, *CANCELLED,
@@ -52,6 +57,7 @@ SMALL_ROOM = 2  # jobs, in some of the trials
 SMALL_ROOM_SHARE = 0.3
 ARMED_STARTS = 3  # per worker; later starts have no armed points
 NTH_MAX = 3
+TOO_LATE = "SELECT reply_to FROM bridge_room_notices WHERE kind = 'edit_too_late'"
 
 
 @dataclass(frozen=True)
@@ -124,10 +130,19 @@ class Run:
         ]  # fmt: skip
         self.arms = {worker.name: self._arms() for worker in self.workers}
         self.texts = [self.rng.choice(TEXTS) for _ in range(trial.jobs)]
+        rooms = [f"!r{n % trial.rooms}" for n in range(trial.jobs)]
+        for start in [n for n, text in enumerate(self.texts[:-2]) if text == BURST]:
+            self.texts[start : start + 3], rooms[start : start + 3] = (
+                [BURST] * 3,
+                [rooms[start]] * 3,
+            )
         self.mentions = [
-            mention(f"m{n}", text=text.format(n=n), room=f"!r{n % trial.rooms}")
+            mention(f"m{n}", text=text.format(n=n), room=rooms[n], mergeable=text == BURST)
             for n, text in enumerate(self.texts)
         ]
+        for asked in self.mentions:
+            asked.may_answer = False  # or an open question would take it as its answer
+        self.edits, self.retries = {}, []
         self.answers = []
         self.acknowledged: list[str] = []
         self.cancelled: set[str] = set()
@@ -159,8 +174,13 @@ class Run:
             self.result.ends = Counter(row["reason"] for row in rows if row["event_id"][1] == "m")
             jobs = {row["event_id"] for row in rows if row["reason"] != UNDELIVERED}
             prompts = self.mentions + [late for late in self.answers if late.event_id in jobs]
-            self.result.violations += violations(
-                prompts, frozenset(self.cancelled), self.world, rows, controls
+            async with Ledger(self.ledger, 1) as pool:
+                too_late = {row[0] for row in await pool.fetch(TOO_LATE)}
+            errors, turns, rows = check_turns(
+                prompts + self.retries, self.edits, too_late, self.world, rows
+            )
+            self.result.violations += errors + violations(
+                turns, frozenset(self.cancelled), self.world, rows, controls
             )
         except* CorralError as errors:
             self.result.violations += [
@@ -203,6 +223,7 @@ class Run:
         They are spread over the period of the faults, so that kills hit work in flight.
         """
         left, rng = list(self.mentions), random.Random(f"send:{self.trial.seed}")
+        lost = []
         pause_s = 2 * self.trial.faults * self.trial.every_s / (len(left) / 3)
         async with Ledger(self.ledger, 1) as rows:
             while left:
@@ -213,9 +234,36 @@ class Run:
                 if isinstance(answer, Conflict):
                     self.result.violations.append(f"{batch[0].event_id} was taken for another")
                 self.acknowledged += [one.event_id for one in batch]
+                await self.edit(batch)
+                lost += [asked for asked in batch if asked.text.startswith("lost")]
                 await at(time.monotonic() + rng.uniform(0.0, pause_s))
+                await self.retry(lost)
                 while await self.opened(rows) > OPEN_MAX:
                     await at(time.monotonic() + 0.05)
+        ended = {asked.event_id for asked in lost}.issubset
+        await until_true(lambda: ended(finished(self.world)), START_S, "the unknown outcomes")
+        await self.retry(lost)
+
+    async def edit(self, batch):
+        for asked in (asked for asked in batch if asked.text.endswith("draft")):
+            name, new = asked.event_id, replace(asked, text=asked.text.replace("draft", "final"))
+            late = RoomNotice(name, NoticeKind.EDIT_TOO_LATE, new.room_id, "scout", reply_to=name)
+            self.edits[name] = new.text
+            await self.workers[0].deliver(Edit(f"$edit-{name[1:]}", new, 1, late))
+
+    async def retry(self, lost):
+        """Send `!retry` twice for each request that has its notice, and take it off the list."""
+        for asked in [asked for asked in lost if asked.event_id in finished(self.world)]:
+            lost.remove(asked)
+            for number in range(2):
+                name, job_id = (
+                    f"retry{number}-{asked.event_id[1:]}",
+                    ids.job(asked.event_id, "scout"),
+                )
+                again = mention(name, text=f"reply {name}", room=asked.room_id, retry_of=job_id)
+                again.may_answer = False
+                self.retries.append(again)
+                await self.workers[0].deliver(again)
 
     async def opened(self, rows: Ledger) -> int:
         with contextlib.suppress(LedgerError):
@@ -280,7 +328,8 @@ class Run:
         self.result.kills_in_flight += self.in_flight()
 
     def in_flight(self) -> bool:
-        return not finished(self.world).issuperset(self.acknowledged)
+        merged = {asked.event_id for asked in self.mentions if asked.mergeable}  # may get no reply
+        return not (finished(self.world) | merged).issuperset(self.acknowledged)
 
     async def keep(self, worker: BridgeProcess) -> None:
         """Restart the worker whenever it kills itself at a crash point."""

@@ -288,6 +288,7 @@ class Rooms(Ghosts):
     sent: dict[tuple[str, str], str] = field(default_factory=dict)  # by room and transaction id
     timeline: dict[str, dict[str, Any]] = field(default_factory=dict)  # what `event` returns
     states: dict[tuple[str, str], Any] = field(default_factory=dict)  # by room and event type
+    muted: set[str] = field(default_factory=set)
     absent: set[str] = field(default_factory=set)  # ghosts that are in no room
 
     def record(self, event_id, sender, body, reply_to):
@@ -317,6 +318,9 @@ class Rooms(Ghosts):
     async def joined_members(self, ghost, room_id):
         return frozenset([ALICE, BOB, *map(self.user_id, {*self.options.ghosts} - self.absent)])
 
+    async def may_speak(self, ghost, room_id, kind):
+        return ghost not in self.muted
+
     async def invitations(self, ghost):
         return []
 
@@ -328,6 +332,8 @@ class Rooms(Ghosts):
     async def send(self, ghost, room_id, txn_id, event_type, content):
         if ghost in self.faulty:
             raise KeyError(ghost)
+        if ghost in self.muted:
+            return Forbidden("m_forbidden")
         if self.problems:
             return self.problems.pop(0)
         if self.must_join and (ghost, room_id) not in self.joined:

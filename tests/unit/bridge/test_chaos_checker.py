@@ -11,7 +11,7 @@ from corral.bridge.domain import TERMINAL_STATE_OF, Reason
 from corral.bridge.ports import Submission, TaskState
 from tests.contract.bridge.ledger.kit import ALICE, mention
 from tests.harness.bridge import chaos
-from tests.harness.bridge.checker import violations
+from tests.harness.bridge.checker import check_turns, violations
 from tests.harness.bridge.trial import Result, Trial
 from tests.harness.bridge.world import OneTask, World
 
@@ -145,3 +145,18 @@ def test_kills_of_an_idle_bridge_prove_nothing() -> None:
     total.add(Result(Trial(2), kills=4, kills_in_flight=1))
     assert total.in_flight_share == pytest.approx(3 / 8)
     assert not total.ok
+
+
+@pytest.mark.parametrize(("error", "edits", "last"), [
+    ("$m0 ran as 'text', not 'new'", {"$m0": "new"}, {}),
+    ("$m3 was merged into no earlier job of its room", {}, {"reason": "merged"}),
+    ("$m2 ran as 'text', not 'text\\n\\ntext'", {}, {"reason": "merged", "merged_into": 2}),
+    ("$m1 was retried 1 times", {}, {"retry_of": 1}),
+])  # fmt: skip
+def test_a_lost_edit_a_lost_merged_message_and_a_wrong_retry_are_found(error, edits, last):
+    ended = Ended()
+    rows = [row | {"merged_into": None} for row in ended.rows]
+    rows[3] |= last
+    mentions = [mention(f"m{n}", text="text") for n in range(4)]
+    mentions[3].retry_of = last.get("retry_of")
+    assert check_turns(mentions, edits, set(), ended.world, rows)[0] == [error]

@@ -199,7 +199,9 @@ class RpcClient:
             endpoint.address,
             headers=headers,
             limits=CallLimits(
-                target.connect_timeout_s, target.request_timeout_s, target.answer_max_bytes
+                target.connect_timeout_s,
+                max(target.request_timeout_s, request.timeout_s),
+                target.answer_max_bytes,
             ),
             body=_build_body(request, request_id, endpoint.tenant),
             fresh=effect,

@@ -36,6 +36,7 @@ class Request:
     method: str
     params: dict[str, Any]
     headers: dict[str, str] = field(default_factory=dict)
+    timeout_s: float = 0.0  # used if it is above the target's request timeout
 
 
 def build_send(
@@ -63,7 +64,12 @@ def build_send(
     if extensions:
         headers[a2a.EXTENSION_HEADERS[old]] = ", ".join(extensions)
     method = "message/send" if old else "SendMessage"
-    return Request(method, {"message": message, "configuration": configuration}, headers)
+    return Request(
+        method,
+        {"message": message, "configuration": configuration},
+        headers,
+        submission.timeout_s or 0.0,
+    )
 
 
 def _to_item(file: Artifact) -> a2a.Item:

@@ -62,6 +62,7 @@ COMMANDS: Final = {
     "!agents": NoticeKind.AGENTS,
     "!status": NoticeKind.STATUS,
     "!new": NoticeKind.NEW,
+    "!retry": NoticeKind.RETRY,
     CANCEL_WORD: NoticeKind.NOTHING_TO_CANCEL,
 }
 DELIVERY_WINDOW_MAX_S: Final = 86_400.0
@@ -363,6 +364,9 @@ class _Batch:
         allowed = not self._policy.access_refusal(request.sender, request.room_id, request.ghost)
         if allowed and 0 < self._rules.message_age_max_s < request.age_s:
             return Refusal(request, Reason.MESSAGE_TOO_OLD)
+        request.plain = request.direct and self._rules.plain_direct_chats
+        if allowed and command is NoticeKind.RETRY:
+            return await self._rebuild_request(request, event)
         if cancel := await self._cancel_oldest(request):
             return cancel
         reader = Reader(self._lookups, request, visibility.sent_ms(event), local)
@@ -391,6 +395,50 @@ class _Batch:
         if self._rules.history_messages.get(request.ghost) and not await self._will_merge(request):
             await prompt.add_history(self._policy)
         return request
+
+    async def _rebuild_request(self, command: Mention, event: dict[str, Any]) -> Classified:
+        """`!retry`: read the request from the room again, because the ledger keeps no content."""
+        command.may_answer = False
+        [verdict] = self._policy.judge([command], self._now_s)
+        if verdict is not command:
+            return verdict
+        nothing = Refusal(command, Reason.NOTHING_TO_RETRY)
+        named = command.text != event["content"].get("body", "").strip()
+        job = await self._store.retry_target(command, command.ghost if named else None)
+        parts = []
+        for event_id in job["events"] if job else ():
+            asker = replace(command, ghost=job["ghost"], room_id=job["room_id"])
+            reader = Reader(self._lookups, asker, visibility.sent_ms(event), False)
+            original = await reader.fetch(event_id)
+            relation = as_dict(original, "content", "m.relates_to")
+            content = await reader.read(original) | {"m.relates_to": relation}
+            if original.get("sender") != command.sender or events.why_ignored(original, content):
+                return nothing  # never run a part of a request
+            current = original | {"content": content, "room_id": job["room_id"]}
+            message = events.parse_message(current, command.position)
+            text = mentions.find(content, message.body, self._ghosts).text
+            new = _NEW_WITH_TEXT.match(text)
+            request = message.to(job["ghost"], text[new.end() :] if new else text)
+            request.may_answer = False
+            if _find_command(request.text) or keywords.is_stop(request.text):
+                return nothing  # it was edited into a command
+            result = await self._complete_request(request, current)
+            if isinstance(result, Refusal):
+                return Refusal(command, result.reason)
+            if result is not request:
+                return nothing
+            parts.append(request)
+        if not parts:
+            return nothing
+        return replace(
+            command,
+            ghost=parts[0].ghost,
+            text="\n\n".join(replace(part, history="").prompt for part in parts),
+            history=parts[0].history,
+            attachments=tuple(file for part in parts for file in part.attachments),
+            context_key=parts[0].context_key,
+            retry_of=job["job_id"],
+        )
 
     async def _will_merge(self, request: Mention) -> bool:
         """Whether the request follows a waiting one of its sender, which has the history."""

@@ -89,9 +89,7 @@ async def resolve(ledger: Ledger, job_id: str, note: str, *, by: str = OPERATOR)
 async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
     """Cancel a job. Return `ended` if it was queued, or `asked` if a worker must do it."""
     if await ledger.fetch(INTAKE["cancel_queued"], [job_id], [by]):
-        audit.log_operator_action(
-            "canceled", job_id, by, before=State.PENDING, after=State.REPLY_PENDING
-        )
+        audit.log_operator_action("canceled", job_id, by, before=State.PENDING, after=State.DENIED)
         return "ended"
     row = await read_job(ledger, job_id)
     if State(row["state"]) in TERMINAL | {State.REPLY_PENDING}:

@@ -296,7 +296,8 @@ class _Planner:
         self._plan.denied += reason is not None
         job_id = ids.job(mention.event_id, mention.ghost)
         self._plan.jobs.append(NewJob(job_id, mention, reason))
-        if mention.attachments or mention.context_key or mention.mergeable:
+        flagged = mention.mergeable or mention.plain or mention.retry_of
+        if mention.attachments or mention.context_key or flagged:
             self._plan.detailed.append(self._plan.jobs[-1])
 
     def _asking_jobs(self, message: Mention) -> list[OpenJob]:

@@ -6,7 +6,8 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.incoming import Edit, NoticeKind, RoomNotice, pack_attachments
+from corral.bridge.domain import RETRYABLE
+from corral.bridge.incoming import Edit, Mention, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
 from corral.core.sqlfiles import load_sql
@@ -51,6 +52,12 @@ class Conversations:
     async def latest_turn(self, room_id: str, ghost: str, anchor: str | None) -> Any:
         return await self._ledger.fetchrow(SQL["latest_turn"], room_id, ghost, anchor)
 
+    async def retry_target(self, command: Mention, ghost: str | None) -> Any:
+        """Return the job that a `!retry` refers to, with the ids of its messages."""
+        source = command.event_id, command.sender, command.room_id
+        anchor = command.reply_to or command.thread_root
+        return await self._ledger.fetchrow(SQL["retry_target"], *source, RETRYABLE, ghost, anchor)
+
     async def knows_room(self, room_id: str) -> bool:
         return bool(await self._ledger.fetchval(SQL["knows_room"], room_id))
 
@@ -63,7 +70,12 @@ async def write(connection: Any, plan: Plan) -> None:
     """Store a plan's files, context keys, edits and notices, in the admission's transaction."""
     for job in plan.detailed:
         details = pack_attachments(job.mention.attachments), job.mention.context_key
-        await connection.execute(SQL["job_details"], job.job_id, *details, job.mention.mergeable)
+        flags = job.mention.mergeable, job.mention.plain
+        await connection.execute(SQL["job_details"], job.job_id, *details, *flags)
+        if job.mention.retry_of and job.reason is None:
+            await connection.execute(
+                SQL["claim_retry"], job.job_id, job.mention.retry_of, RETRYABLE
+            )
     for edit in plan.edits:
         await _write_edit(connection, edit, plan)
     for control in plan.controls:

@@ -70,6 +70,7 @@ class Job:
     partial_txn_id: str | None = None  # of a partial edit whose outcome is unknown
     canceled_by: str | None = None
     mergeable: bool = False
+    plain: bool = False  # answered as in a chat: without quote or placeholder
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

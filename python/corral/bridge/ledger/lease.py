@@ -16,6 +16,7 @@ from corral.bridge.domain import (
     error_code,
 )
 from corral.bridge.errors import LeaseLostError, LedgerError
+from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import LOCKING, RELEASING, SQL, Change, Clocks, Control, Job
 from corral.bridge.ports import TaskView
@@ -179,6 +180,11 @@ class LeasedJob:
         self, control: Control, state: ControlState, code: str | None = None
     ) -> None:
         await self.commit(continuation_end(control, state, code))
+
+    async def add_room_notice(self, kind: NoticeKind) -> None:
+        """Queue a notice about this job, once per kind."""
+        notice_id = ids.room_notice(kind, self.job.event_id, self.job.ghost)
+        await self._ledger.execute(SQL["add_notice"], self.job.job_id, notice_id, kind.value)
 
     # ---- reads
 

@@ -278,12 +278,14 @@ class MatrixRooms:
                 return await self._read_level(ghost, room_id, levels, user)
         return None
 
-    async def may_speak(self, ghost: str, room_id: str) -> bool | Problem:
+    async def may_speak(
+        self, ghost: str, room_id: str, kind: str = "m.room.message"
+    ) -> bool | Problem:
         """Whether the ghost's power level is enough for a message; `Forbidden`: not in the room."""
         levels = await self.state(ghost, room_id, "m.room.power_levels")
         if not isinstance(levels, dict):
             return levels
-        needed = as_dict(levels, "events").get("m.room.message", levels.get("events_default"))
+        needed = as_dict(levels, "events").get(kind, levels.get("events_default"))
         return await self._read_level(ghost, room_id, levels, self.user_id(ghost)) >= (
             as_int(needed) or 0
         )

@@ -20,6 +20,7 @@ _TEXTS: Final[Mapping[str, str]] = {
         "- `!status`: show this room's open requests\n"
         "- `!new`: start a new conversation (your first message may follow it)\n"
         "- `!cancel` or `stop`: cancel your request (or react to it with \N{CROSS MARK})\n"
+        "- `!retry`: run your request again if its outcome is unknown\n"
         "- `!help`: show this text"
     ),
     NoticeKind.NEW: "Started a new conversation with {name}.",
@@ -27,6 +28,10 @@ _TEXTS: Final[Mapping[str, str]] = {
     NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
     NoticeKind.REACTION_UNENCRYPTED: (
         "Reactions are not encrypted, so they cannot answer in this room. Reply with yes or no."
+    ),
+    NoticeKind.AUTH_FAILED: (
+        "{name} rejects the bridge's credentials, so your request has to wait. Please tell the "
+        "operator. `!cancel` drops the request."
     ),
     NoticeKind.ENCRYPTED: NOTICES[Reason.ROOM_ENCRYPTED],
 }

@@ -6,7 +6,7 @@ so ordinary messages cause no request.
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
@@ -30,6 +30,7 @@ class Room:
     encrypted: bool = False
     successor: str | None = None
     known: bool = True
+    speakers: set[str] = field(default_factory=set, compare=False)  # ghosts known to have a voice
 
 
 @dataclass(slots=True)
@@ -70,6 +71,8 @@ class RoomDirectory:
         """Apply a state event. People joining or leaving a larger group keep its entry valid."""
         room_id, kind = as_id(event.get("room_id")) or "", event.get("type")
         entry = self._entries.get(room_id)
+        if entry and entry.room and kind == "m.room.power_levels":
+            entry.room.speakers.clear()
         if entry is None or kind not in ("m.room.member", "m.room.encryption", "m.room.tombstone"):
             return
         person = kind == "m.room.member" and as_id(event["state_key"]) not in self._ghosts

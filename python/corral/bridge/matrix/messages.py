@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from corral.bridge.domain import Reason, storable
+from corral.bridge.domain import RETRYABLE, Reason, storable
 from corral.bridge.matrix import markdown
 from corral.bridge.ports import Artifact, Content, Place
 
@@ -32,12 +32,14 @@ PLACEHOLDER: Final = "Working on it …"
 FAILED: Final = "The agent reports that it failed."
 CANCELED_BY: Final = "Canceled by"
 HOW_TO_ANSWER: Final = "(Reply to this message to answer.)"
+HOW_TO_RETRY: Final = "Send !retry to run it again."
+MUTED_SIGN: Final = "\N{SPEAKER WITH CANCELLATION STROKE}"
 QUESTION_ENDINGS: Final = (HOW_TO_ANSWER, "(Answer in this thread.)")  # also release 0.1's
 WAITING_SIGN: Final = "\N{HOURGLASS WITH FLOWING SAND}"
 SHORTENED: Final = "[The answer is longer than what is shown.]"
 
 # docs/reference/bridge-notices.md tells the operator what to do about each.
-NOTICES: Final[Mapping[Reason, str]] = {
+_TEXTS: Final[Mapping[Reason, str]] = {
     Reason.ANSWERED: "Done; the agent sent no text.",
     Reason.TASK_FAILED: FAILED,
     Reason.TASK_REJECTED: "The agent declined this request.",
@@ -49,6 +51,16 @@ NOTICES: Final[Mapping[Reason, str]] = {
     Reason.INPUT_TIMEOUT: "The agent's question was not answered in time. It stopped waiting.",
     Reason.TASK_TIMEOUT: "The agent did not finish in time. The outcome is unknown.",
     Reason.TASK_LOST: "The agent no longer has a record of this request. The outcome is unknown.",
+    Reason.TASK_INTERRUPTED: "The agent was interrupted. The outcome is unknown.",
+    Reason.CALL_ABANDONED: (
+        "Canceled. The agent had already started and may still finish. Its answer is not shown."
+    ),
+    Reason.NOTHING_TO_RETRY: (
+        "You have nothing to retry here. !retry repeats a request whose outcome is unknown, once."
+    ),
+    Reason.GHOST_MUTED: (
+        "That agent may not write in this room, so the request was not run. Raise its power level."
+    ),
     Reason.TASK_UNREACHABLE: "The agent stopped responding. The outcome is unknown.",
     Reason.RESULT_TOO_LARGE: "The agent's result is too large to deliver. Ask for a smaller one.",
     Reason.ANSWER_NOT_DELIVERED: (
@@ -90,6 +102,10 @@ NOTICES: Final[Mapping[Reason, str]] = {
         "If that fails too, let your client send to unverified sessions, or reset the room's "
         "session (/discardsession in Element)."
     ),
+}
+NOTICES: Final[Mapping[Reason, str]] = {
+    reason: f"{text} {HOW_TO_RETRY}" if reason in RETRYABLE else text
+    for reason, text in _TEXTS.items()
 }
 
 

@@ -46,6 +46,44 @@ SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS re
    AND ($3::text IS NULL OR $3 IN (thread_root, event_id, primary_event_id, edit_event_id))
  ORDER BY seq DESC LIMIT 1;
 
+-- name: retry_target
+-- The job that `!retry` ($1) of sender $2 in room $3 means: the latest with a reason in $4, of agent
+-- $5 if that is set, preferring one that the event $6 belongs to. `events` are its messages.
+SELECT d.job_id, d.ghost, first.room_id,
+       first.event_id || ARRAY(SELECT event_id FROM bridge_delegations
+                                WHERE merged_into = first.job_id ORDER BY seq) AS events
+  FROM bridge_delegations AS d
+  JOIN bridge_delegations AS first ON first.job_id = coalesce(d.retry_of, d.job_id)
+ WHERE d.sender = $2 AND coalesce(d.moved_to, d.room_id) = $3
+   AND d.reason = ANY ($4::text[]) AND d.ghost = coalesce($5, d.ghost)
+   AND first.created_at > statement_timestamp() - interval '24 hours'
+ ORDER BY EXISTS (SELECT FROM bridge_delegations WHERE job_id = d.retried_by AND event_id = $1) DESC,
+          ($6 IN (d.event_id, d.thread_root, d.primary_event_id, d.edit_event_id)) IS TRUE DESC,
+          d.seq DESC
+ LIMIT 1;
+
+-- name: claim_retry
+-- Let the new job $1 repeat job $2, if that has the same sender and agent, a reason in $3 and no
+-- retry yet. Otherwise deny the new job. The asker has dealt with the old one, so it is resolved.
+WITH old AS (
+    UPDATE bridge_delegations AS o
+       SET retried_by = $1,
+           resolved_at = coalesce(o.resolved_at, CASE WHEN o.terminal_at IS NOT NULL
+                                                      THEN statement_timestamp() END),
+           resolved_by = coalesce(o.resolved_by, o.sender),
+           resolved_note = coalesce(o.resolved_note, 'retried as job ' || $1)
+      FROM bridge_delegations AS n
+     WHERE o.job_id = $2 AND n.job_id = $1 AND (o.sender, o.ghost) = (n.sender, n.ghost)
+       AND o.reason = ANY ($3::text[]) AND o.retried_by IS NULL
+    RETURNING coalesce(o.retry_of, o.job_id) AS first
+), linked AS (
+    UPDATE bridge_delegations SET retry_of = old.first FROM old WHERE job_id = $1
+)
+UPDATE bridge_delegations
+   SET state = 'denied', reason = 'nothing_to_retry', notice_pending = 'nothing_to_retry',
+       prompt = NULL, terminal_at = statement_timestamp()
+ WHERE job_id = $1 AND state = 'pending' AND NOT EXISTS (SELECT FROM old);
+
 -- name: knows_room
 SELECT EXISTS (SELECT FROM bridge_contexts WHERE room_id = $1)
     OR EXISTS (SELECT FROM bridge_room_notices WHERE room_id = $1);
@@ -58,7 +96,7 @@ SELECT unnest(event_ids) FROM bridge_appservice_transactions
  WHERE committed_at > statement_timestamp() - $2::interval;
 
 -- name: job_details
-UPDATE bridge_delegations SET attachments = $2, context_key = $3, mergeable = $4
+UPDATE bridge_delegations SET attachments = $2, context_key = $3, mergeable = $4, plain = $5
  WHERE job_id = $1 AND terminal_at IS NULL;
 
 -- name: control_attachments
@@ -94,7 +132,7 @@ ON CONFLICT DO NOTHING;
 -- Requests that have been queued for longer than $1. At most $2 signs are unsent at any time.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
 SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
- WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL
+ WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL AND NOT plain
    AND created_at < statement_timestamp() - $1::interval
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
  ORDER BY seq

@@ -21,10 +21,10 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
        (SELECT admissions FROM bridge_intake) AS admissions,
        (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL) AS total,
        (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL
-         GROUP BY room_id ORDER BY 1 DESC LIMIT 1) AS fullest,
+         GROUP BY coalesce(moved_to, room_id) ORDER BY 1 DESC LIMIT 1) AS fullest,
        (SELECT json_object_agg(room_id, queued) FROM (
-           SELECT room_id, count(*) AS queued FROM bridge_delegations
-            WHERE terminal_at IS NULL AND room_id = ANY ($4::text[]) GROUP BY room_id
+           SELECT coalesce(moved_to, room_id) AS room_id, count(*) AS queued FROM bridge_delegations
+            WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($4::text[]) GROUP BY 1
        ) AS rooms) AS rooms,
        (
            SELECT json_agg(json_build_object(
@@ -180,15 +180,23 @@ WITH parent AS (
 SELECT count(*), count(pg_notify('bridge_work', job_id)) FROM due;
 
 -- name: cancel_queued
--- Cancel unclaimed jobs at once; a worker posts the notice. $1 jobs, $2 who cancelled each. A job
--- that is not returned was claimed since `read_admission_state`, and gets a cancel control instead.
-UPDATE bridge_delegations AS d
-   SET state = 'reply_pending', intended = 'denied', reason = 'canceled', prompt = NULL,
-       canceled_by = asked.by, generation = generation + 1,
-       reply_pending_at = statement_timestamp(), due_at = statement_timestamp()
-  FROM (SELECT DISTINCT ON (job_id) * FROM unnest($1::text[], $2::text[]) AS a (job_id, by)) AS asked
- WHERE d.job_id = asked.job_id AND state = 'pending' AND lease_owner IS NULL
-RETURNING d.job_id, pg_notify('bridge_work', '');
+-- End unclaimed jobs at once, which frees their places; the notice is posted out of turn. $1 jobs,
+-- $2 who cancelled each. A job that is not returned was claimed, and gets a cancel control instead.
+WITH job AS (
+    UPDATE bridge_delegations AS d
+       SET state = 'denied', reason = 'canceled', notice_pending = 'canceled', prompt = NULL,
+           canceled_by = asked.by, generation = generation + 1,
+           terminal_at = statement_timestamp(), due_at = statement_timestamp()
+      FROM (SELECT DISTINCT ON (job_id) * FROM unnest($1::text[], $2::text[]) AS a (job_id, by)) AS asked
+     WHERE d.job_id = asked.job_id AND state = 'pending' AND lease_owner IS NULL
+    RETURNING d.job_id
+), ended AS (
+    UPDATE bridge_delegation_controls
+       SET state = 'dead', error_code = coalesce(error_code, 'job_ended'), payload = NULL,
+           terminal_at = statement_timestamp()
+     WHERE job_id IN (SELECT job_id FROM job) AND terminal_at IS NULL
+)
+SELECT job_id, pg_notify('bridge_work', '') FROM job;
 
 -- name: redact_queued
 -- Deny jobs whose message was redacted before they started. No notice is posted. A released job may

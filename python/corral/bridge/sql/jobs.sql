@@ -226,7 +226,7 @@ SELECT * FROM job;
 UPDATE bridge_delegations
    SET generation = generation + 1, placeholder = true
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
-   AND state IN ('awaiting_task', 'awaiting_input') AND primary_event_id IS NULL
+   AND state IN ('a2a_prepared', 'awaiting_task', 'awaiting_input') AND primary_event_id IS NULL
 RETURNING *;
 
 -- name: primary_sent
@@ -350,6 +350,12 @@ WITH job AS (
      WHERE control_id = $4 AND job_id IN (SELECT job_id FROM job)
 )
 SELECT * FROM job;
+
+-- name: add_notice
+-- Queue a room notice ($2) of kind $3 about the job. It changes no job, so it needs no fence.
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root)
+SELECT $2, $3, room_id, ghost, sender, event_id, thread_root FROM bridge_delegations WHERE job_id = $1
+ON CONFLICT DO NOTHING;
 
 -- name: conversation
 SELECT c.context_id FROM bridge_delegations AS d

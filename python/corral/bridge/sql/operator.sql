@@ -40,9 +40,12 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,
        extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s,
-       (SELECT min(older.job_id) FROM bridge_delegations AS older
-         WHERE older.terminal_at IS NULL AND older.room_id = d.room_id AND older.seq < d.seq
-           AND d.terminal_at IS NULL) AS waits_for
+       (SELECT older.job_id FROM bridge_delegations AS older
+         WHERE older.terminal_at IS NULL AND older.seq < d.seq
+           AND coalesce(older.moved_to, older.room_id) = coalesce(d.moved_to, d.room_id)
+           AND d.state = 'pending' AND d.lease_owner IS NULL
+         ORDER BY older.ghost <> d.ghost, older.context_key IS DISTINCT FROM d.context_key, older.seq
+         LIMIT 1) AS waits_for
   FROM bridge_delegations AS d
   LEFT JOIN bridge_appservice_transactions AS t ON t.id = d.transaction_id
  WHERE d.job_id = $1;

@@ -9,17 +9,22 @@ COMMIT;
 -- name: claim
 -- $1 worker, $2 lease duration, $3 jobs to claim at most, $4 global lease limit, $5 paused agents,
 -- $6 jobs that this worker still runs.
--- Jobs are claimed in admission order, and only a room's oldest open job is eligible. The selection
--- is materialised: inside a join it could run again for each row and exceed the limit.
+-- Jobs are claimed in admission order, and only a room's oldest open job is eligible, counting those
+-- of the room that it replaced. The selection is materialised:
+-- inside a join it could run again for each row and exceed the limit.
 WITH taken AS MATERIALIZED (
     SELECT job_id, lease_owner FROM bridge_delegations AS head
      WHERE terminal_at IS NULL
        AND due_at <= statement_timestamp()
        AND (lease_expires_at IS NULL OR lease_expires_at <= statement_timestamp())
-       AND NOT ghost = ANY ($5::text[])
+       AND (NOT ghost = ANY ($5::text[]) OR state = 'reply_pending' OR canceled_by IS NOT NULL)
        AND NOT job_id = ANY ($6::text[])
        AND NOT EXISTS (SELECT FROM bridge_delegations AS older
                         WHERE older.terminal_at IS NULL AND older.room_id = head.room_id
+                          AND older.seq < head.seq)
+       AND NOT EXISTS (SELECT FROM bridge_delegations AS older
+                        WHERE older.terminal_at IS NULL
+                          AND older.moved_to = coalesce(head.moved_to, head.room_id)
                           AND older.seq < head.seq)
      ORDER BY seq
      LIMIT greatest(0, least($3::bigint, $4::bigint - (
@@ -34,6 +39,11 @@ UPDATE bridge_delegations AS d
   FROM taken
  WHERE d.job_id = taken.job_id
 RETURNING d.*, taken.lease_owner IS NOT NULL AS recovered;
+
+-- name: same_conversation
+-- With order per conversation, `claim` adds this to each comparison with an older job.
+older.ghost = head.ghost
+AND bridge_context_thread(older.context_key) = bridge_context_thread(head.context_key);
 
 -- name: disown
 -- Expire our leases on jobs that we are not running, as after a claim whose outcome is unknown.
@@ -161,7 +171,7 @@ UPDATE bridge_delegations AS d
    SET due_at = statement_timestamp() + $1::interval, failures = failures + 1
   FROM taken
  WHERE d.job_id = taken.job_id
-RETURNING d.job_id, d.event_id, d.room_id, d.ghost, d.thread_root, d.notice_pending,
+RETURNING d.job_id, d.event_id, d.room_id, d.ghost, d.thread_root, d.notice_pending, d.canceled_by,
           extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s;
 
 -- name: notice_sent

@@ -53,6 +53,7 @@ class Policy:
     pin: bool = False
     poll_attempts_max: int | None = None  # None: `attempts_max`
     partial_output_interval_s: float = 2.0
+    order_per_conversation: bool = False  # False: per room
 
 
 class AuthBackoff:
@@ -108,6 +109,7 @@ class JobRun:
     rng: random.Random
     files: tuple[ports.Artifact, ...] = ()  # attachments of the message being sent
     homeserver: Homeserver = _SEND_ONLY
+    rejected_by_agent: bool = False  # the agent has refused our credentials during this lease
 
     def __post_init__(self) -> None:
         if self.homeserver is _SEND_ONLY:
@@ -198,6 +200,7 @@ class JobRun:
     def pause_peer(self, side: str) -> timedelta:
         """Stop calling a peer that rejects our credentials, and return for how long."""
         self.pauses.pause(side, self.policy.retry_max_s)
+        self.rejected_by_agent |= side == self.job.ghost
         return timedelta(seconds=self.policy.retry_max_s)
 
     async def back_off_from(self, side: str, code: str) -> None:

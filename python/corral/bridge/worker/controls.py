@@ -13,7 +13,7 @@ from corral.bridge.ledger.jobs import Control
 from corral.bridge.ledger.lease import continuation_end
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.messages import QUESTION_ENDINGS
-from corral.bridge.worker import preflight, send_event, submit
+from corral.bridge.worker import blocking, preflight, send_event, submit
 from corral.bridge.worker.context import JobRun, Released, unpack_artifacts
 from corral.bridge.worker.send_event import Undeliverable
 from corral.core.crashpoints import crashpoint
@@ -131,7 +131,7 @@ async def _send_answer(run: JobRun, control: Control) -> None:
     message_id = control.message_id or ids.control_message(control.control_id)
     submission = run.build_submission(message_id, control.payload, job.task_id)
     audit.log_call(job, "answer", message_id)
-    response = await run.agents.send(submission)
+    response = await blocking.call_agent(run, submission)
     crashpoint(crashpoints.ANSWER_CALLED)
     run.pauses.record_response(job.ghost, response)
     # One commit with the result: a direct reply cannot be fetched again.
@@ -299,7 +299,9 @@ async def plan_question(run: JobRun) -> None:
 
 
 async def post_placeholder(run: JobRun, *, required: bool = True) -> None:
-    """Post the placeholder once, and pin it if configured."""
+    """Post the placeholder once, and pin it if configured. A plain chat shows only typing."""
+    if run.job.plain and not run.job.placeholder:
+        return
     if not run.job.placeholder:
         await run.lease.plan_placeholder()
     if run.job.primary_event_id is None:

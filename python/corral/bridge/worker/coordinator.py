@@ -84,6 +84,10 @@ class Coordinator:
         self._clients = sides
         self._homeserver = sides.homeserver or Homeserver.send_only(sides.rooms)
         self._policy = policy
+        self._claim_sql = SQL["claim"]
+        if policy.order_per_conversation:
+            older, same = "older.seq < head.seq", SQL["same_conversation"].rstrip("; \n")
+            self._claim_sql = self._claim_sql.replace(older, f"{older} AND\n{same}")
         self._concurrency = concurrency
         self._interval_s = claim_interval_s
         self._retention = timedelta(hours=retention_h)
@@ -170,7 +174,7 @@ class Coordinator:
                 mine = (self.session.worker_id, list(self._running))
                 await connection.execute(SQL["disown"], *mine)
             rows = await connection.fetch(
-                SQL["claim"], self.session.worker_id, lease, free, self._concurrency,
+                self._claim_sql, self.session.worker_id, lease, free, self._concurrency,
                 paused, list(self._running),
             )  # fmt: skip
             await connection.execute(SQL["commit"])
@@ -300,7 +304,9 @@ class Coordinator:
     async def _send_notice(self, row: Any) -> ports.PostResult:
         ghost, room_id = row["ghost"], row["room_id"]
         txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
-        where = ports.Place(room_id, row["event_id"], row["thread_root"])
+        where = ports.Place(
+            room_id, row["event_id"], row["thread_root"], canceled_by=row["canceled_by"]
+        )
         content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
         rooms, homeserver = self._clients.rooms, self._homeserver
         response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)

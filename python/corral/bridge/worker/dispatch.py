@@ -1,7 +1,10 @@
 """Run a claimed job's state machine until the job ends or is released."""
 
+import contextlib
+
 from corral.bridge.domain import Reason, State
 from corral.bridge.errors import LeaseLostError, LedgerError
+from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger import audit
 from corral.bridge.worker import poll, reply, submit
 from corral.bridge.worker.context import JobRun, Released
@@ -16,7 +19,9 @@ async def run_job(run: JobRun) -> bool:
     try:
         await _run_until_terminal(run)
     except Released:
-        return False
+        if run.rejected_by_agent:
+            with contextlib.suppress(LedgerError):  # the next rejection tries again
+                await run.lease.add_room_notice(NoticeKind.AUTH_FAILED)
     except LeaseLostError:
         _log.warning("lease lost", job_id=job_id)
     except LedgerError as error:

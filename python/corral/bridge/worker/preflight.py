@@ -1,4 +1,4 @@
-"""Checks before an agent is called (age, membership, encryption), and attachment downloads."""
+"""Checks before an agent is called (age, membership, encryption, power level), and downloads."""
 
 import asyncio
 from collections.abc import Sequence
@@ -33,8 +33,22 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
             return Reason.NOT_A_MEMBER
     if room.encrypted and not homeserver.rules.encryption:
         return Reason.ROOM_ENCRYPTED
+    # An upgrade mutes the old room, but the reply goes to the new one.
+    if not await may_speak(run, room, job.ghost) and not (await _read_room(run, 0.0)).successor:
+        return Reason.GHOST_MUTED
     homeserver.activity.read(job.ghost, job.room_id, job.event_id)
     return await load_attachments(run, job.attachments)
+
+
+async def may_speak(run: JobRun, room: Room, ghost: str) -> bool:
+    """Whether the ghost's power level allows a message. Only a definite no counts."""
+    if room.known and ghost not in room.speakers:
+        kind = "m.room.encrypted" if room.encrypted else "m.room.message"
+        allowed = await run.homeserver.client.may_speak(ghost, run.job.room_id, kind)
+        if allowed is True:
+            room.speakers.add(ghost)
+        return allowed is not False
+    return True
 
 
 async def is_ghost_removed(run: JobRun) -> bool:

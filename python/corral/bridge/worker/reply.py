@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from corral.bridge import crashpoints
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
-from corral.bridge.matrix.messages import CONTINUED
+from corral.bridge.matrix.messages import CONTINUED, MUTED_SIGN
 from corral.bridge.ports import Content
 from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
@@ -17,6 +17,7 @@ from corral.bridge.worker.send_event import (
     post_message,
     prepare_artifact,
     reply_place,
+    request_once,
 )
 from corral.core.crashpoints import crashpoint
 
@@ -41,6 +42,11 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
     if run.job.reason is error.reason:  # the notice itself is undeliverable
         return
     job = run.job
+    if job.reason is Reason.GHOST_MUTED:  # nobody may write, but reactions may be allowed
+        relation = {"rel_type": "m.annotation", "event_id": job.event_id, "key": MUTED_SIGN}
+        reaction = event_txn_id(run, Stage.NOTICE), "m.reaction", {"m.relates_to": relation}
+        await request_once(run, lambda: run.rooms.send(job.ghost, job.room_id, *reaction))
+        return
     shown = job.edit_event_id or (job.primary_event_id and not job.placeholder)
     await run.lease.replace_result(error.reason, error.code)
     if error.reason is Reason.ROOM_REFUSED:

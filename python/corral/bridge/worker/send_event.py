@@ -13,7 +13,7 @@ from corral.bridge.matrix import messages
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
-from corral.bridge.worker.preflight import FRESH_JOB_S
+from corral.bridge.worker.preflight import FRESH_JOB_S, may_speak
 from corral.core import logs
 
 MESSAGE: Final = "m.room.message"
@@ -60,6 +60,8 @@ async def post_message(
     """
     job, homeserver = run.job, run.homeserver
     age_s = (await run.lease.read_clocks()).since_created_s
+    if job.plain and "m.new_content" not in content:
+        content = {key: value for key, value in content.items() if key != "m.relates_to"}
 
     async def send() -> ports.Sent | ports.Problem:
         target = await _locate_target(run, content, age_s, optional=not required)
@@ -107,6 +109,8 @@ async def _locate_target(
     if not isinstance(room, Room):
         return room
     ghost = (*room.ghosts, job.ghost)[0] if job.reason is Reason.NOT_A_MEMBER else job.ghost
+    if job.reason is Reason.GHOST_MUTED:
+        ghost = await anext((key for key in room.ghosts if await may_speak(run, room, key)), ghost)
     if not homeserver.rules.encryption and job.reason is not Reason.ROOM_ENCRYPTED:
         encrypted = room.encrypted
         if not encrypted and max_age_s and age_s >= FRESH_JOB_S:
@@ -121,9 +125,8 @@ async def _locate_target(
         content = messages.standalone(content)  # only its author can edit the placeholder
     elif room_id != job.room_id:
         related = as_dict(content, "m.relates_to").get("event_id")
-        if not related or not isinstance(
-            await homeserver.client.event(ghost, room_id, related), dict
-        ):
+        event = await homeserver.client.event(ghost, room_id, related) if related else None
+        if as_dict(event).get("room_id") != room_id:  # some servers return another room's event
             content = messages.standalone(content)
     return _Target(ghost, room_id, content)
 
@@ -146,7 +149,7 @@ async def retry_request(
             case ports.Limited() | ports.Unreachable() | ports.AuthFailed():
                 await _wait_out(run, response)
             case ports.Forbidden():
-                if joined:
+                if joined or not required:
                     raise Undeliverable(Reason.ROOM_REFUSED, response.code)
                 joined = True
                 await _join_room(run, response)

@@ -12,8 +12,9 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.worker import merge, preflight
+from corral.bridge.worker import blocking, merge, preflight
 from corral.bridge.worker.context import JobRun, Released, pack_artifacts
+from corral.core import a2a
 from corral.core.crashpoints import crashpoint
 
 CANCEL_TIMEOUT_S: Final = 5.0  # timeout of a best-effort cancellation
@@ -92,7 +93,8 @@ async def _fetch_card(run: JobRun, waited_s: float) -> ports.Card | None:
 
 async def _send_message(run: JobRun) -> ports.SendResult:
     audit.log_call(run.job, "message", run.job.message_id)
-    return await run.agents.send(run.build_submission(run.job.message_id, run.job.prompt, None))
+    submission = run.build_submission(run.job.message_id, run.job.prompt, None)
+    return await blocking.call_agent(run, submission)
 
 
 async def _record_response(run: JobRun, response: ports.SendResult) -> None:
@@ -191,6 +193,8 @@ async def finish_if_done(
         return False
     shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
     text, files = content.compose_reply(view.text, view.artifacts) if shown else ("", ())
+    if reason is Reason.TASK_FAILED and text in a2a.INTERRUPTED_TEXTS:
+        reason, text = Reason.TASK_INTERRUPTED, ""
     if text and reason is Reason.TASK_REJECTED:
         text = f"{DECLINED}\n\n{text}"
     await run.commit_result(
@@ -207,12 +211,31 @@ async def finish_if_done(
 async def _recover_call(run: JobRun, code: str) -> None:
     """Recover a possibly sent message, or report that the outcome is unknown."""
     policy = run.agent_policy
+    if code == blocking.CANCELED_CODE:
+        await _cancel_blocked_call(run)
+        return
     if policy is not None and policy.idempotent and await _resend_message(run):
         return
     if policy is not None and policy.reconcile and await _find_task(run):
         return
     reason = Reason.RESULT_TOO_LARGE if code == TOO_LARGE_CODE else Reason.CALL_UNCERTAIN
+    left_s = (await run.lease.read_clocks()).task_s
+    if code == "a2a_timeout" and left_s is not None and left_s <= 0:
+        reason = Reason.TASK_TIMEOUT
     await run.commit_result(reason, code=code)
+
+
+async def _cancel_blocked_call(run: JobRun) -> None:
+    """If the agent lists the call's task, that is cancelled like any other."""
+    job, response = run.job, None
+    if job.context_id:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CANCEL_TIMEOUT_S):
+                response = await run.agents.find(job.ghost, job.context_id, job.message_id)
+    if isinstance(response, ports.Task):
+        await record_task(run, response.view)
+    else:
+        await run.commit_result(Reason.CALL_ABANDONED)
 
 
 async def _resend_message(run: JobRun) -> bool:

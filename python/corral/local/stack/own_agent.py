@@ -56,6 +56,9 @@ class OwnAgent:
             if source["runner"]["kind"] == "exec":
                 source["runner"] = {**self.runner, "turn_timeout_s": TURN_TIMEOUT_S}
                 source["on_interrupt"] = "notify"  # an unknown program is never started twice
+                if any(word.endswith("local/agents/chat.py") for word in self.runner["command"]):
+                    # The built-in chat agent has no side effects.
+                    source |= {"on_interrupt": "resume", "dispatch_attempts_max": 10}
 
     def check(self) -> None:
         """Raise an error before anything starts if the agent cannot run."""

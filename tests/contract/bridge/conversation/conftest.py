@@ -60,3 +60,13 @@ async def group(alice, bob):
     await bob.membership(room_id, bob.user_id, "join")
     await alice.sees(room_id, ECHO, "Hi, I am Echo")
     return room_id
+
+
+@pytest_asyncio.fixture(loop_scope="session")
+async def plain_chats(bridge):
+    """The default setting. The other tests watch placeholders in their direct chats."""
+    async with bridge.bridge_down(plain_direct_chats=True):
+        pass
+    yield
+    async with bridge.bridge_down(plain_direct_chats=False):
+        pass

@@ -73,6 +73,7 @@ class Deployment:
         settings = {name: BridgeSettings.model_fields[name].default for name in RATES} | {
             "homeserver_url": proxy_url,
             "placeholder_after_s": 0,
+            "plain_direct_chats": False,
             "attachment_max_bytes": ATTACHMENT_MAX_BYTES,
             "attachment_types": ["text/*", "image/*"],
             "cancel_power_level": 100,

@@ -38,7 +38,7 @@ TURNS = [  # the message, the task's state, its reply, and the text to wait for
 
 
 @pytest.mark.timeout(900)
-async def test_a_conversation_in_a_web_client(bridge, alice, tmp_path):
+async def test_a_conversation_in_a_web_client(plain_chats, bridge, alice, tmp_path):
     chromium = shutil.which("chromium") or shutil.which("chromium-browser")
     assert chromium, "Chromium is missing: apt-get install chromium"
     prefix = await asyncio.to_thread(npm.prefix, "hydrogen", *PACKAGES)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from corral.bridge.domain import Limits
-from corral.bridge.incoming import Classified, EventDigest, Incoming, Mention
+from corral.bridge.incoming import Classified, EventDigest, Incoming, Mention, Refusal
 
 ALICE = "@alice:example.org"
 BOB = "@bob:example.org"
@@ -29,9 +29,8 @@ def incoming(
     events: Sequence[EventDigest] | None = None,
 ) -> Incoming:
     """A transaction; `age` changes its bytes, not its events."""
-    named = dict.fromkeys(
-        one.event_id if not hasattr(one, "mention") else one.mention.event_id for one in classified
-    )
+    sources = (item.mention if isinstance(item, Refusal) else item for item in classified)
+    named = dict.fromkeys(getattr(item, "event_id", None) or item.notice_id for item in sources)
     made = tuple(EventDigest(name, sha(name)) for name in named) if events is None else events
     return Incoming(txn, sha(f"{txn}{list(named)}{age}"), tuple(made), classified)
 

@@ -92,7 +92,7 @@ async def test_the_operator_cancels_queued_and_running_jobs(bridge: Bridge) -> N
     assert await admin.cancel(bridge.pool, queued, by="operator:ann") == "ended"
     assert await admin.cancel(bridge.pool, await admin.find_job(bridge.pool, "$a")) == "asked"
     assert await bridge.quiet(2) == [("denied", "task_canceled"), ("denied", "canceled")]
-    assert bridge.world.rooms.said(ROOM) == ["NOTICE task_canceled", "NOTICE canceled"]
+    assert sorted(bridge.world.rooms.said(ROOM)) == ["NOTICE canceled", "NOTICE task_canceled"]
     assert len(bridge.world.agent.begun) == 1
     text = "\n".join(admin.explain_job(await admin.read_job(bridge.pool, queued)))
     assert "canceled by operator:ann" in text

@@ -107,8 +107,11 @@ class Machines(RuleBasedStateMachine):
         wanted = job.state is State.PENDING and job.owner is None
         assert bool(rows) is wanted
         if wanted:
-            job.state, job.generation = State.REPLY_PENDING, job.generation + 1
-            job.intended = State.DENIED
+            job.state, job.generation = State.DENIED, job.generation + 1
+            job.controls = {
+                key: state if state in CONTROL_TERMINAL else ControlState.DEAD
+                for key, state in job.controls.items()
+            }
 
     def pick(self, pick: int) -> Model | None:
         """The newest are the likeliest to have work left."""

@@ -1,0 +1,50 @@
+"""Wait for an agent that does its work inside `SendMessage`, with a placeholder and cancel."""
+
+import asyncio
+import contextlib
+import dataclasses
+from typing import Final
+
+from corral.bridge import ports
+from corral.bridge.domain import ControlKind, ControlState
+from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.send_event import Undeliverable
+
+BLOCKING_AFTER_S: Final = 5.0  # a quicker call is never interrupted: it brings the task's id
+CANCEL_CHECK_S: Final = 1.0  # behind a pooler, no notification wakes the job
+CANCELED_CODE: Final = "canceled_while_blocking"
+
+
+async def call_agent(run: JobRun, submission: ports.Submission) -> ports.SendResult:
+    """Send a message, and wait for the response until the task timeout or a cancellation."""
+    from corral.bridge.worker.controls import post_placeholder  # which imports this module
+
+    policy = run.agent_policy
+    if policy is None or await _is_idempotent(run):  # a resend recovers its task sooner
+        return await run.agents.send(submission)
+    submission = dataclasses.replace(submission, timeout_s=policy.task_timeout_s)
+    call = asyncio.create_task(run.agents.send(submission))
+    try:
+        await asyncio.wait({call}, timeout=BLOCKING_AFTER_S)
+        call.add_done_callback(lambda _: run.lease.wake.set())
+        waited_s = BLOCKING_AFTER_S
+        while not call.done():
+            run.lease.wake.clear()
+            cancels = await run.lease.read_controls(ControlKind.CANCEL)
+            if any(cancel.state is ControlState.PENDING for cancel in cancels) and not call.done():
+                return ports.PossiblySent(CANCELED_CODE)
+            if waited_s >= run.policy.placeholder_after_s and not call.done():
+                with contextlib.suppress(Undeliverable):
+                    await post_placeholder(run, required=False)
+            await run.sleep(CANCEL_CHECK_S)
+            waited_s += CANCEL_CHECK_S
+        return call.result()
+    finally:
+        call.cancel()
+
+
+async def _is_idempotent(run: JobRun) -> bool:
+    if run.agent_policy is None or not run.agent_policy.idempotent:
+        return False
+    card = await run.agents.card(run.job.ghost)
+    return not isinstance(card, ports.Card) or card.idempotent_for_s is not None
