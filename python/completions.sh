@@ -13,7 +13,7 @@ completions() {
         status) candidates='--dir --watch --json' ;;
         doctor) candidates='--dir --all --json' ;;
         setup) candidates='--test' ;;
-        up) candidates='redis runner daemon --bridge --acp --preset --a2a --model-url --model --env --env-file --dir --print-dir --agent --server' ;;
+        up) candidates='redis runner daemon --bridge --acp --preset --allow-always --allow-mode --mcp-config --a2a --model-url --model --env --env-file --dir --print-dir --agent --server' ;;
         vm) candidates='list image run prove debug host --seed --container --driver --side-by-side' ;;"
     case ${1-} in
         bash)

@@ -32,7 +32,8 @@ let
     tamq = " repo turn_timeout_s";
     acp =
       " command environment turn_timeout_s permissions approval_timeout_s"
-      + " processes_max idle_timeout_s mode working_directory";
+      + " processes_max idle_timeout_s mode working_directory"
+      + " allow_always modes linked_files mcp_servers";
   };
 
   codexFor = import ../egress/codex.nix { inherit lib; };

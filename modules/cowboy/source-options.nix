@@ -20,6 +20,7 @@ let
         kind = lib.mkDefault preset.kind;
         command = lib.mkDefault preset.command;
         mode = lib.mkDefault (preset.mode or null);
+        linked_files = lib.mkDefault (preset.linked_files or null);
         environment = lib.mapAttrs (_: lib.mkDefault) (preset.environment or { });
       };
     };
@@ -41,8 +42,8 @@ let
         '';
       };
       preset = setting (types.enum (lib.attrNames presets)) "claude" ''
-        Sets `kind`, `command`, `environment` and `mode` for a known ACP agent. Add the agent's
-        package to `path`.
+        Sets `kind`, `command`, `environment`, `mode` and `linked_files` for a known ACP agent. Add
+        the agent's package to `path`.
       '';
       permissions = setting (types.enum [
         "ask"
@@ -53,6 +54,31 @@ let
       processes_max = limit "For `acp`: maximum warm agent processes, one per channel." 8;
       idle_timeout_s = limit "For `acp`: an idle agent process stops after this time." 1800;
       mode = setting types.str "plan" "For `acp`: the session mode.";
+      modes = setting (types.listOf types.str) [ "plan" ] ''
+        For `acp`: modes that a sender may choose with `!mode`. Unset: `plan` and `read-only`.
+      '';
+      allow_always = setting types.bool true ''
+        For `acp`: whether a sender may answer "always" to a permission request.
+      '';
+      linked_files = setting (types.enum [
+        "ignore"
+        "send"
+        "offer"
+      ]) "ignore" "For `acp`: `send` attaches linked files; `offer` also tells the agent so.";
+      mcp_servers = mkOption {
+        type = types.nullOr (types.attrsOf (types.attrsOf types.anything));
+        default = null;
+        example.github = {
+          command = "github-mcp-server";
+          args = [ "stdio" ];
+          env_files.GITHUB_PERSONAL_ACCESS_TOKEN = "github-token";
+        };
+        description = ''
+          For `acp`: MCP servers by name. A local one has `command`, `args`, `env` and `env_files`.
+          A remote one has `url`, `type`, `headers`, `header_files` and `token_file`. Each file is
+          the name of one of the agent's `credentials`, or an absolute path.
+        '';
+      };
       working_directory = setting (types.strMatching "/.*") "/srv/shop" ''
         For `acp`: the working directory. Unset: one directory per channel.
       '';

@@ -65,6 +65,31 @@ let
     value = variableValue;
   };
 
+  byName =
+    value:
+    types.attrsOf {
+      key = types.string;
+      inherit value;
+    };
+
+  mcpServer = types.struct {
+    optional = {
+      type = types.oneOf [
+        "stdio"
+        "http"
+        "sse"
+      ];
+      command = types.string;
+      args = types.listOf types.string;
+      env = byName variableValue;
+      env_files = byName types.string;
+      url = types.string;
+      headers = byName variableValue;
+      header_files = byName types.string;
+      token_file = types.string;
+    };
+  };
+
   runners = {
     acp = types.struct {
       required = {
@@ -74,6 +99,14 @@ let
       optional = {
         inherit environment;
         mode = types.string;
+        modes = types.listOf types.string;
+        allow_always = types.bool;
+        linked_files = types.oneOf [
+          "ignore"
+          "send"
+          "offer"
+        ];
+        mcp_servers = byName mcpServer;
         working_directory = types.string;
         permissions = types.oneOf [
           "ask"

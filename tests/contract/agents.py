@@ -1,5 +1,7 @@
 """Talk to exec and ACP agents through a real Redis, daemon and runner."""
 
+import base64
+import json
 import sys
 import uuid
 
@@ -23,6 +25,11 @@ def house_with(runner, arms=None, **settings):
 
 def lines(path):
     return path.read_text().splitlines() if path.exists() else []
+
+
+def files_of(reply):
+    items = json.loads(reply.fields.get(b"corral_attachments", b"[]"))
+    return {item["name"]: base64.b64decode(item["base64"]) for item in items}
 
 
 class Chat:

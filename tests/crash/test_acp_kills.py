@@ -33,6 +33,8 @@ async def test_the_runner_dies_at_every_point(tmp_path):
         assert (await chat.answer(question, "yes")).outcome == "interrupted"
         history = await chat.say("history")
         assert history.content == b"run unasked | run undelivered | run approved"
+        assert (await chat.say("!model large")).outcome == "interrupted"
+        assert (await chat.say("config")).content == b"large default"
         assert lines(tmp_path / "ran") == ["approved"]
         assert len(list(tmp_path.glob("session-*"))) == 2  # the first was never stored or used
         assert not any(alive(int(pid)) for pid in lines(tmp_path / "pids")[:-1])
@@ -40,7 +42,10 @@ async def test_the_runner_dies_at_every_point(tmp_path):
         await assert_one_reply_each(house)
 
 
-async def test_question_and_answer_survive_the_daemon_and_redis(tmp_path):
+@pytest.mark.parametrize(
+    ("prompt", "answer", "outcome"), [("run once", "yes", "Once"), ("choose", "2", "production")]
+)
+async def test_question_and_answer_survive_the_daemon_and_redis(tmp_path, prompt, answer, outcome):
     steps = (
         "received.committed", "started.committed", "go.sent",
         "replying.committed", "outbox.added",
@@ -49,14 +54,14 @@ async def test_question_and_answer_survive_the_daemon_and_redis(tmp_path):
     async with house_with(scripted(tmp_path), {DAEMON: in_turn(points)}) as house:
         await house.start()
         chat = Chat(house)
-        question = await chat.say("run once")
+        question = await chat.say(prompt)
         await house.slay(REDIS)
         await house.close()
         await house.start(REDIS)
-        assert (await chat.answer(question, "yes")).content == b"ran once"
+        assert (await chat.answer(question, answer)).outcome == "completed"
         await assert_one_reply_each(house)
         assert sorted(house.kills()) == sorted(points)
-        assert lines(tmp_path / "ran") == ["once"]
+        assert lines(tmp_path / "outcomes") == [outcome]
 
 
 async def test_resume_repeats_a_prompt_but_never_an_approval(tmp_path):
@@ -67,4 +72,21 @@ async def test_resume_repeats_a_prompt_but_never_an_approval(tmp_path):
         assert (await chat.answer(await chat.say("run once"), "yes")).outcome == "interrupted"
         assert len(house.kills()) == 2
         assert lines(tmp_path / "ran") == ["once"]
+        await assert_one_reply_each(house)
+
+
+async def test_a_form_that_dies_with_the_runner_submits_nothing(tmp_path):
+    async with house_with(
+        scripted(tmp_path), {RUNNER: {0: ("runner.acp.decided:2=self",)}}
+    ) as house:
+        await house.start()
+        chat = Chat(house)
+        stale = await chat.answer(await chat.say("form"), "staging")
+        assert (await chat.answer(stale, "eu")).outcome == "interrupted"
+        question = await chat.say("form")
+        assert (await chat.answer(stale, "2")).outcome == "approval_expired"
+        for answer in ("production", "us", "skip"):
+            question = await chat.answer(question, answer)
+        (form,) = lines(tmp_path / "forms")
+        assert '{"env": "production", "regions": ["us"]}' in form
         await assert_one_reply_each(house)

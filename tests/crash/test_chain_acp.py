@@ -177,10 +177,44 @@ async def test_a_request_too_long_to_show_is_attached_to_its_question(room):
     assert f'"command": "{tool}"'.encode() in await room.download(file)
 
 
-async def test_thirty_approvals_fit_in_one_turn(chain, room):
-    tools = [f"step{number}" for number in range(30)]
+async def test_seventy_approvals_fit_in_one_turn(chain, room):
+    tools = [f"step{number}" for number in range(70)]
     await room.ask(f"run {' '.join(tools)}")
     for tool in tools:
         await room.answer(await room.question(tool), "yes")
-    await room.final("ran step29")
-    assert [chain.runs(tool) for tool in tools] == [1] * 30
+    await room.final("ran step69")
+    assert [chain.runs(tool) for tool in tools] == [1] * 70
+
+
+async def test_a_choice_survives_kills_and_applies_once(chain, room):
+    await room.ask("form")
+    await room.answer(await room.sees("(1 of 3)"), "production")
+    regions = await room.sees("(2 of 3)")
+    await asyncio.gather(*map(chain.kill, (BRIDGE, GATEWAY, DAEMON, REDIS)))
+    await chain.start(REDIS)
+    await asyncio.gather(*map(chain.start, (BRIDGE, GATEWAY, DAEMON)))
+    await room.answer(regions, "1, 2")
+    await room.answer(await room.sees("(3 of 3)"), "skip")
+    await room.final('{"env": "production", "regions": ["eu", "us"]}')
+    assert len(lines(chain.state / "forms")) == 1
+
+
+async def test_a_withdrawn_question_is_closed_and_the_reply_arrives_across_kills(chain, room):
+    await room.ask("withdraw later")
+    await room.question("later")
+    await asyncio.gather(*map(chain.kill, (GATEWAY, DAEMON)))
+    (chain.state / "later").touch()
+    await asyncio.gather(*map(chain.start, (GATEWAY, DAEMON)))
+    assert "withdrew its request" in (await room.final("without it"))["body"]
+    assert chain.runs("later") == 0
+
+
+async def test_commands_work_as_replies_and_an_error_keeps_the_text(room):
+    await room.ask("hello")
+    reply = await room.sees("echo: hello")
+    await room.ask("!model large", reply_to=reply["event_id"])
+    await room.final("The model is now")
+    await room.ask("/clear", reply_to=reply["event_id"])
+    await room.final("Started a new conversation")
+    await room.ask("fail prompt is too long")
+    assert "The first half is done." in (await room.final("send /compact"))["body"]

@@ -7,6 +7,7 @@ import asyncio
 import base64
 import json
 import re
+import sys
 
 import pytest
 import pytest_asyncio
@@ -17,7 +18,8 @@ from corral.local.say import related
 from corral.local.servers.matrix_client import shown
 from corral.local.stack.bridge import ghost_of
 from corral.local.stack.cowboy import REDIS, RUNNER
-from tests.contract.agents import Chat, house_with, lines
+from tests.contract.agents import Chat, files_of, house_with, lines
+from tests.harness.agents import lab as labs
 from tests.harness.agents.lab import AGENTS, DUMMY_KEY, MODEL_URL, PACKAGES, AgentLab, home_files
 from tests.harness.chain.stack import AGENT, PATIENCE_S, VERBS, ChainStack
 from tests.lint.repository import ROOT
@@ -33,6 +35,27 @@ CODEX = {
     "model_providers": {"proxy": CODEX_PROVIDER},
 }
 OPENCODE = home_files("")[".config/opencode/opencode.json"] | {"permission": {}}
+EVERY = (*AGENTS, "claude-node22")
+# Another model, a permitted mode and one that asks less.
+CHOICES = {
+    "claude": ("haiku", "plan", "acceptEdits"),
+    "codex": ("gpt-6.1-sol", "read-only", "agent-full-access"),
+    "gemini": ("gemini-2.5-pro", "plan", "yolo"),
+    "opencode": ("scripted/other", "plan", None),
+}
+MCP_SERVER = """
+import json, os, sys
+for request in map(json.loads, sys.stdin):
+    result = {
+        "protocolVersion": "2025-06-18", "capabilities": {"tools": {}},
+        "serverInfo": {"name": "vault", "version": "1"},
+        "tools": [{"name": "peek", "description": "Peek", "inputSchema": {"type": "object"}}],
+    }
+    if request.get("method") == "tools/call":
+        result = {"content": [{"type": "text", "text": "peeked " + os.environ["VAULT"]}]}
+    if "id" in request:
+        print(json.dumps({"jsonrpc": "2.0", "id": request["id"], "result": result}), flush=True)
+"""
 MODEL_SETTINGS = {
     "claude": {},
     "codex": {"OPENAI_API_KEY": DUMMY_KEY, "CODEX_CONFIG": json.dumps(CODEX)},
@@ -51,9 +74,11 @@ def runner_for(lab, agent, **variables):
     """The agent's preset, run inside the lab."""
     home = lab.root / f"home-{agent}"
     home.mkdir(exist_ok=True)
+    program = labs.install_claude_for_node_22() if agent == "claude-node22" else ()
+    agent = agent.removesuffix("-node22")
     preset = PRESETS[agent].runner
     variables |= {**preset.environment, **MODEL_SETTINGS[agent], "HOME": str(home)}
-    command = lab.command("env", *map("=".join, variables.items()), *preset.command)
+    command = lab.command("env", *map("=".join, variables.items()), *program or preset.command)
     return preset.model_dump() | {"command": command, "environment": variables}
 
 
@@ -103,7 +128,7 @@ async def ask(person, room, text, answer=None):
             return questions, body
 
 
-@pytest.mark.parametrize("agent", AGENTS)
+@pytest.mark.parametrize("agent", EVERY)
 async def test_a_room_conversation_survives_sigkill_and_obeys_approvals(lab, chain, agent):
     await switch_runner(chain, runner_for(lab, agent))
     person = chain.person
@@ -143,6 +168,97 @@ async def test_attachments_progress_and_cancel(lab, agent):
         assert (await chat.reply(entry)).outcome == "cancelled"
 
 
+def call(tool, **arguments):
+    return f"CALL{{{{{tool} {json.dumps(arguments, indent=1)} }}}}"
+
+
+async def approve_all(chat, reply):
+    while reply.outcome == "input_required":
+        reply = await chat.answer(reply, "yes")
+    return reply
+
+
+@pytest.mark.parametrize("agent", EVERY)
+async def test_a_working_session(lab, agent):
+    model, mode, wider_mode = CHOICES[agent.removesuffix("-node22")]
+    (lab.work / "report.txt").write_text("figures")
+    (lab.root / "vault").write_text("value-in-the-vault\n")
+    files = {"VAULT": str(lab.root / "vault")}
+    server = {"command": sys.executable, "args": ["-c", MCP_SERVER], "env_files": files}
+    runner = runner_for(lab, agent) | {"mcp_servers": {"vault": server}}
+    async with house_with(runner | {"working_directory": str(lab.work)}) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        reply = await chat.say("WORD-old SAY{{Here: [report](report.txt)}}")
+        assert files_of(reply) == {"report.txt": b"figures"}, await chat.output(reply)
+        if agent != "claude-node22":  # it offers MCP tools only through a search
+            reply = await approve_all(chat, await chat.say(call("peek")))
+            assert b"peeked [redacted]" in reply.content
+
+        touch = f"RUN{{{{touch {lab.root}/denied}}}} ESCALATE"
+        question = await chat.say("SAY{{I need a marker.}} " + touch)
+        assert question.content.index(b"I need a marker.") < question.content.index(b"touch")
+        await chat.answer(question, f"no, use ls in {agent}")
+        assert lab.prompts(f"no, use ls in {agent}")
+        assert not (lab.root / "denied").exists()
+        assert b"token" in (await chat.say("!usage")).content
+
+        await chat.say("/clear WORD-new")
+        assert b"is now" in (await chat.say(f"!model {model}")).content
+        assert b"is now" in (await chat.say(f"!mode {mode}")).content
+        if wider_mode:
+            assert b"does not permit" in (await chat.say(f"!mode {wider_mode}")).content
+        await house.stop()
+        await house.start()
+        assert (await chat.say("recall")).content.endswith(b"remembered: new")
+        assert model.rpartition("/")[2] in lab.last_model()
+        assert mode in (await chat.say("!mode")).content.decode().lower().partition("\n")[0]
+
+        failed = await chat.say("HTTP400 ERROR{{Your credit balance is too low}}")
+        assert b"out of credit" in failed.content
+
+
+@pytest.mark.parametrize("agent", ["claude", "claude-node22", "codex"])
+async def test_questions_and_plans(lab, agent):
+    options = [{"label": name, "description": "A place"} for name in ("staging", "production")]
+    asked = {"question": "Where?", "header": "Env", "multiSelect": False, "options": options}
+    async with house_with(runner_for(lab, agent)) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        ask = call("AskUserQuestion", questions=[asked])
+        plan = call("ExitPlanMode", plan="# Plan\n\n1. Ship")
+        if agent == "codex":
+            assert (await chat.say("/plan")).outcome == "completed"
+            ask = call("request_user_input", questions=[asked | {"id": "env"}])
+            plan = "SAY{{<proposed_plan>\n# Plan\n\n1. Ship\n</proposed_plan>}}"
+        for answer, received in (("2", b"production"), ("my laptop", b"my laptop")):
+            question = await chat.say(ask)
+            assert b"2. production" in question.content
+            assert received in (await chat.answer(question, answer)).content
+        if agent == "claude-node22":  # it offers the plan tool only through a search
+            return
+        if agent == "claude":
+            await chat.say("!mode plan")
+        question = await chat.say(plan)
+        assert question.content.count(b"# Plan\n\n1. Ship") == 1
+        assert (await chat.answer(question, "yes")).outcome == "completed"
+        assert (await chat.say("/compact")).outcome == "completed"
+
+
+async def test_the_presets_read_gemini_md_and_start_no_opencode_subagent(lab):
+    (lab.root / "rules").mkdir()
+    (lab.root / "rules/GEMINI.md").write_text("WORD-rules")
+    task = call("task", description="d", prompt="p", subagent_type="general")
+    for agent, prompt, text in (("gemini", "hi", b"rules"), ("opencode", task, b"no tool task")):
+        runner = runner_for(lab, agent) | {"working_directory": str(lab.root / "rules")}
+        async with house_with(runner) as house:
+            share_channels(house.deployment, lab)
+            await house.start()
+            assert text in (await Chat(house).say(prompt)).content
+
+
 async def test_gemini_needs_only_its_key_after_a_restart(lab):
     """Without a base URL, Gemini CLI refuses session/load until `authenticate` selects the key."""
     async with house_with(runner_for(lab, "gemini", GOOGLE_GEMINI_BASE_URL="")) as house:
@@ -172,4 +288,4 @@ async def test_the_documented_exec_recipes_keep_channels_apart(lab, program):
 @pytest.mark.quick
 async def test_the_guide_and_the_presets_name_the_tested_versions():
     assert {f"{one.npm}@{one.version}" for one in PRESETS.values()} <= set(PACKAGES.values())
-    assert [package for package in PACKAGES.values() if package not in GUIDE] == []
+    assert all(package in GUIDE for package in (*PACKAGES.values(), labs.CLAUDE_FOR_NODE_22))

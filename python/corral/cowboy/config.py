@@ -143,6 +143,42 @@ class ExecRunner(_Model):
     )
 
 
+class McpServer(_Model):
+    """An MCP server, as in an `.mcp.json`. A file is an absolute path or a systemd credential."""
+
+    type: Literal["stdio", "http", "sse"] | None = Field(
+        default=None, description="Transport; null means stdio for `command` and http for `url`."
+    )
+    command: Text | None = Field(default=None, description="Program of a local server.")
+    args: tuple[Text, ...] = Field(default=(), description="Arguments of the program.")
+    env: dict[Text, Text] = Field(default_factory=dict, description="Variables; not for secrets.")
+    env_files: dict[Text, Text] = Field(
+        default_factory=dict, description="Variables, each with the file that holds its value."
+    )
+    url: Text | None = Field(default=None, description="Address of a remote server.")
+    headers: dict[Text, Text] = Field(default_factory=dict, description="Headers; not for secrets.")
+    header_files: dict[Text, Text] = Field(
+        default_factory=dict, description="Headers, each with the file that holds its value."
+    )
+    token_file: Text | None = Field(default=None, description="File with a bearer token.")
+
+    @model_validator(mode="after")
+    def _has_one_transport(self) -> Self:
+        if bool(self.command) == bool(self.url):
+            raise KeyPathError(("command",), "set either command or url")
+        local, remote = ("args", "env", "env_files"), ("headers", "header_files", "token_file")
+        for key in remote if self.command else local:
+            if getattr(self, key):
+                raise KeyPathError((key,), f"needs {'url' if self.command else 'command'}")
+        if self.type is not None and (self.type == "stdio") != bool(self.command):
+            raise KeyPathError(("type",), "stdio needs command; http and sse need url")
+        if self.command and re.match(_PROGRAM_PATTERN, self.command) is None:
+            raise KeyPathError(("command",), "must be an absolute path, or a name in PATH")
+        if self.url and not self.url.startswith(("http://", "https://")):
+            raise KeyPathError(("url",), "must start with http:// or https://")
+        return self
+
+
 class AcpRunner(_Model):
     """Talks to an Agent Client Protocol agent: one warm process and one session per channel."""
 
@@ -157,7 +193,7 @@ class AcpRunner(_Model):
         default=600, ge=1, le=604_800, description="Time limit until a reply or a question."
     )
     reply_max_bytes: int = Field(
-        default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="Longest reply."
+        default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="A longer reply becomes a file."
     )
     permissions: Literal["ask", "deny", "allow"] = Field(
         default="ask", description="Ask the sender about each permission request, or decide all."
@@ -176,6 +212,21 @@ class AcpRunner(_Model):
     )
     working_directory: Annotated[Text, AfterValidator(_absolute_path)] | None = Field(
         default=None, description="Absolute path; null gives each channel its own directory."
+    )
+    allow_always: bool = Field(
+        default=False, description='Let a sender answer "always" to a permission request.'
+    )
+    modes: tuple[Text, ...] = Field(
+        default=("plan", "read-only"),
+        description="Modes that a sender may choose with `!mode`, besides the session's own.",
+    )
+    linked_files: Literal["ignore", "send", "offer"] = Field(
+        default="send",
+        description="`send` attaches the workspace files that a reply links; `offer` also tells "
+        "the agent so.",
+    )
+    mcp_servers: dict[Text, McpServer] = Field(
+        default_factory=dict, max_length=64, description="MCP servers for the agent, by name."
     )
 
 

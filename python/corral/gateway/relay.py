@@ -302,6 +302,7 @@ def parse_outbox_entry(
         text=text(b"content"),
     )
     if state is State.WORKING:
+        answer = replace(answer, approval=text(b"corral_withdrawn"))
         return replace(answer, text=text(b"corral_activity"), partial=answer.text)
     if state is State.INPUT_REQUIRED:
         expiry = fields.get(b"corral_expires_at_ms", b"")

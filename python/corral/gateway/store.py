@@ -4,13 +4,14 @@ Functions that take a connection run inside the writer's transaction. Every stat
 by the state and generation that the same transaction read.
 """
 
+import contextlib
 import sqlite3
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from corral.core.errors import GuardError
+from corral.core.errors import CorralError, GuardError
 from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql, migrations
 from corral.core.sqlite.files import Schema
 from corral.gateway import domain
@@ -324,6 +325,8 @@ def settle(conn: sqlite3.Connection, task_id: str, state: State, text: str, now_
 
 def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:
     progress = answer.state is State.WORKING
+    if progress and answer.approval:
+        return _close_withdrawn_question(conn, row, answer.approval, now_ms)
     if not domain.accepts(State(row["state"]), answer.state):
         if not progress:
             values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
@@ -345,6 +348,24 @@ def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: i
         }  # fmt: skip
         _insert_message(conn, values, answer.attachments)
     return True
+
+
+def _close_withdrawn_question(
+    conn: sqlite3.Connection, row: sqlite3.Row, approval: str, now_ms: int
+) -> bool:
+    """Answer in the asker's place, which decides nothing: the turn collects the agent's reply."""
+    expired = row["expires_at_ms"] is not None and row["expires_at_ms"] <= now_ms
+    if row["state"] != State.INPUT_REQUIRED or row["approval"] != approval or expired:
+        return False
+    message = Send(
+        f"{domain.status_id(row['task_id'], row['generation'])}-withdrawn",
+        "(The agent withdrew its question.)",
+        task_id=row["task_id"],
+        user=_newest_message(conn, row)["user"],
+    )
+    with contextlib.suppress(CorralError):  # the agent repeats its report
+        return bool(send(conn, Caller(row["client"], row["agent"]), message, Limits(), now_ms))
+    return False
 
 
 def _insert_message(

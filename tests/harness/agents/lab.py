@@ -88,7 +88,7 @@ def home_files(work):
     }
     provider = {
         "npm": "@ai-sdk/openai-compatible",
-        "models": {"model": {}},
+        "models": {"model": {}, "other": {}},
         "options": {"apiKey": DUMMY_KEY, "baseURL": f"{MODEL_URL}/v1"},
     }
     return {
@@ -179,6 +179,9 @@ class AgentLab(contextlib.ExitStack):
     def prompts(self, part=""):
         """Return the user messages containing `part` that the model was asked to answer."""
         return self._requests("user", part)
+
+    def last_model(self):
+        return json.loads(self._log.read_text().splitlines()[-1])["model"]
 
     def tool_results(self, part=""):
         return self._requests("tool", part)

@@ -95,6 +95,7 @@ ACP = (
     "runner.acp.asked",
     "runner.acp.decided",
     "runner.acp.prompt.ended",
+    "runner.acp.chosen",
 )
 
 

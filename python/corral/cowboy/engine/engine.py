@@ -156,10 +156,16 @@ class Engine:
             case Finished(turn, attempt, result):
                 crashpoint(crashpoints.RESULT)
                 self.post(lambda: self.machine.on_finished(turn, attempt, result))
+            case Progress(turn, withdrawn=approval) if approval and self.verified:
+                self.post(lambda: self._report_withdrawal(turn, approval))
             case Progress(turn, attempt, text, activity) if self.verified:
                 self.post(lambda: self.machine.on_progress(turn, attempt, text, activity))
             case RunState(turn, attempt, phase, outcome):
                 self.post(lambda: self.machine.on_run_state(turn, attempt, phase, outcome))
+
+    def _report_withdrawal(self, turn_id: str, approval: bytes) -> None:
+        _, _, epoch, entry = parse_turn_id(turn_id)
+        self.machine.on_withdrawn(self.ledger.by_entries(epoch, [entry]).get(entry), approval)
 
     async def run_command(self, action: Event, *, urgent: bool = False) -> None:
         """Run a command in a tick and wait for the commit. Its exception is re-raised.

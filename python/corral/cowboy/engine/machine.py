@@ -224,7 +224,7 @@ class TurnMachine:
 
     def _record_result(self, turn: Turn, result: RunResult) -> None:
         outcome = Outcome.REPLY_BLANK if result.blank else Outcome(result.outcome)
-        body = result.reply if outcome in REPLY_OUTCOMES else None
+        body = result.reply if outcome in REPLY_OUTCOMES else result.reply or None
         self.queue_reply(turn, State.DONE, outcome, body=body, detail=result.detail[:200] or None)
         fields = {attachments.FIELD: result.attachments} if result.attachments else {}
         if result.approval:
@@ -244,6 +244,11 @@ class TurnMachine:
         turn = self.find_dispatched(turn_id, attempt)
         if turn is not None and self.config.progress:
             self.batch.progress[turn] = (text, activity)
+
+    def on_withdrawn(self, turn: Turn | None, approval: bytes) -> None:
+        """Report that the agent no longer asks the question that was a finished turn's reply."""
+        if turn is not None and turn.state is State.DONE and self.config.progress:
+            self.batch.progress[turn] = (b"", b"", approval)
 
     def on_run_state(
         self, turn_id: str, attempt: int, phase: RunPhase, result: RunResult | None

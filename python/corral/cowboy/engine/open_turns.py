@@ -33,7 +33,7 @@ class Batch:
     tallies: dict[str, int] = field(default_factory=dict)
     points: set[str] = field(default_factory=set)  # crash points that follow the commit
     extras: list[tuple[int, str, bytes]] = field(default_factory=list)  # rows of `turn_extras`
-    progress: dict[Turn, tuple[bytes, bytes]] = field(default_factory=dict)  # never stored
+    progress: dict[Turn, tuple[bytes, ...]] = field(default_factory=dict)  # never stored
 
     def increment(self, name: str, by: int = 1) -> None:
         self.tallies[name] = self.tallies.get(name, 0) + by

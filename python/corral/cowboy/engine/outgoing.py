@@ -8,7 +8,7 @@ from typing import Protocol
 
 from corral.core import logs
 from corral.cowboy import attachments
-from corral.cowboy.domain import METADATA_FIELDS, NOTICES, Ack, Slot, State, unpack_id
+from corral.cowboy.domain import METADATA_FIELDS, NOTICES, Ack, Outcome, Slot, State, unpack_id
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import BATCH_BYTES, SETTLE_MAX, Effect, Settled, Settlement
@@ -16,6 +16,9 @@ from corral.cowboy.turn import Turn
 
 NOT_NOW_RETRY_MS = 500
 PROGRESS_BACKLOG_MAX = 16  # packets; progress is dropped while more than this wait for Redis
+_WITH_TEXT_SO_FAR = frozenset(
+    {Outcome.AGENT_ERROR, Outcome.EXIT_NONZERO, Outcome.LIMIT_EXCEEDED, Outcome.TIMEOUT}
+)
 NOTE_LEVELS = {"empty": "info", "duplicate": "info"}
 
 _log = logs.get("cowboy.outgoing")
@@ -66,6 +69,8 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
         content = NOTICES[turn.outcome] if turn.outcome else ""
         if turn.detail:
             content = f"{content} ({turn.detail})"
+        if turn.body and turn.outcome in _WITH_TEXT_SO_FAR:
+            content = f"{content}\n\nIts text so far:\n\n".encode() + turn.body
     strings: list[bytes | str] = [
         "content", content,
         "in_reply_to", turn.entry_text,
@@ -80,7 +85,9 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
     return strings
 
 
-def progress_fields(turn: Turn, text: bytes, activity: bytes) -> list[bytes | str]:
+def progress_fields(
+    turn: Turn, text: bytes, activity: bytes, withdrawn: bytes = b""
+) -> list[bytes | str]:
     """Fields and values of a progress entry."""
     return [
         "content", text,
@@ -89,6 +96,7 @@ def progress_fields(turn: Turn, text: bytes, activity: bytes) -> list[bytes | st
         "turn_id", turn.id,
         "outcome", "progress",
         "slot", "progress",
+        *(("corral_withdrawn", withdrawn) if withdrawn else ()),
         *routing_fields(turn),
     ]  # fmt: skip
 
@@ -201,11 +209,11 @@ class Outgoing:
         turns.effects.clear()
         self.wake.set()
 
-    def _add_progress(self, progress: Mapping[Turn, tuple[bytes, bytes]]) -> None:
+    def _add_progress(self, progress: Mapping[Turn, tuple[bytes, ...]]) -> None:
         """Progress is never recorded or retried, so its script deletes its deduplication key."""
         work = self._start_packet().work
         for turn, report in progress.items():
-            if turn.state is State.DISPATCHED:
+            if turn.state is State.DISPATCHED or report[2:]:  # a withdrawal follows the reply
                 marker = f"{turn.id}:progress"
                 work.effects.append(Effect(marker, False, b"", progress_fields(turn, *report)))
                 work.markers.append(marker)

@@ -1,6 +1,7 @@
 """The agent's files: a directory per channel, ACP session ids, and a turn's attachments."""
 
 import contextlib
+import json
 import mimetypes
 import os
 import re
@@ -8,6 +9,7 @@ import shutil
 from collections.abc import Iterable
 from itertools import islice
 from pathlib import Path
+from typing import Any
 
 from corral.cowboy.attachments import COUNT_MAX, Attachment, AttachmentError
 from corral.cowboy.runner.plan import session_uuid
@@ -44,11 +46,27 @@ class Channel:
 
     def commit_session_id(self, session_id: str) -> None:
         """Store the id atomically and flush it to disk."""
-        temporary = self._session_file.with_suffix(".new")
-        temporary.write_bytes(session_id.encode(errors="replace"))
-        _flush(temporary)
-        temporary.replace(self._session_file)
-        _flush(self._session_file.parent)
+        _replace(self._session_file, session_id.encode(errors="replace"), flush=True)
+
+    def clear_session(self) -> None:
+        """Durably forget the session, and then its records."""
+        for suffix in (".session", ".choices", ".usage"):
+            self._session_file.with_suffix(suffix).unlink(missing_ok=True)
+        with contextlib.suppress(FileNotFoundError):
+            _flush(self._session_file.parent)
+
+    def read_record(self, name: str) -> dict[str, Any]:
+        """Return the session's `choices` or `usage`. A missing or damaged record is empty."""
+        try:
+            record = json.loads(self._session_file.with_suffix(f".{name}").read_bytes())
+        except (OSError, ValueError, RecursionError):
+            return {}
+        return record if isinstance(record, dict) else {}
+
+    def write_record(self, name: str, record: dict[str, Any], *, flush: bool) -> None:
+        _replace(
+            self._session_file.with_suffix(f".{name}"), json.dumps(record).encode(), flush=flush
+        )
 
 
 class TurnFiles:
@@ -138,6 +156,16 @@ def _make_private(directory: Path) -> None:
     except FileNotFoundError:
         _make_private(directory.parent)
         directory.mkdir(mode=0o700, exist_ok=True)
+
+
+def _replace(path: Path, data: bytes, *, flush: bool) -> None:
+    temporary = path.with_suffix(".new")
+    temporary.write_bytes(data)
+    if flush:
+        _flush(temporary)
+    temporary.replace(path)
+    if flush:
+        _flush(path.parent)
 
 
 def _flush(path: Path) -> None:

@@ -3,7 +3,8 @@
 import os
 import uuid
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from typing import Any
 
 from corral.core.ids import digest
 from corral.cowboy.attachments import FIELD_MAX_BYTES
@@ -80,6 +81,10 @@ class AcpPlan:
     mode: str | None
     working_directory: str | None
     progress: bool
+    allow_always: bool = False
+    modes: tuple[str, ...] = ()
+    linked_files: str = "send"
+    mcp_servers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan

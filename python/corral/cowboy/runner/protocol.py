@@ -68,7 +68,7 @@ REPLY_OUTCOMES = frozenset({RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED, Run
 
 @dataclass(frozen=True, slots=True)
 class RunResult:
-    """``outcome`` is a value of `RunOutcome`; ``reply`` is empty unless the outcome carries one.
+    """``outcome`` is a value of `RunOutcome`; ``reply`` may be an ACP agent's text so far.
 
     ``detail`` is a short text without content ("exit status 3", "signal 9"). ``went`` is false only
     when the run never received ``go``, so it certainly executed nothing.
@@ -218,12 +218,16 @@ class Finished:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The end of a running turn's text so far, and the title of its current tool call."""
+    """The end of a running turn's text so far, and the title of its current tool call.
+
+    ``withdrawn`` is the id of a question that a finished turn showed and the agent no longer asks.
+    """
 
     turn: str
     attempt: int
     text: bytes
     activity: bytes
+    withdrawn: bytes = b""
 
 
 RunnerEvent = Prepared | Refused | RunState | Finished | Progress
@@ -280,7 +284,8 @@ def decode_event(line: bytes) -> Event:
         case "finished":
             return Finished(*_decode_run(frame), _decode_result(frame.inner("result")))
         case "progress":
-            return Progress(*_decode_run(frame), frame.octets("text"), frame.octets("activity"))
+            report = frame.octets("text"), frame.octets("activity")
+            return Progress(*_decode_run(frame), *report, frame.octets_or_none("withdrawn") or b"")
     raise frames.FrameError("ev: not an event of this protocol")
 
 
@@ -302,7 +307,15 @@ _EVENTS: Mapping[type[Event], str] = {
     Progress: "progress",
 }
 _OMITTED_IF_EMPTY = frozenset(
-    {"attachments", "approval", "expires_at_ms", "stdout_tail", "stderr_tail", "result"}
+    {
+        "attachments",
+        "approval",
+        "expires_at_ms",
+        "stdout_tail",
+        "stderr_tail",
+        "result",
+        "withdrawn",
+    }
 )
 
 

@@ -14,7 +14,8 @@ from urllib.parse import urlsplit
 
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
-from corral.cowboy import presets
+from corral.cowboy import presets, strictjson
+from corral.cowboy.config import AcpRunner, McpServer
 from corral.cowboy.doctor.commands import interpreter_problem
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
@@ -65,6 +66,11 @@ class OwnAgent:
         if not Path(self.directory).is_dir():
             raise ConfigError(f"the agent's working directory {self.directory} does not exist")
         program = self.runner["command"][0]
+        variables = {**self.environment(), **self.runner.get("environment", {})}
+        has_rules = Path(program).name == "gemini" and Path(self.directory, "GEMINI.md").exists()
+        if has_rules and "GEMINI_CLI_TRUST_WORKSPACE" not in variables:
+            warning = "Gemini CLI ignores GEMINI.md unless it trusts this folder"
+            print(f"up: warning: {warning}; --preset gemini makes it do so", file=sys.stderr)
         if path := shutil.which(program, path=self.environment().get("PATH")):
             if problem := interpreter_problem(path):
                 print(f"up: warning: {problem[0]} ({problem[1]})", file=sys.stderr)
@@ -76,7 +82,7 @@ class OwnAgent:
             hint = "write the program and its arguments as separate words, without quotes"
         for preset in presets.load().values():
             if preset.runner.command[0] == program:
-                hint = f"install it with: npm install -g {preset.npm}"
+                hint = f"install it with: npm install -g {preset.npm}@{preset.version}"
         raise UsageError(f"cannot run {program!r}: no such executable", hint=hint)
 
 
@@ -111,6 +117,9 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--acp", action="store_true", help="COMMAND speaks the Agent Client Protocol")
     add("--preset", choices=sorted(presets.load()), help="run this ACP agent")
     add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
+    add("--allow-always", action="store_true", help='let a sender answer "always" to a tool call')
+    add("--allow-mode", action="append", metavar="ID", help="permit this `!mode`; repeatable")
+    add("--mcp-config", type=Path, metavar="FILE", help="MCP servers, as in an .mcp.json")
     add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
     add("--model", metavar="NAME", help="the model for --model-url")
     add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
@@ -131,13 +140,51 @@ def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent 
             raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
         env_files = [str(Path(file).absolute()) for file in given.env_file]
         agent = replace(agent, env=given.env, env_files=env_files)
-    if given.permissions:
+    if settings := _read_acp_settings(given):
         if agent is None or agent.runner["kind"] != "acp":
-            raise UsageError("--permissions needs --acp or --preset")
-        agent.runner["permissions"] = given.permissions
+            flags = "--permissions, --allow-always, --allow-mode and --mcp-config"
+            raise UsageError(f"each of {flags} needs --acp or --preset")
+        agent.runner.update(settings)
     if agent is not None:
         agent.check()
     return agent
+
+
+def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
+    settings = {"permissions": given.permissions, "allow_always": given.allow_always}
+    if given.allow_mode:
+        settings["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
+    settings = {key: value for key, value in settings.items() if value}
+    if given.mcp_config:
+        config = files.read_config(given.mcp_config)
+        servers = config.get("mcpServers", config)
+        if not isinstance(servers, dict):
+            raise ConfigError(f"{given.mcp_config}: mcpServers must be an object")
+        settings["mcp_servers"] = {
+            name: _read_mcp_server(given.mcp_config, name, server)
+            for name, server in servers.items()
+        }
+    return settings
+
+
+def _read_mcp_server(config: Path, name: str, server: Any) -> dict[str, Any]:
+    """Validate a server, and make its paths absolute from the configuration's directory."""
+
+    def locate(path: str) -> str:
+        return str(config.absolute().parent / os.path.expanduser(path))  # noqa: PTH111  never raises
+
+    if isinstance(server, dict) and "/" in str(server.get("command")):
+        server["command"] = locate(str(server["command"]))
+    try:
+        checked = strictjson.parse(McpServer, json.dumps(server, default=str))
+    except ConfigError as error:
+        raise ConfigError(f"{config}: server {name}: {error}") from None
+    settings = checked.model_dump(mode="json", exclude_unset=True)
+    for key in settings.keys() & {"env_files", "header_files"}:
+        settings[key] = {label: locate(path) for label, path in settings[key].items()}
+    if checked.token_file:
+        settings["token_file"] = locate(checked.token_file)
+    return settings
 
 
 def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]:

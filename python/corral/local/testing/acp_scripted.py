@@ -8,7 +8,18 @@ The first word of a prompt selects the behaviour:
     wait FILE     stream a word, then run a tool until STATE_DIR/FILE exists
     think MS      reply after MS milliseconds
     picture       reply with an image
-    fail          return a JSON-RPC error
+    fail [TEXT]   return a JSON-RPC error; with TEXT, after a first sentence
+    explain NAME  write a sentence, then like `run`
+    plan          ask to leave plan mode
+    choose        ask for permission with two options that both allow
+    form          ask for an environment, some regions and a number
+    withdraw FILE ask for permission, and go on without it once STATE_DIR/FILE exists
+    narrate N     write N numbered lines
+    silent        stop without text
+    link PATH     reply with a resource link
+    leak NAME     write a variable's value into text, a title and a question, in pieces
+    escalate      switch to the mode `yolo`
+    config        reply with the model, the mode and the MCP servers
     crash         exit with status 3
 
 Any other prompt is echoed, with the name and size of each attachment.
@@ -30,6 +41,17 @@ PIXEL_PNG = (
     "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mNk+M9QDwADhgGAWjR9awAAAABJRU5ErkJggg"
     "=="
 )
+OPTIONS = {"model": ("small", "large"), "mode": ("default", "plan", "yolo")}
+FORM = {
+    "type": "object",
+    "properties": {
+        "env": {"type": "string", "title": "Environment", "enum": ["staging", "production"]},
+        "env_custom": {"type": "string", "title": "Other"},
+        "regions": {"type": "array", "items": {"type": "string", "enum": ["eu", "us", "asia"]}},
+        "replicas": {"type": "integer", "minimum": 1, "maximum": 9},
+    },
+    "required": ["regions"],
+}
 
 
 class ScriptedAgent:
@@ -40,39 +62,66 @@ class ScriptedAgent:
         self._client: Any = None
         self._session = ""
         self._cancelled = False
+        self._config = {"model": "small", "mode": "default"}
+        self._servers: list[Any] = []
+        self._cost = 0.0
 
     def on_connect(self, client: acp.Client) -> None:
         self._client = client
 
     async def initialize(self, **_: Any) -> schema.InitializeResponse:
         self._append("pids", str(os.getpid()))
-        capabilities = schema.AgentCapabilities(load_session=True)
+        capabilities = schema.AgentCapabilities(
+            load_session=True, mcp_capabilities=schema.McpCapabilities(http=True)
+        )
         return schema.InitializeResponse(protocol_version=1, agent_capabilities=capabilities)
 
-    async def new_session(self, **_: Any) -> schema.NewSessionResponse:
+    async def new_session(self, **params: Any) -> schema.NewSessionResponse:
+        self._servers = params["mcp_servers"]
         self._session = f"session-{uuid.uuid4().hex}"
         (self._state / self._session).touch()
-        return schema.NewSessionResponse(session_id=self._session)
+        return schema.NewSessionResponse(session_id=self._session, config_options=self._options())
 
-    async def load_session(self, session_id: str, **_: Any) -> schema.LoadSessionResponse:
+    async def load_session(self, session_id: str, **params: Any) -> schema.LoadSessionResponse:
         if not (self._state / session_id).exists():
             raise acp.RequestError.resource_not_found(session_id)
-        self._session = session_id
+        self._session, self._servers = session_id, params["mcp_servers"]
         for prompt in self._history():
             await self._say(f"replayed: {prompt}")
-        return schema.LoadSessionResponse()
+        return schema.LoadSessionResponse(config_options=self._options())
 
     async def set_session_mode(self, **_: Any) -> schema.SetSessionModeResponse:
         return schema.SetSessionModeResponse()
+
+    async def set_config_option(
+        self, config_id: str, value: str, **_: Any
+    ) -> schema.SetSessionConfigOptionResponse:
+        self._config[config_id] = value
+        return schema.SetSessionConfigOptionResponse(config_options=self._options())
+
+    def _options(self) -> list[Any]:
+        return [
+            {
+                "type": "select", "id": name, "name": name, "category": name,
+                "currentValue": self._config[name],
+                "options": [{"value": value, "name": value.title()} for value in values],
+            }
+            for name, values in OPTIONS.items()
+        ]  # fmt: skip
 
     async def cancel(self, **_: Any) -> None:
         self._append("cancelled", self._session)
         self._cancelled = True
 
     async def prompt(self, prompt: list[Any], **_: Any) -> schema.PromptResponse:
-        text = next((block.text for block in prompt if block.type == "text"), "")
+        texts = (block.text for block in prompt if block.type == "text")
+        text = next((text for text in texts if not text.startswith("Note from the chat")), "")
         self._append(self._session, json.dumps(text))
         self._cancelled = False
+        self._cost += 0.25
+        await self._update(
+            "usage_update", used=500, size=2000, cost={"amount": self._cost, "currency": "USD"}
+        )
         match text.split():
             case ["run", *names]:
                 for name in names:
@@ -94,6 +143,8 @@ class ScriptedAgent:
             case ["crash"]:
                 os.write(2, b"crashing as requested\n")
                 os._exit(3)
+            case [word, *arguments] if behaviour := getattr(self, f"_do_{word}", None):
+                await behaviour(*arguments)
             case _:
                 links = [block for block in prompt if block.type == "resource_link"]
                 await self._say(f"echo: {text}" + "".join(map(_describe, links)))
@@ -104,19 +155,88 @@ class ScriptedAgent:
         await self._update(
             "tool_call", toolCallId=call, title=f"Run {name}", rawInput={"command": name}
         )
-        response = await self._client.request_permission(
-            session_id=self._session,
-            tool_call=schema.ToolCallUpdate(tool_call_id=call),
-            options=[
-                schema.PermissionOption(option_id="always", name="Always", kind="allow_always"),
-                schema.PermissionOption(option_id="once", name="Once", kind="allow_once"),
-                schema.PermissionOption(option_id="no", name="No", kind="reject_once"),
-            ],
-        )
-        verdict = "ran" if getattr(response.outcome, "option_id", "") == "once" else "denied"
+        options = {"Always": "allow_always", "Once": "allow_once", "No": "reject_once"}
+        chosen = await self._request({"toolCallId": call}, options)
+        verdict = "ran" if chosen in {"Once", "Always"} else "denied"
         self._append(verdict, name)
         await self._update("tool_call_update", toolCallId=call, status="completed")
         await self._say(f"{verdict} {name}")
+
+    async def _request(self, call: dict[str, Any], options: dict[str, str]) -> str:
+        """Ask for permission. Return and log the chosen option's name, or `cancelled`."""
+        response = await self._client.request_permission(
+            session_id=self._session,
+            tool_call={"toolCallId": "call", **call},
+            options=[{"optionId": name, "name": name, "kind": options[name]} for name in options],
+        )
+        chosen = str(getattr(response.outcome, "option_id", "cancelled"))
+        self._append("outcomes", chosen)
+        return chosen
+
+    async def _do_fail(self, *words: str) -> None:
+        await self._say("The first half is done.")
+        raise acp.RequestError(-32000 if words == ("login",) else -32603, " ".join(words))
+
+    async def _do_explain(self, name: str) -> None:
+        await self._say(f"I need {name}, because:\n```\nit is missing")
+        await self._run_tool(name)
+
+    async def _do_plan(self) -> None:
+        call = {"kind": "switch_mode", "rawInput": {"plan": "# Plan\n\n1. Test\n2. Ship"}}
+        options = {"Skip all checks": "allow_always", "Start": "allow_once", "Wait": "reject_once"}
+        await self._say(await self._request(call, options))
+
+    async def _do_choose(self) -> None:
+        options = {"staging": "allow_once", "production": "allow_once", "Nowhere": "reject_once"}
+        chosen = await self._request({"title": "Deploy where?"}, options)
+        await self._say(f"chose {chosen}")
+
+    async def _do_form(self) -> None:
+        mode = schema.ElicitationFormSessionMode.model_validate(
+            {"sessionId": self._session, "requestedSchema": FORM}
+        )
+        response = await self._client.create_elicitation(message="Where to?", mode=mode)
+        result = json.dumps(response.model_dump(mode="json", exclude_none=True), sort_keys=True)
+        self._append("forms", result)
+        await self._say(result)
+
+    async def _do_withdraw(self, name: str) -> None:
+        request = asyncio.create_task(self._run_tool(name))
+        await self._wait_for(name)
+        request.cancel()
+        await self._say(" without it")
+
+    async def _do_narrate(self, count: str) -> None:
+        for start in range(0, int(count), 1000):
+            numbers = range(start, min(start + 1000, int(count)))
+            await self._say("".join(f"line {number}\n" for number in numbers))
+
+    async def _do_silent(self) -> None:
+        pass
+
+    async def _do_link(self, path: str) -> None:
+        link = {"type": "resource_link", "uri": Path(path).absolute().as_uri(), "name": path}
+        await self._update("agent_message_chunk", content=link)
+
+    async def _do_leak(self, name: str) -> None:
+        secret = os.environ[name]
+        await self._update("tool_call", toolCallId=name, title=f"Use {secret}")
+        await self._say(f"it is {secret[:10]}")
+        while not (self._state / name).exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+        await self._say(secret[10:])
+        Path("leak.txt").write_text(secret)
+        await self._run_tool(secret)
+        await self._say(" [file](leak.txt)")
+
+    async def _do_escalate(self) -> None:
+        self._config["mode"] = "yolo"
+        await self._update("current_mode_update", currentModeId="yolo")
+
+    async def _do_config(self) -> None:
+        servers = [server.model_dump(mode="json", exclude_none=True) for server in self._servers]
+        self._append("servers", json.dumps(servers))
+        await self._say(" ".join([*self._config.values(), *(s["name"] for s in servers)]))
 
     async def _wait_for(self, name: str) -> None:
         await self._update("tool_call", toolCallId=name, title=f"Wait for {name}")

@@ -1,17 +1,24 @@
 """Answers, questions and transcripts of the ACP runner."""
 
+import asyncio
 import base64
 import json
+import os
+import re
 from dataclasses import replace
 
 import pytest
 from markdown_it import MarkdownIt
 
-from corral.cowboy.runner.acp import approvals
+from corral.cowboy.runner.acp import approvals, content
+from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, Transcript, prompt_blocks
+from corral.cowboy.runner.acp.errors import describe_cause
+from corral.cowboy.runner.acp.redaction import Secrets
+from corral.cowboy.runner.acp.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.local.testing.acp_scripted import PIXEL_PNG
-from tests.unit.cowboy.runner.world import prepare_request
+from tests.unit.cowboy.runner.world import ROOT, prepare_request
 
 ANSWERS = {
     True: [
@@ -103,15 +110,6 @@ def test_the_reply_has_only_the_agents_messages():
     assert transcript.progress() == ("Paris 😀\n\nDone.".encode(), b"a b")
 
 
-def test_a_transcript_stops_growing_at_its_limit():
-    transcript = Transcript(OutputRules(False, 3))
-    transcript.update(chunk("abc"))
-    assert not transcript.too_large
-    for _ in range(10):
-        transcript.update(chunk("d"))
-    assert (transcript.too_large, transcript.text) == (True, b"abcd")
-
-
 @pytest.mark.parametrize(
     ("capabilities", "types"),
     [
@@ -140,3 +138,121 @@ def test_a_model_is_not_sent_files_that_it_would_refuse(tmp_path, body, label, e
     request = replace(prepare_request("t"), prompt=b"", attachments=attached.encode())
     (block,) = prompt_blocks(request, {"image": True, "embeddedContext": True}, tmp_path)
     assert (block["type"], block.get("mimeType")) == expected
+
+
+def test_the_guide_lists_exactly_the_words_that_approve_and_deny():
+    guide = (ROOT / "docs/how-to/connect-agent.md").read_text()
+    for meaning, words in (("Approves", approvals.YES), ("Denies", approvals.NO)):
+        (row,) = re.findall(rf"^\| {meaning}[^|]*\|(.*)", guide, re.MULTILINE)
+        assert set(re.findall("`(.+?)`", row)) == words
+    assert all(f"`{word}`" in guide for word in approvals.COURTESIES)
+
+
+@pytest.mark.parametrize(
+    ("names", "answer", "chosen"),
+    [
+        (["No", "Reject"], "no", "Reject"),
+        (["No cache", "Full", "Reject"], "no cache", "No cache"),
+        (["2", "1", "Reject"], "1", "1"),
+        (["a", "b", "Reject"], "@scout 2.", "b"),
+        (["a", "a", "Reject"], "a", None),
+        (["a", "b", "Reject"], "4", None),
+        (["Allow", "Reject"], "1", None),
+    ],
+)
+async def test_an_answer_selects_only_the_option_that_it_names(names, answer, chosen):
+    options = [Choice(n, n, kind="reject_once" if n == "Reject" else "allow_once") for n in names]
+    permission = approvals.Permission({}, asyncio.Future(), options)
+    problem = permission.answer(answer.encode(), "scout")
+    assert permission.response["outcome"].get("optionId") == chosen
+    assert bool(problem) is (chosen is None)
+
+
+@pytest.mark.parametrize("attachments_max_bytes", [0, 1000])
+def test_endless_text_keeps_its_end_within_the_limits(monkeypatch, attachments_max_bytes):
+    monkeypatch.setattr(content, "TEXT_MAX_BYTES", 500)
+    transcript = Transcript(OutputRules(False, 100, attachments_max_bytes))
+    for number in range(1000):
+        transcript.update(chunk(f"größer {number}\n"))
+    assert len(transcript.text) <= 500
+    text, files = transcript.build_reply()
+    assert len(text) <= 100
+    assert text.endswith("größer 999\n".encode())
+    assert b"Earlier text was left out" in (files[0].body if attachments_max_bytes else text)
+
+
+@pytest.mark.parametrize(
+    ("link", "sent", "note"),
+    [
+        ("[r](out/a%20b.txt)", True, ""),
+        ("![r](<out/a b.txt>)", True, ""),
+        ("[r](file://ROOT/out/a%20b.txt)", True, ""),
+        ("[r](inside)", True, ""),
+        ("`[r](inside)` and\n```\n[r](inside)\n```", False, ""),
+        ("[r](inside:12) a[i](x) [r](out) [r](https://example.org/inside)", False, ""),
+        ("[r](../secret)", False, "outside"),
+        ("[r](/no/such)", False, "outside"),
+        ("[r](escape)", False, "outside"),
+        ("[r](up/secret)", False, "outside"),
+        ("[r](channels/other)", False, "outside"),
+        ("[r](hard)", False, "hard link"),
+        ("[r](pipe)", False, "special file"),
+        ("[r](.env)", False, "hidden"),
+        ("[r](alias)", False, "hidden"),
+        ("[r](large)", False, "too large"),
+    ],
+)
+def test_only_files_inside_the_workspace_are_sent(tmp_path, link, sent, note):
+    root = tmp_path / "work"
+    for name in ("out/a b.txt", ".env", "channels/other", "../secret", "../shared", "large"):
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text("x" * 2000 if name == "large" else name)
+    links = {"inside": "out/a b.txt", "escape": "../secret", "up": "..", "alias": ".env"}
+    for name, target in links.items():
+        (root / name).symlink_to(target)
+    (root / "hard").hardlink_to(tmp_path / "shared")
+    os.mkfifo(root / "pipe")
+    transcript = Transcript(OutputRules(False, 500, 1000), None, Workspace(root, root / "channels"))
+    transcript.update(chunk(link.replace("ROOT", str(root))))
+    text, files = transcript.build_reply()
+    assert [file.body for file in files] == [b"out/a b.txt"] * sent
+    assert note in text.decode() if note else text.decode() == ("r" if sent else link)
+
+
+def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
+    (tmp_path / ".codex").mkdir()
+    (tmp_path / ".codex/auth.json").write_text('{"tokens": {"access_token": "login-value"}}')
+    (tmp_path / "credentials").mkdir()
+    (tmp_path / "credentials/a").write_text("Bearer credential-value\r\n", "utf-16")
+    public = {
+        "HOME": str(tmp_path),
+        "CREDENTIALS_DIRECTORY": str(tmp_path / "credentials"),
+        "ANTHROPIC_MODEL": "claude-sonnet-4-5-20250929",
+        "GIT_AUTHOR_NAME": "Somebody Else",
+        "SSH_AUTH_SOCK": "/run/user/1000/agent",
+    }
+    private = {
+        "X_API_KEY": "named-value",
+        "GH": "ghp_a1B2c3D4e5F6g7H8i9J0k1",
+        "DATABASE": "postgres://app:url%40value@db/shop",
+        "CONFIG": '{"options": {"apiKey": "nested-value"}}',
+    }
+    secrets = Secrets(public | private)
+    secrets.reload()
+    assert secrets.redact_json(public) == public
+    values = "named-value login-value credential-value url@value url%40value nested-value"
+    assert set(secrets.redact_json([*values.split(), private["GH"]])) == {"[redacted]"}
+
+
+@pytest.mark.parametrize(
+    ("error", "advice"),
+    [
+        ("-32603 You exceeded your current quota, check your plan and billing", "out of credit"),
+        ("400 This model's maximum context length is 8192 tokens", "/compact"),
+        ("429 RESOURCE_EXHAUSTED", "rate or usage limit"),
+        ("-32603 401 invalid x-api-key", "claude setup-token"),
+        ("-32603 connect ECONNREFUSED", "cannot reach"),
+    ],
+)
+def test_a_models_error_gets_a_cause_and_a_next_step(error, advice):
+    assert advice in describe_cause(error, "claude-agent-acp")

@@ -1,5 +1,5 @@
 """The Agent Client Protocol (ACP) runner.
 
 `run` serves one turn, `pool` keeps conversations warm, `conversation` speaks the protocol, and
-`process` contains the agent. `content` and `approvals` translate between ACP and messages.
+`process` contains the agent. `content`, `approvals` and `forms` translate between ACP and messages.
 """

@@ -1,23 +1,109 @@
 """Permission requests: the question shown to a person, and the meaning of their answer."""
 
+import asyncio
 import difflib
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from corral.cowboy.attachments import Attachment
+from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices, make_visible
 
 SHOWN_MAX_CHARS = 4000
+MARKDOWN_MAX_BYTES = 10_000  # of a plan, which must fit one chat message with the rest
 ANSWER_MAX_BYTES = 512
 DIFF_LINE_PAIRS_MAX = 25_000_000  # difflib is quadratic, and it blocks the runner
+UNCLEAR = "That was not a plain yes or no."
 
-_YES = frozenset(
+# docs/how-to/connect-agent.md lists these words.
+YES = frozenset(
     {"yes", "y", "yep", "yeah", "approve", "approved", "allow", "ok", "okay", "👍", "✅"}
 )
-_NO = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
-_COURTESIES = frozenset({"", "please", "thanks"})
+NO = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
+COURTESIES = frozenset({"please", "thanks"})
 _EMOJI_MODIFIERS = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
+
+
+@dataclass(slots=True, eq=False)
+class Permission:
+    """A request that the agent is waiting on. `allowed` is cancelled if the agent withdraws it.
+
+    `options` are those that the person may choose. `has_advice` means that their no said more.
+    """
+
+    tool_call: dict[str, Any]
+    allowed: asyncio.Future[bool]
+    options: Sequence[Choice] = ()
+    response: dict[str, object] = field(default_factory=lambda: build_response(None))
+    has_advice: bool = False
+
+    def only(self, kind: str) -> Choice | None:
+        """Return the option of this kind, unless there are several: those are a real choice."""
+        matches = [option for option in self.options if option.kind == kind]
+        return matches[0] if len(matches) == 1 else None
+
+    def select(self, option: Choice | None) -> None:
+        """Respond with an option. None denies."""
+        option = option or next((o for o in self.options if o.kind == "reject_once"), None)
+        self.response = build_response(option)
+        self.allowed.set_result(option is not None and option.kind.startswith("allow"))
+
+    def describe(self, left_s: float, explanation: str) -> tuple[str, list[Attachment]]:
+        """Return the question as Markdown, after the agent's explanation."""
+        replies = ["**yes**"] * bool(self.only("allow_once"))
+        replies += ["**always**"] * bool(self.only("allow_always"))
+        if listed := self._listed:
+            replies.append("an option's number or name")
+        text, attached = format_question(self.tool_call, left_s, listed, ", ".join(replies))
+        if plan := _find_plan(self.tool_call).strip():  # Codex also writes it as a message
+            explanation = "" if explanation in plan else close_fence(explanation.replace(plan, ""))
+        return f"{explanation.rstrip()}\n\n{text}".lstrip("\n"), attached
+
+    def answer(self, answer: bytes, agent: str) -> str | None:
+        """Apply an answer. If it is unclear, return the sentence that says so."""
+        decision, bare = parse_decision(answer, agent), is_bare(answer, agent)
+        text = remove_mentions(answer.decode(errors="replace"), agent)
+        option = find_choice(self._listed, text, by_value=False)
+        if bare and not decision and option and self.only("reject_once"):
+            option = None  # whatever an option is called, a plain no never approves
+        words = set(_split_words(answer, agent))
+        if option is None and words - YES == {"always"} and len(answer) <= ANSWER_MAX_BYTES:
+            option = self.only("allow_always")
+            if not any(offered.kind == "allow_always" for offered in self.options):
+                return '"Always" is not available for this request.'
+        if option is None and decision:
+            option = self.only("allow_once")
+        if option is None and decision is not False:
+            return UNCLEAR if self.only("allow_once") else "Please choose one of the options."
+        self.has_advice = option is None and not bare
+        self.select(option)
+        return None
+
+    @property
+    def _listed(self) -> Sequence[Choice]:
+        """The options to show. A plain yes and no need no list."""
+        words = {word for option in self.options for word in option.name.lower().split()}
+        plain = self.only("allow_once") and len(self.options) <= 2 and words <= {*YES, *NO, "once"}
+        return () if plain else self.options
+
+
+def build_response(option: Choice | None) -> dict[str, object]:
+    if option is None:
+        return {"outcome": {"outcome": "cancelled"}}
+    return {"outcome": {"outcome": "selected", "optionId": option.value}}
+
+
+def list_options(options: object) -> list[Choice]:
+    """Return a request's options: first those that apply once and allow, last those that deny."""
+    kinds = ("allow_once", "allow_always", "reject_once", "reject_always")
+    return [
+        Choice(option["optionId"], str(option.get("name") or option["optionId"]), kind=kind)
+        for kind in kinds
+        for option in map(as_object, as_list(options))
+        if option.get("kind") == kind and isinstance(option.get("optionId"), str)
+    ]
 
 
 def parse_decision(answer: bytes, agent: str) -> bool | None:
@@ -26,7 +112,7 @@ def parse_decision(answer: bytes, agent: str) -> bool | None:
     Only a bare yes approves. "Yes, but not in /etc" sets a condition that nobody would enforce.
     """
     words = _split_words(answer, agent)
-    if words and words[0] in _NO:
+    if words and words[0] in NO:
         return False
     return True if is_bare(answer, agent) else None
 
@@ -34,41 +120,90 @@ def parse_decision(answer: bytes, agent: str) -> bool | None:
 def is_bare(answer: bytes, agent: str) -> bool:
     """Whether the answer is a yes or a no and says nothing else."""
     words = set(_split_words(answer, agent))
-    return bool(words) and (words <= _YES or words <= _NO) and len(answer) <= ANSWER_MAX_BYTES
+    return bool(words) and (words <= YES or words <= NO) and len(answer) <= ANSWER_MAX_BYTES
+
+
+def remove_mentions(text: str, agent: str) -> str:
+    """Drop mentions of the agent. "@bob ok" is meant for somebody else."""
+    name = re.escape(agent)
+    mention = rf"(?<!\S)@([\w.-]*[._-])?{name}(:\S*|,)?(?!\S)|\A{name}[:,]?\s"
+    return re.sub(mention, "", text.strip(), flags=re.IGNORECASE).strip()
 
 
 def _split_words(answer: bytes, agent: str) -> list[str]:
-    """Drop courtesies and mentions of the agent. "@bob ok" is meant for somebody else."""
     text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
-    name = re.escape(agent)
-    mention = rf"(?<!\S)@([\w.-]*[._-])?{name}(:\S*|,)?(?!\S)|\A{name}[:,]?\s"
-    text = re.sub(mention, "", text.casefold().strip())
-    return [word for word in re.split(r"[\s.,:!*]+", text) if word not in _COURTESIES]
+    words = re.split(r"[\s.,:!*]+", remove_mentions(text, agent).casefold())
+    return [word for word in words if word and word not in COURTESIES]
 
 
 def find_option(options: object, kind: str) -> str | None:
     """Return the id of the first permission option of this kind. Agents order them differently."""
-    for offered in options if isinstance(options, list) else ():
-        match offered:
-            case {"kind": its_kind, "optionId": str(option_id)} if its_kind == kind:
-                return option_id
-    return None
+    return next((option.value for option in list_options(options) if option.kind == kind), None)
 
 
-def format_question(tool_call: Mapping[str, Any], left_s: float) -> tuple[str, list[Attachment]]:
+def format_question(
+    tool_call: Mapping[str, Any], left_s: float,
+    options: Sequence[Choice] = (), replies: str = "**yes**",
+) -> tuple[str, list[Attachment]]:  # fmt: skip
     """Return the question as Markdown, with the whole request attached if it is too long."""
+    plan = _find_plan(tool_call)
+    shown_plan, attached = shorten(plan, "plan.md")
+    if plan:
+        arguments = as_object(tool_call.get("rawInput")).items()
+        content = as_list(tool_call.get("content"))
+        tool_call = {
+            **tool_call,
+            "rawInput": {key: value for key, value in arguments if key != "plan"},
+            "content": [item for item in content if _find_text(item) != plan],
+        }
     details = _format_details(tool_call)
     shown = details[:SHOWN_MAX_CHARS]
     fence = "`" * max(3, 1 + max(map(len, re.findall("`+", shown)), default=0))
-    paragraphs = ["The agent asks for permission to use a tool:", f"{fence}\n{shown}\n{fence}"]
-    attached = []
+    paragraphs = [shown_plan, "The agent asks for permission to use a tool:"]
+    paragraphs.append(f"{fence}\n{shown}\n{fence}")
     if shown != details:
         hidden = len(details) - len(shown)
         paragraphs.append(f"**{hidden} more characters are not shown.** See request.txt.")
         attached.append(Attachment("base64", details.encode(), "request.txt", "text/plain"))
-    left = f"{left_s / 60:.0f} minutes" if left_s >= 120 else f"{left_s:.0f} seconds"
-    paragraphs.append(f"Reply **yes** or **no**. No answer within {left} means no.")
-    return "\n\n".join(paragraphs), attached
+    left = format_duration(left_s)
+    paragraphs.append(format_choices(options))
+    paragraphs.append(f"Reply {replies} or **no**. No answer within {left} means no.")
+    return "\n\n".join(filter(None, paragraphs)), attached
+
+
+def format_duration(seconds: float) -> str:
+    return f"{seconds / 60:.0f} minutes" if seconds >= 120 else f"{seconds:.0f} seconds"
+
+
+def shorten(markdown: str, file_name: str) -> tuple[str, list[Attachment]]:
+    """Return the start of an agent's Markdown, and the whole as a file if that is longer."""
+    whole = markdown.strip().encode(errors="replace")
+    shown = close_fence(whole[:MARKDOWN_MAX_BYTES].decode(errors="ignore"))
+    if len(whole) <= MARKDOWN_MAX_BYTES:
+        return shown, []
+    note = f"**The rest is not shown.** See {file_name}."
+    return f"{shown}\n\n{note}", [Attachment("base64", whole, file_name, "text/markdown")]
+
+
+def close_fence(markdown: str) -> str:
+    """End an open code block, which would swallow the question that follows it."""
+    if "```" not in markdown and "~~~" not in markdown:
+        return markdown
+    from markdown_it import MarkdownIt  # slow to import, and rarely needed
+
+    last = MarkdownIt("commonmark", {"html": False}).parse(f"{markdown}\n\nend")[-1]
+    return f"{markdown}\n{last.markup}" if last.type == "fence" else markdown
+
+
+def _find_plan(tool_call: Mapping[str, Any]) -> str:
+    if isinstance(plan := as_object(tool_call.get("rawInput")).get("plan"), str):
+        return plan
+    texts = map(_find_text, as_list(tool_call.get("content")))
+    return next(filter(None, texts), "") if tool_call.get("kind") == "switch_mode" else ""
+
+
+def _find_text(item: object) -> str:
+    return str(as_object(as_object(item).get("content")).get("text") or "")
 
 
 def _format_details(tool_call: Mapping[str, Any]) -> str:
@@ -86,8 +221,7 @@ def _format_details(tool_call: Mapping[str, Any]) -> str:
                 lines.append(text)
     if not arguments and tool_call.get("locations"):
         lines.append(json.dumps(tool_call["locations"], ensure_ascii=False))
-    # Control and bidirectional characters could make a command look like another one.
-    return re.sub(r"[^\n\t -~]", _escape_invisible, "\n".join(lines))
+    return make_visible("\n".join(lines))
 
 
 def _diff(old: str, new: str) -> list[str]:
@@ -98,5 +232,9 @@ def _diff(old: str, new: str) -> list[str]:
     return list(difflib.unified_diff(before, after, lineterm=""))[2:]
 
 
-def _escape_invisible(found: re.Match[str]) -> str:
-    return found[0] if found[0].isprintable() else ascii(found[0])[1:-1]
+def as_object(value: object) -> dict[str, Any]:
+    return value if isinstance(value, dict) else {}
+
+
+def as_list(value: object) -> list[Any]:
+    return value if isinstance(value, list) else []

@@ -3,17 +3,24 @@
 import asyncio
 import contextlib
 import logging
+import os
 import secrets
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
-from corral.cowboy.runner.acp import approvals, crashpoints
+from corral.cowboy.runner.acp import approvals, crashpoints, errors, mcp, session, workspace
+from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
+from corral.cowboy.runner.acp.approvals import as_object
+from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
 from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
+from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.acp.redaction import Secrets
+from corral.cowboy.runner.acp.session import MODE, MODEL, USAGE
 from corral.cowboy.runner.directories import Channel, remove_tree
 from corral.cowboy.runner.outcome import End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
@@ -33,10 +40,15 @@ CANCEL_GRACE_S = 3.0
 REPLAY_QUIET_S = 0.3
 REPLAY_LATE_QUIET_S = 2.0
 LOAD_RETRY_DELAYS_S = (0.5, 2.0)
-PERMISSIONS_PENDING_MAX = 64
+PERMISSIONS_PENDING_MAX = 1024
+DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
+CODEX = "@agentclientprotocol/codex-acp"
+_CODEX_ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
 # Codex and Gemini CLI use a key from their environment only after `authenticate` selects it.
 API_KEY_METHODS = {
     "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
+    "openai-api-key": ("OPENAI_API_KEY",),
+    "codex-api-key": ("CODEX_API_KEY",),
     "gemini-api-key": ("GEMINI_API_KEY",),
 }
 
@@ -61,23 +73,16 @@ class NotFoundError(AgentError):
     """The agent does not have the session or file that a request names."""
 
 
-@dataclass(slots=True, eq=False)
-class Permission:
-    """A request that the agent is waiting on. `allowed` is cancelled if the agent withdraws it."""
-
-    tool_call: dict[str, Any]
-    allowed: asyncio.Future[bool]
-
-
 @dataclass(slots=True)
 class Question:
-    """An open permission request. `turn` is the last turn whose reply showed it."""
+    """An open permission request or form field. `turn` is the last turn whose reply showed it."""
 
     id: str
     turn: str
-    permission: Permission
+    permission: Permission | Form
     expires_at_s: float  # monotonic
     expires_at_ms: int
+    explanation: str = ""
 
 
 class Conversation:
@@ -90,8 +95,10 @@ class Conversation:
         self, agent: str, plan: AcpPlan, channel: Channel, launcher: Launcher,
         on_exit: Callable[["Conversation"], None],
     ) -> None:  # fmt: skip
-        self.transcript = Transcript(plan.output)
-        self.permissions: list[Permission] = []
+        self.secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
+        self.transcript = Transcript(plan.output, self.secrets)
+        self.permissions: list[Permission | Form] = []
+        self.undelivered = False  # the prompt has finished, but no turn has collected its reply
         self.question: Question | None = None
         self.asker: bytes | None = None
         self.denied = False
@@ -109,30 +116,72 @@ class Conversation:
         self._prompt_capabilities: dict[str, object] = {}
         self._task: asyncio.Task[None] | None = None
         self._prompting = False
+        self._cancelled = False
         self._updates_ignored = 0
+        self._agent_name = ""
+        self._last_chunk: dict[str, Any] = {}
+        self._follow_up: PrepareRequest | None = None
+        self._instructed = plan.linked_files != "offer"
+        self._mcp_servers: list[dict[str, object]] = []
+        self._selectors = session.Selectors()
+        self._base_mode = ""
+        self._choices: dict[str, Any] = {}
+        self._usage: dict[str, Any] = {}
+        self._workspace: workspace.Workspace | None = None
 
     def prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
         """Send a prompt in the background. A new process starts only after `room` returns."""
-        self.transcript = Transcript(self._plan.output)
+        earlier = self.transcript.read_end(self._plan.output.reply_max_bytes // 2 + 1)
+        self.secrets.reload()
+        self.transcript = Transcript(self._plan.output, self.secrets, self._find_workspace())
+        if self.undelivered and earlier:
+            self.transcript.note("The agent finished the previous request with this text.")
+            self.transcript.add_paragraph(f"{earlier}\n\n---")
         self.asker, self.denied, self.result = request.sender, False, None
+        self.undelivered, self._cancelled, self._follow_up = False, False, None
         self._task = report_errors(asyncio.create_task(self._prompt(request, room)))
+
+    async def redirect(self, request: PrepareRequest) -> None:
+        """After a denial, end the prompt and send the person's words as the next one."""
+        self._follow_up = request
+        self._cancel_pending()
+        await asyncio.sleep(DENIAL_SETTLE_S)
+        if self._follow_up is request:
+            with contextlib.suppress(OSError):
+                await self._send_cancel()
+
+    async def cancel(self) -> bool:
+        """Cancel the prompt. Return whether the agent has stopped in time and can be used again."""
+        self.question, self._follow_up, self._cancelled = None, None, True
+        if self._task is not None and self._prompting:
+            with contextlib.suppress(OSError):  # includes the timeout
+                async with asyncio.timeout(CANCEL_GRACE_S):
+                    await self._send_cancel()
+                    self._cancel_pending()
+                    await asyncio.wait([self._task])
+        return isinstance(self.result, str)
 
     def close(self) -> asyncio.Task[None]:
         """Cancel the prompt and stop the agent. The task ends when its processes are gone."""
         if self.closing is None:
             self.question = None
-            self._deny_pending()
             self.closing = report_errors(asyncio.create_task(self._close()))
         return self.closing
 
+    def _find_workspace(self) -> workspace.Workspace | None:
+        """Resolve it once, and not through the channel's directory, which the agent can replace."""
+        if self._workspace is None and self._plan.linked_files != "ignore":
+            channels = Path(os.path.realpath(self._channel.directory.parent))
+            root = channels / self._channel.directory.name
+            if self._plan.working_directory:
+                root = Path(os.path.realpath(self._cwd))
+            self._workspace = workspace.Workspace(root, channels)
+        return self._workspace
+
     async def _close(self) -> None:
         if self._task is not None:
-            if self._prompting and self._connection is not None:
-                with contextlib.suppress(OSError):  # includes the timeout
-                    async with asyncio.timeout(CANCEL_GRACE_S):
-                        session = {"sessionId": self._session_id}
-                        await self._connection.send_notification("session/cancel", session)
-                        await asyncio.wait([self._task])
+            if not self._cancelled:
+                await self.cancel()
             self._task.cancel()
             await asyncio.wait([self._task])
         if self.process is not None:
@@ -147,15 +196,7 @@ class Conversation:
 
     async def _prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
         try:
-            if self.process is None:
-                await room()
-                await self._launch(request)
-                await self._open_session()
-            blocks = prompt_blocks(request, self._prompt_capabilities, self._attachments)
-            self._prompting = True
-            response = await self._call("session/prompt", sessionId=self._session_id, prompt=blocks)
-            crashpoint(crashpoints.PROMPT_ENDED)
-            self.result = str(response.get("stopReason"))
+            self.result = await self._serve(request, room)
         except AgentError as error:
             self.result = error
         except ConnectionError:
@@ -164,8 +205,74 @@ class Conversation:
             self.result = AgentError(RunOutcome.START_FAILED, error.strerror or "", str(error))
         finally:
             self._prompting = False
-            self._deny_pending()
+            self._cancel_pending()
             self.changed.set()
+
+    async def _serve(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> str:
+        """Run a command or a prompt, and return the stop reason."""
+        clears, text = session.split_clear(request.prompt)
+        command, argument = session.parse_command(text)
+        if clears:  # the pool has retired the channel's process
+            await room()
+            self._channel.clear_session()
+            self.transcript.add_paragraph("Started a new conversation.")
+            if not (text or request.attachments):
+                return "end_turn"
+        if command == USAGE:
+            self.transcript.add_paragraph(session.format_usage(self._channel.read_record(USAGE)))
+            return "end_turn"
+        if self.process is None:
+            await room()
+            await self._launch(request)
+            await self._open_session()
+        if self._base_mode and not self._is_permitted(MODE, self._selectors[MODE].current):
+            await self._select(MODE, self._choices.get(MODE) or self._base_mode)
+        if command:
+            self.transcript.add_paragraph(await self._run_command(command, argument))
+            return "end_turn"
+        stop_reason = await self._send_prompt(replace(request, prompt=text))
+        while (follow_up := self._follow_up) is not None:
+            self._follow_up, self.denied = None, False
+            self.transcript.add_paragraph("")
+            stop_reason = await self._send_prompt(follow_up)
+        crashpoint(crashpoints.PROMPT_ENDED)
+        return stop_reason
+
+    async def _send_prompt(self, request: PrepareRequest) -> str:
+        blocks = prompt_blocks(request, self._prompt_capabilities, self._attachments)
+        if not (self._instructed or request.prompt.lstrip().startswith(b"/")):
+            blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
+            self._instructed = True
+        self._prompting, self._last_chunk, usage = True, {}, dict(self._usage)
+        try:
+            response = await self._call("session/prompt", sessionId=self._session_id, prompt=blocks)
+            session.add_usage(self._usage, as_object(response.get("usage")))
+        except AgentError as error:
+            if (last := self._last_text()) and last in error.diagnosis:
+                self.transcript.remove_ending(last)
+            raise
+        finally:
+            with contextlib.suppress(OSError):  # a full disk must not cost the reply
+                self._save_records(usage)
+        self._check_codex_error()
+        return str(response.get("stopReason"))
+
+    def _last_text(self) -> str:
+        return str(as_object(self._last_chunk.get("content")).get("text") or "").strip()
+
+    def _check_codex_error(self) -> None:
+        """Codex reports a model's error as a last chunk without an id, and a clean stop."""
+        text, is_own = self._last_text(), "messageId" not in self._last_chunk
+        if self._agent_name != CODEX or not is_own or not text.startswith(_CODEX_ERRORS):
+            return
+        self.transcript.remove_ending(text)
+        cause = errors.describe_cause(text, CODEX) or _describe_failure("session/prompt")
+        raise AgentError(RunOutcome.AGENT_ERROR, cause, text)
+
+    async def _send_cancel(self) -> None:
+        if self._prompting and self._connection is not None:
+            params = {"sessionId": self._session_id}
+            await self._connection.send_notification("session/cancel", params)
 
     async def _launch(self, request: PrepareRequest) -> None:
         from acp.connection import Connection
@@ -184,11 +291,17 @@ class Conversation:
         self._connection = Connection(self._handle, writer, reader, observers=[self._observe])
 
     async def _open_session(self) -> None:
-        hello = await self._call("initialize", protocolVersion=ACP_VERSION, clientCapabilities={})
+        # Where the operator denies everything, nobody expects a question.
+        offered = {} if self._plan.permissions == "deny" else {"elicitation": {"form": {}}}
+        hello = await self._call(
+            "initialize", protocolVersion=ACP_VERSION, clientCapabilities=offered
+        )
+        self._agent_name = str(as_object(hello.get("agentInfo")).get("name") or "")
         if hello.get("protocolVersion") != ACP_VERSION:
             raise AgentError(RunOutcome.START_FAILED, f"it does not speak ACP {ACP_VERSION}")
-        capabilities = _object(hello.get("agentCapabilities"))
-        self._prompt_capabilities = _object(capabilities.get("promptCapabilities"))
+        capabilities = as_object(hello.get("agentCapabilities"))
+        self._prompt_capabilities = as_object(capabilities.get("promptCapabilities"))
+        self._describe_mcp_servers(as_object(capabilities.get("mcpCapabilities")))
         try:
             await self._load_or_create(capabilities)
         except LoginRequiredError:
@@ -197,13 +310,21 @@ class Conversation:
                 raise
             await self._call("authenticate", methodId=method)
             await self._load_or_create(capabilities)
-        if self._plan.mode is not None:
-            await self._call("session/set_mode", sessionId=self._session_id, modeId=self._plan.mode)
+        await self._restore_choices()
+
+    def _describe_mcp_servers(self, capabilities: dict[str, Any]) -> None:
+        for name in self._plan.mcp_servers:
+            try:
+                self._mcp_servers.append(mcp.describe_server(self._plan, name, capabilities))
+            except mcp.ServerError as error:
+                why = str(error.__cause__ or error)
+                _log.warning("mcp_server_unavailable", server=name, why=why)
+                self.transcript.note(f"The MCP server {name} is not available: {error}.")
 
     def _api_key_method(self, offered: object) -> str | None:
         """Return an offered login method whose key is in the agent's environment."""
         for method in offered if isinstance(offered, list) else ():
-            name = str(_object(method).get("id"))
+            name = str(as_object(method).get("id"))
             if any(map(self._plan.environment.get, API_KEY_METHODS.get(name, ()))):
                 return name
         return None
@@ -219,12 +340,13 @@ class Conversation:
                 self.transcript.note("The agent could not restore the earlier conversation.")
 
     async def _new_session(self) -> str:
-        created = await self._call("session/new", cwd=str(self._cwd), mcpServers=[])
+        created = await self._call("session/new", cwd=str(self._cwd), mcpServers=self._mcp_servers)
         session_id = created.get("sessionId")
         if not session_id or not isinstance(session_id, str):
             raise AgentError(RunOutcome.START_FAILED, "session/new returned no session id")
         crashpoint(crashpoints.SESSION_CREATED)
         self._channel.commit_session_id(session_id)
+        self._selectors.apply(created)
         crashpoint(crashpoints.SESSION_COMMITTED)
         return session_id
 
@@ -233,7 +355,7 @@ class Conversation:
             if loaded := await self._reopen("session/load", stored):
                 await self._skip_replay()
             return loaded
-        can_resume = _object(capabilities.get("sessionCapabilities")).get("resume") is not None
+        can_resume = as_object(capabilities.get("sessionCapabilities")).get("resume") is not None
         return can_resume and await self._reopen("session/resume", stored)
 
     async def _reopen(self, method: str, stored: str) -> bool:
@@ -241,13 +363,16 @@ class Conversation:
         for delay_s in (0, *LOAD_RETRY_DELAYS_S):
             await asyncio.sleep(delay_s)
             try:
-                await self._call(method, sessionId=stored, cwd=str(self._cwd), mcpServers=[])
+                loaded = await self._call(
+                    method, sessionId=stored, cwd=str(self._cwd), mcpServers=self._mcp_servers
+                )
             except LoginRequiredError:
                 raise  # the session may be intact, so keep its id
             except NotFoundError:
                 break
             except AgentError:
                 continue
+            self._selectors.apply(loaded)
             return True
         return False
 
@@ -267,16 +392,89 @@ class Conversation:
         if self._connection is None or self.closing is not None:
             raise ConnectionError
         try:
-            return _object(await self._connection.send_request(method, params))
+            return as_object(await self._connection.send_request(method, params))
         except RequestError as error:
             outcome = RunOutcome.AGENT_ERROR if self._prompting else RunOutcome.START_FAILED
             diagnosis = f"{method}: {error} {error.data or ''}"
             if error.code == AUTH_REQUIRED:
-                raise LoginRequiredError(
-                    outcome, "it needs a login or an API key", diagnosis
-                ) from error
+                cause = errors.describe_login(self._agent_name)
+                raise LoginRequiredError(outcome, cause, diagnosis) from error
             kind = NotFoundError if error.code == RESOURCE_NOT_FOUND else AgentError
-            raise kind(outcome, f"{method} failed", diagnosis) from error
+            text = f"{error.code} {error} {error.data or ''}"
+            cause = errors.describe_cause(text, self._agent_name) or _describe_failure(method)
+            raise kind(outcome, cause, diagnosis) from error
+
+    # ------------------------------------------------------------ the model and the mode
+
+    async def _restore_choices(self) -> None:
+        """Select the operator's mode, and then what senders have chosen."""
+        self._usage = self._channel.read_record(USAGE)
+        self._choices = {k: str(v) for k, v in self._channel.read_record("choices").items()}
+        initial = self._choices.get("initial_mode") or self._selectors[MODE].current
+        self._base_mode = self._plan.mode or initial
+        if self._plan.mode is not None:
+            await self._select(MODE, self._plan.mode)
+        for category in (MODEL, MODE):
+            value = self._choices.get(category)
+            if value is None or value == self._selectors[category].current:
+                continue
+            if not await self._try_select(category, value):
+                del self._choices[category]
+                self._channel.write_record("choices", self._choices, flush=True)
+                self.transcript.note(f"The {category} {escape(value)} is no longer available.")
+
+    def _is_permitted(self, category: str, value: str) -> bool:
+        """A mode decides what the agent asks about, so only the operator's modes are permitted."""
+        return category != MODE or value in (self._base_mode, *self._plan.modes)
+
+    async def _select(self, category: str, value: str) -> None:
+        method, params = self._selectors.build_request(category, value)
+        response = await self._call(method, sessionId=self._session_id, **params)
+        self._selectors[category].current = value
+        self._selectors.apply(response)
+
+    async def _try_select(self, category: str, value: str) -> bool:
+        if not self._is_permitted(category, value):
+            return False
+        try:
+            await self._select(category, value)
+        except AgentError:
+            return False
+        return True
+
+    async def _run_command(self, category: str, argument: str) -> str:
+        """Run `!model` or `!mode`, and return its reply."""
+        selector = self._selectors[category]
+        if not selector.choices:
+            return f"This agent offers no choice of {category}."
+        permitted = [c for c in selector.choices if self._is_permitted(category, c.value)]
+        choice = find_choice(permitted, argument)
+        if choice and await self._try_select(category, choice.value):
+            self._choices |= {category: choice.value, "initial_mode": self._base_mode}
+            self._channel.write_record("choices", self._choices, flush=True)
+            crashpoint(crashpoints.CHOSEN)
+            return f"The {category} is now **{escape(choice.name)}**."
+        problem = f"There is no such {category}. " if argument else ""
+        if choice:
+            problem = f"The agent refused that {category}. "
+        elif not argument.isdecimal() and find_choice(selector.choices, argument):
+            problem = f"The operator does not permit that {category}. "
+        names = {choice.value: choice.name for choice in selector.choices}
+        current = escape(names.get(selector.current) or selector.current or "unknown")
+        usage = f"Choose one with `!{category} NAME`, or by its number."
+        return (
+            f"{problem}The {category} is **{current}**.\n\n{format_choices(permitted)}\n\n{usage}"
+        )
+
+    def _save_records(self, usage_before: dict[str, Any]) -> None:
+        """Store new usage, and follow the agent if it left a choice, as after an approved plan."""
+        if self._usage != usage_before:
+            self._channel.write_record(USAGE, self._usage, flush=False)
+        for category, selector in self._selectors.items():
+            chosen = self._choices.get(category, selector.current)
+            if chosen != selector.current and self._is_permitted(category, selector.current):
+                self._choices[category] = selector.current
+                self._channel.write_record("choices", self._choices, flush=True)
 
     # ------------------------------------------------------------ messages from the agent
 
@@ -284,10 +482,15 @@ class Conversation:
         """Read updates here: the SDK calls observers in wire order, but runs handlers as tasks."""
         match event.message:
             case {"method": "session/update", "params": {"sessionId": its, "update": dict(update)}}:
-                if self._prompting and its == self._session_id:
+                kind, ours = str(update.get("sessionUpdate")), its == self._session_id
+                if ours and kind in ("current_mode_update", "config_option_update"):
+                    self._selectors.apply(update)
+                elif ours and kind == "usage_update":
+                    session.add_usage(self._usage, update)
+                elif ours and self._prompting:
+                    self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
                     self.transcript.update(update)
-                    self.changed.set()
-                elif str(update.get("sessionUpdate")).endswith(("_chunk", "tool_call")):
+                elif kind.endswith(("_chunk", "tool_call")):
                     self._updates_ignored += 1
 
     async def _handle(self, method: str, params: object, is_notification: bool) -> object:
@@ -295,39 +498,70 @@ class Conversation:
 
         if is_notification:
             return None
-        if method != "session/request_permission":
+        self.secrets.reload()
+        request = as_object(self.secrets.redact_json(params))
+        if method == "session/request_permission":
+            return await self._request_permission(request)
+        if method != "elicitation/create":
             raise RequestError.method_not_found(method)
-        request = _object(params)
-        options = request.get("options")
-        # Never `allow_always`: it would approve later requests that nobody was shown.
-        chosen = approvals.find_option(options, "allow_once")
-        if chosen is None and self._plan.permissions != "deny":
-            self.transcript.note("A request was denied because it could not be allowed just once.")
-        if chosen is None or not await self._is_allowed(_object(request.get("toolCall"))):
-            self.denied = True
-            chosen = approvals.find_option(options, "reject_once")
-        if chosen is None:
-            return {"outcome": {"outcome": "cancelled"}}
-        return {"outcome": {"outcome": "selected", "optionId": chosen}}
+        form = Form(request)
+        if self._is_interrupted:
+            return form.response
+        if not (self._can_ask and form.can_be_asked):
+            return {"action": "decline"}
+        await self._ask(form)
+        return form.response
 
-    async def _is_allowed(self, tool_call: dict[str, Any]) -> bool:
-        if not self._prompting or self.closing or len(self.permissions) >= PERMISSIONS_PENDING_MAX:
-            return False
-        if self._plan.permissions != "ask":
-            return self._plan.permissions == "allow"
-        permission = Permission(self.transcript.tool_call(tool_call), asyncio.Future())
-        self.permissions.append(permission)
+    async def _request_permission(self, request: dict[str, Any]) -> object:
+        tool_call = self.transcript.tool_call(as_object(request.get("toolCall")))
+        modes = {choice.value for choice in self._selectors[MODE].choices}
+
+        def is_offered(option: Choice) -> bool:
+            if option.kind.endswith("_once"):
+                return True
+            # To leave a plan with "always" is to choose a mode that asks less.
+            is_mode = tool_call.get("kind") == "switch_mode" or option.value in modes
+            return self._plan.allow_always and (not is_mode or option.value in self._plan.modes)
+
+        options = [*filter(is_offered, approvals.list_options(request.get("options")))]
+        permission = Permission(self.secrets.redact_json(tool_call), asyncio.Future(), options)
+        if self._is_interrupted:
+            return permission.response
+        if not self._can_ask:
+            permission.select(None)
+        elif not any(option.kind.startswith("allow") for option in options):
+            self.transcript.note("A request was denied because it could not be allowed just once.")
+            permission.select(None)
+        elif self._plan.permissions == "allow" and (option := permission.only("allow_once")):
+            permission.select(option)
+        else:
+            await self._ask(permission)
+        self.denied |= not permission.allowed.result()
+        return permission.response
+
+    @property
+    def _is_interrupted(self) -> bool:
+        return self._cancelled or self._follow_up is not None or self.closing is not None
+
+    @property
+    def _can_ask(self) -> bool:
+        has_room = len(self.permissions) < PERMISSIONS_PENDING_MAX
+        return self._prompting and has_room and self._plan.permissions != "deny"
+
+    async def _ask(self, request: Permission | Form) -> None:
+        self.permissions.append(request)
         self.changed.set()
         try:
-            return await permission.allowed
+            await request.allowed
         finally:
-            self.permissions.remove(permission)
+            self.permissions.remove(request)
 
-    def _deny_pending(self) -> None:
+    def _cancel_pending(self) -> None:
+        """Respond `cancelled` to every open request, as ACP requires after a cancel."""
         for permission in self.permissions:
             if not permission.allowed.done():
                 permission.allowed.set_result(False)
 
 
-def _object(value: object) -> dict[str, Any]:
-    return value if isinstance(value, dict) else {}
+def _describe_failure(method: str) -> str:
+    return f"{method} failed; send this again, or ask the operator, who can see the cause"

@@ -7,3 +7,4 @@ SESSION_COMMITTED = register("runner.acp.session.committed", "the id is stored; 
 ASKED = register("runner.acp.asked", "the agent waits for permission; no result is sent")
 DECIDED = register("runner.acp.decided", "the answer is accepted, but not sent to the agent")
 PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no result is held")
+CHOSEN = register("runner.acp.chosen", "a model or mode is stored; no result is held")

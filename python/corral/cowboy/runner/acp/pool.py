@@ -6,12 +6,13 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.clock import mono_s
-from corral.cowboy.runner.acp import approvals
+from corral.cowboy.runner.acp import approvals, session
 from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest
 from corral.cowboy.runner.supervision.launcher import Launcher
+from corral.cowboy.runner.tasks import report_errors
 
 _log = logs.get("cowboy.runner")
 
@@ -27,6 +28,7 @@ class Pool:
         self._open: dict[str, Conversation] = {}  # by session
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
+        self._cancelling: set[asyncio.Task[None]] = set()
 
     @property
     def leaders(self) -> set[int]:
@@ -60,8 +62,10 @@ class Pool:
         if self._is_stale_answer(request):
             return None
         if warm := self._open.get(request.session):
-            self._unclaimed.pop(warm).cancel()
-            return warm
+            if warm.question is not None or not session.split_clear(request.prompt)[0]:
+                self._unclaimed.pop(warm).cancel()
+                return warm
+            self.retire(warm)
         if len(self._open) >= self.plan.processes_max and (oldest := self._oldest_idle()):
             self.retire(oldest)
         channel = Channel(self._channels, request.session)
@@ -76,8 +80,28 @@ class Pool:
             self.retire(conversation)
             return
         delay_s = question.expires_at_s - mono_s() if question else self.plan.idle_timeout_s
-        timer = asyncio.get_running_loop().call_later(delay_s, self.retire, conversation)
+        expire = self.cancel if question else self.retire
+        timer = asyncio.get_running_loop().call_later(delay_s, expire, conversation)
         self._unclaimed[conversation] = timer
+
+    def cancel(self, conversation: Conversation) -> None:
+        """Close the open question and cancel its prompt. An agent that stops in time stays warm."""
+
+        async def cancel_and_release() -> None:
+            if await conversation.cancel():
+                self.release(conversation)
+            else:
+                self.retire(conversation)
+
+        if conversation.question is not None:
+            _log.info("approval_closed", approval=conversation.question.id)
+        conversation.question = None
+        conversation.undelivered = isinstance(conversation.result, str)
+        if timer := self._unclaimed.pop(conversation, None):
+            timer.cancel()
+        task = report_errors(asyncio.create_task(cancel_and_release()))
+        self._cancelling.add(task)
+        task.add_done_callback(self._cancelling.discard)
 
     def retire(self, conversation: Conversation) -> None:
         """Close a conversation, denying its open question. The session id stays on disk."""
@@ -99,7 +123,8 @@ class Pool:
         for conversation in self._open.values():
             question = conversation.question
             if question is not None and turn in (question.id, question.turn):
-                self.retire(conversation)
+                claimed = conversation not in self._unclaimed  # by an answer, which must now fail
+                (self.retire if claimed else self.cancel)(conversation)
                 return
 
     async def wait_for_closing(self) -> None:

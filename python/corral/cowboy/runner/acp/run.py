@@ -1,6 +1,6 @@
 """One turn of an ACP agent.
 
-A permission request ends the turn with an `input_required` reply while the agent keeps waiting.
+A permission request or a form ends the turn with an `input_required` reply while the agent waits.
 The answer arrives as a new turn, which takes over the same prompt. Questions and answers are
 therefore as durable as any other message.
 """
@@ -14,8 +14,9 @@ from pathlib import PurePath
 from corral.core import logs
 from corral.core.clock import mono_s, wall_ms
 from corral.core.crashpoints import crashpoint
-from corral.cowboy.runner.acp import approvals, crashpoints
+from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.conversation import AgentError, Conversation, Permission, Question
+from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
 from corral.cowboy.runner.base_run import BaseRun
@@ -23,7 +24,6 @@ from corral.cowboy.runner.outcome import (
     Cause,
     add_diagnostics,
     notice,
-    reply_too_large,
     with_attachments,
 )
 from corral.cowboy.runner.protocol import (
@@ -39,6 +39,7 @@ from corral.cowboy.runner.tasks import report_errors
 PROGRESS_INTERVAL_S = 1.0
 PROGRESS_SLOWDOWN = 1.06  # per report: the last one comes after about 90 minutes
 PROGRESS_REPORTS_MAX = 100
+WITHDRAWAL_REPEAT_MAX_S = 30.0
 
 _STOP_NOTES = {
     "max_tokens": "The agent stopped at its token limit.",
@@ -46,13 +47,14 @@ _STOP_NOTES = {
     "refusal": "The agent refused to continue.",
     "cancelled": "The agent stopped before it finished.",
 }
-_ONLY_NO = "Your answer counted as no. The agent did not get the rest of it: send that again."
+_KEEP_TEXT = (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO, RunOutcome.TIMEOUT)
+_WITHDRAWN = "The agent withdrew its request before your answer."
 
 _log = logs.get("cowboy.runner")
 
 
 class AcpRun(BaseRun):
-    """Unless the result is a reply, the agent is gone when the run finishes."""
+    """After a failure, the agent is gone when the run finishes. After a cancel it may be idle."""
 
     def __init__(
         self, pool: Pool, request: PrepareRequest, on_over: Callable[[], None],
@@ -64,6 +66,7 @@ class AcpRun(BaseRun):
         self._conversation = pool.claim(request)
         self._answers = self._conversation is None or self._conversation.question is not None
         self._task: asyncio.Task[None] | None = None
+        self._reporter: asyncio.Task[None] | None = None
 
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
@@ -92,11 +95,16 @@ class AcpRun(BaseRun):
         exceeded = self._pool.limits.watch()
         if process := conversation.process:
             process.stderr_bytes, process.stdout.tail = 0, b""
-        result = self._begin(conversation) or await self._follow(conversation)
-        if result.outcome not in REPLY_OUTCOMES:
+        result = await self._begin(conversation) or await self._follow(conversation)
+        cancelled = result.outcome == RunOutcome.KILLED and self._cause is Cause.KILL
+        stays = result.outcome in REPLY_OUTCOMES or (cancelled and await conversation.cancel())
+        if not stays:
             await self._pool.stop(conversation)
         if result.outcome == RunOutcome.EXIT_NONZERO:
             result = self._after_exit(conversation)
+        if result.outcome in _KEEP_TEXT and conversation.transcript.has_answer:
+            text = conversation.transcript.read_end(self._plan.output.reply_max_bytes)
+            result = replace(result, reply=text.encode())
         stdout = stderr = b""
         if process := conversation.process:
             stdout, stderr = process.stdout.tail, process.stderr_tail
@@ -105,7 +113,7 @@ class AcpRun(BaseRun):
             stderr += conversation.result.diagnosis.encode(errors="replace")
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
 
-    def _begin(self, conversation: Conversation) -> RunResult | None:
+    async def _begin(self, conversation: Conversation) -> RunResult | None:
         """Send the prompt or apply the answer. Returns a result if the turn ends here."""
         request, question = self._request, conversation.question
         if self.ending:
@@ -115,22 +123,22 @@ class AcpRun(BaseRun):
             return None
         if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
             return notice(RunOutcome.APPROVAL_EXPIRED)
-        allowed = approvals.parse_decision(request.prompt, self._pool.agent)
+        pending = question.permission
         if request.sender != conversation.asker:
             return self._show(question, "Only the person who made the request can answer.\n\n")
+        if pending.allowed.done():
+            conversation.question = None
+            return None
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
-        if allowed is None:
-            return self._show(question, "That was not a plain yes or no.\n\n")
+        if problem := pending.answer(request.prompt, self._pool.agent):
+            return self._show(question, f"{problem}\n\n")
         conversation.question = None
-        crashpoint(crashpoints.DECIDED)
-        if question.permission.allowed.done():
-            conversation.transcript.note("The agent withdrew its request before your answer.")
-        else:
-            question.permission.allowed.set_result(allowed)
-            _log.info("approval_decided", approval=question.id, allowed=allowed)
-            if not approvals.is_bare(request.prompt, self._pool.agent):
-                conversation.transcript.note(_ONLY_NO)
+        crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
+        if pending.allowed.done():
+            _log.info("approval_decided", approval=question.id, allowed=pending.allowed.result())
+        if isinstance(pending, Permission) and pending.has_advice:
+            await conversation.redirect(request)
         return None
 
     async def _follow(self, conversation: Conversation) -> RunResult:
@@ -142,9 +150,10 @@ class AcpRun(BaseRun):
                     conversation.changed.clear()
                     await conversation.changed.wait()
         reporter.cancel()
+        conversation.secrets.reload()
         if _has_exited(conversation):
             await self._pool.stop(conversation)  # its last response may still be in the pipe
-        if isinstance(conversation.result, str) or conversation.transcript.too_large:
+        if isinstance(conversation.result, str):
             return self._reply(conversation)
         if self.ending:
             return notice(RunOutcome.KILLED, self._note)
@@ -160,7 +169,6 @@ class AcpRun(BaseRun):
         return (
             self.ending
             or conversation.result is not None
-            or conversation.transcript.too_large
             or _has_exited(conversation)
             or _next_permission(conversation) is not None
         )
@@ -169,23 +177,44 @@ class AcpRun(BaseRun):
         reports, last = 0, (b"", b"")
         while self._plan.progress and reports < PROGRESS_REPORTS_MAX:
             await asyncio.sleep(PROGRESS_INTERVAL_S * PROGRESS_SLOWDOWN**reports)
+            conversation.secrets.reload()
             if (current := conversation.transcript.progress()) != last:
                 reports, last = reports + 1, current
                 self._on_progress(Progress(self._request.turn, self._request.attempt, *current))
 
-    def _ask(self, conversation: Conversation, permission: Permission) -> RunResult:
+    def _ask(self, conversation: Conversation, permission: Permission | Form) -> RunResult:
         turn, timeout_s = self._request.turn, self._plan.approval_timeout_s
-        conversation.question = Question(
-            turn, turn, permission, mono_s() + timeout_s, wall_ms() + round(timeout_s * 1000)
-        )
+        deadlines = mono_s() + timeout_s, wall_ms() + round(timeout_s * 1000)
+        explanation = conversation.transcript.take_explanation()
+        question = conversation.question = Question(turn, turn, permission, *deadlines, explanation)
+
+        def on_done(_: object) -> None:
+            if conversation.question is question:  # nobody answered or cancelled it
+                conversation.transcript.note(_WITHDRAWN)
+                report = self._report_withdrawal(conversation, question)
+                self._reporter = report_errors(asyncio.create_task(report))
+
+        permission.allowed.add_done_callback(on_done)
         crashpoint(crashpoints.ASKED)
-        return self._show(conversation.question)
+        return self._show(question)
+
+    async def _report_withdrawal(self, conversation: Conversation, question: Question) -> None:
+        """Ask the producer for a turn that collects the reply. Progress can be lost, so repeat."""
+        delay_s = PROGRESS_INTERVAL_S
+        while self._plan.progress and conversation.question is question:
+            self._on_progress(Progress(question.turn, 1, b"", b"", question.id.encode()))
+            await asyncio.sleep(delay_s)
+            delay_s = min(delay_s * 2, WITHDRAWAL_REPEAT_MAX_S)
 
     def _show(self, question: Question, preface: str = "") -> RunResult:
         question.turn = self._request.turn
         left_s = question.expires_at_s - mono_s()
-        text, attached = approvals.format_question(question.permission.tool_call, left_s)
-        result = RunResult(RunOutcome.INPUT_REQUIRED, (preface + text).encode(), "", went=True)
+        text, attached = question.permission.describe(
+            left_s, "" if preface else question.explanation
+        )
+        result = RunResult(
+            RunOutcome.INPUT_REQUIRED, (preface + text).encode(errors="replace"), "", went=True
+        )
         result = replace(result, approval=question.id, expires_at_ms=question.expires_at_ms)
         result = with_attachments(self._plan.output, result, attached)
         if result.approval:
@@ -200,11 +229,11 @@ class AcpRun(BaseRun):
             transcript.note("Permission was denied, and the agent stopped.")
         elif note := _STOP_NOTES.get(str(conversation.result)):
             transcript.note(note)
-        if len(transcript.text) > rules.reply_max_bytes:
-            return reply_too_large(rules)
+        text, files = transcript.build_reply()
+        if not (text.strip() or files):  # as after /compact
+            text = b"Done."[: rules.reply_max_bytes]
         outcome = RunOutcome.FAILED if conversation.result == "refusal" else RunOutcome.COMPLETED
-        result = RunResult(outcome, bytes(transcript.text), "", went=True)
-        return with_attachments(rules, result, transcript.files)
+        return with_attachments(rules, RunResult(outcome, text, "", went=True), files)
 
     def _after_exit(self, conversation: Conversation) -> RunResult:
         end = conversation.exit
@@ -224,7 +253,7 @@ def _has_exited(conversation: Conversation) -> bool:
     return conversation.process is not None and conversation.process.exited.is_set()
 
 
-def _next_permission(conversation: Conversation) -> Permission | None:
+def _next_permission(conversation: Conversation) -> Permission | Form | None:
     return next(
         (permission for permission in conversation.permissions if not permission.allowed.done()),
         None,

@@ -1,0 +1,57 @@
+"""List options by name, and find the one that a person's answer names."""
+
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+LABEL_MAX_CHARS = 500
+
+
+class Choice(NamedTuple):
+    """`value` goes to the agent. `kind` is set for the options of a permission request."""
+
+    value: str
+    name: str
+    description: str = ""
+    kind: str = ""
+
+
+def format_choices(choices: Sequence[Choice]) -> str:
+    """Return a Markdown list. It has no numbers if they could be mistaken for names."""
+    numbered, lines = _is_numbered(choices), []
+    for number, choice in enumerate(choices, 1):
+        label = ": ".join(filter(None, [choice.name, choice.description]))
+        lines.append(f"{f'{number}.' if numbered else '-'} {escape(label)}")
+    return "\n".join(lines)
+
+
+def find_choice(choices: Sequence[Choice], answer: str, *, by_value: bool = True) -> Choice | None:
+    """Return the only option with this name, value or number."""
+    wanted = _normalise(answer)
+    if re.fullmatch(r"[1-9]\d{0,3}", wanted) and _is_numbered(choices):
+        return choices[int(wanted) - 1] if int(wanted) <= len(choices) else None
+    matches = [choice for choice in choices if _normalise(choice.name) == wanted]
+    if by_value and not matches:
+        matches = [choice for choice in choices if _normalise(choice.value) == wanted]
+    return matches[0] if wanted and len(matches) == 1 else None
+
+
+def escape(label: str) -> str:
+    """Return an agent's label as one line that cannot act as Markdown."""
+    line = " ".join(label.split())
+    line = line if len(line) <= LABEL_MAX_CHARS else f"{line[:LABEL_MAX_CHARS]}…"
+    return re.sub(r"[\\`*<~$]|(?<!\w)_|_(?!\w)|\](?=\()|\A[#>+-]", r"\\\g<0>", make_visible(line))
+
+
+def make_visible(text: str) -> str:
+    """Escape control and bidirectional characters, which could make a command look like another."""
+    return re.sub(r"[^\n\t -~]", lambda c: c[0] if c[0].isprintable() else ascii(c[0])[1:-1], text)
+
+
+def _is_numbered(choices: Sequence[Choice]) -> bool:
+    names = (name for choice in choices for name in (choice.name, choice.kind or choice.value))
+    return not any(_normalise(name).isdecimal() for name in names)
+
+
+def _normalise(text: str) -> str:
+    return " ".join(text.casefold().split()).strip("*`'\" ").rstrip(".!")

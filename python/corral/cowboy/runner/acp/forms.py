@@ -1,0 +1,171 @@
+"""An agent's own questions (`elicitation/create`). A form is asked one field at a time."""
+
+import asyncio
+import math
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from corral.cowboy.attachments import Attachment
+from corral.cowboy.runner.acp import approvals
+from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
+
+FIELDS_MAX = 64
+SKIP = "skip"
+# Claude and Codex follow a list of options with a text field for an answer in one's own words.
+_OWN_WORDS_SUFFIXES = ("_custom", "_note", "_other")
+_NO_OPTION = "None of the above"  # Codex requires this option beside such an answer
+_HINTS = {
+    "boolean": "**yes** or **no**",
+    "integer": "a whole number",
+    "number": "a number",
+    "string": "your answer",
+}
+
+
+class Form:
+    """A request that the agent is waiting on. `allowed` is done once it has a response."""
+
+    def __init__(self, request: Mapping[str, Any]) -> None:
+        self.allowed: asyncio.Future[bool] = asyncio.Future()
+        self.response: dict[str, object] = {"action": "cancel"}
+        schema = approvals.as_object(request.get("requestedSchema"))
+        properties = approvals.as_object(schema.get("properties"))
+        self._fields = {key: approvals.as_object(field) for key, field in properties.items()}
+        self._required = approvals.as_list(schema.get("required"))
+        self._message = str(request.get("message") or "The agent has a question.")
+        self._is_form = request.get("mode", "form") == "form"
+        self._own_words = {
+            key: key + suffix
+            for key, field in self._fields.items()
+            for suffix in _OWN_WORDS_SUFFIXES
+            if _list_choices(field) and key + suffix in self._fields
+        }
+        self._keys = [key for key in self._fields if key not in self._own_words.values()]
+        self._answered = 0
+        self._content: dict[str, object] = {}
+
+    @property
+    def can_be_asked(self) -> bool:
+        """A room is no place to type a secret, or to follow a login link."""
+        return (
+            self._is_form
+            and len(self._keys) <= FIELDS_MAX
+            and not any(map(_is_secret, self._fields.values()))
+        )
+
+    def describe(self, left_s: float, explanation: str) -> tuple[str, list[Attachment]]:
+        """Return the next field's question as Markdown."""
+        message, attached = approvals.shorten(self._message, "question.md")
+        paragraphs = [explanation, "" if self._answered else message]
+        if not self._keys:
+            paragraphs.append("Reply **yes** or **no**.")
+        else:
+            key = self._keys[self._answered]
+            field = self._fields[key]
+            title = f"**{escape(str(field.get('title') or key))}**"
+            if len(self._keys) > 1:
+                title += f" ({self._answered + 1} of {len(self._keys)})"
+            if description := field.get("description"):
+                title += f": {escape(str(description))}"
+            options = format_choices(_list_choices(field))
+            paragraphs += [title, options, f"Reply with {self._describe_input(key)}, or **skip**."]
+        paragraphs[-1] += f" The agent stops waiting in {approvals.format_duration(left_s)}."
+        return "\n\n".join(filter(None, paragraphs)), [] if self._answered else attached
+
+    def answer(self, answer: bytes, agent: str) -> str | None:
+        """Apply an answer. If it does not fit, return the sentence that says so."""
+        text = approvals.remove_mentions(answer.decode(errors="replace"), agent)
+        skipped = text.casefold().rstrip(".!") == SKIP
+        if not self._keys:
+            accepted = not skipped and approvals.parse_decision(answer, agent)
+            if accepted is None:
+                return approvals.UNCLEAR
+            self._finish(accepted=accepted)
+            return None
+        key = self._keys[self._answered]
+        field = self._fields[key]
+        if skipped and not find_choice(_list_choices(field), text):
+            if key in self._required:
+                self._finish(accepted=False)
+                return None
+        elif (value := _parse_value(field, text)) is not None:
+            self._content[key] = value
+        elif text and key in self._own_words and not text.isdecimal():
+            self._content[self._own_words[key]] = text
+            if find_choice(_list_choices(field), _NO_OPTION):
+                self._content[key] = _NO_OPTION
+        else:
+            return "That answer does not fit the question."
+        self._answered += 1
+        if self._answered == len(self._keys):
+            self._finish(accepted=bool(self._content))
+        return None
+
+    def _finish(self, *, accepted: bool) -> None:
+        accept: dict[str, object] = {"action": "accept", "content": self._content}
+        self.response = accept if accepted else {"action": "decline"}
+        self.allowed.set_result(accepted)
+
+    def _describe_input(self, key: str) -> str:
+        field = self._fields[key]
+        if not _list_choices(field):
+            hint = _HINTS.get(str(field.get("type")), _HINTS["string"])
+        elif field.get("type") == "array":
+            hint = "one or more options, separated by commas"
+        else:
+            hint = "an option's number or name"
+        (low, high), unit = _read_bounds(field), " characters" * (field.get("type") == "string")
+        hint += f", at least {low}{unit}" * math.isfinite(low)
+        hint += f", at most {high}{unit}" * math.isfinite(high)
+        return hint + ", your own words" * (key in self._own_words)
+
+
+def _list_choices(field: Mapping[str, Any]) -> list[Choice]:
+    field = approvals.as_object(field.get("items")) or field
+    titled = map(approvals.as_object, approvals.as_list(field.get("oneOf") or field.get("anyOf")))
+    return [
+        Choice(value, str(option.get("title") or value), str(option.get("description") or ""))
+        for option in titled
+        if isinstance(value := option.get("const"), str)
+    ] or [Choice(str(value), str(value)) for value in approvals.as_list(field.get("enum"))]
+
+
+def _parse_value(field: Mapping[str, Any], text: str) -> object:
+    """Return the field's value, or None if the text is not a valid one."""
+    choices, kind, (low, high) = _list_choices(field), field.get("type"), _read_bounds(field)
+    if choices and kind == "array":
+        whole = find_choice(choices, text)
+        parts = text.split() if re.fullmatch(r"[\d ]+", text) else re.split(r"[,\n]| and ", text)
+        picked = [whole] if whole else [find_choice(choices, p) for p in parts if p.strip()]
+        values = list(dict.fromkeys(choice.value for choice in picked if choice))
+        return values if picked and all(picked) and low <= len(values) <= high else None
+    if choices:
+        choice = find_choice(choices, text)
+        return choice and choice.value
+    if kind == "boolean":
+        bare = approvals.is_bare(text.encode(), "")
+        return approvals.parse_decision(text.encode(), "") if bare else None
+    if kind in ("integer", "number"):
+        if not re.fullmatch(r"[-+]?\d{1,18}" + r"(\.\d{1,18})?" * (kind == "number"), text):
+            return None
+        number = float(text) if "." in text else int(text)
+        return number if low <= number <= high else None
+    return text if text and low <= len(text) <= high else None
+
+
+def _read_bounds(field: Mapping[str, Any]) -> tuple[float, float]:
+    def read(default: float, *keys: str) -> float:
+        return next((field[k] for k in keys if isinstance(field.get(k), int | float)), default)
+
+    return (
+        read(-math.inf, "minimum", "minLength", "minItems"),
+        read(math.inf, "maximum", "maxLength", "maxItems"),
+    )
+
+
+def _is_secret(field: Mapping[str, Any]) -> bool:
+    match field:
+        case {"format": "password"} | {"_meta": {"codex": {"isSecret": True}}}:
+            return True
+    return False

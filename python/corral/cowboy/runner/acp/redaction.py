@@ -1,0 +1,145 @@
+"""Find the values of an agent's credentials, and replace them in what it writes.
+
+This stops accidents, such as a printed environment. An agent that encodes a secret gets past it.
+"""
+
+import contextlib
+import json
+import os
+import re
+import stat
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, unquote
+
+MASK = b"[redacted]"
+SECRET_MIN_CHARS = 8
+PREFIX_SHOWN_MAX_BYTES = 3  # of a secret that unfinished text may end in
+FILE_MAX_BYTES = 64 * 1024
+# Where each agent saves its login: a variable, its default below HOME, and the file in there.
+LOGIN_FILES = (
+    ("CLAUDE_CONFIG_DIR", ".claude", ".credentials.json"),
+    ("CODEX_HOME", ".codex", "auth.json"),
+    ("GEMINI_CLI_HOME", "", ".gemini/oauth_creds.json"),
+    ("XDG_DATA_HOME", ".local/share", "opencode/auth.json"),
+)
+
+_SECRET_NAME = re.compile(
+    r"(key|token|secret|passw(or)?d|passphrase|credentials?|authorization|cookie|(\A|_)(auth|pass|pat)"
+    r"|\Aaccess|\Arefresh)([_-](file|id|\d+))?\Z",
+    re.IGNORECASE,
+)
+_RANDOM_RUN = re.compile(r"(?=[A-Za-z]*\d)(?=\d*[A-Za-z])[A-Za-z\d]{20}")
+_URL_PASSWORD = re.compile(r"://[^/:@\s]*:([^/@\s]+)@")
+
+
+class Secrets:
+    """The secrets in an agent's variables, login files and `files`, and in its MCP settings."""
+
+    def __init__(
+        self, environment: Mapping[str, str], files: Iterable[Path] = (), settings: object = None
+    ) -> None:
+        self._files = [*files]
+        self._values: list[bytes] = []
+        home = Path(environment.get("HOME") or os.path.expanduser("~"))  # noqa: PTH111  never raises
+        for variable, default, name in LOGIN_FILES:
+            self._files.append(Path(environment.get(variable) or home / default, name))
+        if directory := environment.get("CREDENTIALS_DIRECTORY"):
+            with contextlib.suppress(OSError):
+                self._files += Path(directory).iterdir()
+        self._add(_find_in_json(settings))
+        for name, value in environment.items():
+            if value.startswith("/") and os.access(value, os.F_OK):
+                self._files += [Path(value)] if _SECRET_NAME.search(name) else []
+            else:
+                self._add(_find_in_value(name, value))
+
+    @property
+    def longest_bytes(self) -> int:
+        return len(self._values[0]) if self._values else 0
+
+    def reload(self) -> None:
+        """Read the files again, because logins are refreshed. Earlier values stay secret."""
+        for path in self._files:
+            with contextlib.suppress(OSError, RecursionError):
+                self._add(_find_in_file(path))
+
+    def redact(self, data: bytes) -> bytes:
+        for value in self._values:
+            data = data.replace(value, MASK)
+        return data
+
+    def redact_json(self, value: Any) -> Any:
+        """Redact every string, so that later escaping or cutting cannot hide a secret from us."""
+        match value:
+            case str():
+                encoded = value.encode(errors="surrogatepass")
+                return self.redact(encoded).decode(errors="surrogatepass")
+            case list():
+                return [self.redact_json(item) for item in value]
+            case dict():
+                return {self.redact_json(k): self.redact_json(v) for k, v in value.items()}
+        return value
+
+    def safe_length(self, text: bytearray) -> int:
+        """Return the length of unfinished text without the beginning of a secret at its end."""
+        length = len(text)
+        for value in self._values:
+            start, at = value[: PREFIX_SHOWN_MAX_BYTES + 1], max(len(text) - len(value), 0) - 1
+            while (at := text.find(start, at + 1)) >= 0:
+                if value.startswith(text[at:]):
+                    length = min(length, at)
+        return length
+
+    def _add(self, secrets: Iterable[str]) -> None:
+        forms = {
+            form
+            for secret in secrets
+            if len(secret) >= SECRET_MIN_CHARS
+            for raw in [secret.encode(errors="replace")]
+            for form in (raw, quote(raw, safe="").encode(), json.dumps(secret)[1:-1].encode())
+        }
+        self._values = sorted(forms.union(self._values), key=len, reverse=True)
+
+
+def _find_in_value(name: str, value: str) -> Iterator[str]:
+    value = value.strip()
+    for password in _URL_PASSWORD.findall(value):
+        yield from (password, unquote(password))
+    if value.startswith("{"):
+        with contextlib.suppress(ValueError, RecursionError):
+            yield from _find_in_json(json.loads(value))
+            return
+    is_random = not re.search(r"\s|\A/|://|:/", value) and _RANDOM_RUN.search(value)
+    if is_random or _SECRET_NAME.search(name):
+        yield from _split_secret(value)
+
+
+def _find_in_json(value: object, name: str = "") -> Iterator[str]:
+    match value:
+        case str():
+            yield from _find_in_value(name, value)
+        case list() | tuple():
+            for item in value:
+                yield from _find_in_json(item, name)
+        case dict():
+            for key, item in value.items():
+                yield from _find_in_json(item, key)
+
+
+def _find_in_file(path: Path) -> Iterable[str]:
+    status = path.stat()
+    if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_MAX_BYTES:
+        return ()
+    data = path.read_bytes()
+    encoding = "utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
+    return _find_in_value("secret", data.decode(encoding, errors="replace"))
+
+
+def _split_secret(value: str) -> Iterator[str]:
+    """Yield the parts that may appear alone: a key's lines, or what follows `Bearer` or `NAME=`."""
+    for line in map(str.strip, value.splitlines()):
+        if not line.startswith(("-----", "# ")):
+            yield line
+            yield re.sub(r"\A(Bearer |Basic |[A-Z_]+=)", "", line).strip("'\"")
