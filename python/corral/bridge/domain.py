@@ -198,7 +198,7 @@ class Limits:
 
     room_queue_capacity: int = 32
     global_queue_capacity: int = 256
-    control_capacity_per_job: int = 128
+    control_capacity_per_job: int = 2_048
     progress_posts_max: int = 3
 
 

@@ -133,7 +133,7 @@ class BridgeSettings(ServiceSettings):
         default=32, ge=1, le=100_000, description="Open jobs per room."
     )
     global_queue_capacity: int = Field(default=256, ge=1, le=1_000_000, description="Open jobs.")
-    control_capacity_per_job: int = Field(default=128, ge=2, le=1_000)
+    control_capacity_per_job: int = Field(default=2_048, ge=2, le=10_000)
     max_task_progress_posts: int = Field(default=3, ge=0, le=100)
     claim_interval_s: float = Field(default=1.0, gt=0, le=60)
     lease_s: float = Field(default=30.0, ge=3, le=3_600)

@@ -150,7 +150,9 @@ class McpServer(_Model):
         default=None, description="Transport; null means stdio for `command` and http for `url`."
     )
     command: Text | None = Field(default=None, description="Program of a local server.")
-    args: tuple[Text, ...] = Field(default=(), description="Arguments of the program.")
+    args: tuple[Text, ...] = Field(
+        default=(), max_length=ARGUMENTS_MAX, description="Arguments of the program."
+    )
     env: dict[Text, Text] = Field(default_factory=dict, description="Variables; not for secrets.")
     env_files: dict[Text, Text] = Field(
         default_factory=dict, description="Variables, each with the file that holds its value."
@@ -218,6 +220,7 @@ class AcpRunner(_Model):
     )
     modes: tuple[Text, ...] = Field(
         default=("plan", "read-only"),
+        max_length=64,
         description="Modes that a sender may choose with `!mode`, besides the session's own.",
     )
     linked_files: Literal["ignore", "send", "offer"] = Field(

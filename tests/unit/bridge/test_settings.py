@@ -32,7 +32,7 @@ def test_the_defaults_are_those_of_the_contract() -> None:
     assert settings.concurrency == 16
     assert settings.limits.room_queue_capacity == 32
     assert settings.limits.global_queue_capacity == 256
-    assert settings.limits.control_capacity_per_job == 128
+    assert settings.limits.control_capacity_per_job == 2048
     assert settings.limits.progress_posts_max == 3
     assert settings.lease_s == 30
     assert settings.attempts_max == 5

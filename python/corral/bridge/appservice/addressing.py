@@ -71,6 +71,10 @@ FILE_FOLLOWS_S: Final = 300.0
 LOST_AGE_MAX_S: Final = 3_600.0
 RATE_LIMITS: Final = (Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
+# Commands that the agent runs. It must get them alone: no quote, history or merged message.
+_AGENT_COMMAND: Final = re.compile(
+    r"!(model|mode|usage)([ \t].*)?|/(clear|new|reset|compact|plan)(\s(?s:.*))?", re.IGNORECASE
+)
 
 
 @dataclass(frozen=True)
@@ -174,6 +178,9 @@ class _Batch:
             usable = await self._usable_agents(message.room_id, message.sender)
             ghosts = usable if command is NoticeKind.NEW else usable[:1]
             ghosts = ghosts or (await self._get_room(message.room_id)).ghosts[:1]
+        if not ghosts and text.startswith("!") and _AGENT_COMMAND.fullmatch(text):
+            usable = await self._usable_agents(message.room_id, message.sender)
+            ghosts = usable if len(usable) == 1 else []
         related = message.reply_to or message.thread_root
         if not ghosts and not related and keywords.is_stop(text):
             for link in (await self._open_requests(message.room_id, message.sender))[:1]:
@@ -373,12 +380,21 @@ class _Batch:
         prompt = PromptBuilder(reader, self._ghosts, self._rules)
         if allowed and request.reply_to and not await prompt.add_quote(request.reply_to, content):
             return Ignored(request.event_id, "no_mention", request.position)
-        if allowed and command is None and request.thread_root and not request.reply_to:
+        if for_agent := bool(_AGENT_COMMAND.fullmatch(request.text)):
+            request.quote, request.attachments = "", quotes.extract_attachments(content)
+            request.may_answer = False
+        if (
+            allowed
+            and command is None
+            and not for_agent
+            and request.thread_root
+            and not request.reply_to
+        ):
             await prompt.add_thread_root(request.thread_root, await self._get_links(room_id))
         if allowed and request.may_answer and keywords.is_decision(request.text):
             links = await self._get_links(room_id)
             request.answer_only = await answers.is_answer_only(reader, self._store, links)
-        request.mergeable = self._rules.merge_messages and not content.get(SEPARATE)
+        request.mergeable = self._rules.merge_messages and not (content.get(SEPARATE) or for_agent)
         [verdict] = self._policy.judge([request], self._now_s)
         if allowed and request.attachments and (reason := self._rules.refusal(request.attachments)):
             return Refusal(request, reason)
@@ -392,7 +408,11 @@ class _Batch:
             request.context_key = await prompt.choose_context(links)
         if command is not None:
             return await self._resolve_command(request, command)
-        if self._rules.history_messages.get(request.ghost) and not await self._will_merge(request):
+        if (
+            not for_agent
+            and self._rules.history_messages.get(request.ghost)
+            and not await self._will_merge(request)
+        ):
             await prompt.add_history(self._policy)
         return request
 

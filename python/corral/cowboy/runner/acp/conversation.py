@@ -292,7 +292,7 @@ class Conversation:
 
     async def _open_session(self) -> None:
         # Where the operator denies everything, nobody expects a question.
-        offered = {} if self._plan.permissions == "deny" else {"elicitation": {"form": {}}}
+        offered: object = {} if self._plan.permissions == "deny" else {"elicitation": {"form": {}}}
         hello = await self._call(
             "initialize", protocolVersion=ACP_VERSION, clientCapabilities=offered
         )
