@@ -55,7 +55,7 @@ def test_bash_completes_commands_and_stages() -> None:
     assert done.stdout.split() == ["contract", "demo"]
 
 
-def test_bash_completes_what_a_program_takes() -> None:
+def test_bash_completes_a_programs_arguments() -> None:
     probe = (
         'source <("$0" completions bash); COMP_WORDS=("$0" tamq se); COMP_CWORD=2; _corral;'
         ' echo "${COMPREPLY[@]}"; COMP_WORDS=("$0" tamq run --profile cl); COMP_CWORD=4; _corral;'
@@ -183,7 +183,7 @@ def test_one_stage_needs_only_its_own_packages(bare: Bare) -> None:
     assert "redis-tools" not in bare.run("test", "nix", "-k", "contract")[1]
 
 
-def test_without_apt_one_line_says_what_is_missing(bare: Bare) -> None:
+def test_missing_programs_are_listed_without_apt(bare: Bare) -> None:
     status, err = bare.run("demo")
     assert status == 69
     assert err.startswith("corral: missing on PATH: python")

@@ -60,7 +60,7 @@ def test_only_dependencies_and_test_tools_are_asked_for(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PINNED)
-def test_pinned_is_what_was_asked_for(name: str) -> None:
+def test_pins_match_their_inputs(name: str) -> None:
     pinned = pins(name)
     for asked, requirement in asked_for(REQUIREMENTS / f"{name}.in").items():
         assert pinned[asked] in requirement.specifier

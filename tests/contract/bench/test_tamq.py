@@ -13,7 +13,7 @@ def test_sends_of_few_and_of_many_clients_are_measured() -> None:
             assert run["resident_bytes"] > 0
 
 
-def test_a_killed_service_goes_on() -> None:
+def test_killed_service_recovers() -> None:
     assert 0 < main.after_a_kill(1)["max"] < 60
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from tests.contract import procedure
 
 
-async def test_every_command_of_the_page_prints_what_it_shows(tmp_path: Path) -> None:
+async def test_documented_commands_print_the_documented_output(tmp_path: Path) -> None:
     """To write the outputs anew: `python -m tests.contract.procedure`."""
     page = procedure.PAGE.read_text()
     shown = procedure.blocks(page)

@@ -34,7 +34,7 @@ def stop_what_was_started(work: Path) -> None:
             os.kill(int((work / name).read_text()), signal.SIGKILL)
 
 
-def test_the_tutorial_does_what_it_says(tmp_path: Path) -> None:
+def test_tutorial_commands_work(tmp_path: Path) -> None:
     if shutil.which("redis-cli") is None:
         pytest.fail("redis-cli is missing: apt-get install redis-tools")
     work = tmp_path / "w"

@@ -198,7 +198,7 @@ def test_the_bridges_rules_use_metrics_and_results_that_exist() -> None:
         assert f'"{result.upper()}"' in source, result
 
 
-def test_what_is_denied_first_is_seen_to_rise() -> None:
+def test_first_denial_registers_as_an_increase() -> None:
     """A counter that appears with 1 has not increased."""
     assert f"{QUEUE} 0.0" in bridge_metrics().render()
 

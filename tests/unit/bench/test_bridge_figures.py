@@ -79,7 +79,7 @@ def test_the_first_tenth_of_a_drain_is_not_counted() -> None:
     assert jobs.rate([0.0, *(5 + n / 10 for n in range(19))]) == pytest.approx(10)
 
 
-def test_what_is_in_its_bounds_and_what_is_not(capsys: pytest.CaptureFixture[str]) -> None:
+def test_figures_are_checked_against_their_limits(capsys: pytest.CaptureFixture[str]) -> None:
     found = report.judge(figures())
     assert all(one["kept"] and one["reached"] for one in found.values())
     assert len(found) == len(report.BOUNDS)
@@ -93,7 +93,7 @@ def test_what_is_in_its_bounds_and_what_is_not(capsys: pytest.CaptureFixture[str
     assert "MISSED" in capsys.readouterr().out
 
 
-def test_check_fails_past_a_bound(
+def test_check_fails_past_a_limit(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     slow = figures()
@@ -116,7 +116,7 @@ def test_wrong_options_are_refused(wrong: list[str]) -> None:
         main.options(wrong)
 
 
-def test_what_is_put_are_mentions_each_with_an_event_of_its_own() -> None:
+def test_transactions_hold_mentions_with_distinct_events() -> None:
     given = [one for batch in intake.batches("name", 100, 2) for one in batch]
     classified = events.classify(given, intake.USERS)
     assert all(isinstance(one, Mention) and one.text == "hello" for one in classified)
@@ -133,11 +133,11 @@ def test_what_is_put_are_mentions_each_with_an_event_of_its_own() -> None:
         (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}", True),
     ],
 )
-def test_an_answer_is_read_to_its_end(answer: bytes, expected: bool) -> None:
+def test_response_is_read_completely(answer: bytes, expected: bool) -> None:
     assert stand.whole(answer) is expected
 
 
-def test_an_edit_says_what_it_is_then() -> None:
+def test_edit_gives_its_new_text() -> None:
     edit = {"content": {"body": "* new", "m.new_content": {"body": "new"}}}
     assert shown(edit) == "new"
     assert shown({"content": {}}) == ""

@@ -5,13 +5,13 @@ from tests.bench.end_to_end import BOUNDS
 from tests.bench.report import judged
 
 
-def test_a_reply_is_known_by_what_it_replies_to() -> None:
+def test_reply_is_matched_by_its_target() -> None:
     assert replies_to({"content": {"m.relates_to": {"m.in_reply_to": {"event_id": "$a"}}}}) == "$a"
     assert replies_to({"content": {"m.relates_to": {"event_id": "$a"}}}) == ""
     assert replies_to({"content": {}}) == ""
 
 
-def test_the_median_is_judged_by_goal_and_bound() -> None:
+def test_median_is_checked_against_goal_and_limit() -> None:
     def verdict(p50: float) -> tuple[bool, bool]:
         found = judged({"alone_ms": {"mention to answer": {"p50": p50}}}, BOUNDS)
         (one,) = found.values()

@@ -75,7 +75,7 @@ def test_cpu_time_is_that_of_process_and_server_and_of_the_cheapest_library() ->
     assert (found["of_bare_by_cpu"], found["of_best_peer_by_cpu"]) == (0.5, 5.0)
 
 
-def test_a_ratio_without_its_other_half_is_not_there() -> None:
+def test_ratio_without_a_baseline_is_absent() -> None:
     assert main.ratios([{"cowboy": run(1)}, {"bare loop": run(1)}]) == {}
 
 
@@ -97,17 +97,17 @@ def test_figures_inside_their_bounds_are_kept() -> None:
         ({"growth": {"plain": {"ratio": 1.31}}}, "cost in a large ledger"),
     ],
 )
-def test_a_figure_past_its_bound_is_missed(changes: dict[str, Any], name: str) -> None:
+def test_figure_past_its_limit_fails(changes: dict[str, Any], name: str) -> None:
     judged = report.judge(figures(**changes))
     assert [key for key, one in judged.items() if not one["kept"]] == [name]
 
 
-def test_between_goal_and_bound_is_kept_but_not_reached() -> None:
+def test_figure_between_goal_and_limit_passes() -> None:
     judged = report.judge(figures(after_a_kill_s={"max": 1.5}))["SIGKILL to next answer, s"]
     assert (judged["kept"], judged["reached"]) == (True, False)
 
 
-def test_what_was_not_measured_is_not_judged() -> None:
+def test_missing_figure_is_not_checked() -> None:
     quick = {key: value for key, value in figures().items() if key in ("disk", "throughput")}
     assert "SIGKILL to next answer, s" not in report.judge(quick)
 
@@ -129,7 +129,7 @@ def test_a_message_has_its_size_and_channel() -> None:
     assert message(1, named=True)["message_id"] != message(1, named=True)["message_id"]
 
 
-def test_an_entry_id_tells_its_millisecond() -> None:
+def test_entry_id_gives_its_timestamp() -> None:
     assert milliseconds(b"1700000000123-4") == 1_700_000_000_123
 
 

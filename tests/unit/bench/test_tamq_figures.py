@@ -52,7 +52,7 @@ def test_ratios_are_taken_within_rounds() -> None:
     assert found["64 of bare server"] == pytest.approx(3.2)
 
 
-def test_what_is_in_its_bounds_and_what_is_not(capsys: pytest.CaptureFixture[str]) -> None:
+def test_figures_are_checked_against_their_limits(capsys: pytest.CaptureFixture[str]) -> None:
     found = report.judge(figures())
     assert all(one["kept"] and one["reached"] for one in found.values())
     assert len(found) == len(report.BOUNDS)
@@ -72,7 +72,7 @@ def test_a_figure_that_only_has_a_goal_is_never_missed() -> None:
     assert (one["kept"], one["reached"]) == (True, False)
 
 
-def test_check_fails_past_a_bound(
+def test_check_fails_past_a_limit(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     slow = figures(after_a_kill_s={"max": 2.5})

@@ -10,7 +10,7 @@ seconds = st.floats(min_value=0.001, max_value=1e4)
 
 
 @given(seconds, seconds, st.floats(1, 10), st.floats(0, 0.99), st.integers(0, 2**32), st.data())
-def test_every_pause_is_within_its_bounds(
+def test_every_delay_is_within_its_limits(
     one: float, other: float, factor: float, jitter: float, seed: int, data: st.DataObject
 ) -> None:
     initial_s, max_s = sorted((one, other))
@@ -30,7 +30,7 @@ def test_without_jitter_the_pauses_double_up_to_the_limit() -> None:
     assert [backoff.next_s() for _ in range(5)] == [1, 2, 4, 5, 5]
 
 
-def test_one_seed_gives_the_same_pauses() -> None:
+def test_same_seed_gives_the_same_delays() -> None:
     one, other = (Backoff(1, 60, rng=random.Random(7)) for _ in range(2))
     assert [one.next_s() for _ in range(9)] == [other.next_s() for _ in range(9)]
 

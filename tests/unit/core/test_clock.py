@@ -21,7 +21,7 @@ async def test_the_system_clock_sleeps() -> None:
     assert mono_s() - before >= 0.002
 
 
-async def test_a_manual_clock_wakes_those_whose_time_has_come() -> None:
+async def test_manual_clock_wakes_due_sleepers() -> None:
     clock = ManualClock()
     woken: list[str] = []
 

@@ -67,7 +67,7 @@ def test_an_observer_sees_every_pass_and_passes_counts_them() -> None:
     assert crashpoints.passes() == {POINT: 9}
 
 
-def test_another_point_than_the_armed_one_is_passed() -> None:
+def test_unarmed_point_does_not_kill() -> None:
     crashpoints.arm("test.other")
     crashpoints.crashpoint(POINT)
     assert crashpoints.passes() == {POINT: 1}
@@ -90,7 +90,7 @@ def test_registering_twice_is_fine_with_one_text_only() -> None:
     assert crashpoints.registered()[POINT] == "a point of these tests"
 
 
-def test_an_armed_process_refuses_points_that_nobody_registered() -> None:
+def test_armed_process_refuses_unregistered_points() -> None:
     crashpoints.set_observer(None)
     with pytest.raises(LookupError, match="never registered"):
         crashpoints.crashpoint("test.unheard.of")

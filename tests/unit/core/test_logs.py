@@ -50,7 +50,7 @@ def stderr(capsys: pytest.CaptureFixture[str]) -> Stderr:
 
 
 @pytest.mark.parametrize("redirection", ["2>/dev/full", "2>&-"])
-def test_a_log_that_cannot_be_written_does_not_end_its_service(redirection: str) -> None:
+def test_unwritable_log_does_not_stop_the_service(redirection: str) -> None:
     code = (
         "import logging; from corral.core import logs; logs.configure('s');"
         "[logs.get('m').error('a line', n=n) for n in range(1000)];"
@@ -67,7 +67,7 @@ def test_a_log_that_cannot_be_written_does_not_end_its_service(redirection: str)
     assert (done.stdout, done.returncode) == ("goes on\n", 0)
 
 
-def test_a_line_has_who_what_and_when(stderr: Stderr) -> None:
+def test_line_has_service_event_and_time(stderr: Stderr) -> None:
     logs.configure("cowboy", json=True)
     logs.get("cowboy.engine").info("turn dispatched", turn_id="scout.a2a.1.7-0", attempt=1)
     (line,) = stderr.lines()
@@ -115,9 +115,7 @@ def test_a_traceback_shows_no_local_variable(stderr: Stderr, as_json: bool) -> N
 
 
 @pytest.mark.parametrize("as_json", [True, False])
-def test_the_text_of_a_foreign_exception_is_withheld_wherever_it_stands(
-    stderr: Stderr, as_json: bool
-) -> None:
+def test_third_party_exception_text_is_always_redacted(stderr: Stderr, as_json: bool) -> None:
     """A database's quotes the row that it refused, also as the cause of one of ours."""
     logs.configure("cowboy", json=as_json)
     held = "hush"
@@ -182,7 +180,7 @@ def test_the_format_follows_the_surroundings(
     assert stream.getvalue().startswith("{") == as_json
 
 
-def test_a_line_goes_to_the_systems_log_as_well(
+def test_line_is_copied_to_syslog(
     stderr: Stderr, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("JOURNAL_STREAM", raising=False)
@@ -210,7 +208,7 @@ def test_rich_is_not_imported_with_the_logs_and_works_afterwards() -> None:
     assert child.run("imports_child").only() == {"with logs": False, "afterwards": True}
 
 
-def test_before_it_is_configured_a_process_says_only_what_went_wrong() -> None:
+def test_unconfigured_process_logs_only_problems() -> None:
     """In a process of its own: another test may have configured this one."""
     code = (
         "from corral.core import logs; log = logs.get('x');"

@@ -61,7 +61,7 @@ def test_outside_systemd_nothing_happens(environ: dict[str, str]) -> None:
     assert notifier.watchdog_interval_s is None
 
 
-def test_a_ready_that_could_not_be_delivered_goes_out_with_the_next_call(tmp_path: Path) -> None:
+def test_undelivered_ready_is_resent_with_the_next_call(tmp_path: Path) -> None:
     address = str(tmp_path / "late")
     notifier = Notifier(address)
     assert not notifier.ready("lost")

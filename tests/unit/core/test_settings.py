@@ -175,7 +175,7 @@ def test_an_unknown_argument_is_refused() -> None:
     assert caught.value.hint == "given as an argument"
 
 
-def test_a_missing_value_says_where_to_set_it() -> None:
+def test_missing_value_error_names_its_variable() -> None:
     with pytest.raises(ConfigError, match=r"^agent: Field required") as caught:
         load(Required)
     assert caught.value.hint == "set SAMPLE_AGENT, or name a file in SAMPLE_CONFIG"

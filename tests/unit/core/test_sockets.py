@@ -50,7 +50,7 @@ def test_a_socket_whose_queue_is_full_is_alive(path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["file", "folder", "link"])
-def test_what_is_no_socket_is_never_removed(tmp_path: Path, path: Path, kind: str) -> None:
+def test_regular_file_is_never_removed(tmp_path: Path, path: Path, kind: str) -> None:
     precious = tmp_path / "precious"
     precious.write_text("precious")
     match kind:
@@ -98,7 +98,9 @@ def test_a_private_folder_is_made_or_checked(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("mode", "cure"), [(0o701, "chmod 700"), (0o1777, "below it")])
-def test_nobody_is_told_to_close_a_folder_of_all(tmp_path: Path, mode: int, cure: str) -> None:
+def test_hint_does_not_advise_restricting_a_shared_folder(
+    tmp_path: Path, mode: int, cure: str
+) -> None:
     tmp_path.chmod(mode)
     try:
         with pytest.raises(ConfigError) as caught:
@@ -108,7 +110,7 @@ def test_nobody_is_told_to_close_a_folder_of_all(tmp_path: Path, mode: int, cure
     assert cure in caught.value.hint
 
 
-def test_one_has_the_lock_until_it_lets_go(tmp_path: Path) -> None:
+def test_lock_is_exclusive_until_released(tmp_path: Path) -> None:
     path = tmp_path / "lock"
     held = sockets.lock(path)
     assert held is not None
@@ -127,7 +129,7 @@ def test_a_lock_is_not_taken_through_a_link(tmp_path: Path) -> None:
     assert not (tmp_path / "elsewhere").exists()
 
 
-def test_who_connects_is_who_the_kernel_says() -> None:
+def test_peer_credentials_come_from_the_kernel() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:
         found = sockets.credentials(ours)

@@ -49,7 +49,7 @@ STATUS: Data = {
 }
 
 
-def test_cowboy_says_of_each_source_what_waits() -> None:
+def test_cowboy_lines_show_each_sources_backlog() -> None:
     scout, chat, smith = lines_of("cowboy", [Answer("agents", STATUS)])
     assert scout.level == "warn"
     assert scout.text == (
@@ -59,7 +59,7 @@ def test_cowboy_says_of_each_source_what_waits() -> None:
     assert smith == Line("cowboy", "smith", "bad", "nobody listens", "start it")
 
 
-def test_tamq_counts_what_waits_and_what_failed() -> None:
+def test_tamq_line_counts_waiting_and_failed_messages() -> None:
     session = {"repos": ["demo", "docs"], "ready": "busy"}
     answers = [
         Answer("sessions", {"endpoints": [session]}),
@@ -94,12 +94,12 @@ def test_jobs_that_ended_uncertain_are_to_be_looked_at() -> None:
         ({}, "bad"),
     ],
 )
-def test_only_what_is_known_to_be_well_is_green(check: dict[str, object], level: str) -> None:
+def test_only_passed_checks_are_ok(check: dict[str, object], level: str) -> None:
     data = {"checks": [{"check": "disk", "text": "so it is", **check}]}
     assert [one.level for one in lines_of("cowboy", [Answer("doctor", data)])] == [level]
 
 
-def test_doctors_of_several_agents_say_of_whom_they_speak() -> None:
+def test_findings_name_their_agent() -> None:
     check = {"check": "disk", "result": "failed", "text": "full", "fix": "make space"}
     data = {"agents": [{"agent": "scout", "checks": [check]}]}
     assert lines_of("cowboy", [Answer("doctor", data)]) == [
@@ -107,6 +107,6 @@ def test_doctors_of_several_agents_say_of_whom_they_speak() -> None:
     ]
 
 
-def test_a_service_that_does_not_answer_is_said_once() -> None:
+def test_unresponsive_service_is_reported_once() -> None:
     answers = [Answer(key, trouble="nobody listens") for key in ("sessions", "pending")]
     assert lines_of("tamq", answers) == [Line("tamq", "service", "bad", "nobody listens")]

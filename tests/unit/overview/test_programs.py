@@ -24,16 +24,14 @@ from corral.tamq import host_config
 COWBOY = PROGRAMS[0]
 
 
-def test_the_environment_says_which_services_are_here() -> None:
+def test_services_are_found_from_the_environment() -> None:
     assert find_configured({}) == []
     assert [
         one.name for one in find_configured({"TAMQ_SOCKET": "/s", "COWBOY_CONFIG_DIR": ""})
     ] == ["tamq"]
 
 
-def test_what_the_modules_set_up_on_a_host_is_found(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_nixos_services_are_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(host_config, "FOLDER", tmp_path / "tamq")
     assert of_host(tmp_path) == {}
     user = host_config.own_name()
@@ -65,7 +63,7 @@ def test_the_files_of_deployments_are_read_and_nothing_is_run(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("text", ["A=1", "export a=1", "echo", ""])
-def test_a_file_that_says_something_else_is_refused(tmp_path: Path, text: str) -> None:
+def test_malformed_env_file_is_refused(tmp_path: Path, text: str) -> None:
     (tmp_path / "env").write_text(f"export A=1\n{text}\n", encoding="utf-8")
     with pytest.raises(ConfigError, match="line 2"):
         environment([tmp_path], {})
@@ -77,13 +75,13 @@ def test_a_directory_without_a_deployment_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("printed", [b"", b"no json", b"[]", b"\xff"])
-def test_what_is_no_answer_is_trouble(printed: bytes) -> None:
+def test_unparsable_output_is_an_error(printed: bytes) -> None:
     found = parse_answer(COWBOY, DOCTOR, printed, 70)
     assert found.data is None
     assert "`cowboy doctor` exited with 70" in found.trouble
 
 
-def test_a_refusal_keeps_its_words() -> None:
+def test_error_keeps_its_message() -> None:
     error = {"code": "unavailable", "message": "nobody listens", "hint": "start it"}
     found = parse_answer(COWBOY, DOCTOR, json.dumps({"ok": False, "error": error}).encode(), 69)
     assert found == Answer("doctor", trouble="nobody listens (start it)")
@@ -99,7 +97,7 @@ async def test_a_program_on_the_path_is_asked_before_the_module(tmp_path: Path) 
     ]
 
 
-def test_without_one_the_module_is_run(tmp_path: Path) -> None:
+def test_module_is_run_without_a_wrapper(tmp_path: Path) -> None:
     assert COWBOY.argv(str(tmp_path))[0] == sys.executable
 
 

@@ -156,7 +156,7 @@ async def test_the_facts_are_printed_under_their_service(host):
     ) in text
 
 
-async def test_an_id_that_nobody_knows_is_refused(host: Host) -> None:
+async def test_unknown_id_is_refused(host: Host) -> None:
     with pytest.raises(UsageError, match=r"no reachable service has the id '\$other'"):
         await host.trace("$other")
 
@@ -209,7 +209,7 @@ async def test_the_gap_is_behind_the_last_hop(host: Host, kind: str, gap: str, t
     assert todo in found.todo
 
 
-async def test_a_session_that_has_it_is_waited_for(host: Host) -> None:
+async def test_gap_names_the_session_that_has_not_replied(host: Host) -> None:
     open_until(host, "wake")
     assert host.wake is not None
     host.wake |= {"state": "injected", "attempts_total": 1}
@@ -252,7 +252,7 @@ OF_BRIDGE: list[tuple[dict[str, Any], str]] = [
 
 
 @pytest.mark.parametrize(("job", "gap"), OF_BRIDGE)
-async def test_what_the_bridge_has_still_to_do(host: Host, job: dict[str, Any], gap: str) -> None:
+async def test_gap_names_the_bridges_next_step(host: Host, job: dict[str, Any], gap: str) -> None:
     """Everything behind it is done; what it has not recorded may be so."""
     host.job = {**OPEN_JOB, **job}
     found = await host.trace("$event")
@@ -260,7 +260,7 @@ async def test_what_the_bridge_has_still_to_do(host: Host, job: dict[str, Any], 
     assert found.todo.startswith("a2a-bridge jobs explain job-1")
 
 
-async def test_a_call_of_which_nothing_is_known_is_not_said_to_be_sent(host: Host) -> None:
+async def test_prepared_call_is_shown_as_possibly_sent(host: Host) -> None:
     host.job = {**OPEN_JOB, "state": "a2a_prepared", "task_id": None}
     host.task = host.case = host.wake = None
     found = await host.trace("$event")
@@ -273,7 +273,7 @@ async def test_a_call_of_which_nothing_is_known_is_not_said_to_be_sent(host: Hos
     assert found.gap == "the request was not sent: nothing was executed"
 
 
-async def test_a_task_that_no_gateway_knows_is_the_agents_word(host: Host) -> None:
+async def test_external_task_is_shown_as_reported_by_the_agent(host: Host) -> None:
     host.job = {**OPEN_JOB}
     host.task = host.case = host.wake = None
     found = await host.trace("$event")
@@ -281,14 +281,16 @@ async def test_a_task_that_no_gateway_knows_is_the_agents_word(host: Host) -> No
     assert found.gap == "the task is with an agent outside this host's gateway"
 
 
-async def test_a_turn_that_goes_on_after_the_end_is_named(host: Host) -> None:
+async def test_open_turn_of_an_ended_job_is_reported(host: Host) -> None:
     host.case = {**CASE, "turn": RUNS, "redis": NO_ANSWER}
     found = await host.trace("$event")
     assert found.gap == "the job has ended, but its turn is still dispatched"
 
 
 @pytest.mark.parametrize("read", [None, 1_767_225_608_000])
-async def test_without_a_job_the_end_is_that_its_client_asked(host: Host, read: int | None) -> None:
+async def test_trace_without_a_job_ends_when_the_client_fetches(
+    host: Host, read: int | None
+) -> None:
     assert host.task is not None
     host.job, host.task = None, {**host.task, "read_at_ms": read}
     found = await host.trace(TASK)
@@ -297,7 +299,7 @@ async def test_without_a_job_the_end_is_that_its_client_asked(host: Host, read: 
     assert found.gap == (waits if read is None else None)
 
 
-async def test_what_the_daemon_does_not_say_is_not_known(host: Host) -> None:
+async def test_unreachable_daemon_leaves_the_outcome_unknown(host: Host) -> None:
     host.job = host.task = host.wake = None
     host.case = {**CASE, "turn": None, "daemon": "nobody answers", "redis": NO_ANSWER}
     found = await host.trace(ENTRY)
@@ -305,7 +307,7 @@ async def test_what_the_daemon_does_not_say_is_not_known(host: Host) -> None:
     assert found.starts is None
 
 
-async def test_an_answer_that_was_removed_is_not_said_to_be_read(host: Host) -> None:
+async def test_trimmed_reply_is_not_shown_as_read(host: Host) -> None:
     host.case = {**CASE, "redis": NO_ANSWER}
     found = await host.trace("$event")
     assert [hop.state for hop in found.hops if hop.kind == "answer"] == ["no longer in the outbox"]

@@ -26,7 +26,7 @@ tamq-alice.service          loaded failed     failed       TAMQ"""
     ],
     ids=["well", "no answer", "two units"],
 )
-def test_what_is_listed_is_named(
+def test_unhealthy_units_are_named(
     tmp_path: Path, script: str, found: list[tuple[str, str, str]]
 ) -> None:
     program = tmp_path / "systemctl"

@@ -48,7 +48,7 @@ async def test_a_backup_is_one_private_file_that_opens_as_a_ledger(
     assert names(dest) == ["a", "b"]
 
 
-async def test_a_backup_is_one_moment_while_others_write(ledger: SqliteWriter, dest: Path) -> None:
+async def test_backup_is_consistent_during_writes(ledger: SqliteWriter, dest: Path) -> None:
     await ledger.submit(insert("big", 3_000_000))
     stop = asyncio.Event()
 
@@ -86,9 +86,7 @@ async def test_a_backup_replaces_an_older_one_and_the_rest_of_a_killed_one(
     assert [item.name for item in dest.parent.iterdir()] == ["copy.db"]
 
 
-async def test_backups_to_one_place_at_the_same_time_are_made_one_after_the_other(
-    ledger: SqliteWriter, dest: Path
-) -> None:
+async def test_concurrent_backups_are_serialised(ledger: SqliteWriter, dest: Path) -> None:
     await asyncio.gather(*(ledger.backup(dest) for _ in range(4)))
     assert names(dest) == ["a"]
 
@@ -128,9 +126,7 @@ async def test_a_damaged_database_gives_no_backup(path: Path, dest: Path) -> Non
     assert list(dest.parent.iterdir()) == []
 
 
-async def test_copies_beside_the_database_are_private_and_each_its_own(
-    ledger: SqliteWriter, path: Path
-) -> None:
+async def test_local_copies_are_private_and_distinct(ledger: SqliteWriter, path: Path) -> None:
     first = await asyncio.to_thread(back_up, path)
     await ledger.submit(insert("b"))
     second = await asyncio.to_thread(back_up, path)

@@ -38,7 +38,7 @@ def error(sqlite: str | None, hint: str = FULL_HINT) -> dict[str, object]:
     return {"kind": "StorageError", "sqlite": sqlite, "hint": hint}
 
 
-def test_a_commit_on_a_full_disk_answers_nobody_and_work_goes_on_afterwards(tmp_path: Path) -> None:
+def test_full_disk_fails_every_request_and_recovers(tmp_path: Path) -> None:
     during, after = on_a_small_disk("full", tmp_path, "1m")
     assert during["alone"] == [error("SQLITE_FULL")]
     assert during["group"] == [error("SQLITE_FULL")] * 3
@@ -49,7 +49,7 @@ def test_a_commit_on_a_full_disk_answers_nobody_and_work_goes_on_afterwards(tmp_
     assert after == {"after": ["after"], "rows": rows, "integrity": []}
 
 
-def test_a_disk_that_is_full_in_the_middle_of_a_group_undoes_all_of_it(tmp_path: Path) -> None:
+def test_full_disk_rolls_back_the_whole_group(tmp_path: Path) -> None:
     during, after = on_a_small_disk("middle", tmp_path, "16m")
     assert during["group"] == [error("SQLITE_FULL")] * 3
     assert [found["kind"] for found in during["quiet"]] == ["StorageError"] * 3
@@ -82,7 +82,7 @@ def test_a_file_size_limit_is_an_error_until_it_is_lifted(tmp_path: Path) -> Non
 
 
 @pytest.mark.skipif(platform.machine() not in NUMBERS, reason="no system call numbers")
-async def test_a_flush_that_fails_answers_nobody(tmp_path: Path) -> None:
+async def test_failed_flush_acknowledges_nothing(tmp_path: Path) -> None:
     ended = child.run("sqlite.full_child", "unflushed", tmp_path)
     assert ended.status == 0, ended.stderr
     before, during = ended.said

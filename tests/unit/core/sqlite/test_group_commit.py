@@ -53,7 +53,7 @@ async def test_a_group_has_at_most_group_max_requests(
         assert len(names(path)) == requests
 
 
-def test_a_group_of_nobody_is_refused(path: Path) -> None:
+def test_group_size_zero_is_refused(path: Path) -> None:
     with pytest.raises(ValueError, match="group_max"):
         writer(path, group_max=0)
 
@@ -163,7 +163,7 @@ async def test_a_request_cannot_end_the_groups_transaction_by_a_method(
 
 
 @pytest.mark.parametrize("command", ["ROLLBACK", "COMMIT"])
-async def test_a_request_that_ends_the_transaction_by_sql_gives_nobody_an_answer(
+async def test_request_that_ends_the_transaction_fails_the_group(
     ledger: SqliteWriter, path: Path, command: str
 ) -> None:
     ran_after: list[str] = []
@@ -281,7 +281,7 @@ kinds = st.lists(st.sampled_from(["insert", "repeat", "fail", "guarded", "read"]
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(kinds, st.integers(1, 8))
-def test_a_group_ends_as_its_requests_would_one_after_the_other(
+def test_group_equals_sequential_execution(
     tmp_path_factory: pytest.TempPathFactory, kinds: list[str], group_max: int
 ) -> None:
     path = tmp_path_factory.mktemp("group") / "ledger.db"

@@ -29,7 +29,7 @@ def path(tmp_path: Path) -> Path:
         (COMMIT_AFTER, 3, ["first"], ["first", *GROUP]),
     ],
 )
-async def test_a_kill_before_the_commit_loses_all_of_a_group_and_after_it_nothing(
+async def test_group_commit_is_atomic_across_a_kill(
     path: Path, point: str, nth: int, said: list[str], rows: list[str]
 ) -> None:
     ended = child.run("sqlite.kill_child", path, point, nth)
@@ -49,7 +49,7 @@ def test_both_crash_points_are_registered_with_their_meaning() -> None:
 
 
 @pytest.mark.parametrize("round_", range(3))
-async def test_what_was_answered_survives_a_kill_at_any_moment(
+async def test_acknowledged_writes_survive_any_kill(
     path: Path, rng: random.Random, round_: int
 ) -> None:
     answers = rng.randint(1, 200)

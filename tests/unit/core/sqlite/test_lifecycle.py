@@ -46,7 +46,7 @@ async def test_a_writer_that_is_not_open_refuses_everything(path: Path) -> None:
         await ledger.submit(count)
 
 
-async def test_closing_does_what_was_submitted_and_nothing_later(path: Path) -> None:
+async def test_close_finishes_submitted_requests_and_refuses_new_ones(path: Path) -> None:
     ledger = writer(path, group_max=2)
     await ledger.open()
     async with held(ledger) as group:
@@ -97,7 +97,7 @@ async def test_a_cancelled_open_can_be_closed(path: Path) -> None:
         assert await ledger.submit(count) == 0
 
 
-async def test_an_open_that_fails_after_it_was_cancelled_is_no_ones_error(tmp_path: Path) -> None:
+async def test_cancelled_open_suppresses_its_failure(tmp_path: Path) -> None:
     ledger = writer(tmp_path / "absent" / "ledger.db")
     opening = asyncio.create_task(ledger.open())
     await asyncio.sleep(0)
@@ -156,7 +156,7 @@ async def test_the_values_and_callers_of_a_group_are_let_go(ledger: SqliteWriter
 
 
 @pytest.mark.parametrize("how", ["removed", "replaced", "log removed", "log replaced"])
-async def test_a_file_taken_away_while_in_use_is_never_called_durable(path: Path, how: str) -> None:
+async def test_commit_to_a_removed_file_fails(path: Path, how: str) -> None:
     ledger = writer(path)
     await ledger.open()
     await ledger.submit(insert("a"))

@@ -109,14 +109,14 @@ async def test_a_used_database_without_an_application_id_is_refused(
     assert "application_id is 0" in (await foreign(path)).message
 
 
-async def test_a_newer_schema_is_refused_with_what_to_do(path: Path) -> None:
+async def test_newer_schema_is_refused_with_a_hint(path: Path) -> None:
     await opened_and_closed(path, MIGRATION, MORE)
     error = await foreign(path, MIGRATION)
     assert "the schema is version 2, this program supports 1" in error.message
     assert "newer release" in error.hint
 
 
-async def test_a_newer_schema_that_says_so_is_used_as_it_is(path: Path) -> None:
+async def test_compatible_newer_schema_is_used_unchanged(path: Path) -> None:
     later = (MIGRATION, f"-- oldest: 1\n{MORE}", f"-- oldest: 1\n{MORE.replace('note', 'more')}")
     await opened_and_closed(path, *later)
     async with writer(path, migrations=later[:1]) as ledger:
@@ -144,7 +144,7 @@ async def test_a_usable_schema_whose_known_part_was_edited_is_refused(path: Path
     assert "migration 1 changed after it was applied" in error.message
 
 
-async def test_a_history_of_before_there_was_a_way_back_is_taken_over(path: Path) -> None:
+async def test_history_without_compatibility_column_is_upgraded(path: Path) -> None:
     await opened_and_closed(path, MIGRATION, MORE)
     execute(path, "ALTER TABLE corral_migrations DROP COLUMN oldest")
     await foreign(path, MIGRATION)
@@ -173,7 +173,7 @@ async def test_a_file_that_is_no_database_is_refused(path: Path, size_bytes: int
     assert "is not a database" in (await foreign(path)).message
 
 
-async def test_an_empty_file_is_what_a_kill_during_creation_leaves(path: Path) -> None:
+async def test_empty_file_from_a_killed_creation_is_reused(path: Path) -> None:
     path.touch()
     await opened_and_closed(path)
     assert names(path) == []
@@ -259,7 +259,7 @@ def test_a_file_that_vanished_is_not_created_again(path: Path) -> None:
 
 
 @pytest.mark.parametrize("application_id", [0, -1, 2**31])
-def test_an_application_id_that_says_nothing_is_refused(path: Path, application_id: int) -> None:
+def test_invalid_application_id_is_refused(path: Path, application_id: int) -> None:
     with pytest.raises(ValueError, match="application_id"):
         writer(path, application_id=application_id)
 

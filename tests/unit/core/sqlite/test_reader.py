@@ -41,7 +41,7 @@ async def test_rows_by_name_and_by_position_with_both_kinds_of_parameters(
         assert await reader.fetch("SELECT * FROM item WHERE name = ?", ["b"]) == []
 
 
-async def test_a_reader_sees_what_was_answered(ledger: SqliteWriter, path: Path) -> None:
+async def test_reader_sees_committed_writes(ledger: SqliteWriter, path: Path) -> None:
     async with SqliteReader(path) as reader:
         for number in range(10):
             await ledger.submit(insert(f"{number}"))
@@ -72,7 +72,7 @@ async def test_a_file_that_is_no_database_is_an_error(path: Path) -> None:
             await reader.fetch("SELECT * FROM item")
 
 
-async def test_outside_of_its_with_a_reader_is_closed(ledger: SqliteWriter, path: Path) -> None:
+async def test_reader_is_closed_outside_its_context(ledger: SqliteWriter, path: Path) -> None:
     before = threads()
     reader = SqliteReader(path)
     with pytest.raises(StorageError, match="is not open"):
