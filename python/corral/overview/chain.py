@@ -12,6 +12,7 @@ from corral.overview.gaps import ENDED_TASKS, is_unpublished
 from corral.overview.hops import Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
+# For programs that parse `certain`. The JSON of `cowboy explain` has the parts as fields.
 VERDICT: Final = re.compile(r"(?!std(?:err|out): )(.*?); not certain: (.*?); do: (.*)\.")
 WAKE_WORDS: Final = {
     "pending": "no delivery is confirmed yet",
@@ -33,6 +34,7 @@ class Chain:
     certain: tuple[str, ...]
     todo: str
     starts: int | None
+    printed: tuple[str, ...] = ()  # `certain` for the terminal: cowboy's verdict has three lines
 
     def as_dict(self, any_id: str) -> dict[str, Any]:
         return {
@@ -53,28 +55,25 @@ class Chain:
             yield "  ".join(part for part in (text, hop.state, hop.at) if part)
         if self.gap is not None:
             yield f"gap: {self.gap}"
-        yield from _group_by_service(self.certain)
+        yield from _group_by_service(self.printed or self.certain)
         yield f"next: {self.todo or 'nothing is in transit; see the outcome above'}"
 
 
 def _group_by_service(facts: Sequence[str]) -> Iterator[str]:
-    """Print the facts under their service's name, and cowboy's verdict as three lines."""
+    """Print the facts under their service's name."""
     pairs = (fact.split(": ", 1) for fact in facts)
     for service, group in groupby(pairs, key=lambda pair: pair[0]):
         yield from ("", f"{service}:")
-        for _, text in group:
-            if verdict := VERDICT.fullmatch(text):
-                yield from (f"  {verdict[1]}", f"  unknown: {verdict[2]}", f"  do: {verdict[3]}")
-            else:
-                yield f"  {text}"
+        yield from (f"  {text}" for _, text in group)
     yield ""
 
 
 def build_chain(records: Records) -> Chain:
-    """Build the trace. `found` must hold at least one record."""
+    """Build the trace. `records` must hold at least one record."""
     way = hops.list_hops(records)
     gap, todo = gaps.find_gap(records, way[-1])
-    return Chain(way, gap, tuple(_list_facts(records)), todo, _count_starts(records))
+    certain, printed = (tuple(_list_facts(records, split=split)) for split in (False, True))
+    return Chain(way, gap, certain, todo, _count_starts(records), printed)
 
 
 def _count_starts(records: Records) -> int | None:
@@ -87,7 +86,7 @@ def _count_starts(records: Records) -> int | None:
     return sum(int(case["turn"]["starts"]) for case in records.turns.values() if case["turn"])
 
 
-def _list_facts(records: Records) -> Iterator[str]:
+def _list_facts(records: Records, *, split: bool) -> Iterator[str]:
     """Yield each service's recorded facts, starting at the sender's end."""
     yield from (f"{BRIDGE}: {line}" for line in records.job_lines)
     for task in records.tasks.values():
@@ -98,7 +97,10 @@ def _list_facts(records: Records) -> Iterator[str]:
                 "had ended"
             )
     for _, case in sorted(records.turns.items()):
-        yield f"{COWBOY}: {case['sentence'].removeprefix('Certain: ')}"
+        verdict = [case["sentence"].removeprefix("Certain: ")]
+        if split and "uncertain" in case:
+            verdict = [case["certain"], f"unknown: {case['uncertain']}", f"do: {case['do']}"]
+        yield from (f"{COWBOY}: {line}" for line in verdict)
         for stream, tail in (case["turn"] or {}).get("output", {}).items():
             yield from (f"{COWBOY}: {stream}: {printable(line)}" for line in tail.splitlines())
         if case.get("daemon"):

@@ -44,7 +44,7 @@ class Hop:
 
 
 def list_hops(records: Records) -> tuple[Hop, ...]:
-    """List the hops. `found` must hold at least one record."""
+    """List the hops. `records` must hold at least one record."""
     return (
         *_bridge_hops(records),
         *_gateway_hops(records),

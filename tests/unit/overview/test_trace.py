@@ -146,9 +146,9 @@ async def test_the_output_of_a_failed_run_is_shown_escaped(host):
 
 
 async def test_the_facts_are_printed_under_their_service(host):
-    sentence = "Certain: it failed; not certain: its effects; do: check them."
+    verdict = {"certain": "it failed", "uncertain": "its effects", "do": "check them"}
     output = {"stderr": "a; not certain: b; do: c."}
-    host.case = {**CASE, "sentence": sentence, "turn": {**CASE["turn"], "output": output}}
+    host.case = {**CASE, **verdict, "turn": {**CASE["turn"], "output": output}}
     text = "\n".join((await host.trace(TURN)).lines())
     assert (
         "\ncowboy:\n  it failed\n  unknown: its effects\n  do: check them\n"
