@@ -21,6 +21,7 @@ let
     lib.optionalAttrs (served != null) (withoutNulls {
       answer_max_bytes = 16777216;
       description = if served.description == "" then null else served.description;
+      prompt_max_bytes = if gateway.isLiveSession served then 7168 else null;
       task_timeout_s = if derive then lib.max 600 (turn + 60) else null;
     });
 in

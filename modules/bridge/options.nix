@@ -81,6 +81,13 @@ let
       "room"
       "thread"
     ]) "thread" "Scope of one conversation. Unset: the room.";
+    history_messages = setting (types.ints.between 0 100) 30 ''
+      Recent messages to add to each prompt, of those that the asker may read. Unset: none.
+    '';
+    prompt_max_bytes = count 7168 ''
+      Largest prompt that the agent accepts. Quotes, history and merged messages are cut to fit.
+      Unset: 7168 for a live session behind the local gateway.
+    '';
     subscribe = setting types.bool false "Whether to subscribe to tasks. Unset: autodetected.";
     answer_max_bytes = count 16777216 "Maximum size of one response from this agent.";
     reconcile = flag "After a lost call, look for the task in the agent's list.";
@@ -188,6 +195,9 @@ let
       message_age_max_s = time 3600 "Older messages get a notice and are not run. 0: no limit.";
       attachment_max_bytes = setting types.ints.unsigned 1048576 "Maximum size of an attachment.";
       attachment_types = list [ "image/*" ] "Media types of accepted attachments.";
+      merge_messages = setting types.bool true ''
+        Whether one sender's consecutive waiting messages become one turn. Unset: false.
+      '';
       welcome = setting types.bool false "Whether a ghost posts a welcome when it joins.";
       poll_attempts_max = count 40 "Consecutive failed polls after which a job is dead.";
       partial_output_interval_s = time 5 "Interval between partial output edits. 0: no edits.";

@@ -185,6 +185,9 @@ rec {
     in
     used.turn_timeout_s or defaults.${used.kind};
 
+  isLiveSession =
+    agent: source: (topology.agents.${agent}.sources.${source}.runner or noRunner).kind == "tamq";
+
   # Whether live sessions of the agent's user answer.
   wakes =
     agent: lib.any (source: (runnerOf agent source).kind == "tamq") (lib.attrValues agent.sources);

@@ -40,6 +40,7 @@ rec {
 
   inherit (cowboy) redisClient;
   turnTimeout = agent: cowboy.turnTimeout agent.name agent.source;
+  isLiveSession = agent: cowboy.isLiveSession agent.name agent.source;
 
   # The URLs at which a bridge can reach an agent.
   urls =

@@ -10,6 +10,7 @@
     a2a-bridge = {
       encryption.enable = true;
       settings.order = "conversation";
+      settings.merge_messages = true;
       # Unset, every user of this homeserver may invite and address the agents.
       # settings.allowed_senders = [ "@alice:example.org" ];
     };

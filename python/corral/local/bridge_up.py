@@ -5,9 +5,11 @@ The directory keeps accounts, rooms, jobs and tasks for the next start.
 
 import argparse
 import asyncio
+import json
 import shlex
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
 from corral.local import hints, up_options
 from corral.local.servers.supervisor import Supervisor
@@ -34,10 +36,16 @@ def options_from(given: argparse.Namespace) -> Options:
     a2a = {"url": given.a2a, "display_name": A2A_NAME.capitalize()} if given.a2a else {}
     if given.a2a_token_file:
         a2a["token_file"] = str(given.a2a_token_file.absolute())
-    settings = {"order": "conversation", "encryption": True}
+    settings = {"order": "conversation", "encryption": True, "merge_messages": _merges(given.dir)}
     return Options(
         given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a
     )
+
+
+def _merges(directory: Path) -> bool:
+    """Merging is on for a new deployment. An existing one keeps its setting."""
+    config = directory / "bridge.json"
+    return not config.exists() or bool(json.loads(config.read_bytes()).get("merge_messages"))
 
 
 def _default_agent(options: Options) -> str:

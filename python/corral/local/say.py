@@ -17,7 +17,7 @@ import aiohttp
 import redis
 import redis.asyncio
 
-from corral.bridge.matrix.messages import CONTINUED, HOW_TO_ANSWER, PARTIAL, PLACEHOLDER
+from corral.bridge.matrix.messages import CONTINUED, HOW_TO_ANSWER, PARTIAL, PLACEHOLDER, SEPARATE
 from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.text import has_control, printable
@@ -56,7 +56,9 @@ class Conversation:
 
     async def hold(self, text: str) -> str:
         """Send the mention, print each related event, and return the last text."""
-        asked = await self.person.say(self.room_id, f"@{self.agent} {text}", mention=[self.ghost])
+        content = {"msgtype": "m.text", "body": f"@{self.agent} {text}", SEPARATE: True}
+        mention = {"m.mentions": {"user_ids": [self.ghost]}}
+        asked = await self.person.send(self.room_id, content | mention)
         self.asked = asked
         ours, printed = {asked}, set[str]()
         while True:

@@ -16,7 +16,10 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 async def make_room(alice, visibility, *ghosts):
     state = {"type": "m.room.history_visibility", "content": {"history_visibility": visibility}}
-    return await alice.room(*ghosts, initial_state=[state], preset=nio.RoomPreset.public_chat)
+    room = await alice.room(*ghosts, initial_state=[state], preset=nio.RoomPreset.public_chat)
+    for ghost in ghosts:
+        await alice.sees(room, ghost, "Hi, I am")
+    return room
 
 
 async def join(person, room):

@@ -2,9 +2,12 @@
 
 import shutil
 
+import nio
 import pytest
 import pytest_asyncio
 
+from corral.bridge.appservice.history import HEADING, INCOMPLETE
+from corral.bridge.appservice.quotes import UNREADABLE
 from corral.bridge.matrix.messages import NOTICES, PLACEHOLDER
 from corral.local.stack.topology import passable_base
 from tests.contract.bridge.conversation import (
@@ -12,10 +15,11 @@ from tests.contract.bridge.conversation import (
     test_access,
     test_addressing,
     test_context,
+    test_intent,
     test_kills,
     test_presentation,
 )
-from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE, Deployment
+from tests.contract.bridge.conversation.deployment import DIGEST, ECHO, SCRIBE, Deployment
 from tests.harness.bridge.encrypted_stack import Member, encryption_on
 from tests.harness.bridge.homeserver import ready_to_start
 
@@ -33,6 +37,7 @@ REPEATED = {
         "a_reply_carries", "a_reply_to_an_edited", "a_file_can_answer", "new_separates",
         "the_context_is",
     ),
+    test_intent: ("an_edit_replaces", "the_asker_stops"),
     test_kills: ("a_backlog",),
     test_presentation: (
         "markdown_is_rendered", "typing_receipt", "commands_are_answered", "cancel_needs",
@@ -107,6 +112,28 @@ async def test_two_agents_share_a_room_and_one_is_shown_the_others_reply(bridge,
     await bridge.settled(await alice.say(room, "@scribe note it", reply_to=answer["event_id"]))
     quoting = f"note it\n\nQuoted message from {ECHO}:\n> hello both"
     assert bridge.prompts() == ["hello both", "hello both", quoting]
+
+
+@pytest.mark.quick
+async def test_a_newcomer_gets_nothing_that_was_encrypted_for_others(bridge, alice, bob):
+    room = await alice.room(DIGEST, preset=nio.RoomPreset.public_chat)  # its history is shared
+    await alice.sees(room, DIGEST, "Hi, I am")
+    secret = await alice.say(room, "secret", msgtype="m.notice")
+    await bob.client.join(room)
+    await bob.membership(room, bob.user_id, "join")
+    await alice.say(room, "public")
+    await bridge.settled(await bob.say(room, "@digest repeat", reply_to=secret))
+    history = f"{HEADING}\n{INCOMPLETE}\n> {alice.user_id}: public"
+    assert bridge.prompts() == [f"repeat\n\n{UNREADABLE}\n\n{history}"]
+
+
+@pytest.mark.quick
+async def test_a_reaction_does_not_approve(bridge, alice, direct):
+    await alice.say(direct, "ask Deploy?")
+    await test_intent.react(alice, direct, await alice.sees(direct, ECHO, "Deploy?"))
+    await alice.sees(direct, ECHO, "Reactions are not encrypted")
+    await bridge.settled(await alice.say(direct, "no"))
+    assert bridge.prompts() == ["ask Deploy?", "no"]
 
 
 async def test_an_encrypted_reaction_cancels(alice, direct):
