@@ -216,7 +216,9 @@ class LedgerAdmission:
             )
             ended = await connection.fetch(SQL["cancel_queued"], *columns)
             plan.keep_unclaimed({row["job_id"] for row in ended})
-        redacted = await self._write_redactions(connection, plan.redacted) if plan.redacted else []
+        redacted = []
+        if plan.redacted:
+            redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
         await conversations.write(connection, plan)
@@ -249,9 +251,11 @@ class LedgerAdmission:
         )
 
     @staticmethod
-    async def _write_redactions(connection: Any, events: list[str]) -> list[str]:
+    async def _write_redactions(
+        connection: Any, events: list[str], rooms: list[str] | None = None
+    ) -> list[str]:
         """End the queued jobs of redacted events, and return their ids."""
-        rows = await connection.fetch(SQL["redact_queued"], events)
+        rows = await connection.fetch(SQL["redact_queued"], events, rooms)
         return [row["job_id"] for row in rows]
 
 

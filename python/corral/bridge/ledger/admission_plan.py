@@ -159,6 +159,7 @@ class Plan:
     answers: list[Mention] = field(default_factory=list)
     edits: list[Edit] = field(default_factory=list)
     edited: list[tuple[str, str]] = field(default_factory=list)  # job and edit, once written
+    redacted_in: list[str] = field(default_factory=list)  # the room of each redaction
     waiting: set[str] = field(default_factory=set)  # jobs that must still be unclaimed
 
     @property
@@ -359,11 +360,12 @@ class _Planner:
     def _plan_redaction(self, redaction: Redaction) -> None:
         """Drop a waiting job silently, even one of this transaction. Cancel a running one."""
         self._plan.redacted.append(redaction.target)
+        self._plan.redacted_in.append(redaction.room_id)
         source = redaction.event_id, redaction.room_id, redaction.sender
         for job in self._known.jobs:
             if job.room_id != redaction.room_id:
                 continue
-            waits = job.state is State.PENDING and not job.leased
+            waits = job.state is State.PENDING and not job.leased and not job.merged
             allowed = job.sender == redaction.sender or (redaction.by_power and self._by_power)
             if waits and redaction.target == job.event_id:
                 self._plan.waiting.add(job.job_id)

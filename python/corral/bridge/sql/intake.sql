@@ -200,12 +200,14 @@ SELECT job_id, pg_notify('bridge_work', '') FROM job;
 
 -- name: redact_queued
 -- Deny jobs whose message was redacted before they started. No notice is posted. A released job may
--- still have open controls, which end with it.
+-- still have open controls, which end with it. $2: the room of each redaction, if it was an event.
 WITH job AS (
-    UPDATE bridge_delegations
+    UPDATE bridge_delegations AS d
        SET state = 'denied', reason = 'redacted', prompt = NULL, generation = generation + 1,
            terminal_at = statement_timestamp()
      WHERE event_id = ANY ($1::text[]) AND state = 'pending' AND lease_owner IS NULL
+       AND ($2::text[] IS NULL OR (event_id, room_id) IN (SELECT * FROM unnest($1, $2)))
+       AND NOT EXISTS (SELECT FROM bridge_delegations WHERE merged_into = d.job_id)
     RETURNING job_id
 ), ended AS (
     UPDATE bridge_delegation_controls

@@ -12,6 +12,7 @@ from corral.bridge.incoming import (
     Committed,
     Conflict,
     Continuation,
+    Edit,
     EventDigest,
     Ignored,
     Redaction,
@@ -352,3 +353,26 @@ async def test_a_broken_connection_is_a_typed_error_and_the_next_one_works(
         await admission.admit(incoming("2", mention("b")))
     await admission.admit(incoming("3", mention("c")))
     assert [row[0] for row in await rows(sql)][-1] == "$c"
+
+
+async def test_a_redaction_in_another_room_drops_nothing(admission, sql):
+    await admission.admit(incoming("1", mention("a"), Redaction("$z", "!else", ALICE, "$a", 1)))
+    assert await rows(sql) == [("$a", "pending", None)]
+
+
+async def test_an_edit_fences_a_worker_that_has_not_sent_the_old_text(admission, sql):
+    await admission.admit(incoming("1", mention("a", text="prod")))
+    await claimed(sql)
+    before = await sql.fetchval("SELECT generation FROM bridge_delegations")
+    for txn, (event, text) in enumerate([("$1", "stage"), ("$2", "test"), ("$1", "stage")], 2):
+        await admission.admit(incoming(str(txn), Edit(event, mention("a", text=text), 0)))
+    job = await sql.fetchrow("SELECT prompt, lease_owner, generation FROM bridge_delegations")
+    assert tuple(job) == ("test", None, before + 2)
+
+
+async def test_a_redelivered_stop_word_does_not_cancel_the_next_request(admission, sql):
+    await admission.admit(incoming("1", mention("a"), mention("b")))
+    for target in ("$a", "$b"):
+        stop = Cancel("$stop", ROOM, ALICE, target, 0, ghost=mention("a").ghost)
+        await admission.admit(incoming(target, stop))
+    assert [row[2] for row in await rows(sql)] == ["canceled", None]
