@@ -43,9 +43,12 @@ def backup(output: Output, folder: Path) -> None:
 @folder
 @click.option("--check", is_flag=True, help="Verify the checksums in DIR; restore nothing.")
 @click.option("--replace", is_flag=True, help="Overwrite existing state, which is lost.")
+@click.option("--keep-synapse", is_flag=True, help="Restore everything except Synapse.")
 @json_option
 @click.pass_obj
-def restore(output: Output, folder: Path, check: bool, replace: bool) -> None:
+def restore(
+    output: Output, folder: Path, check: bool, replace: bool, keep_synapse: bool = False
+) -> None:
     """Restore the backup in DIR.
 
     Stop the services first, but leave PostgreSQL running. Nothing is changed if a file is damaged,
@@ -65,7 +68,9 @@ def restore(output: Output, folder: Path, check: bool, replace: bool) -> None:
         output.show(manifest.model_dump(exclude={"format"}), f"{folder} is intact")
         return
     _prepare_process()
-    commands = restore(Host(), folder.absolute(), _print_progress, replace=replace)
+    commands = restore(
+        Host(), folder.absolute(), _print_progress, replace=replace, keep_synapse=keep_synapse
+    )
     lines = ["Next:", *(f"  {command}" for command in commands), BLOCKED]
     output.show({"restored": str(folder), "next": commands}, "\n".join(lines))
 

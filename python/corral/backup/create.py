@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import io
 import os
 import socket
@@ -11,7 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from corral import __version__, programs
-from corral.backup import disk, manifest, postgres, redis_aof
+from corral.backup import disk, manifest, postgres, redis_aof, synapse
 from corral.backup.manifest import File, Manifest, Owner, Taken
 from corral.backup.paths import (
     BRIDGE,
@@ -48,6 +49,7 @@ def create_backup(host: Host, target: Path, tell: Tell) -> Manifest:
         tell("skipped Redis, which is external: back it up separately")
         one_moment = False
     taking.copy_remaining_files()
+    taking.copy_synapse()
     done = Manifest(
         corral=__version__,
         host=socket.gethostname(),
@@ -94,15 +96,8 @@ class BackupRun:
         if not postgres.is_local(address):
             self.tell("skipped the bridge's ledger, which is elsewhere: dump it before each backup")
             return
-        self._make_folder(BRIDGE)
-        # pg_dump runs as the bridge's user and writes to our descriptor.
-        with (self.target / BRIDGE / DUMP).open("xb") as file:
-            postgres.dump(address, self.host.bridge_user, file)
-            os.fsync(file.fileno())
-        size, digest = manifest.measure_file(self.target / BRIDGE / DUMP)
-        owner = Owner(user="root", group="root", mode="0600")
-        self.kept[f"{BRIDGE}/{DUMP}"] = File(bytes=size, sha256=digest, **owner.model_dump())
-        self._record_part(BRIDGE, size)
+        dump = functools.partial(postgres.dump, address, self.host.bridge_user)
+        self._record_part(BRIDGE, self._store_output(BRIDGE, DUMP, dump))
 
     def copy_consistent_stores(self) -> bool:
         """Copy the gateway, Redis and cowboy. Returns whether the copies are consistent."""
@@ -127,6 +122,15 @@ class BackupRun:
         self._copy_databases([name for name in self.places if name.startswith(TAMQ)])
         for place in self.places.values():
             self._copy_files(place)
+
+    def copy_synapse(self) -> None:
+        """Last, so that it has every event and transaction id that the bridge's ledger knows."""
+        if server := self.host.synapse:
+            sizes = [
+                self._store_output(synapse.PART, name, functools.partial(server.back_up, name))
+                for name in server.file_names
+            ]
+            self._record_part(synapse.PART, sum(sizes))
 
     # ---- parts ---------------------------------------------------------------------------
 
@@ -178,6 +182,18 @@ class BackupRun:
         kept = disk.copy_to_backup(file, folder / name, owner, most)
         self.kept[f"{place.name}/{name}"] = kept
         return kept.bytes
+
+    def _store_output(self, part: str, name: str, write: Callable[[BinaryIO], None]) -> int:
+        """Store what a writer under the service's user id puts into our file. Returns its size."""
+        path = self._make_folder(part) / name
+        with path.open("xb") as file:
+            write(file)
+            file.flush()
+            os.fsync(file.fileno())
+        size, digest = manifest.measure_file(path)
+        owner = Owner(user="root", group="root", mode="0600")
+        self.kept[f"{part}/{name}"] = File(bytes=size, sha256=digest, **owner.model_dump())
+        return size
 
     def _make_folder(self, name: str) -> Path:
         folder = self.target / name

@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from corral.backup.synapse import Synapse
+
 BRIDGE: Final = "bridge"
 BRIDGE_TOKENS: Final = "bridge-tokens"
 BRIDGE_SECRETS: Final = ("as-token", "hs-token", "encryption-key")
@@ -77,6 +79,12 @@ class Host:
     def ledger(self) -> str:
         """The URL of the bridge's ledger; empty if it is given as a secret."""
         return str(_read_settings(self.etc / "a2a-bridge/settings.json").get("database", ""))
+
+    @property
+    def synapse(self) -> Synapse | None:
+        """The local Synapse, if backups include it."""
+        settings = _read_settings(self.etc / "corral/synapse.json")
+        return Synapse.model_validate(settings) if settings else None
 
     @property
     def secrets(self) -> list[Path]:

@@ -1,4 +1,4 @@
-"""Dump and restore the bridge's ledger with PostgreSQL's tools, run as the bridge's user.
+"""Dump and restore a database with PostgreSQL's tools, run as the service's user.
 
 Their error output may quote rows, so it is never shown.
 """
@@ -20,7 +20,7 @@ EXISTS: Final = b"already exists"
 EMPTY: Final = b"DROP OWNED BY CURRENT_USER CASCADE;\n"
 STDERR_MAX_BYTES: Final = 65_536
 SERVER_HINT: Final = (
-    "check that PostgreSQL is running and has the bridge's database: systemctl start postgresql"
+    "check that PostgreSQL is running and has the database: systemctl start postgresql"
 )
 
 
@@ -29,17 +29,22 @@ def is_local(address: str) -> bool:
     return bool(address) and urlsplit(address).password is None and "password" not in address
 
 
-def dump(address: str, user: str, file: BinaryIO) -> None:
-    """Write a consistent snapshot while the bridge runs."""
-    argv = ["pg_dump", "--format=custom", "--no-password", f"--dbname={address}"]
+def dump(address: str, user: str, file: BinaryIO, *options: str) -> None:
+    """Write a consistent snapshot while the service runs."""
+    argv = ["pg_dump", "--format=custom", "--no-password", f"--dbname={address}", *options]
     with _start_tool(argv, subprocess.DEVNULL, file, user=user) as done:
         done.wait(TIMEOUT_S)
     if done.returncode:
         raise UnavailableError(f"pg_dump exited with {done.returncode}", hint=SERVER_HINT)
 
 
-def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
-    """Restore in one transaction. Without `replace`, existing tables raise `StorageError`."""
+def restore(
+    address: str, user: str, source: Path, *, replace: bool, extra_sql: bytes = b""
+) -> None:
+    """Restore, and run `extra_sql`, in one transaction.
+
+    Without `replace`, existing tables raise `StorageError`.
+    """
     psql = ["psql", "--no-psqlrc", "--quiet", "--no-password", "--set=ON_ERROR_STOP=1"]
     with (
         source.open("rb") as archive,
@@ -50,14 +55,14 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
         _start_tool(["pg_restore", "--file=-"], archive, subprocess.PIPE) as script,
     ):
         with contextlib.suppress(BrokenPipeError):  # psql exited; its status is checked below
-            _pipe_script(server.stdin, script, replace=replace)
+            _pipe_script(server.stdin, script, extra_sql, replace=replace)
         server.wait(TIMEOUT_S)
         script.kill()
         stderr.seek(0)
         words = stderr.read(STDERR_MAX_BYTES)
     if EXISTS in words and not replace:
         raise StorageError(
-            "the bridge's ledger is not empty",
+            f"the database {urlsplit(address).path.lstrip('/')} is not empty",
             hint="use --replace to overwrite it; its contents will be lost",
         )
     if server.returncode or script.returncode:
@@ -65,14 +70,16 @@ def restore(address: str, user: str, source: Path, *, replace: bool) -> None:
         raise UnavailableError(ended, hint=SERVER_HINT)
 
 
-def _pipe_script(into: Any, script: "subprocess.Popen[bytes]", *, replace: bool) -> None:
+def _pipe_script(
+    into: Any, script: "subprocess.Popen[bytes]", extra_sql: bytes, *, replace: bool
+) -> None:
     """Pipe the script to psql, and commit only if pg_restore produced all of it."""
     with into:
         into.write(b"BEGIN;\n" + (EMPTY if replace else b""))
         source: Any = script.stdout
         shutil.copyfileobj(source, into)
         if script.wait(TIMEOUT_S) == 0:
-            into.write(b"COMMIT;\n")
+            into.write(extra_sql + b"COMMIT;\n")
 
 
 def _user_options(user: str) -> dict[str, Any]:

@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Final
 
 from corral import __version__
-from corral.backup import disk, manifest, postgres
+from corral.backup import disk, manifest, postgres, synapse
 from corral.backup.create import DUMP
 from corral.backup.manifest import File, Manifest
 from corral.backup.paths import BRIDGE, REDIS, Host, Place
+from corral.backup.synapse import Synapse
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
 
 SYSTEMCTL_TIMEOUT_S: Final = 60
@@ -30,22 +31,44 @@ def verify_backup(source: Path, tell: Tell) -> Manifest:
     return contents
 
 
-def restore(host: Host, source: Path, tell: Tell, *, replace: bool = False) -> list[str]:
+def restore(
+    host: Host, source: Path, tell: Tell, *, replace: bool = False, keep_synapse: bool = False
+) -> list[str]:
     """Restore everything and return the commands to run next. A refusal changes nothing."""
     contents = verify_backup(source, tell)
-    restoring = RestoreRun(host, source, tell, contents, replace)
+    server = None if keep_synapse else _match_synapse(host, contents)
+    restoring = RestoreRun(host, source, tell, contents, replace, server)
     restoring.check_preconditions()
     restoring.restore_bridge()
     for name in contents.folders:
         restoring.restore_place(host.places()[name])
-    return next_commands(host)
+    if server:
+        server.restore(source / synapse.PART, replace=replace)
+        tell(f"{synapse.PART}: database, signing key and uploads restored")
+    return next_commands(host, server)
 
 
-def next_commands(host: Host) -> list[str]:
+def next_commands(host: Host, server: Synapse | None = None) -> list[str]:
     """The commands to run after a restore, in order."""
     commands = [f"systemctl restart {' '.join(host.secret_units())}"] if host.secret_units() else []
-    commands.append(f"systemctl start {' '.join(host.services())}")
+    commands.append(f"systemctl start {' '.join(_list_units(host, server))}")
     return [*commands, "corral doctor"]
+
+
+def _list_units(host: Host, server: Synapse | None) -> list[str]:
+    return [*([server.unit] if server else []), *host.services()]
+
+
+def _match_synapse(host: Host, contents: Manifest) -> Synapse | None:
+    """This host's Synapse, if the backup has one. Raises `ConfigError` if they do not fit."""
+    prefix, server = f"{synapse.PART}/", host.synapse
+    stored = {name.removeprefix(prefix) for name in contents.files if name.startswith(prefix)}
+    if stored and (server is None or stored != set(server.file_names)):
+        raise ConfigError(
+            "the backup has a Synapse that this host lacks, or runs on another kind of database",
+            hint="switch to the configuration of the backed-up host first, or use --keep-synapse",
+        )
+    return server if stored else None
 
 
 @dataclass(frozen=True)
@@ -57,6 +80,7 @@ class RestoreRun:
     tell: Tell
     found: Manifest
     replace: bool
+    server: Synapse | None = None
 
     def check_preconditions(self) -> None:
         """Raise if any precondition fails."""
@@ -71,10 +95,12 @@ class RestoreRun:
             disk.ids_of(owner)
         for file in self.found.files.values():
             disk.ids_of(file)
-        if running := running_units(self.host.services()):
+        if running := running_units(_list_units(self.host, self.server)):
             names = " ".join(running)
             raise UsageError(f"{names}: still running", hint=f"systemctl stop {names}")
         there = [place.folder for name in self.found.folders if _has_state(place := places[name])]
+        if self.server and self.server.has_state():
+            there.append(self.server.signing_key.parent)
         if there and not self.replace:
             raise StorageError(
                 f"state already exists in {', '.join(map(str, there))}",
@@ -88,7 +114,13 @@ class RestoreRun:
     def restore_bridge(self) -> None:
         if self._has_ledger:
             dump = self.source / BRIDGE / DUMP
-            postgres.restore(self.host.ledger, self.host.bridge_user, dump, replace=self.replace)
+            postgres.restore(
+                self.host.ledger,
+                self.host.bridge_user,
+                dump,
+                replace=self.replace,
+                extra_sql=synapse.OUTDATE_DEVICES if self.server else b"",
+            )
             self.tell(f"{BRIDGE}: ledger restored")
 
     def restore_place(self, place: Place) -> None:

@@ -196,7 +196,7 @@ def test_a_ledger_that_is_not_empty_is_told_from_a_database_that_is_away(house: 
     house.backup()
     lose(house)
     house.program("psql", "#!/bin/sh\necho 'relation \"jobs\" already exists' >&2; exit 3\n")
-    with pytest.raises(StorageError, match="ledger is not empty"):
+    with pytest.raises(StorageError, match="database a2a-bridge is not empty"):
         house.restore()
     house.program("psql", "#!/bin/sh\necho 'secret words' >&2; exit 2\n")
     with pytest.raises(UnavailableError, match=r"^psql exited with 2.*systemctl start") as raised:
