@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 import click
 
 from corral import __version__
-from corral.bridge.cli import card, encryption, jobs
+from corral.bridge.cli import card, encryption, jobs, users
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     return findings.show(output, asyncio.run(diagnose(_load_settings(), rooms)))
 
 
-for _command in (*jobs.COMMANDS, card.card, encryption.reset_encryption):
+for _command in (*jobs.COMMANDS, card.card, encryption.reset_encryption, users.create_users):
     cli.add_command(_command)
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, TypeVar
 
 from corral.bridge.ledger.conversations import Conversations
 from corral.bridge.matrix.client import MatrixRooms
-from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.directory import DECLARED_CHAT, Room, RoomDirectory
 from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.ports import AuthFailed, Forbidden, Limited, Problem, TooLarge, Unreachable
 from corral.core import logs
@@ -50,6 +50,11 @@ class Lookups:
         return await self._fetch(
             room_id, "predecessor", lambda: self.directory.predecessor(ghost, room_id)
         )
+
+    async def is_declared_chat(self, ghost: str, room_id: str) -> bool:
+        """Whether `create-users` made the room."""
+        request = partial(self._client.state, ghost, room_id, "m.room.create")
+        return DECLARED_CHAT in (await self._fetch(room_id, "create", request) or {})
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any]:
         """Return an event; empty if the ghost cannot read it."""

@@ -44,7 +44,10 @@ class RoomChanges:
                 *encrypted,
                 _make_notice(NoticeKind.MOVED, room_id, ghost, context_key=old_room),
             ]
-        kind = NoticeKind.WELCOME if self.rules.welcome and not encrypted else NoticeKind.JOINED
+        # A declared user has no device yet, and could never decrypt a welcome.
+        declared = before is None and await self.lookups.is_declared_chat(ghost, room_id)
+        welcome = self.rules.welcome and not encrypted and not declared
+        kind = NoticeKind.WELCOME if welcome else NoticeKind.JOINED
         return [*encrypted, _make_notice(kind, room_id, ghost)]
 
     async def _on_encryption(self, room_id: str) -> list[RoomNotice]:

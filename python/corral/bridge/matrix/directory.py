@@ -18,6 +18,7 @@ if TYPE_CHECKING:  # mautrix is slow to import
 ROOMS_MAX: Final = 10_000
 MAX_AGE_S: Final = 600.0  # bounds the effect of a state event that was never delivered
 DIRECT_MEMBERS: Final = 2
+DECLARED_CHAT: Final = "corral.declared_chat"  # a key in the room's creation event
 
 
 @dataclass(slots=True)

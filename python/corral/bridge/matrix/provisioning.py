@@ -1,0 +1,218 @@
+"""Create declared users on Synapse, each with a direct chat with every agent that they may use.
+
+Only the homeserver holds state, and each step first checks what exists. So a run that was killed,
+or that follows a restore, can simply be repeated.
+"""
+
+import asyncio
+import hmac
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote
+
+from aiohttp import ClientSession, ClientTimeout
+from mautrix.api import Method
+from mautrix.errors import MatrixConnectionError
+from pydantic import BaseModel, ConfigDict
+
+from corral.bridge.matrix.api import Api, HomeserverError
+from corral.bridge.matrix.directory import DECLARED_CHAT
+from corral.bridge.matrix.fields import as_dict, as_list
+from corral.bridge.settings import BridgeSettings
+from corral.core.backoff import Backoff
+from corral.core.errors import ConfigError, UnavailableError
+from corral.core.files import read_secret
+
+CLIENT: Final = "_matrix/client/v3"
+REGISTER: Final = "_synapse/admin/v1/register"
+RETRY_DELAY_MAX_S: Final = 15.0
+TOPIC: Final = "A direct chat with an agent. Just write to it; !help lists the commands."
+ENCRYPTION: Final = {"type": "m.room.encryption", "content": {"algorithm": "m.megolm.v1.aes-sha2"}}
+
+Members = dict[str, str]  # membership by user id
+
+
+class DeclaredUser(BaseModel):
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    password_file: Path
+    admin: bool = False
+
+
+class DeclaredUsers(BaseModel):
+    """The file that `a2a-bridge create-users` reads. `users` is keyed by localpart."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    registration_secret_file: Path
+    users: dict[str, DeclaredUser]
+
+
+async def create_users(
+    settings: BridgeSettings, declared: DeclaredUsers, timeout_s: float
+) -> list[str]:
+    """Return a line for each change. A restarting homeserver is retried for `timeout_s`."""
+    deadline_s, backoff = time.monotonic() + timeout_s, Backoff(0.5, RETRY_DELAY_MAX_S)
+    async with ClientSession(timeout=ClientTimeout(total=settings.request_timeout_s)) as session:
+        provisioner = _Provisioner(settings, declared, session)
+        while True:
+            try:
+                await provisioner.run()
+            except (HomeserverError, MatrixConnectionError, TimeoutError) as error:
+                if time.monotonic() >= deadline_s:
+                    raise UnavailableError(
+                        f"could not create the users on {settings.homeserver_url}: {error!r}",
+                        hint="run a2a-bridge doctor",
+                    ) from None
+                await asyncio.sleep(backoff.next_s())
+            else:
+                return provisioner.changes
+
+
+@dataclass
+class _Provisioner:
+    settings: BridgeSettings
+    declared: DeclaredUsers
+    session: ClientSession
+    changes: list[str] = field(default_factory=list)
+    tokens: dict[str, str] = field(default_factory=dict)  # open logins, by user id
+
+    async def run(self) -> None:
+        """A user who cannot be created does not hold up the others."""
+        rooms = {agent: await self._list_rooms(agent) for agent in self.settings.agents}
+        errors = []
+        for localpart, user in self.declared.users.items():
+            try:
+                await self._provision(localpart, user, rooms)
+            except ConfigError as error:
+                errors.append(f"{localpart}: {error}")
+        if errors:
+            raise ConfigError("; ".join(errors))
+
+    async def _provision(
+        self, localpart: str, user: DeclaredUser, rooms: dict[str, dict[str, Members]]
+    ) -> None:
+        user_id = self._user_id(localpart)
+        exists = user.password_file.exists()
+        password = read_secret(user.password_file, allow_empty=True) if exists else ""
+        if await self._get_or_none(f"{CLIENT}/profile/{quote(user_id, safe='')}") is None:
+            await self._register(localpart, password, admin=user.admin)
+
+        invitations = {}
+        for agent in self._usable_agents(user_id):
+            ghost = self._ghost_id(agent)
+            chats = {id_: m for id_, m in rooms[agent].items() if m.keys() == {ghost, user_id}}
+            if not chats:
+                invitations[await self._create_chat(ghost, user_id)] = ghost
+            invitations |= {id_: ghost for id_, m in chats.items() if m[user_id] == "invite"}
+
+        if invitations and user_id not in self.tokens and password:
+            await self._log_in(user_id, password)
+        # Without a login, the user accepts the invitations in a client.
+        if token := self.tokens.get(user_id):
+            await self._accept(user_id, token, invitations)
+            await self._request(Method.POST, f"{CLIENT}/logout", {}, token=token)
+            del self.tokens[user_id]
+
+    def _usable_agents(self, user_id: str) -> list[str]:
+        """An agent that is limited to listed rooms cannot be used in a new one."""
+        policy, new_room = self.settings.intake_policy(), f"!new:{self.settings.server_name}"
+        if policy.unwelcome(user_id, new_room):
+            return []
+        agents = self.settings.agents
+        return [agent for agent in agents if not policy.access_refusal(user_id, new_room, agent)]
+
+    async def _register(self, localpart: str, password: str, *, admin: bool) -> None:
+        if not password:
+            raise ConfigError("the password file is missing or empty")
+        nonce = (await self._request(Method.GET, REGISTER))["nonce"]
+        signed = "\0".join((nonce, localpart, password, "admin" if admin else "notadmin"))
+        secret = read_secret(self.declared.registration_secret_file)
+        body = {"nonce": nonce, "username": localpart, "password": password, "admin": admin}
+        body["mac"] = hmac.new(secret.encode(), signed.encode(), "sha1").hexdigest()
+        try:
+            login = await self._request(Method.POST, REGISTER, body)
+        except HomeserverError as error:
+            if error.errcode == "M_USER_IN_USE":  # a deactivated user has no profile
+                return
+            if error.http_status in (400, 403) and "nonce" not in error.said:
+                raise ConfigError(f"Synapse refused the registration: {error.said}") from None
+            raise
+        self.tokens[login["user_id"]] = login["access_token"]
+        self.changes.append(f"created {login['user_id']}")
+
+    async def _log_in(self, user_id: str, password: str) -> None:
+        identifier = {"type": "m.id.user", "user": user_id}
+        body = {"type": "m.login.password", "identifier": identifier, "password": password}
+        try:
+            login = await self._request(Method.POST, f"{CLIENT}/login", body)
+        except HomeserverError as error:
+            if error.http_status >= 500:
+                raise
+        else:
+            self.tokens[user_id] = login["access_token"]
+
+    async def _list_rooms(self, agent: str) -> dict[str, Members]:
+        """Former members count, so that a user who left a chat is not invited again."""
+        ghost, rooms = self._ghost_id(agent), {}
+        joined = await self._request(Method.GET, f"{CLIENT}/joined_rooms", ghost=ghost)
+        for room_id in as_list(joined.get("joined_rooms")):
+            path = f"{CLIENT}/rooms/{quote(room_id, safe='')}/members"
+            events = as_list((await self._request(Method.GET, path, ghost=ghost)).get("chunk"))
+            rooms[room_id] = {e["state_key"]: e["content"]["membership"] for e in events}
+        return rooms
+
+    async def _create_chat(self, ghost: str, user_id: str) -> str:
+        body = {
+            "preset": "trusted_private_chat",
+            "is_direct": True,
+            "invite": [user_id],
+            "topic": TOPIC,
+            "creation_content": {DECLARED_CHAT: True},
+            "initial_state": [ENCRYPTION] if self.settings.encryption else [],
+        }
+        room = await self._request(Method.POST, f"{CLIENT}/createRoom", body, ghost=ghost)
+        self.changes.append(f"created a chat of {user_id} with {ghost}")
+        return str(room["room_id"])
+
+    async def _accept(self, user_id: str, token: str, invitations: dict[str, str]) -> None:
+        """Mark the rooms as direct first: a repeated run finds only open invitations."""
+        path = f"{CLIENT}/user/{quote(user_id, safe='')}/account_data/m.direct"
+        direct = as_dict(await self._get_or_none(path, token))
+        for room_id, ghost in invitations.items():
+            direct[ghost] = list(dict.fromkeys([*as_list(direct.get(ghost)), room_id]))
+        await self._request(Method.PUT, path, direct, token=token)
+        for room_id in invitations:
+            path = f"{CLIENT}/rooms/{quote(room_id, safe='')}/join"
+            await self._request(Method.POST, path, {}, token=token)
+
+    def _user_id(self, localpart: str) -> str:
+        return f"@{localpart}:{self.settings.server_name}"
+
+    def _ghost_id(self, agent: str) -> str:
+        return self._user_id(self.settings.localpart(agent))
+
+    async def _get_or_none(self, path: str, token: str = "") -> dict[str, Any] | None:
+        try:
+            return await self._request(Method.GET, path, token=token)
+        except HomeserverError as error:
+            if error.http_status != 404:
+                raise
+            return None
+
+    async def _request(
+        self,
+        method: Method,
+        path: str,
+        body: dict[str, Any] | None = None,
+        *,
+        token: str = "",
+        ghost: str = "",
+    ) -> dict[str, Any]:
+        """Send a request with a user's token, or else as the appservice or one of its ghosts."""
+        token = token or self.settings.as_token.get_secret_value()
+        identity = {"user_id": ghost} if ghost else {}
+        api = Api(self.settings.homeserver_url, token, self.session, identity)
+        return as_dict(await api.request(method, path, body))
