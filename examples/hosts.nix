@@ -7,6 +7,7 @@
   external-redis = ./external-redis.nix;
   renamed-namespace = ./renamed-namespace.nix;
   secrets-as-files = ./secrets-as-files.nix;
+  signal = ./signal.nix;
   single-host = ./single-host.nix;
   terminals = ./terminals.nix;
   two-hosts-agents = ./two-hosts/agents.nix;

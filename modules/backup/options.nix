@@ -15,11 +15,15 @@ let
   ++ optional (!lib.hasPrefix "/var/lib/cowboy/" cowboy.secrets.directory) cowboy.secrets.directory
   ++ optional (cowboy.redis.external.url == null) "/var/lib/redis-cowboy";
 
+  inherit (services.matrix-synapse) dataDir;
+  media = services.matrix-synapse.settings.media_store_path;
+  ofSynapse = [ dataDir ] ++ optional (!lib.hasPrefix "${dataDir}/" media) media;
+
   ofBridge = [
     bridge.state
   ]
-  ++ optional services.a2a-bridge.database.createLocally services.postgresql.dataDir
-  ++ optional services.matrix-synapse.enable services.matrix-synapse.dataDir;
+  ++ optional services.postgresql.enable services.postgresql.dataDir
+  ++ lib.optionals services.matrix-synapse.enable ofSynapse;
 in
 {
   options.services.corral = {
@@ -46,6 +50,16 @@ in
         example = 30;
         description = "Number of backups to keep. Older ones are deleted after a verified backup.";
       };
+      includeSynapse = mkOption {
+        type = types.bool;
+        default = services.corral.public.enable;
+        defaultText = lib.literalExpression "config.services.corral.public.enable";
+        example = true;
+        description = ''
+          Whether `corral backup` includes the local Synapse's database, signing key and uploads.
+          Each backup holds a full copy of them.
+        '';
+      };
     };
 
     persistentDirectories = mkOption {
@@ -62,6 +76,7 @@ in
         gateway.tokens
       ]
       ++ optional (services.tamq.users != { }) "/var/lib/tamq"
+      ++ optional services.corral.public.enable "/var/lib/acme"
       ++ optional services.corral.backup.enable services.corral.backup.directory;
       defaultText = lib.literalMD "the state directories of the enabled services";
       description = "Directories that must survive a reboot, for hosts with an ephemeral root.";

@@ -129,9 +129,24 @@ SOPS_STUB = """{ outputs = _: { nixosModules.sops = { lib, ... }: {
 }; }; }"""
 
 
+MACHINE = """{
+  services.openssh.enable = true;
+  services.postgresql.settings.listen_addresses = "192.0.2.7";
+  boot.loader.grub.device = "/dev/sdb";
+  fileSystems."/" = { device = "/dev/sdb1"; fsType = "xfs"; };
+  networking.hostName = "mine";
+  system.stateVersion = "25.05";
+}"""
+EXTENDED = """host: let c = host.config; in builtins.seq c.system.build.toplevel.drvPath [
+  c.services.openssh.enable c.services.postgresql.settings.listen_addresses c.networking.hostName
+  c.services.corral.public.enable c.services.a2a-bridge.encryption.enable (host.pkgs ? tamq)
+  c.services.a2a-bridge.settings.merge_messages c.services.a2a-bridge.settings.order
+]"""
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("template", ["default", "hosted-model"])
-def test_a_template_gives_a_host_with_encryption_and_the_overlay(pristine, tmp_path, template):
+def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path, template):
     new, sops, store = (tmp_path / name for name in ("new", "sops", "store"))
     new.mkdir()
     sops.mkdir()
@@ -139,16 +154,20 @@ def test_a_template_gives_a_host_with_encryption_and_the_overlay(pristine, tmp_p
     # `nix flake init` cannot read from a relocated store, so this one has its own store directory.
     own = f"local?store={tmp_path}/own/store&state={tmp_path}/own/state&log={tmp_path}/own/log"
     flake.run(new, store, "init", "--store", own, "--template", f"path:{pristine}#{template}")
-    found = flake.run(
-        *(new, store, "--json", "path:.#nixosConfigurations.corral", *flake.WITH_SHIM),
-        *("--override-input", "corral", f"path:{pristine}"),
-        *("--override-input", "sops-nix", f"path:{sops}"),
-        "--apply",
-        """host: builtins.seq host.config.system.build.toplevel.drvPath
-          [ host.config.services.a2a-bridge.encryption.enable (host.pkgs ? tamq) ]""",
-        command="eval",
-    )
-    assert json.loads(found) == [True, True]
+
+    def evaluate():
+        return flake.run(
+            *(new, store, "--json", "path:.#nixosConfigurations.corral", *flake.WITH_SHIM),
+            *("--override-input", "corral", f"path:{pristine}"),
+            *("--override-input", "sops-nix", f"path:{sops}"),
+            *("--apply", EXTENDED),
+            command="eval",
+        )
+
+    with pytest.raises(nix.NixError, match=r"configuration\.nix is missing"):
+        evaluate()
+    (new / "configuration.nix").write_text(MACHINE)
+    assert json.loads(evaluate()) == [True, "192.0.2.7", "mine", *[True] * 4, "conversation"]
 
 
 def test_packaged_wheels_are_the_pinned_ones():

@@ -7,15 +7,14 @@
 }:
 {
   sops = {
+    age.keyFile = lib.mkDefault "/var/lib/sops-nix/key.txt";
     # Create this file with sops, with an entry `anthropic-key`. To keep it in the flake instead,
     # set ./secrets.yaml here and remove validateSopsFiles.
-    defaultSopsFile = "/var/lib/sops-nix/secrets.yaml";
-    validateSopsFiles = false;
-    age.keyFile = "/var/lib/sops-nix/key.txt";
-    secrets.anthropic-key = { };
+    secrets.anthropic-key.sopsFile = "/var/lib/sops-nix/secrets.yaml";
+    validateSopsFiles = lib.mkDefault false;
   };
 
-  nixpkgs.config.allowUnfreePredicate = package: lib.hasPrefix "claude-" (lib.getName package);
+  nixpkgs.config.allowUnfreePackages = [ "claude-code" ];
 
   services.cowboy.agents.claude = {
     runner = {

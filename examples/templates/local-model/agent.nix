@@ -2,7 +2,12 @@
 { config, ... }:
 let
   model = "llama3.2:3b";
-  inherit (config.services.ollama) port;
+  inherit (config.services.ollama) host port;
+  servesLoopback = builtins.elem host [
+    "0.0.0.0"
+    "[::]"
+    "localhost"
+  ];
 in
 {
   services.ollama = {
@@ -11,7 +16,10 @@ in
   };
 
   services.cowboy = {
-    hostServices.ollama = { inherit port; };
+    hostServices.ollama = {
+      inherit port;
+      address = if servesLoopback then "127.0.0.1" else host;
+    };
 
     agents.chat = {
       runner = {

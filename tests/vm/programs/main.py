@@ -11,6 +11,7 @@ On a machine with a bridge, outside of any namespace:
 
     mention   mentions the agent in rooms, ends when every mention has its end
     say       a new user mentions an agent in a room, and sees what comes back
+    phone     a Matrix client on any machine; see phone.py
     rooms     reconciles what was mentioned, answered and done
     chain     the same where bridge, gateway and cowboy are on the way (daemon stopped)
     export    notes for it what is known where gateway and cowboy are, when that is elsewhere
@@ -64,6 +65,9 @@ def parser() -> argparse.ArgumentParser:
     say.add_argument("text")
     say.add_argument("--agent", default="", help="default: the first that is in rooms")
     say.add_argument("--timeout", type=float, default=300.0, help="seconds")
+    phone = commands.add_parser("phone")
+    for name in ("user_id", "password", "socket"):
+        phone.add_argument(name)
     commands.add_parser("rooms")
     chain = commands.add_parser("chain")
     chain.add_argument("--agent", default="scout")
@@ -135,6 +139,12 @@ def _say(chosen: argparse.Namespace) -> int:
     return say.run(chosen.agent, chosen.text, chosen.timeout)
 
 
+def _phone(chosen: argparse.Namespace) -> int:
+    from tests.vm.programs import phone
+
+    return phone.run(chosen.user_id, chosen.password, chosen.socket)
+
+
 def _rooms(_: argparse.Namespace) -> int:
     from tests.vm.programs import mentions
 
@@ -191,6 +201,7 @@ COMMANDS: dict[str, Callable[[argparse.Namespace], int]] = {
     "ledger": _ledger,
     "left": _left,
     "mention": _mention,
+    "phone": _phone,
     "plant": _plant,
     "release": _release,
     "rooms": _rooms,

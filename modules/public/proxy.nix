@@ -1,0 +1,107 @@
+# nginx in front of Synapse, and the web client. Other modules can add locations to either host.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  inherit (config.services) nginx;
+  inherit (config.services.matrix-synapse) settings;
+  cfg = config.services.corral.public;
+  synapse = import ../common/synapse.nix { inherit lib config; };
+
+  tls = {
+    enableACME = lib.mkDefault true;
+    forceSSL = lib.mkDefault true;
+  };
+
+  prefixes = [
+    "/.well-known/matrix/client"
+    "/_matrix/client/"
+    "/_matrix/media/"
+    "/_matrix/static/"
+    "/_synapse/client/"
+  ]
+  ++ lib.optionals cfg.federation.enable [
+    "/_matrix/federation/"
+    "/_matrix/key/"
+  ];
+
+  # nginx picks a location by the normalised path, but forwards the original one, so that is checked
+  # too. Synapse rate-limits logins by the first forwarded address, so a client's own header is
+  # dropped. Old clients put their token into the URL, so there is no access log.
+  forward = prefix: {
+    proxyPass = synapse.url;
+    recommendedProxySettings = false;
+    extraConfig = ''
+      if ($request_uri !~ "^${lib.escapeRegex prefix}") { return 404; }
+      proxy_set_header Host $host;
+      proxy_set_header X-Forwarded-For $remote_addr;
+      proxy_set_header X-Forwarded-Proto $scheme;
+      proxy_http_version 1.1;
+      proxy_read_timeout 10m;
+      client_max_body_size ${settings.max_upload_size};
+      access_log off;
+    '';
+  };
+
+  homeserver.locations =
+    lib.genAttrs prefixes forward
+    // {
+      "= /" = lib.mkIf cfg.webClient.enable {
+        return = lib.mkDefault "302 https://${cfg.webClient.domain}/";
+      };
+      "= /.well-known/matrix/server" = lib.mkIf cfg.federation.enable {
+        return = "200 '${builtins.toJSON { "m.server" = "${cfg.domain}:443"; }}'";
+        extraConfig = "default_type application/json;";
+      };
+    }
+    // lib.genAttrs [ "/_matrix/" "/_synapse/" ] (_: {
+      return = "404 '${
+        builtins.toJSON {
+          errcode = "M_UNRECOGNIZED";
+          error = "Unrecognized request";
+        }
+      }'";
+      extraConfig = "default_type application/json;";
+    });
+
+  clientSettings = lib.recursiveUpdate {
+    default_server_config."m.homeserver" = {
+      base_url = settings.public_baseurl;
+      inherit (settings) server_name;
+    };
+    disable_custom_urls = true;
+    disable_guests = true;
+    setting_defaults."UIFeature.registration" = cfg.registration.enable;
+  } cfg.webClient.settings;
+
+  webClient = {
+    root = cfg.webClient.package;
+    locations."= /config.json".alias = pkgs.writeText "config.json" (
+      builtins.toJSON clientSettings
+    );
+    extraConfig = ''
+      add_header Cache-Control no-cache;
+      add_header Content-Security-Policy "frame-ancestors 'self'";
+      add_header X-Content-Type-Options nosniff;
+    '';
+  };
+in
+{
+  config = lib.mkIf cfg.enable {
+    services.nginx = {
+      enable = true;
+      virtualHosts = lib.mkMerge [
+        { ${cfg.domain} = tls // homeserver; }
+        (lib.mkIf cfg.webClient.enable { ${cfg.webClient.domain} = tls // webClient; })
+      ];
+    };
+
+    networking.firewall.allowedTCPPorts = lib.mkIf cfg.openFirewall [
+      nginx.defaultHTTPListenPort
+      nginx.defaultSSLListenPort
+    ];
+  };
+}

@@ -1,0 +1,70 @@
+# The unit that creates the declared users and their direct chats.
+{
+  config,
+  lib,
+  pkgs,
+  ...
+}:
+let
+  inherit (config.services) a2a-bridge matrix-synapse;
+  cfg = config.services.corral.public;
+  bridge = import ../bridge/derived.nix { inherit lib config; };
+
+  credential = name: "/run/credentials/corral-users.service/${name}";
+  names = lib.attrNames cfg.users;
+
+  usersFile = pkgs.writeText "corral-users.json" (
+    builtins.toJSON {
+      registration_secret_file = credential "registration-secret";
+      users = lib.mapAttrs (name: user: {
+        inherit (user) admin;
+        password_file = credential "password-${name}";
+      }) cfg.users;
+    }
+  );
+in
+{
+  config = lib.mkIf (cfg.enable && cfg.users != { } && a2a-bridge.enable) {
+    # Synapse generates this file.
+    services.matrix-synapse.settings.registration_shared_secret_path =
+      lib.mkDefault "${matrix-synapse.dataDir}/registration-secret";
+
+    systemd.services.corral-users = {
+      description = "Create the declared Matrix users and their direct chats";
+      wantedBy = [ "multi-user.target" ];
+      after = [
+        "a2a-bridge.service"
+        "matrix-synapse.service"
+      ];
+      restartTriggers = [ config.environment.etc."a2a-bridge/settings.json".source ];
+      startLimitIntervalSec = 0;
+      # Of the bridge's secrets, it needs only the appservice token.
+      environment = {
+        BRIDGE_CONFIG = "/etc/a2a-bridge/settings.json";
+        BRIDGE_DATABASE = "postgresql:///not-the-database";
+        BRIDGE_ENCRYPTION_KEY = "not-the-encryption-key-of-the-bridge";
+        BRIDGE_HS_TOKEN = "not-the-token-of-the-homeserver";
+      };
+      serviceConfig = import ../common/strict.nix // {
+        Type = "oneshot";
+        RemainAfterExit = true;
+        Restart = "on-failure";
+        RestartSec = "30s";
+        ExecStart = "${lib.getExe' a2a-bridge.package "a2a-bridge"} create-users ${usersFile}";
+        DynamicUser = true;
+        LoadCredential = [
+          "as-token:${bridge.tokenFile "as-token"}"
+          "registration-secret:${matrix-synapse.settings.registration_shared_secret_path}"
+        ]
+        ++ map (name: "password-${name}:${cfg.users.${name}.passwordFile}") names;
+        # A blank fallback, so that a password file can be deleted once its user exists.
+        SetCredential = map (name: "password-${name}:\\n") names;
+        RestrictAddressFamilies = [
+          "AF_INET"
+          "AF_INET6"
+          "AF_UNIX"
+        ];
+      };
+    };
+  };
+}
