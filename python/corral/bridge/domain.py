@@ -47,7 +47,7 @@ POLL_JITTER: Final = 0.1  # shortens a delay by up to this fraction
 AUTH_BUDGET_S: Final = 3600.0
 # Time limit for a room that refuses events while others work. Homeserver outages do not count.
 DELIVERY_BUDGET_S: Final = 24 * 3600.0
-SEARCH_AFTER_S: Final = 12 * 3600.0  # past this age, search the room before resending an event
+SEARCH_AFTER_S: Final = 12 * 3600.0  # unused; releases 0.1 and 0.2 export it
 LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
 

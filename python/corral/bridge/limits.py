@@ -98,6 +98,36 @@ EVERYBODY: Final = AllowList()
 REFUSAL_RATE: Final = Rate(6, 20)  # notices to one unauthorised sender
 
 
+@dataclass
+class BridgedUsers:
+    """Keeps out people on bridged networks, who are local users, unless a list names them."""
+
+    server_name: str
+    names: AllowList | None  # users who are remote in every room
+    listed: dict[str, AllowList]  # by agent; `@*:server_name` lists nobody
+    _remote: OrderedDict[tuple[str, str], None] = field(default_factory=OrderedDict)
+
+    def is_doubtful(self, sender: str) -> bool:
+        """Whether it takes the room's state to tell if the sender is remote."""
+        localpart, _, server = sender.partition(":")
+        return "_" in localpart and server == self.server_name and not self._is_named(sender)
+
+    def record(self, sender: str, room_id: str, *, remote: bool) -> None:
+        self._remote.pop((sender, room_id), None)
+        if remote:
+            self._remote[sender, room_id] = None
+            if len(self._remote) > KEYS_MAX:
+                self._remote.popitem(last=False)
+
+    def excludes(self, sender: str, room_id: str, ghost: str) -> bool:
+        remote = self._is_named(sender) or (sender, room_id) in self._remote
+        return remote and not (ghost in self.listed and self.listed[ghost].allows(sender))
+
+    def _is_named(self, sender: str) -> bool:
+        is_local = sender.partition(":")[2] == self.server_name
+        return is_local and self.names is not None and self.names.allows(sender)
+
+
 @dataclass(frozen=True)
 class RoomRules:
     """Settings that apply to conversations in every room."""
@@ -140,6 +170,7 @@ class Policy:
     agent_rooms: dict[str, AllowList] = field(default_factory=dict)
     agent_inviters: dict[str, AllowList] = field(default_factory=dict)
     default_inviters: AllowList = EVERYBODY  # for agents without an entry in `agent_inviters`
+    bridged: BridgedUsers | None = None  # None: they count as local users
 
     def __post_init__(self) -> None:
         self._by_sender = Buckets(self.sender_rate, self.keys_max)
@@ -171,6 +202,8 @@ class Policy:
     def access_refusal(self, sender: str, room_id: str, ghost: str) -> Reason | None:
         """Return why the sender may not use this agent in this room, or None."""
         if not self.agent_senders.get(ghost, EVERYBODY).allows(sender):
+            return Reason.SENDER_NOT_ALLOWED
+        if self.bridged and self.bridged.excludes(sender, room_id, ghost):
             return Reason.SENDER_NOT_ALLOWED
         if not self.agent_rooms.get(ghost, EVERYBODY).allows(room_id):
             return Reason.ROOM_NOT_ALLOWED

@@ -87,6 +87,8 @@ def rooms_options(settings: BridgeSettings) -> RoomsOptions:
         timeout_s=settings.request_timeout_s,
         avatars={key: agent.avatar for key, agent in settings.agents.items() if agent.avatar},
         join_on_demand=False,
+        sender_localpart=settings.sender_localpart,
+        catch_up_age_max_s=settings.catch_up_age_max_s,
     )
 
 
@@ -177,10 +179,10 @@ class Bridge:
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
-        self._open_by_default = False
+        self._open_by_default = self._admits_bridged = False
         self._users = users(settings)
         self._directory: RoomDirectory | None = None
-        self._ghost_failing = False
+        self._rejected_ghosts: set[str] = set()
 
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT, then drain."""
@@ -269,7 +271,9 @@ class Bridge:
     ) -> tuple[server.Intake, list[Loop]]:
         """Build the intake and the background loops that belong to it."""
         settings, store = self.settings, conversations.Conversations(ledger)
-        policy = settings.intake_policy(open_by_default=self._open_by_default)
+        policy = settings.intake_policy(
+            open_by_default=self._open_by_default, admits_bridged=self._admits_bridged
+        )
         profiles = {
             key: AgentProfile(rooms.user_id(key), agent.display_name or key, agent.description)
             for key, agent in settings.agents.items()
@@ -310,6 +314,10 @@ class Bridge:
             invited=joining.enqueue,
         )
         intake.heard = catch_up.record_delivered
+        intake.warnings = lambda: [
+            *(["catch_up_failing"] if catch_up.is_failing else []),
+            *(["join_failing"] if joining.failing else []),
+        ]
         active = self.replica.active
         loops: list[Loop] = [joining.run, catch_up.run, lambda: notices.run(active)]
         loops += [lambda: self._ping(rooms), lambda: self._prepare_ghosts(rooms)]
@@ -365,6 +373,9 @@ class Bridge:
                         self._open_by_default = await database.fetchval(
                             conversations.SQL["open_by_default"]
                         )
+                        self._admits_bridged = await database.fetchval(
+                            conversations.SQL["admits_bridged"]
+                        )
                 await check_sessions(self.target)
                 return
             except LedgerError as error:
@@ -394,7 +405,7 @@ class Bridge:
         backoff = Backoff(0.2, 30.0)
         while not isinstance(response := await rooms.ping(new_uuid()), Pinged):
             code = _error_code(response)
-            if code in UNSUPPORTED and isinstance(await rooms.whoami(), str):
+            if code in UNSUPPORTED and await rooms.is_available():
                 _log.info("the homeserver has no appservice ping")
                 return
             _log.warning("appservice ping failed; retrying", code=code)
@@ -404,15 +415,25 @@ class Bridge:
     async def _prepare_ghosts(self, rooms: MatrixRooms) -> None:
         """Create the ghosts before anyone invites them. A rejected ghost turns readiness off."""
         await self.replica.active.wait()
-        backoff = Backoff(0.2, 30.0)
-        for ghost in rooms.options.ghosts:
-            while problem := await rooms.prepare(ghost):
-                self._ghost_failing = isinstance(problem, Forbidden)
-                _log.warning("ghost not ready", ghost=ghost, code=_error_code(problem))
-                await asyncio.sleep(backoff.next_s())
-            self._ghost_failing = False
-            if problem := await rooms.set_avatar(ghost):
-                _log.warning("could not set the avatar", ghost=ghost, code=_error_code(problem))
+        await rooms.whoami()  # which registers the bridge's own user where that is needed
+        backoff, waiting = Backoff(0.2, 30.0), list(rooms.options.ghosts)
+        while True:
+            waiting = [ghost for ghost in waiting if not await self._prepare_ghost(rooms, ghost)]
+            if not waiting:
+                return
+            await asyncio.sleep(backoff.next_s())
+
+    async def _prepare_ghost(self, rooms: MatrixRooms, ghost: str) -> bool:
+        problem = await rooms.prepare(ghost)
+        self._rejected_ghosts.discard(ghost)
+        if problem:
+            if isinstance(problem, Forbidden):
+                self._rejected_ghosts.add(ghost)
+            _log.warning("ghost not ready", ghost=ghost, code=_error_code(problem))
+            return False
+        if problem := await rooms.set_avatar(ghost):
+            _log.warning("could not set the avatar", ghost=ghost, code=_error_code(problem))
+        return True
 
     async def _feed_watchdog(self) -> None:
         interval_s = self.notifier.watchdog_interval_s
@@ -433,7 +454,7 @@ class Bridge:
             return "database_read_only"
         if self.settings.takes_transactions and not self.replica.active.is_set():
             return "another_replica_takes_transactions"
-        if self._ghost_failing:
+        if self._rejected_ghosts:
             return "ghost_not_ready"
         if not coordinator.session.may_claim:
             return "worker_session_lost"

@@ -11,9 +11,11 @@ from pydantic_settings import SettingsConfigDict
 
 from corral.bridge import domain
 from corral.bridge.libpq_url import parse_url
-from corral.bridge.limits import AllowList, Policy, Rate, RoomRules
+from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
 from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
+
+NETWORKS = ("discord", "gmessages", "meta", "signal", "slack", "telegram", "whatsapp")
 
 
 class AgentSettings(BaseModel):
@@ -218,6 +220,16 @@ class BridgeSettings(ServiceSettings):
         description="Users who may invite agents. Unset: users of `server_name`, and those whom "
         "`allowed_senders` lists. Set to an empty list: everybody.",
     )
+    exclude_bridged_users: bool | None = Field(
+        default=None,
+        description="People on bridged networks need their own entry in `allowed_senders`; "
+        "`@*:server_name` is not enough. Unset: yes, unless release 0.1 or 0.2 created the ledger.",
+    )
+    bridged_users: tuple[str, ...] = Field(
+        default=tuple(f"@{network}_*" for network in NETWORKS),
+        description="Local users who stand for people on bridged networks, in addition to those "
+        "that a room's `m.bridge` state reveals.",
+    )
 
     encryption: bool = Field(default=False, description="Read and reply in encrypted rooms.")
     encryption_key: SecretStr | None = Field(
@@ -304,7 +316,9 @@ class BridgeSettings(ServiceSettings):
         names = "allowed_senders", "allowed_inviters"
         return [name for name in names if name not in self.model_fields_set]
 
-    def intake_policy(self, *, open_by_default: bool = False) -> Policy:
+    def intake_policy(
+        self, *, open_by_default: bool = False, admits_bridged: bool = False
+    ) -> Policy:
         """`open_by_default`: unset lists allow everybody, as on a ledger of the first release."""
         restricted = [] if open_by_default else self.unset_access
         local, agents = f"@*:{self.server_name}", self.agents.items()
@@ -322,7 +336,22 @@ class BridgeSettings(ServiceSettings):
                 key: AllowList(agent.allowed_inviters or inviters) for key, agent in agents
             },
             default_inviters=AllowList(inviters),
+            bridged=self._bridged_users() if self.excludes_bridged(admits_bridged) else None,
         )
+
+    def excludes_bridged(self, ledger_admits: bool) -> bool:
+        chosen = self.exclude_bridged_users
+        return not ledger_admits if chosen is None else chosen
+
+    def _bridged_users(self) -> BridgedUsers:
+        listed, local = {}, f"@*:{self.server_name}"
+        is_open = not self.allowed_senders and "allowed_senders" not in self.unset_access
+        for key, agent in self.agents.items():
+            given = (*self.allowed_senders, *agent.allowed_senders) or (("*",) if is_open else ())
+            if patterns := tuple(pattern for pattern in given if pattern != local):
+                listed[key] = AllowList(patterns)
+        names = AllowList(self.bridged_users) if self.bridged_users else None
+        return BridgedUsers(self.server_name, names, listed)
 
     def room_rules(self) -> RoomRules:
         return RoomRules(

@@ -315,6 +315,9 @@ class Rooms(Ghosts):
     async def state(self, ghost, room_id, kind, key=""):
         return self.states.get((room_id, kind), {})
 
+    async def state_events(self, ghost, room_id):
+        return []
+
     async def joined_members(self, ghost, room_id):
         return frozenset([ALICE, BOB, *map(self.user_id, {*self.options.ghosts} - self.absent)])
 
@@ -351,7 +354,7 @@ class Rooms(Ghosts):
         self.joined.add((ghost, room_id))
         return Joined()
 
-    async def find(self, ghost: str, room_id: str, our_id: str):
+    async def find(self, ghost: str, room_id: str, our_id: str, age_max_s: float = 0):
         for event in self.events:
             if event.content["our_id"] == our_id:
                 return Found(event.event_id)

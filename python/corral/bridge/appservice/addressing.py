@@ -9,6 +9,7 @@ The first row that applies wins:
 | replies to a ghost's message, and does not start with another person's name | that agent |
 | is in a thread where its sender asked an agent, and is not meant for another person | that agent |
 | is in a room of one person and one ghost | that agent |
+| is in a bridged room, where an agent waits for its sender's answer | that agent |
 | is a command | the room's agents |
 | is a stop word, or a file after a waiting request | the agent of its sender's open request |
 
@@ -172,7 +173,7 @@ class _Batch:
         text, direct = message.body.strip(), False
         ghosts = await self._find_replied_agent(message) or await self._thread_agent(message)
         if not ghosts:
-            ghosts = await self._direct_partner(event)
+            ghosts = await self._direct_partner(event) or await self._find_asking_agent(message)
             direct = bool(ghosts) and message.thread_root is None
         if not ghosts and (command := _find_command(text)):
             usable = await self._usable_agents(message.room_id, message.sender)
@@ -197,7 +198,17 @@ class _Batch:
     async def _direct_partner(self, event: dict[str, Any]) -> Sequence[str]:
         room = await self._get_room(event["room_id"])
         since_ms, sent_ms = room.direct_since_ms, as_int(event.get("origin_server_ts")) or 0
-        return room.ghosts if since_ms is not None and since_ms <= sent_ms else ()
+        is_direct = since_ms is not None and since_ms <= sent_ms
+        return (
+            room.ghosts if is_direct and event["sender"] not in room.portal.service_members else ()
+        )
+
+    async def _find_asking_agent(self, message: Message) -> Sequence[str]:
+        """A bridged network may have no replies, so the asker's next message is the answer."""
+        if not (await self._get_room(message.room_id)).bridged:
+            return []
+        links = await self._get_links(message.room_id)
+        return [link.ghost for link in links if link.asking and link.asker == message.sender][:1]
 
     async def _usable_agents(self, room_id: str, sender: str) -> list[str]:
         ghosts = (await self._get_room(room_id)).ghosts

@@ -1,26 +1,30 @@
 """Find and admit events that the homeserver failed to deliver.
 
-Synapse queues events for an appservice in memory and loses them if it is killed. The bridge
-therefore syncs each ghost periodically. An event that no transaction has delivered by the next
-sync is admitted like a transaction; the ledger deduplicates by event id.
+Synapse loses its queue for an appservice if it is killed, and Conduit retries a transaction only
+when the next event arrives. The bridge therefore syncs each ghost periodically. An event that no
+transaction has delivered by the next sync is admitted; the ledger deduplicates by event id.
 """
 
 import asyncio
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
 from corral.bridge.appservice.events import Invite
-from corral.bridge.matrix.sync import News
+from corral.bridge.matrix.sync import News, age_s
 from corral.bridge.ports import Forbidden, Problem
 from corral.core import logs
+from corral.core.backoff import Backoff
 from corral.core.errors import CorralError
 
 DELIVERED_IDS_MAX: Final = 20_000  # ids of delivered events to remember
 AT_ONCE_MAX: Final = 100  # events per admission
 RETRY_S: Final = 1.0  # retry delay while the homeserver or the ledger is unavailable
+FAILURES_MAX: Final = 3  # consecutive failed syncs of a ghost before they are reported
 Event = Mapping[str, Any]
+
+_HINT: Final = "run a2a-bridge doctor"
 
 _log = logs.get("bridge.catchup")
 
@@ -58,8 +62,14 @@ class CatchUp:
         self._admit = admit
         self._invited = invited
         self._positions: dict[str, str | None] = dict.fromkeys(ghosts)
+        self._failures: Counter[str] = Counter()
         self._known: OrderedDict[str, None] = OrderedDict()
         self._waiting: dict[str, Event] = {}  # synced, but not yet delivered by a transaction
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether the events of at least one ghost cannot be read."""
+        return any(count >= FAILURES_MAX for count in self._failures.values())
 
     def record_delivered(self, events: Sequence[Any]) -> None:
         """Record events that are committed."""
@@ -76,20 +86,22 @@ class CatchUp:
 
     async def run(self) -> None:
         """Sync periodically until cancelled."""
+        backoff = Backoff(RETRY_S, max(RETRY_S, self._options.interval_s))
         while self._options.interval_s:
-            synced = self._options.active() and await self.sync_once()
-            await asyncio.sleep(self._options.interval_s if synced else RETRY_S)
+            if not self._options.active():
+                await asyncio.sleep(RETRY_S)
+            elif await self.sync_once():
+                backoff.reset()
+                await asyncio.sleep(self._options.interval_s)
+            else:
+                await asyncio.sleep(backoff.next_s())
 
     async def sync_once(self) -> bool:
         """Sync every ghost once. False if the homeserver or the ledger is unavailable."""
         missed = dict(self._waiting)
-        for ghost, since in self._positions.items():
-            news = await self._host.look(ghost, since)
-            if not isinstance(news, News):
-                if isinstance(news, Forbidden):  # the sync position has expired
-                    self._positions[ghost] = None
-                return False
-            self._collect_events(ghost, news)
+        synced = [await self._sync_ghost(ghost) for ghost in self._positions]
+        if not any(synced):
+            return False
         undelivered = [event for name, event in missed.items() if name in self._waiting]
         try:
             for start in range(0, len(undelivered), AT_ONCE_MAX):
@@ -99,6 +111,21 @@ class CatchUp:
             return False
         return True
 
+    async def _sync_ghost(self, ghost: str) -> bool:
+        news = await self._host.look(ghost, self._positions[ghost])
+        if isinstance(news, News):
+            if self._failures.pop(ghost, 0) >= FAILURES_MAX:
+                _log.info("catch-up works again", ghost=ghost)
+            self._collect_events(ghost, news)
+            return True
+        if isinstance(news, Forbidden):  # the sync position may have expired
+            self._positions[ghost] = None
+        self._failures[ghost] += 1
+        if self._failures[ghost] == FAILURES_MAX:
+            code = getattr(news, "code", "limited")
+            _log.warning("catch-up is skipping an agent", ghost=ghost, code=code, hint=_HINT)
+        return False
+
     def _collect_events(self, ghost: str, news: News) -> None:
         self._positions[ghost] = news.position
         for event in news.events:
@@ -106,14 +133,9 @@ class CatchUp:
             echo = sender in self._options.own and "state_key" not in event
             if not isinstance(event_id, str) or echo:
                 continue
-            if event_id not in self._known and self._is_recent(event):
+            if event_id not in self._known and age_s(event) <= self._options.age_max_s:
                 self._waiting.setdefault(event_id, event)
         self._invited([Invite("", room_id, by, ghost) for room_id, by in news.invitations])
-
-    def _is_recent(self, event: Event) -> bool:
-        unsigned = event.get("unsigned")
-        age = unsigned.get("age") if isinstance(unsigned, dict) else None
-        return isinstance(age, int) and age <= self._options.age_max_s * 1000
 
     async def _admit_missed(self, missed: Sequence[Event]) -> None:
         if admitted := await self._admit(missed):

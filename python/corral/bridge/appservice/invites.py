@@ -4,6 +4,8 @@ Invitations are not stored: the homeserver keeps each one until it is answered.
 """
 
 import asyncio
+import contextlib
+import itertools
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final, Protocol, TypeVar
 
@@ -11,12 +13,10 @@ from corral.bridge.appservice.events import Invite
 from corral.bridge.limits import Policy
 from corral.bridge.ports import (
     AuthFailed,
-    Forbidden,
     Joined,
     JoinResult,
     Limited,
     Problem,
-    TooLarge,
     Unreachable,
 )
 from corral.core import logs
@@ -24,9 +24,13 @@ from corral.core.backoff import Backoff
 
 WAITING_MAX: Final = 10_000
 CONCURRENCY: Final = 16  # concurrent requests
-ATTEMPTS_MAX: Final = 20
+ATTEMPTS_MAX: Final = 20  # with backoff; further ones only while the invitation is pending
+REPORT_AFTER_ATTEMPTS: Final = 3
+SLOW_RETRY_S: Final = 600.0
 BACKOFF_MAX_S: Final = 30.0
 DECLINED: Final = "You are not allowed to invite this agent here. Ask the operator for access."
+
+_FINAL_CODES: Final = frozenset({"removed_from_room", "not_a_member", "ghost_unknown"})
 
 _log = logs.get("bridge.joining")
 AnswerT = TypeVar("AnswerT")
@@ -61,7 +65,8 @@ class InviteHandler:
         self._policy = policy
         self._ghosts = tuple(ghosts)
         self._waiting: asyncio.Queue[tuple[str, str, bool]] = asyncio.Queue()
-        self._open: set[tuple[str, str, bool]] = set()
+        self._open: dict[tuple[str, str, bool], asyncio.Event] = {}  # set by a new invitation
+        self.failing: set[tuple[str, str]] = set()  # ghosts and the rooms that they cannot join
         self._at_once = asyncio.Semaphore(CONCURRENCY)
 
     def enqueue(self, invites: Sequence[Invite]) -> None:
@@ -71,8 +76,11 @@ class InviteHandler:
 
     def _enqueue_invite(self, ghost: str, room_id: str, sender: str) -> None:
         invite = (ghost, room_id, self._policy.may_invite(sender, room_id, ghost))
-        if invite not in self._open and len(self._open) < WAITING_MAX:
-            self._open.add(invite)
+        if invite in self._open:
+            if (ghost, room_id) in self.failing:
+                self._open[invite].set()
+        elif len(self._open) < WAITING_MAX:
+            self._open[invite] = asyncio.Event()
             self._waiting.put_nowait(invite)
 
     async def run(self) -> None:
@@ -112,20 +120,37 @@ class InviteHandler:
             if decline := self._decline:
                 await self._call_homeserver(lambda: decline(ghost, room_id, DECLINED))
         finally:
-            self._open.discard((ghost, room_id, allowed))
+            del self._open[ghost, room_id, allowed]
+            self.failing.discard((ghost, room_id))
 
     async def _join_with_retries(self, ghost: str, room_id: str) -> None:
-        backoff = Backoff(0.2, BACKOFF_MAX_S)
-        for _ in range(ATTEMPTS_MAX):
-            answer = await self._call_homeserver(lambda: self._accept(ghost, room_id))
-            if isinstance(answer, Joined):
+        """A refusal is retried too: the room's server may not know of the invitation yet."""
+        backoff, invited_again = Backoff(0.2, BACKOFF_MAX_S), self._open[ghost, room_id, True]
+        for attempt in itertools.count(1):
+            invited_again.clear()
+            result = await self._call_homeserver(lambda: self._accept(ghost, room_id))
+            if isinstance(result, Joined):
                 _log.info("joined", ghost=ghost, room_id=room_id)
                 return
-            if isinstance(answer, Forbidden | TooLarge):
-                _log.info("could not join the room", ghost=ghost, room_id=room_id, code=answer.code)
+            fields = {
+                "ghost": ghost,
+                "room_id": room_id,
+                "code": getattr(result, "code", "limited"),
+            }
+            if fields["code"] in _FINAL_CODES or not await self._may_retry(ghost, room_id, attempt):
+                _log.info("could not join the room", **fields)
                 return
-            pause_s = answer.retry_after_ms / 1000 if isinstance(answer, Limited) else 0.0
-            await asyncio.sleep(max(pause_s, backoff.next_s()))
-        _log.warning(
-            "could not join the room", ghost=ghost, room_id=room_id, code="tries_exhausted"
-        )
+            if attempt == REPORT_AFTER_ATTEMPTS:
+                _log.warning("could not join the room; retrying", **fields)
+                self.failing.add((ghost, room_id))
+            if isinstance(result, Limited):
+                await asyncio.sleep(result.retry_after_ms / 1000)
+            with contextlib.suppress(TimeoutError):
+                delay_s = backoff.next_s() if attempt < ATTEMPTS_MAX else SLOW_RETRY_S
+                await asyncio.wait_for(invited_again.wait(), delay_s)
+
+    async def _may_retry(self, ghost: str, room_id: str, attempt: int) -> bool:
+        if attempt < ATTEMPTS_MAX:
+            return True
+        pending = await self._call_homeserver(lambda: self._host.invitations(ghost))
+        return not isinstance(pending, Sequence) or room_id in dict(pending)

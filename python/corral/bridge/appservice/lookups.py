@@ -117,7 +117,9 @@ class Lookups:
             self._failures.pop((room_id, lookup), None)
             return None if isinstance(result, Forbidden | TooLarge) else result
         if await self._store.knows_room(room_id):
-            others_work = isinstance(await _call_with_timeout(self._client.whoami()), str)
+            others_work = isinstance(
+                await _call_with_timeout(self._client.whoami()), str | Forbidden
+            )
             self._failures[room_id, lookup] += others_work
             if self._failures[room_id, lookup] <= ATTEMPTS_MAX:
                 raise UnavailableError(

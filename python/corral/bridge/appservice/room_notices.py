@@ -1,7 +1,7 @@
 """Deliver the ledger's room notices: welcomes, command replies and waiting signs.
 
-The process that accepts transactions sends them. A notice's id is its Matrix transaction id, so
-sending it again after a kill posts nothing new.
+The process that accepts transactions sends them. A notice's id is its Matrix transaction id, and
+the room is searched for it first, so a kill causes no second notice.
 """
 
 import asyncio
@@ -13,19 +13,20 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import DELIVERY_BUDGET_S, SEARCH_AFTER_S
+from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.limits import Policy
-from corral.bridge.matrix import command_replies, messages
+from corral.bridge.matrix import command_replies, messages, portals, resend
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.ports import (
     AuthFailed,
-    Found,
+    Content,
+    Forbidden,
     Joined,
     Limited,
     Place,
@@ -111,21 +112,26 @@ class RoomNotices:
                 return await self.client.redact(ghost, room_id, f"{txn_id}-end", row["event_id"])
             case NoticeKind.WAITING:
                 sign = messages.waiting_sign(row["reply_to"])
-                return await self.client.send(ghost, room_id, txn_id, "m.reaction", sign)
+                return await self._send_once(row, "m.reaction", sign)
         text = await self._compose_text(row) if ghost in self.agents else None
         return await self._post(row, text) if isinstance(text, str) else text
 
     async def _post(self, row: Any, text: str) -> Sent | Problem:
-        ghost, room_id, txn_id = row["ghost"], row["room_id"], row["notice_id"]
-        if row["age_s"] > SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
-            search = await self.client.find(ghost, room_id, txn_id)
-            if not isinstance(search, Found):
-                return search
-            if search.event_id:
-                return Sent(search.event_id)
-        place = Place(room_id, row["reply_to"], row["thread_root"]) if row["reply_to"] else None
-        content = messages.room_notice(text, place, our_id=txn_id)
-        return await self.client.send(ghost, room_id, txn_id, "m.room.message", content)
+        room_id, root = row["room_id"], row["thread_root"]
+        place = Place(room_id, row["reply_to"], root) if row["reply_to"] else None
+        content = messages.room_notice(text, place, our_id=row["notice_id"])
+        room = await self.directory.get(room_id)
+        if not isinstance(room, Room | Forbidden):
+            return room
+        # A welcome stays a notice: it would reach everyone who writes to the bridged account.
+        if isinstance(room, Room) and room.bridged and row["kind"] != NoticeKind.WELCOME:
+            content = portals.adapt_content(content, root)
+        return await self._send_once(row, "m.room.message", content)
+
+    async def _send_once(self, row: Any, kind: str, content: Content) -> Sent | Problem:
+        event = row["ghost"], row["room_id"], row["notice_id"]
+        earlier = await resend.find_sent(self.client, *event, row["age_s"])
+        return earlier or await self.client.send(*event, kind, content)
 
     async def _compose_text(self, row: Any) -> str | Problem | None:
         room_id = row["room_id"]

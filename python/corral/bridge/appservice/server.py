@@ -11,7 +11,7 @@ A transaction is checked in this order: token, size, JSON, classification, ledge
 | 403 | `M_FORBIDDEN` | a wrong one |
 | 404, 405 | `M_NOT_FOUND`, `M_UNRECOGNIZED` | no such user or alias of ours; no such endpoint |
 | 408 | `M_UNKNOWN` | the upload stalled |
-| 409 | `CORRAL_TRANSACTION_CONFLICT` | the id was used for other events |
+| 409 | `CORRAL_TRANSACTION_CONFLICT` | the id was used for other events; a retry may add events |
 | 413 | `M_TOO_LARGE` | above `body_max_bytes` |
 | 500, 503 | `M_UNKNOWN` | internal error; the ledger or homeserver is unavailable |
 
@@ -32,7 +32,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from corral.bridge.appservice import events
+from corral.bridge.appservice import events, remote_senders
 from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.events import Invite, Users
 from corral.bridge.incoming import (
@@ -137,6 +137,7 @@ class Intake:
         self._accepting = accepting
         self._powerful = powerful
         self.heard: Callable[[Sequence[Any]], None] = lambda _: None  # gets committed events
+        self.warnings: Callable[[], list[str]] = list  # problems that leave the bridge ready
         self._counts = Counts(metrics)
         self._at_once = asyncio.Semaphore(CONCURRENCY)
         self._bodies = BodyReader(options.body_max_bytes, HTTP_LIMITS)
@@ -208,6 +209,9 @@ class Intake:
             await self._encrypted.store(queued)
 
     async def _classify(self, txn_id: str, body: bytes, received: list[Any]) -> Incoming:
+        if self._addressing is not None:
+            lookups = self._addressing.lookups.for_transaction()
+            await remote_senders.identify_senders(self._policy, lookups, received)
         classified = events.classify(received, self._users, self._policy.unwelcome)
         if self._powerful is not None:
             classified = tuple([await self._with_power(item) for item in classified])
@@ -318,9 +322,10 @@ class Intake:
             reason = "probe_timeout"
         except CorralError as error:
             reason = error.code
+        warnings = {"warnings": codes} if (codes := self.warnings()) else {}
         if reason is None:
-            return web.json_response({"ready": True})
-        return web.json_response({"ready": False, "reason": reason}, status=503)
+            return web.json_response({"ready": True, **warnings})
+        return web.json_response({"ready": False, "reason": reason, **warnings}, status=503)
 
     async def _handle_metrics(self, _request: web.Request) -> web.Response:
         return web.Response(text=self._metrics.render(), content_type="text/plain")

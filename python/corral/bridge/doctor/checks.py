@@ -38,6 +38,7 @@ class LedgerFacts:
     open_by_default: bool = False  # the ledger predates the own-server default
     commit_stalled: bool = False
     primaries: Sequence[str] = ()  # of a URL with several hosts
+    admits_bridged: bool = False  # the ledger predates the exclusion of bridged users
 
 
 def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
@@ -81,6 +82,14 @@ def check_access(facts: LedgerFacts, unset: Sequence[str], server_name: str) -> 
         yield ok("access", f"limited to users of {server_name}, unless an agent lists others")
     else:
         yield ok("access", "set by allowed_senders")
+
+
+def check_bridged_access(facts: LedgerFacts, *, chosen: bool) -> Iterator[Finding]:
+    """`chosen`: the operator has set `exclude_bridged_users`."""
+    if facts.admits_bridged and not chosen:
+        text = "people on bridged networks count as local users, as they did before the upgrade"
+        hint = "set exclude_bridged_users = true, and list those who may use agents"
+        yield warning("access", "bridged_users_admitted", text, hint)
 
 
 def _check_clock(off_s: float) -> Iterator[Finding]:
@@ -148,6 +157,9 @@ class HomeserverFacts:
     ping: str = ""
     ghosts: Mapping[str, str] = field(default_factory=dict)  # agent to code
     rooms: Sequence[tuple[str, str, str]] = ()  # room, agent, code
+    catch_up: Mapping[str, str] = field(default_factory=dict)  # agent to code
+    invitations: Sequence[tuple[str, str]] = ()  # room and agent; pending, and allowed
+    sender_missing: bool = False
 
 
 def check_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterator[Finding]:
@@ -162,7 +174,11 @@ def check_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterat
         hint = "install the output of a2a-bridge registration on the homeserver and restart it"
         yield fault("homeserver", "as_token_wrong", text, hint)
         return
-    if facts.sender != sender:
+    if facts.sender_missing:
+        text = f"the homeserver accepts as_token, but has no user {sender} and does not create it"
+        hint = "add the user to the registration's namespace, or create it as an administrator"
+        yield warning("homeserver", "sender_not_registered", text, hint)
+    elif facts.sender != sender:
         text = f"as_token belongs to {facts.sender}, but the settings name {sender}"
         hint = "make server_name and sender_localpart match the homeserver's registration"
         yield fault("homeserver", "registration_differs", text, hint)
@@ -177,6 +193,21 @@ def check_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterat
     if facts.ghosts and not any(facts.ghosts.values()):
         yield ok("ghosts", f"{len(facts.ghosts)} have their accounts and devices")
     yield from _check_rooms(facts.rooms)
+    yield from _check_catch_up(facts.catch_up)
+    for room_id, agent in facts.invitations:
+        text = f"the user of {agent} is invited, but has not joined: {room_id}"
+        hint = "the running bridge retries; search its log for 'could not join the room'"
+        yield warning("invitations", "join_pending", text, hint)
+
+
+def _check_catch_up(codes: Mapping[str, str]) -> Iterator[Finding]:
+    for agent, code in codes.items():
+        if code:
+            text = f"{agent} cannot read past events ({code}), so undelivered messages are lost"
+            hint = "the homeserver must allow /sync and /messages: docs/how-to/homeservers.md"
+            yield fault("catch-up", "catch_up_failing", text, hint)
+    if codes and not any(codes.values()):
+        yield ok("catch-up", "every agent can read past events")
 
 
 _PINGS: Final = {

@@ -17,6 +17,7 @@ from corral.bridge.doctor.checks import (
     LedgerFacts,
     check_access,
     check_agent,
+    check_bridged_access,
     check_homeserver,
     check_ledger,
 )
@@ -30,6 +31,7 @@ from corral.bridge.ledger.database import (
     find_primaries,
 )
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
+from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Limited, Problem
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
@@ -51,6 +53,7 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
     findings = list(check_ledger(ledger, room_capacity=per_room, capacity=total))
     if ledger.error is None:
         findings += check_access(ledger, settings.unset_access, settings.server_name)
+        findings += check_bridged_access(ledger, chosen=settings.exclude_bridged_users is not None)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
     findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
     if settings.encryption and ledger.error is None:
@@ -92,6 +95,7 @@ async def _query_ledger(conn: Any, *, pooled: bool) -> LedgerFacts:
         wedge = await conn.fetchrow(SQL["wedge"])
         rooms = await conn.fetch(SQL["rooms"], ROOMS_MAX)
         open_by_default = await conn.fetchval(conversations.SQL["open_by_default"])
+        admits_bridged = await conn.fetchval(conversations.SQL["admits_bridged"])
         stalled = now["writable"] and await _commit_stalls(conn)
     return LedgerFacts(
         writable=now["writable"],
@@ -108,6 +112,7 @@ async def _query_ledger(conn: Any, *, pooled: bool) -> LedgerFacts:
         wedged_txn=wedge["txn_id"] if wedge else None,
         rooms=tuple((row["room_id"], row["ghost"]) for row in rooms),
         open_by_default=open_by_default,
+        admits_bridged=admits_bridged,
     )
 
 
@@ -127,21 +132,46 @@ async def homeserver_facts(
 ) -> HomeserverFacts:
     async with MatrixRooms(service.rooms_options(settings)) as client:
         who = await client.whoami()
-        if not isinstance(who, str):
+        ghosts = {}
+        if isinstance(who, str | Forbidden):
+            ghosts = {agent: _error_code(await client.prepare(agent)) for agent in settings.agents}
+        usable = [agent for agent, code in ghosts.items() if not code]
+        if not isinstance(who, str) and not usable:
             code = _error_code(who)
             refused = code in {"m_unknown_token", "m_missing_token", "http_401", "m_forbidden"}
             return HomeserverFacts(token=code) if refused else HomeserverFacts(reachable=code)
         pinged = await client.ping(new_uuid())
-        ghosts = {agent: _error_code(await client.prepare(agent)) for agent in settings.agents}
-        room_codes = [
-            (room_id, agent, await _probe_room(client, agent, room_id))
-            for room_id, agent in rooms
-            if not ghosts.get(agent, "unknown")
-        ]
         ping = "" if isinstance(pinged, Pinged) else _error_code(pinged)
         if ping in UNSUPPORTED:  # whoami worked, so a bare 404 is no outage
             ping = NO_PING
-        return HomeserverFacts(sender=who, ping=ping, ghosts=ghosts, rooms=room_codes)
+        policy, catch_up, invitations = settings.intake_policy(), {}, []
+        for agent in usable:
+            catch_up[agent], pending = await _probe_catch_up(client, agent)
+            invitations += [
+                (room, agent) for room, by in pending if policy.may_invite(by, room, agent)
+            ]
+        return HomeserverFacts(
+            sender=who if isinstance(who, str) else "",
+            sender_missing=not isinstance(who, str),
+            ping=ping,
+            ghosts=ghosts,
+            rooms=[
+                (room_id, agent, await _probe_room(client, agent, room_id))
+                for room_id, agent in rooms
+                if agent in usable
+            ],
+            catch_up=catch_up if settings.catch_up_interval_s else {},
+            invitations=invitations[:ROOMS_MAX],
+        )
+
+
+async def _probe_catch_up(client: MatrixRooms, agent: str) -> tuple[str, Sequence[tuple[str, str]]]:
+    """Sync, and read one room's history. Return the error code and the pending invitations."""
+    news = await client.look(agent, None)
+    if not isinstance(news, News):
+        return _error_code(news), ()
+    history = await client.since_invitation(agent, news.events[0]["room_id"]) if news.events else []
+    return "" if isinstance(history, list) else _error_code(history), news.invitations
 
 
 async def _probe_room(client: MatrixRooms, agent: str, room_id: str) -> str:

@@ -14,7 +14,8 @@ from mautrix.errors import MatrixConnectionError
 
 from corral.bridge.encryption import protocol
 from corral.bridge.encryption.protocol import Device, Json, section
-from corral.bridge.matrix.api import Api, HomeserverError
+from corral.bridge.matrix import room_state
+from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError
 from corral.core.ids import new_uuid
 
 REQUEST_ERRORS: Final = (HomeserverError, MatrixConnectionError, TimeoutError)
@@ -139,8 +140,14 @@ class KeyClient:
         return section(await self._state(room_id, "m.room.member", user_id)).get("membership")
 
     async def _state(self, room_id: str, kind: str, key: str = "") -> Json | None:
-        room, key = quote(room_id, safe=""), quote(key, safe="")
-        return await self._get_optional(f"rooms/{room}/state/{kind}/{key}")
+        path = f"rooms/{quote(room_id, safe='')}/state"
+        content = await self._get_optional(f"{path}/{kind}/{quote(key, safe='')}")
+        if content is None or room_state.fits_type(kind, content):
+            return content
+        events = (await self.request(Method.GET, path))["chunk"]
+        if not isinstance(events, list):  # which must not pass for an unencrypted room
+            raise BadResponseError("the room's state is not a list")
+        return room_state.find_content(events, kind, key)
 
     async def fetch_revision(self) -> int:
         """The newest revision of the key state that was announced to the homeserver."""

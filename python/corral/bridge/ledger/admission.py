@@ -153,25 +153,29 @@ class LedgerAdmission:
             if since := admission_plan.redacted_since(incoming, known):
                 audit.log_redactions(await self._write_redactions(connection, since))
             return repeat
-        if isinstance(repeat, Conflict) and not self._epochs:
+        added = admission_plan.select_added(incoming, known)
+        if isinstance(repeat, Conflict) and not (added or self._epochs):
             await _record_conflict(connection, incoming, "reject")
             audit.log_conflict(incoming.txn_id, "reject")
             return repeat
         epoch = 0 if known.epoch is None else known.epoch + 1
-        plan = admission_plan.plan(incoming, known, self._limits, by_power=self._by_power)
+        plan = admission_plan.plan(added or incoming, known, self._limits, by_power=self._by_power)
+        if added:
+            plan.redacted += admission_plan.redacted_since(incoming, known)
+        reused = 0 if added else epoch
         several = epoch > 0 or not plan.jobs_alone  # several statements need a transaction
         redacted: list[str] = []
         if several:
             await connection.execute(SQL["begin"])
         written = await self._write_jobs(connection, incoming, plan, known.admissions, epoch)
         written = written and await self._lock_jobs(connection, plan)
-        if written and epoch:
+        if written and reused:
             await _record_conflict(connection, incoming, "epoch")
         if written and several:
             redacted = await self._write_rest(connection, plan)
         if several:
             await connection.execute(SQL["commit" if written else "rollback"])
-        return self._record_commit(incoming, plan, epoch, redacted) if written else None
+        return self._record_commit(incoming, plan, reused, redacted) if written else None
 
     @staticmethod
     async def _write_jobs(

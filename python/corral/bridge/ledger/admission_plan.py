@@ -1,12 +1,12 @@
 """Plan the jobs, controls and notices of a transaction from the ledger's state. No I/O.
 
 A replay is recognised by its bytes or by its events. A homeserver serialises each retry again,
-so the same events may have a different age, be redacted or be missing.
+so the same events may have a different age, be redacted or be missing. Dendrite may add events.
 """
 
 import json
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.bridge import ids
@@ -230,6 +230,27 @@ def compare(incoming: Incoming, known: LedgerSnapshot) -> Replay | Conflict | No
         if stored is None or (stored != event.digest and not event.redacted):
             return Conflict()
     return Replay(exact=False)
+
+
+def select_added(incoming: Incoming, known: LedgerSnapshot) -> Incoming | None:
+    """If a retry repeats every stored event unchanged and adds others, return what is left to plan.
+
+    Mentions stay in it, because the ledger deduplicates them and an edit has its original's id.
+    """
+    repeated = [event for event in incoming.events if event.event_id in known.events]
+    if not repeated or {event.event_id for event in repeated} != known.events.keys():
+        return None
+    if not all(
+        event.redacted or event.digest == known.events[event.event_id] for event in repeated
+    ):
+        return None
+    added = [
+        item
+        for item in incoming.classified
+        if not (isinstance(item, Cancel | Continuation) and item.event_id in known.events)
+        and not (isinstance(item, RoomNotice) and item.reply_to in known.events)
+    ]
+    return replace(incoming, classified=tuple(added))
 
 
 def redacted_since(incoming: Incoming, known: LedgerSnapshot) -> list[str]:

@@ -113,7 +113,9 @@ class _Transport:
             method, url, params=query, allow_redirects=False, **options
         ) as response:
             await _raise_for_status(response)
-            body = _parse_object(await _read_limited(response, RESPONSE_MAX_BYTES))
+            raw = await _read_limited(response, RESPONSE_MAX_BYTES)
+        # A room's full state is the only response that is an array.
+        body = _parse_object(b'{"chunk":%b}' % raw if url.name == "state" else raw)
         if body is None:
             raise BadResponseError("not a JSON object")
         yield _Response(response.status, body)

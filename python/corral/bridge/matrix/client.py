@@ -8,6 +8,7 @@ leave retries to the caller. docs/explanation/decisions/0007-mautrix.md lists th
 import asyncio
 import contextlib
 import json
+import math
 import mimetypes
 import pathlib
 import re
@@ -30,7 +31,7 @@ from mautrix.types import (
     UserID,
 )
 
-from corral.bridge.matrix import sync
+from corral.bridge.matrix import room_state, sync
 from corral.bridge.matrix.api import Api, HomeserverError
 from corral.bridge.matrix.fields import as_dict, as_int, as_list, is_event_of
 from corral.bridge.matrix.messages import OUR_ID
@@ -58,6 +59,9 @@ from corral.core import logs
 DEVICE_ID: Final = "CORRALBRIDGE"
 CONNECT_TIMEOUT_S: Final = 10.0
 FIND_PAGES_MAX: Final = 100  # of the ghost's own messages
+GAP_PAGES_MAX: Final = 10  # read when a sync has skipped events of a room
+CLOCK_MARGIN_S: Final = 3_600.0  # by which the homeserver's clock may differ
+LOGIN_INTERVAL_S: Final = 60.0  # between attempts to get an access token that helps
 SYNC_NONCES: Final = 1_000_000_000  # range of the cache-busting `timeout` of an initial sync
 CREATOR_LEVEL: Final = 2**53  # from room version 12, creators outrank every power level
 MXC_URI: Final = re.compile(r"mxc://[\w\[][\w.:\[\]-]{0,254}/[\w=-]{1,255}", re.ASCII)
@@ -71,6 +75,7 @@ _ERRORS: Final = (
     SerializerError,
     TimeoutError,
 )
+_SERVER_ERRORS: Final = (Unreachable("m_unknown"), Unreachable("http_500"))
 _AUTH_ERRCODES: Final = frozenset({"M_UNKNOWN_TOKEN", "M_MISSING_TOKEN"})
 # Once its ping has reached us, Synapse cancels the timer of its next retry. While it delivers a
 # backlog that timer is spent, and it reports the exception as M_CONNECTION_FAILED.
@@ -94,6 +99,8 @@ class Options:
     find_page_events: int = 100
     avatars: Mapping[str, str] = field(default_factory=dict)  # agent's key to file or mxc: URI
     join_on_demand: bool = True  # false: a ghost enters a room only through `accept`
+    sender_localpart: str = ""  # registered by `whoami` if the homeserver has not done so
+    catch_up_age_max_s: float = 900.0
 
 
 @dataclass(frozen=True)
@@ -111,6 +118,8 @@ class MatrixRooms:
         self._session: aiohttp.ClientSession | None = None
         self._clients: dict[tuple[str, bool], ClientAPI] = {}
         self._prepared: set[str] = set()
+        self._tokens: dict[str, str] = {}  # for homeservers that need one to read timelines
+        self._login_at_s: dict[str, float] = {}
         self._prepare_locks = {ghost: asyncio.Lock() for ghost in options.ghosts}
 
     async def __aenter__(self) -> "MatrixRooms":
@@ -224,8 +233,8 @@ class MatrixRooms:
                 return Forbidden("removed_from_room")
 
         async def request(client: ClientAPI) -> Joined:
-            with contextlib.suppress(MatrixResponseError):  # the response's room id is not needed
-                await client.join_room(RoomID(room_id), [via] if via else None, max_retries=0)
+            servers = {"via": via, "server_name": via} if via else {}  # renamed in Matrix 1.12
+            await client.api.request(Method.POST, Path.v3.join[room_id], query_params=servers)
             return Joined()
 
         return await self._call(ghost, request)
@@ -263,7 +272,16 @@ class MatrixRooms:
         """Return a state event's content; empty if the room has no such event."""
         response = await self._get(ghost, Path.v3.rooms[room_id].state[kind][key])
         missing = Forbidden("m_not_found"), Forbidden("m_unrecognized")
-        return {} if response in missing else response
+        if not isinstance(response, dict) or room_state.fits_type(kind, response):
+            return {} if response in missing else response
+        events = await self.state_events(ghost, room_id)
+        if not isinstance(events, list):
+            return events
+        return room_state.find_content(events, kind, key) or {}
+
+    async def state_events(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
+        response = await self._get(ghost, Path.v3.rooms[room_id].state)
+        return _chunk(response) if isinstance(response, dict) else response
 
     async def pins(self, ghost: str, room_id: str) -> PinsResult:
         response = await self.state(ghost, room_id, "m.room.pinned_events")
@@ -324,7 +342,7 @@ class MatrixRooms:
         """Return `events_before` an event, newest first, and with `limit` 0 the `state` at it."""
         only = {"types": list(types), "lazy_load_members": limit > 0}
         query = {"limit": str(2 * limit), "filter": json.dumps(only)}
-        response = await self._get(ghost, Path.v3.rooms[room_id].context[event_id], query)
+        response = await self._get_timeline(ghost, Path.v3.rooms[room_id].context[event_id], query)
         if not isinstance(response, dict):
             return response
         return {
@@ -340,7 +358,7 @@ class MatrixRooms:
         path = Path.v1.rooms[room_id].relations[event_id]["m.replace"]
         page = await self._get(ghost, path, query)
         if not isinstance(page, dict):
-            page = await self._get(ghost, Path.v3.rooms[room_id].messages, query)
+            page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
         if not isinstance(page, dict):
             return page
         wanted = {"rel_type": "m.replace", "event_id": event_id}
@@ -354,28 +372,39 @@ class MatrixRooms:
     async def since_invitation(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
         """Return the latest events since the ghost was invited, oldest first."""
         query = {"dir": "b", "limit": str(self.options.find_page_events)}
-        page = await self._get(ghost, Path.v3.rooms[room_id].messages, query)
+        page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
         if not isinstance(page, dict):
             return page
         return sync.since_invitation(_chunk(page)[::-1], room_id, self.user_id(ghost))
 
-    async def find(self, ghost: str, room_id: str, our_id: str) -> FindEventResult:
+    async def find(
+        self, ghost: str, room_id: str, our_id: str, age_max_s: float = math.inf
+    ) -> FindEventResult:
+        """Search the ghost's events, newest first. `Forbidden` if the history is unavailable."""
         if problem := await self.prepare(ghost):
             return problem
         sender = self.user_id(ghost)
-        ours = {"senders": [sender], "types": ["m.room.message", "m.room.encrypted"]}
+        ours = {"senders": [sender], "types": ["m.room.message", "m.room.encrypted", "m.reaction"]}
         query = {
             "dir": "b",
             "limit": str(self.options.find_page_events),
             "filter": json.dumps(ours),
         }
         for _ in range(FIND_PAGES_MAX):
-            page = await self._get(ghost, Path.v3.rooms[room_id].messages, query)
+            page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
+            if page in _SERVER_ERRORS and await self.is_available():
+                page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
+                if page in _SERVER_ERRORS:
+                    return Forbidden("history_unavailable")
             if not isinstance(page, dict):
                 return page
             for event in _chunk(page):
                 if (event.get("sender"), as_dict(event, "content").get(OUR_ID)) == (sender, our_id):
                     return Found(str(event.get("event_id")))
+                # Only the ghost's own timestamps come from the homeserver's clock.
+                is_old = age_max_s + CLOCK_MARGIN_S < sync.age_s(event) < math.inf
+                if is_old and event.get("sender") == sender:
+                    return Found(None)
             end = page.get("end")
             # An empty page is not the end: filtered events count towards the limit.
             if not isinstance(end, str) or end == query.get("from"):
@@ -397,14 +426,70 @@ class MatrixRooms:
             return response
         if not isinstance(position := response.get("next_batch"), str):
             return Unreachable("no_answer")
+        for room_id, room in as_dict(response, "rooms", "join").items():
+            if problem := await self._fill_gap(ghost, room_id, as_dict(room, "timeline"), since):
+                return problem
         return sync.parse_response(position, response, self.user_id(ghost))
+
+    async def _fill_gap(
+        self, ghost: str, room_id: str, timeline: dict[str, Any], since: str | None
+    ) -> Problem | None:
+        """Prepend the recent events that a limited timeline omits. Conduit returns only ten."""
+        events, start = as_list(timeline.get("events")), timeline.get("prev_batch")
+        query = {"dir": "b", "limit": str(self.options.find_page_events)}
+        query |= {"to": since} if since else {}
+        for _ in range(GAP_PAGES_MAX if timeline.get("limited") and events else 0):
+            if not isinstance(start, str) or start == query.get("from"):
+                break
+            if sync.age_s(events[0]) > self.options.catch_up_age_max_s:
+                break
+            query["from"] = start
+            page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
+            if not isinstance(page, dict):
+                # One unreadable room must not stop the catch-up of the others.
+                return None if isinstance(page, Forbidden) or page in _SERVER_ERRORS else page
+            events[:0], start = _chunk(page)[::-1], page.get("end")
+        return None
 
     async def _sync(self, ghost: str, since: str | None, only: str) -> dict[str, Any] | Problem:
         # Synapse caches an initial sync for two minutes. A varying timeout bypasses the cache.
-        query = {"timeout": str(time.time_ns() % SYNC_NONCES), "filter": only}
+        # With `full_state`, no homeserver waits for that timeout.
+        query = {"timeout": str(time.time_ns() % SYNC_NONCES), "full_state": "true"}
         if since is not None:
-            query |= {"timeout": "0", "since": since}
-        return await self._get(ghost, Path.v3.sync, query)
+            query = {"timeout": "0", "since": since}
+        return await self._get_timeline(ghost, Path.v3.sync, query | {"filter": only})
+
+    async def _get_timeline(
+        self, ghost: str, path: PathBuilder, query: Mapping[str, str]
+    ) -> dict[str, Any] | Problem:
+        """Like `_get`. Conduit fails these requests unless they have a device's own token."""
+        if token := self._tokens.get(ghost):
+            response = await self._get_with_token(token, path, query)
+            if not isinstance(response, AuthFailed):
+                return response
+            # Another process has logged in to the same device.
+            self._tokens.pop(ghost, None)
+            self._login_at_s.pop(ghost, None)
+        response = await self._get(ghost, path, query)
+        if response not in _SERVER_ERRORS or time.monotonic() < self._login_at_s.get(ghost, 0.0):
+            return response
+        try:
+            self._tokens[ghost] = token = await self._log_in(ghost)
+        except _ERRORS:
+            self._login_at_s[ghost] = time.monotonic() + LOGIN_INTERVAL_S
+            return response
+        retried = await self._get_with_token(token, path, query)
+        return Unreachable("token_replaced") if isinstance(retried, AuthFailed) else retried
+
+    async def _get_with_token(
+        self, token: str, path: PathBuilder, query: Mapping[str, str]
+    ) -> dict[str, Any] | Problem:
+        api = self._make_api()
+        api.token = token
+        try:
+            return as_dict(await api.request(Method.GET, path, query_params=query))
+        except _ERRORS as error:
+            return _map_error(error)
 
     # ------------------------------------------------------------ the appservice and its ghosts
 
@@ -419,11 +504,23 @@ class MatrixRooms:
         return Pinged(as_int(as_dict(response).get("duration_ms")) or 0)
 
     async def whoami(self) -> str | Problem:
-        """Return the user id of the appservice token."""
+        """Return the user id of the appservice token. Conduit does not create that user."""
+        user = await self._request_whoami()
+        if not isinstance(user, Forbidden) or not self.options.sender_localpart:
+            return user
+        with contextlib.suppress(*_ERRORS):
+            await self._register(self.options.sender_localpart)
+        return await self._request_whoami()
+
+    async def _request_whoami(self) -> str | Problem:
         try:
             return _as_str((await ClientAPI(api=self._make_api()).whoami()).user_id)
         except _ERRORS as error:
             return _map_error(error)
+
+    async def is_available(self) -> bool:
+        """Whether the homeserver responds to a simple request with the appservice token."""
+        return isinstance(await self._request_whoami(), str | Forbidden)
 
     async def prepare(self, ghost: str) -> Problem | None:
         """Create the ghost's account and device if they are missing."""
@@ -434,7 +531,7 @@ class MatrixRooms:
         async with self._prepare_locks[ghost]:
             try:
                 if ghost not in self._prepared:
-                    await self._register(ghost)
+                    await self._register(self.options.ghosts[ghost])
                     await self._create_device(ghost)
                     await self._set_name(ghost)
             except _ERRORS as error:
@@ -465,15 +562,11 @@ class MatrixRooms:
         except OSError:
             return Forbidden("avatar_unreadable")
 
-    async def _register(self, ghost: str) -> None:
-        account = {
-            "type": _LOGIN_TYPE,
-            "username": self.options.ghosts[ghost],
-            "inhibit_login": True,
-        }
+    async def _register(self, localpart: str) -> None:
+        account = {"type": _LOGIN_TYPE, "username": localpart, "inhibit_login": True}
         try:
             await self._make_api().request(Method.POST, Path.v3.register, account)
-            _log.info("ghost registered", ghost=ghost)
+            _log.info("ghost registered", ghost=localpart)
         except HomeserverError as error:
             if error.errcode != "M_USER_IN_USE":
                 raise
@@ -488,14 +581,19 @@ class MatrixRooms:
             except HomeserverError as error:
                 if error.http_status not in {400, 403, 404, 405}:
                     raise
+        with contextlib.suppress(MatrixResponseError):
+            await self._log_in(ghost)
+
+    async def _log_in(self, ghost: str) -> str:
+        """Return a new access token for the ghost's device, creating the device if needed."""
         login = {
             "type": _LOGIN_TYPE,
             "identifier": {"type": "m.id.user", "user": self.options.ghosts[ghost]},
             "device_id": DEVICE_ID,
             "initial_device_display_name": "bridge",
         }
-        # The access token is discarded: the appservice token serves all ghosts.
-        await self._make_api().request(Method.POST, Path.v3.login, login)
+        response = await self._make_api().request(Method.POST, Path.v3.login, login)
+        return _as_str(as_dict(response).get("access_token"))
 
     async def _set_name(self, ghost: str) -> None:
         try:
@@ -516,8 +614,9 @@ class MatrixRooms:
         try:
             return await request(self._client(ghost))
         except _ERRORS as error:
-            if isinstance(error, HomeserverError) and error.errcode == "M_UNKNOWN_DEVICE":
+            if _is_unknown_device(error):
                 self._prepared.discard(ghost)  # the next call creates it again
+                return Unreachable("m_unknown_device")
             return _map_error(error)
 
     async def _get(
@@ -551,6 +650,14 @@ async def _download(client: ClientAPI, uri: str, max_bytes: int) -> bytes:
         if getattr(_map_error(error), "code", "") not in UNSUPPORTED:
             raise
     return await api.download(uri, max_bytes, authenticated=False)  # before Matrix 1.11
+
+
+def _is_unknown_device(error: Exception) -> bool:
+    """tuwunel and continuwuity use general error codes for this."""
+    return isinstance(error, HomeserverError) and (
+        error.errcode == "M_UNKNOWN_DEVICE"
+        or (error.errcode in {"M_FORBIDDEN", "M_INVALID_PARAM"} and "device" in error.said.lower())
+    )
 
 
 def _map_error(error: Exception) -> Problem:

@@ -1,4 +1,4 @@
-"""Cache of room state: which ghosts are members, direct chats, encryption and upgrades.
+"""Cache of room state: which ghosts are members, direct chats, bridges, encryption, upgrades.
 
 A room is read from the homeserver once. State events in later transactions invalidate its entry,
 so ordinary messages cause no request.
@@ -9,8 +9,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from corral.bridge.matrix import portals
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
-from corral.bridge.ports import Forbidden, Problem
+from corral.bridge.matrix.portals import Portal
+from corral.bridge.ports import Forbidden, Problem, Unreachable
 
 if TYPE_CHECKING:  # mautrix is slow to import
     from corral.bridge.matrix.client import MatrixRooms
@@ -19,6 +21,8 @@ ROOMS_MAX: Final = 10_000
 MAX_AGE_S: Final = 600.0  # bounds the effect of a state event that was never delivered
 DIRECT_MEMBERS: Final = 2
 DECLARED_CHAT: Final = "corral.declared_chat"  # a key in the room's creation event
+PORTAL_MEMBERS_MAX: Final = 10_000  # a larger room's full state is not read
+_OBSERVED: Final = ("m.room.member", "m.room.encryption", "m.room.tombstone", *portals.STATE_TYPES)
 
 
 @dataclass(slots=True)
@@ -26,12 +30,17 @@ class Room:
     """`known` is false if the homeserver cannot list members."""
 
     ghosts: tuple[str, ...] = ()  # agent keys of the joined ghosts
-    members_min: int = 0
+    members_min: int = 0  # without service members
     direct_since_ms: int | None = None  # since then, one person has been alone with one ghost
     encrypted: bool = False
     successor: str | None = None
     known: bool = True
     speakers: set[str] = field(default_factory=set, compare=False)  # ghosts known to have a voice
+    portal: Portal = Portal()  # noqa: RUF009  frozen
+
+    @property
+    def bridged(self) -> bool:
+        return self.portal.bridged
 
 
 @dataclass(slots=True)
@@ -74,7 +83,7 @@ class RoomDirectory:
         entry = self._entries.get(room_id)
         if entry and entry.room and kind == "m.room.power_levels":
             entry.room.speakers.clear()
-        if entry is None or kind not in ("m.room.member", "m.room.encryption", "m.room.tombstone"):
+        if entry is None or kind not in _OBSERVED:
             return
         person = kind == "m.room.member" and as_id(event["state_key"]) not in self._ghosts
         if person and entry.room:
@@ -105,12 +114,14 @@ class RoomDirectory:
             if isinstance(joined, frozenset):
                 ghosts = tuple(key for user, key in self._ghosts.items() if user in joined)
                 room = Room(ghosts, len(joined))
-                return await self._read_details(room_id, room) if ghosts else Room()
+                return await self._read_details(room_id, room, joined) if ghosts else Room()
             if not isinstance(joined, Forbidden):
                 return joined
         return Room()
 
-    async def _read_details(self, room_id: str, room: Room) -> Room | Problem:
+    async def _read_details(
+        self, room_id: str, room: Room, joined: frozenset[str]
+    ) -> Room | Problem:
         ghost = room.ghosts[0]
         encryption = await self._client.state(ghost, room_id, "m.room.encryption")
         if not isinstance(encryption, dict):
@@ -120,11 +131,21 @@ class RoomDirectory:
             return tombstone
         room.encrypted = "algorithm" in encryption
         room.successor = as_id(tombstone.get("replacement_room"))
+        if len(joined) <= PORTAL_MEMBERS_MAX:
+            events = await self._client.state_events(ghost, room_id)
+            if isinstance(events, list):
+                room.portal = portals.parse_state(events)
+            elif not isinstance(events, Forbidden) and events != Unreachable("http_404"):
+                return events
+        services = room.portal.service_members - self._ghosts.keys()
+        room.members_min = len(joined - services)
         if room.members_min == DIRECT_MEMBERS and len(room.ghosts) == 1:
             members = await self._client.member_events(ghost, room_id)
             if not isinstance(members, list):
                 return members
-            room.direct_since_ms = _alone_since_ms(members)
+            room.direct_since_ms = _alone_since_ms(
+                [event for event in members if as_id(event.get("state_key")) not in services]
+            )
         return room
 
 

@@ -1,10 +1,12 @@
 """Filters for a ghost's `/sync`, and the events and invitations in its response."""
 
+import math
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from corral.bridge.matrix.fields import as_dict, as_list, as_text
+from corral.bridge.matrix.fields import as_dict, as_int, as_list, as_text
 
 _FILTER: Final = (
     '{"room":{"timeline":%s,"state":{"types":[]},"ephemeral":{"types":[]},'
@@ -14,7 +16,8 @@ ONLY_INVITES: Final = _FILTER % '{"types":[]}'
 ONLY_MESSAGES: Final = _FILTER % (
     '{"types":["m.room.message","m.room.encrypted","m.reaction","m.room.redaction",'
     '"m.sticker","org.matrix.msc3381.poll.start",'
-    '"m.room.member","m.room.encryption","m.room.tombstone"],"limit":100}'
+    '"m.room.member","m.room.encryption","m.room.tombstone",'
+    '"m.bridge","uk.half-shot.bridge","io.element.functional_members"],"limit":100}'
 )
 
 
@@ -36,6 +39,15 @@ def parse_response(position: str, answer: Mapping[str, Any], user_id: str) -> Ne
         )
     invited = as_dict(answer.get("rooms"), "invite").items()
     return News(position, events, [(room_id, _inviter(room, user_id)) for room_id, room in invited])
+
+
+def age_s(event: object) -> float:
+    """Return an event's age, or infinity. A homeserver need not send `age`."""
+    age_ms = as_int(as_dict(event, "unsigned").get("age"))
+    sent_ms = as_int(as_dict(event).get("origin_server_ts"))
+    if age_ms is not None:
+        return age_ms / 1000
+    return math.inf if sent_ms is None else time.time() - sent_ms / 1000
 
 
 def since_invitation(timeline: list[Any], room_id: str, user_id: str) -> list[dict[str, Any]]:

@@ -3,6 +3,9 @@
 -- name: open_by_default
 SELECT EXISTS (SELECT FROM bridge_access WHERE open_by_default);
 
+-- name: admits_bridged
+SELECT EXISTS (SELECT FROM bridge_access WHERE admits_bridged);
+
 -- name: links
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.

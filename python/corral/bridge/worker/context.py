@@ -110,6 +110,8 @@ class JobRun:
     files: tuple[ports.Artifact, ...] = ()  # attachments of the message being sent
     homeserver: Homeserver = _SEND_ONLY
     rejected_by_agent: bool = False  # the agent has refused our credentials during this lease
+    # The transaction ids that were sent. None if an earlier lease may have sent any.
+    sent_txn_ids: set[str] | None = None
 
     def __post_init__(self) -> None:
         if self.homeserver is _SEND_ONLY:

@@ -22,6 +22,7 @@ from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
+from corral.bridge.matrix import portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.worker import dispatch
 from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
@@ -38,6 +39,7 @@ CANCEL_GRACE_S: Final = 5.0  # time for a cancelled job to roll back
 NOTICE_BATCH: Final = 16
 # How long a write is retried in a database outage. Fencing makes it safe after the lease expires.
 WRITE_TIMEOUT_S: Final = 3_600.0
+FIRST_LEASE: Final = 2  # a job's generation starts at 1, and each claim increments it
 
 _log = logs.get("bridge.coordinator")
 
@@ -194,6 +196,7 @@ class Coordinator:
         run = JobRun(
             lease, clients.agents, clients.rooms, clients.contents, self._policy, self.pauses,
             self._rng, homeserver=self._homeserver,
+            sent_txn_ids=set() if lease.job.generation == FIRST_LEASE else None,
         )  # fmt: skip
         task = asyncio.get_running_loop().create_task(dispatch.run_job(run), name=job_id)
         self._running[job_id] = RunningJob(lease, task, expires)
@@ -309,18 +312,24 @@ class Coordinator:
         )
         content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
         rooms, homeserver = self._clients.rooms, self._homeserver
-        response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
-        if isinstance(response, ports.Forbidden):
-            room = await homeserver.directory.get(room_id)
-            if not isinstance(room, Room):
-                return room
-            if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
-                return await rooms.send(room.ghosts[0], room_id, txn_id, MESSAGE, content)
-        if isinstance(response, ports.Forbidden) and isinstance(
-            await rooms.join(ghost, room_id), ports.Joined
-        ):
-            response = await rooms.send(ghost, room_id, txn_id, MESSAGE, content)
-        return response
+        room = await homeserver.directory.get(room_id, homeserver.cache_age_s)
+        if not isinstance(room, Room):
+            return room
+        if room.bridged:
+            content = portals.adapt_content(content, row["thread_root"])
+
+        async def send(speaker: str) -> ports.PostResult:
+            event = speaker, room_id, txn_id
+            earlier = await resend.find_sent(homeserver.client, *event, row["age_s"])
+            return earlier or await rooms.send(*event, MESSAGE, content)
+
+        response = await send(ghost)
+        if not isinstance(response, ports.Forbidden):
+            return response
+        if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
+            return await send(room.ghosts[0])
+        joined = await rooms.join(ghost, room_id)
+        return await send(ghost) if isinstance(joined, ports.Joined) else response
 
     async def _purge_expired(self) -> None:
         for name in ("purge_jobs", "purge_transactions"):

@@ -46,6 +46,9 @@ class _SendOnly:
     def invalidate(self, _room_id: str) -> None:
         pass
 
+    async def find(self, *search: Any) -> object:
+        return await self.rooms.find(*search[:3])
+
     async def upload(self, *file: Any) -> object:
         return await self.rooms.upload(*file[:4])
 

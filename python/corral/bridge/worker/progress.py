@@ -12,6 +12,7 @@ from typing import Final
 from corral.bridge import crashpoints
 from corral.bridge.a2a import content
 from corral.bridge.ids import Stage
+from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.bridge.ports import TaskView
 from corral.bridge.worker import controls, send_event
@@ -54,6 +55,9 @@ class Progress:
         run, now = self._run, asyncio.get_running_loop().time()
         interval_s, primary = run.policy.partial_output_interval_s, run.job.primary_event_id
         if not interval_s or primary is None or text in {"", self._shown} or now < self._next_edit:
+            return
+        room = await run.homeserver.directory.get(run.job.room_id)
+        if not isinstance(room, Room) or room.bridged:  # networks limit the number of edits
             return
         unconfirmed = run.job.partial_txn_id
         txn_id = unconfirmed or send_event.event_txn_id(run, Stage.PARTIAL, run.job.generation)

@@ -9,7 +9,7 @@ from corral.bridge import domain, ids, ports
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
-from corral.bridge.matrix import messages
+from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import as_dict
 from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, JobRun
@@ -67,12 +67,12 @@ async def post_message(
         target = await _locate_target(run, content, age_s, optional=not required)
         if not isinstance(target, _Target):
             return target
-        if age_s >= domain.SEARCH_AFTER_S:  # the homeserver may have expired the transaction id
-            search = await run.rooms.find(target.ghost, target.room_id, txn_id)
-            if not isinstance(search, ports.Found):
-                return search
-            if search.event_id is not None:
-                return ports.Sent(search.event_id)
+        if run.sent_txn_ids is not None and txn_id not in run.sent_txn_ids:
+            run.sent_txn_ids.add(txn_id)
+        elif earlier := await resend.find_sent(
+            homeserver.client, target.ghost, target.room_id, txn_id, age_s
+        ):
+            return earlier
         if target.room_id != job.room_id:
             return await homeserver.client.send_moved(
                 target.ghost, target.room_id, txn_id, target.content, (job.room_id, job.sender)
@@ -128,6 +128,10 @@ async def _locate_target(
         event = await homeserver.client.event(ghost, room_id, related) if related else None
         if as_dict(event).get("room_id") != room_id:  # some servers return another room's event
             content = messages.standalone(content)
+    if room.bridged and not optional and content.get("body") != messages.PLACEHOLDER:
+        content = portals.adapt_content(
+            content, job.thread_root if room_id == job.room_id else None
+        )
     return _Target(ghost, room_id, content)
 
 

@@ -76,15 +76,15 @@ async def test_new_and_pending_invitations_are_accepted(host: Host) -> None:
     await joins(host, Policy(FREE, FREE), invite("!heard"), expect=expected)
 
 
-async def test_errors_are_retried_but_not_a_refusal(host: Host) -> None:
-    host.answers = [Unreachable("x"), Limited(1), AuthFailed("x"), Joined()]
+async def test_errors_and_refusals_are_retried_but_not_a_removal(host: Host) -> None:
+    host.answers = [Unreachable("x"), Limited(1), AuthFailed("x"), Forbidden("m_forbidden")]
     await joins(host, Policy(FREE, FREE), invite("!one"), expect=[("scout", "!one")])
-    assert host.asked == 4
-    host.answers = [Forbidden("banned")]
+    assert host.asked == 5
+    host.answers = [Forbidden("removed_from_room")]
     heard = (invite("!two"), invite("!three"))
     host.joined.clear()
     await joins(host, Policy(FREE, FREE), *heard, expect=[("scout", "!three")])
-    assert host.asked == 6
+    assert host.asked == 7
 
 
 async def test_an_unauthorised_invitation_is_not_accepted(host: Host) -> None:
