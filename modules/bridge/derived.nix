@@ -53,9 +53,20 @@ rec {
   # Keyed by the checked name, so that an invalid name fails before it is used.
   agents = lib.mapAttrs' (_: options: lib.nameValuePair options.name options) cfg.agents;
 
-  agentCredentials = lib.mapAttrs' (
-    agent: options: lib.nameValuePair "agent-${agent}" options.tokenFile
-  ) (lib.filterAttrs (_: options: options.tokenFile != null) agents);
+  # An agent's secret files, by setting. Agent names have no dot, so credential names are unique.
+  agentSecrets =
+    options:
+    withoutNulls {
+      token_file = options.tokenFile;
+      api_key_file = options.apiKeyFile;
+      oauth_client_secret_file = options.oauthClientSecretFile;
+    };
+  credentialName = agent: key: "agent-${agent}" + lib.optionalString (key != "token_file") ".${key}";
+
+  agentCredentials = lib.concatMapAttrs (
+    agent: options:
+    lib.mapAttrs' (key: lib.nameValuePair (credentialName agent key)) (agentSecrets options)
+  ) agents;
 
   credentials =
     lib.genAttrs (lib.attrNames tokens) tokenFile
@@ -80,11 +91,13 @@ rec {
         "_module"
         "name"
         "tokenFile"
+        "apiKeyFile"
+        "oauthClientSecretFile"
       ]
     )
-    // lib.optionalAttrs (options.tokenFile != null) {
-      token_file = "/run/credentials/${unit}.service/agent-${agent}";
-    };
+    // lib.mapAttrs (key: _: "/run/credentials/${unit}.service/${credentialName agent key}") (
+      agentSecrets options
+    );
 
   settingsText =
     builtins.toJSON (

@@ -62,6 +62,26 @@ let
     tokenFile = file "/run/secrets/scout-token" ''
       File that holds the agent's bearer token. The bridge gets it as a systemd credential.
     '';
+    apiKeyFile = file "/run/secrets/scout-key" "File that holds the agent's API key.";
+    api_key_header = setting types.str "X-API-Key" ''
+      Header that carries the API key. Unset: taken from the agent card.
+    '';
+    oauth_client_id = setting types.str "corral" "Client id for OAuth2 client credentials.";
+    oauthClientSecretFile = file "/run/secrets/scout-oauth" ''
+      File that holds the OAuth2 client secret.
+    '';
+    oauth_token_url = setting types.str "https://login.example.org/token" ''
+      OAuth2 token endpoint. Unset: taken from the agent card.
+    '';
+    oauth_scopes = setting (types.listOf types.str) [ "ask" ] ''
+      OAuth2 scopes. Unset: those that the agent card requires.
+    '';
+    text_pieces = setting (types.enum [
+      "auto"
+      "join"
+      "separate"
+      "last"
+    ]) "join" "How several artifacts or messages become one reply. Unset: auto.";
     allowed_senders = mkOption {
       type = types.listOf types.str;
       default = [ ];
@@ -88,7 +108,7 @@ let
       Largest prompt that the agent accepts. Quotes, history and merged messages are cut to fit.
       Unset: 7168 for a live session behind the local gateway.
     '';
-    subscribe = setting types.bool false "Whether to subscribe to tasks. Unset: autodetected.";
+    subscribe = setting types.bool false "Whether to subscribe to tasks. Unset: only with A2A 1.0.";
     answer_max_bytes = count 16777216 "Maximum size of one response from this agent.";
     reconcile = flag "After a lost call, look for the task in the agent's list.";
     idempotent = flag ''
@@ -202,6 +222,10 @@ let
       poll_attempts_max = count 40 "Consecutive failed polls after which a job is dead.";
       partial_output_interval_s = time 5 "Interval between partial output edits. 0: no edits.";
       encryption_key_wait_s = time 60 "Time that an encrypted event waits for its room key.";
+      encryption_device_wait_s = time 60 "Time that a reply waits for a device of its asker.";
+      encryption_cross_signed_only = setting types.bool true ''
+        Whether, in encrypted rooms, agents talk only to devices that their owner has verified.
+      '';
       encryption_queue_capacity = count 20000 "Maximum encrypted events awaiting decryption.";
     };
   };

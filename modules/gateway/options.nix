@@ -99,6 +99,9 @@ let
       attachments_max_bytes = setting types.ints.unsigned 1048576 ''
         Maximum size of a message's encoded file and data parts.
       '';
+      stream_repeats_reply = setting types.bool true ''
+        Whether a stream ends with the whole reply, in its last chunk and its final status.
+      '';
       connections_max = count 500 "Maximum open connections.";
       header_timeout_s = time 5 "Timeout for reading request headers.";
       body_timeout_s = time 60 "Timeout for reading a request body.";

@@ -3,6 +3,8 @@
 CORRAL_ENCRYPTION_SEEDS sets the number of random runs; CORRAL_SEED repeats them.
 """
 
+import hmac
+import itertools
 import os
 import time
 
@@ -10,6 +12,7 @@ import pytest
 import pytest_asyncio
 
 from corral.bridge import crashpoints as bridge
+from corral.bridge import ids
 from corral.bridge.domain import Reason
 from corral.bridge.encryption import crashpoints
 from corral.bridge.matrix.messages import NOTICES
@@ -90,6 +93,28 @@ async def test_group_conversation_with_a_file_each_way(stack, alice):
     erased = "SELECT event IS NULL FROM bridge_encrypted_events WHERE event_id = $1"
     assert await stack.value(erased, ignored)
     assert await alice.ciphertexts(room)
+
+
+@pytest.mark.quick
+async def test_only_an_encrypted_message_answers_and_leaves_no_guessable_digest(stack, alice):
+    room, question = await alice.encrypted_room(), secret_text()
+    asked = await alice.say(room, f"ask {question}")
+    posted = (await alice.sees(room, GHOST, question))["event_id"]
+    relation = {"m.relates_to": {"m.in_reply_to": {"event_id": posted}}}
+    async with alice.raw() as raw:
+        await raw.send(room, {"msgtype": "m.text", "body": "plain yes"} | relation)
+    await alice.sees(room, GHOST, NOTICES[Reason.UNENCRYPTED])
+    answer = await alice.say(room, "yes", reply_to=posted)
+    await alice.sees(room, GHOST, "You said: yes")
+    await stack.idle()
+    assert stack.agent.starts("plain yes") == 0
+    query = "SELECT array_agg(fingerprint) FROM bridge_delegation_controls WHERE job_id = $1"
+    stored = await stack.value(query, ids.job(asked, "echo"))
+    guesses = [("continuation", answer, alice.user_id, 1, "yes"), ("question", "", "", 1, question)]
+    key = stack.settings.encryption_key.get_secret_value().encode()
+    for guess in itertools.starmap(ids.fingerprint, guesses):
+        assert guess not in stored
+        assert hmac.digest(key, guess, "sha256") in stored
 
 
 @pytest.mark.quick

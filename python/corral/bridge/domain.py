@@ -166,6 +166,11 @@ class Reason(StrEnum):
     UNDECRYPTABLE = "undecryptable"
     NOT_THE_ASKER = "not_the_asker"
     MERGED = "merged"
+    KEY_WITHHELD = "key_withheld"
+    UNENCRYPTED = "unencrypted"
+    DEVICE_UNVERIFIED = "device_unverified"
+    IDENTITY_CHANGED = "identity_changed"
+    REPLY_UNREADABLE = "reply_unreadable"
 
 
 # The terminal state that each reason leads to: `denied`, unless it is listed.
@@ -182,6 +187,7 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
     Reason.AGENT_UNREACHABLE: State.DEAD,
     Reason.ROOM_REFUSED: State.DEAD,
     Reason.REPLY_UNDELIVERABLE: State.DEAD,
+    Reason.REPLY_UNREADABLE: State.DEAD,
     Reason.RETRIES_EXHAUSTED: State.DEAD,
     Reason.CONTROLS_EXHAUSTED: State.DEAD,
 }

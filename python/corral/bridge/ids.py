@@ -5,9 +5,15 @@ Changing the fields needs a new tag, because stored ids must keep their meaning.
 """
 
 import functools
+import hmac
+from contextvars import ContextVar
 from enum import StrEnum
 
 from corral.core.ids import digest, hex_id
+
+# The running bridge's `encryption_key`. Without it, a reader of the ledger could confirm a guess
+# at a short text from its fingerprint.
+FINGERPRINT_KEY: ContextVar[bytes | None] = ContextVar("fingerprint_key", default=None)
 
 
 class Stage(StrEnum):
@@ -72,9 +78,16 @@ def control_message(control_id: str) -> str:
 
 def fingerprint(kind: str, source_event: str, sender: str, generation: int, text: str) -> bytes:
     """A digest of a control as received, kept after its text is cleared (32 bytes)."""
-    return digest(
-        "corral.bridge.fingerprint/1", kind, source_event, sender, str(generation), _utf8(text)
-    )
+    return fingerprints(kind, source_event, sender, generation, text)[0]
+
+
+def fingerprints(
+    kind: str, source_event: str, sender: str, generation: int, text: str
+) -> list[bytes]:
+    """What a stored fingerprint may be: keyed or, from before there was a key, plain."""
+    fields = kind, source_event, sender, str(generation), _utf8(text)
+    plain, key = digest("corral.bridge.fingerprint/1", *fields), FINGERPRINT_KEY.get()
+    return [hmac.digest(key, plain, "sha256"), plain] if key else [plain]
 
 
 def _utf8(text: str) -> bytes:

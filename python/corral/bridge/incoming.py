@@ -4,7 +4,11 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
+
+# Keys that the event queue adds to an event. Their values are reasons, and they only restrict it.
+UNTRUSTED: Final = "corral.untrusted"  # it must not answer a question
+REFUSED: Final = "corral.refused"  # it must not reach an agent
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +65,7 @@ class Mention:
     mergeable: bool = False  # may share a turn with its sender's other waiting messages
     plain: bool = False  # answered as in a chat: without quote or placeholder
     retry_of: str | None = None  # the job that this `!retry` repeats
+    untrusted: str | None = None  # the reason why it must not answer a question
 
     @property
     def prompt(self) -> str:

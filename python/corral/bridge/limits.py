@@ -142,6 +142,7 @@ class RoomRules:
     history_messages: Mapping[str, int] = field(default_factory=dict)  # by agent
     prompt_max_bytes: Mapping[str, int] = field(default_factory=dict)  # by agent, where known
     plain_direct_chats: bool = False
+    encryption_device_wait_s: float = 600.0
 
     def refusal(self, files: Sequence[Attachment]) -> Reason | None:
         """Check the declared types and sizes. The download enforces the real size."""

@@ -118,7 +118,13 @@ def doctor(output: Output, rooms: tuple[str, ...]) -> int:
     return findings.show(output, asyncio.run(diagnose(_load_settings(), rooms)))
 
 
-for _command in (*jobs.COMMANDS, card.card, encryption.reset_encryption, users.create_users):
+for _command in (
+    *jobs.COMMANDS,
+    card.card,
+    encryption.reset_encryption,
+    encryption.trust_identity,
+    users.create_users,
+):
     cli.add_command(_command)
 
 

@@ -7,6 +7,7 @@ seconds unless the name says otherwise.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import Any, Final, Protocol
 
 from corral.core.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
@@ -250,6 +251,15 @@ class Found:
     """The result of searching for an event that we sent. `event_id` is None if there is none."""
 
     event_id: str | None
+
+
+class Reader(Enum):
+    """Whether a user can read what a ghost posts next."""
+
+    READY = auto()
+    NEW_DEVICE = auto()  # yes, but one device cannot read earlier events, nor edits of them
+    NO_DEVICE = auto()  # not until a device of theirs can receive the key
+    NO_ENCRYPTION = auto()  # no: they have never had a device
 
 
 Problem = Limited | TooLarge | Forbidden | Unreachable | AuthFailed

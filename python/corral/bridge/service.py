@@ -10,8 +10,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
 
+from corral.bridge import ids
 from corral.bridge.a2a.agents import HttpAgents
+from corral.bridge.a2a.chunks import Joining as TextJoining
 from corral.bridge.a2a.requests import Version
+from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.a2a.target import Target as AgentTarget
 from corral.bridge.appservice import catchup, events, server
 from corral.bridge.appservice.addressing import Addressing
@@ -41,7 +44,7 @@ from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
-from corral.bridge.settings import BridgeSettings
+from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.homeserver import Homeserver
@@ -104,10 +107,25 @@ def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
             idempotent=agent.idempotent,
             subscribe=agent.subscribe,
             answer_max_bytes=agent.answer_max_bytes,
+            joining=TextJoining(agent.text_pieces),
+            api_key_file=agent.api_key_file,
+            api_key_header=agent.api_key_header,
+            oauth=_oauth_client(agent),
             task_timeout_s=agent.task_timeout_s or settings.task_timeout_s,
         )
         for key, agent in settings.agents.items()
     }
+
+
+def _oauth_client(agent: AgentSettings) -> OAuthClient | None:
+    if agent.oauth_client_id is None or agent.oauth_client_secret_file is None:
+        return None
+    return OAuthClient(
+        agent.oauth_client_id,
+        agent.oauth_client_secret_file,
+        agent.oauth_token_url,
+        agent.oauth_scopes,
+    )
 
 
 def job_policy(settings: BridgeSettings) -> Policy:
@@ -201,6 +219,8 @@ class Bridge:
 
     async def _serve(self, stop: asyncio.Event) -> None:
         settings = self.settings
+        if settings.encryption_key is not None:
+            ids.FINGERPRINT_KEY.set(settings.encryption_key.get_secret_value().encode())
         await self._migrate()
         if self._open_by_default and settings.unset_access:
             _log.warning(

@@ -52,8 +52,7 @@ class AgentSettings(BaseModel):
     task_timeout_s: float | None = Field(default=None, gt=0, le=2_592_000)
     subscribe: bool | None = Field(
         default=None,
-        description="Subscribe to tasks if the card offers streaming. Unset: yes, except with the "
-        "Python SDK 0.3.",
+        description="Subscribe to tasks if the card offers streaming. Unset: only with A2A 1.0.",
     )
     answer_max_bytes: int = Field(
         default=8 * 1024 * 1024,
@@ -86,6 +85,38 @@ class AgentSettings(BaseModel):
         description="Largest prompt that the agent accepts. Quotes, history and merged messages "
         "are cut to fit; the asker's text never is.",
     )
+    text_pieces: Literal["auto", "join", "separate", "last"] = Field(
+        default="auto", description="How several artifacts or messages become one reply."
+    )
+    api_key_file: Path | None = Field(default=None, description="File with the agent's API key.")
+    api_key_header: str | None = Field(
+        default=None,
+        pattern=r"^[A-Za-z0-9_-]{1,100}$",
+        description="Header that carries the API key. Unset: taken from the card.",
+    )
+    oauth_client_id: str | None = Field(
+        default=None, min_length=1, description="Client id for OAuth2 client credentials."
+    )
+    oauth_client_secret_file: Path | None = Field(
+        default=None, description="File with the OAuth2 client secret."
+    )
+    oauth_token_url: str | None = Field(
+        default=None, description="OAuth2 token endpoint. Unset: taken from the card."
+    )
+    oauth_scopes: tuple[str, ...] | None = Field(
+        default=None, description="OAuth2 scopes. Unset: those that the card requires."
+    )
+
+    @model_validator(mode="after")
+    def _check_credentials(self) -> Self:
+        oauth = self.oauth_client_id, self.oauth_client_secret_file
+        if any((*oauth, self.oauth_token_url, self.oauth_scopes)) and not all(oauth):
+            raise ValueError("OAuth2 needs both oauth_client_id and oauth_client_secret_file")
+        if self.oauth_client_id and self.token_file:
+            raise ValueError("set either token_file or oauth_client_id, not both")
+        if self.api_key_header and not self.api_key_file:
+            raise ValueError("api_key_header needs api_key_file")
+        return self
 
 
 class BridgeSettings(ServiceSettings):
@@ -239,6 +270,16 @@ class BridgeSettings(ServiceSettings):
     encryption_key_wait_s: float = Field(
         default=30.0, gt=0, le=3_600, description="How long an encrypted event waits for its key."
     )
+    encryption_device_wait_s: float = Field(
+        default=600.0,
+        ge=0,
+        le=86_400,
+        description="How long a reply waits for its asker to have a device that can read it.",
+    )
+    encryption_cross_signed_only: bool = Field(
+        default=False,
+        description="In encrypted rooms, talk only to devices that their owner has verified.",
+    )
     encryption_queue_capacity: int = Field(
         default=10_000, ge=1, le=1_000_000, description="Events that may wait for decryption."
     )
@@ -369,4 +410,5 @@ class BridgeSettings(ServiceSettings):
                 for key, agent in self.agents.items()
                 if agent.prompt_max_bytes
             },
+            encryption_device_wait_s=self.encryption_device_wait_s,
         )

@@ -76,6 +76,7 @@ class Daemon:
             figures=self._figures,
             profiles={name: settings.profile(name) for name in settings.agents},
             http_limits=settings.http_limits,
+            stream_repeats_reply=settings.stream_repeats_reply,
         )
         try:
             async with listening(server, listener), asyncio.TaskGroup() as group:

@@ -15,6 +15,7 @@ agent's inbox. Answering a question makes it `submitted` again. An expired appro
 it. A reply that arrives in a terminal state is recorded but not shown.
 """
 
+import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
@@ -23,6 +24,7 @@ from typing import Final
 from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
+_SEALED: Final = b"key1"  # starts a keyed fingerprint
 DAY_S: Final = 86_400
 ATTACHMENTS_MAX_BYTES: Final = 8 * 1024 * 1024  # the most that cowboy accepts
 INBOX_MAX_BYTES: Final = 24 * 1024 * 1024
@@ -192,6 +194,21 @@ def fingerprint(agent: str, send: Send) -> bytes:
         _optional(send.task_id),
         *([send.attachments] if send.attachments else []),  # keeps stored fingerprints valid
     )
+
+
+def seal_fingerprint(plain: bytes, key: bytes) -> bytes:
+    """Key a fingerprint, which outlives its text, so that it cannot confirm a guess (32 bytes)."""
+    if not key:
+        return plain
+    key_id = digest("corral.gateway.key-id/1", key)[:4]
+    return _SEALED + key_id + hmac.digest(key, plain, "sha256")[:24]
+
+
+def matches_fingerprint(stored: bytes, plain: bytes, key: bytes) -> bool:
+    """Older rows are not keyed. After the key has changed, the message id alone decides."""
+    sealed = seal_fingerprint(plain, key)
+    other_key = stored.startswith(_SEALED) and stored[:8] != sealed[:8]
+    return other_key or stored in {sealed, plain}
 
 
 def _optional(text: str | None) -> str:

@@ -62,8 +62,10 @@ class Server:
         figures: GatewayMetrics | None = None,
         profiles: Mapping[str, card.Profile] | None = None,
         http_limits: HttpLimits | None = None,
+        stream_repeats_reply: bool = False,
     ) -> None:
         self._gateway = gateway
+        self._repeat_reply = stream_repeats_reply
         self._agents = dict(agents)
         self._clients = {name: _sha256(token.encode()) for name, token in clients.items()}
         self._base_url = base_url.rstrip("/")
@@ -135,7 +137,7 @@ class Server:
             return web.Response(status=401, headers={"WWW-Authenticate": "Bearer"})
         if agent not in self._agents:
             return web.Response(status=404)
-        caller = Caller(client, agent)
+        caller = Caller(client, agent, self._clients[client])
         envelope: wire.Envelope | None = None
         method = NO_METHOD
         try:
@@ -295,7 +297,7 @@ class Server:
         async with contextlib.aclosing(changes) as tasks:
             before: Task | None = None
             async for task in tasks:
-                for event in wire.build_events(before, task, call):
+                for event in wire.build_events(before, task, call, repeat_reply=self._repeat_reply):
                     await _send_event(response, wire.build_result(call.request_id, event))
                 self._gateway.mark_read(task)
                 before = task

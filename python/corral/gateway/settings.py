@@ -128,6 +128,10 @@ class GatewaySettings(RedisSettings):
         le=2**40,
         description="Large messages wait on disk while an agent's unanswered ones have this size.",
     )
+    stream_repeats_reply: bool = Field(
+        default=False,
+        description="End a stream with the whole reply, in its last chunk and its final status.",
+    )
     connections_max: int = Field(
         default=HTTP_DEFAULTS.connections_max,
         ge=1,

@@ -7,7 +7,7 @@ by the state and generation that the same transaction read.
 import contextlib
 import sqlite3
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -48,6 +48,7 @@ class Caller:
 
     client: str
     agent: str
+    key: bytes = field(default=b"", repr=False, compare=False)  # derived from its token
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +87,12 @@ def send(
     Raises `MessageConflictError` or `TasksFullError`. A follow-up may also raise
     `TaskNotFoundError`, `UnsupportedOperationError` or `InvalidParamsError`.
     """
-    fingerprint = domain.fingerprint(caller.agent, message)
+    plain = domain.fingerprint(caller.agent, message)
+    fingerprint = domain.seal_fingerprint(plain, caller.key)
     key = {"client": caller.client, "message_id": message.message_id}
     stored = _fetch_one(conn, "message_of", key)
     if stored is not None:
-        if bytes(stored["fingerprint"]) != fingerprint:
+        if not domain.matches_fingerprint(bytes(stored["fingerprint"]), plain, caller.key):
             raise MessageConflictError("the message id was used for another message", ids=dict(key))
         return str(stored["task_id"])
     if message.task_id is not None:

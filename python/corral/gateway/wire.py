@@ -4,7 +4,7 @@ Throughout, `old` selects the 0.3 format.
 """
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
@@ -320,20 +320,32 @@ def build_task(task: Task, *, old: bool, history: int, artifacts: bool = True) -
     return result | ({"kind": "task"} if old else {})
 
 
-def build_events(before: Task | None, task: Task, call: Call) -> list[dict[str, Any]]:
-    """Build the stream events that take a client from the snapshot `before` to `task`."""
+def build_events(
+    before: Task | None, task: Task, call: Call, *, repeat_reply: bool = False
+) -> list[dict[str, Any]]:
+    """Build the stream events that take a client from the snapshot `before` to `task`.
+
+    They carry the reply once, in its artifact. With `repeat_reply`, the last chunk and the final
+    status each hold all of it again.
+    """
+    if not repeat_reply:  # the final text may lack the white space around partial output
+        before = before and replace(before, partial=before.partial.strip())
+        task = replace(task, partial=task.partial.strip())
+    in_artifact = task.state is State.COMPLETED and not repeat_reply
     if before is None:
-        return [build_send_result(task, call)]
+        first = build_send_result(task, call)
+        if in_artifact:
+            first.get("task", first)["status"].pop("message", None)
+        return [first]
     updates = []
     last = task.state in domain.RESTING
     seen, text = _reply_text(before), _reply_text(task)
     if text != seen or (last and text):
-        append = bool(seen) and text.startswith(seen) and not last
+        append = bool(seen) and text.startswith(seen) and not (last and repeat_reply)
         reply = _build_reply_artifact(text.removeprefix(seen) if append else text, old=call.old)
         updates.append({"artifact": reply, "append": append, "lastChunk": last})
-    updates += [
-        {"artifact": file, "lastChunk": True} for file in _build_file_artifacts(task, old=call.old)
-    ]
+    files = _build_file_artifacts(task, old=call.old)
+    updates += [{"artifact": file, "lastChunk": True} for file in files]
     ids = {"taskId": task.task_id, "contextId": task.context_id}
     stream: list[dict[str, Any]] = [
         {"kind": "artifact-update", **ids, **update}
@@ -342,7 +354,7 @@ def build_events(before: Task | None, task: Task, call: Call) -> list[dict[str, 
         for update in updates
     ]
     if last or (task.state, task.text) != (before.state, before.text):
-        stream.append(build_status_event(task, call))
+        stream.append(build_status_event(replace(task, text="") if in_artifact else task, call))
     return stream
 
 

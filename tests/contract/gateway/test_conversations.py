@@ -193,7 +193,7 @@ async def test_a_broken_attachment_does_not_lose_the_reply(ends, field, note):
 
 
 @pytest.mark.quick
-async def test_progress_is_streamed_and_then_replaced_by_the_reply(ends):
+async def test_progress_is_streamed_and_the_reply_completes_it(ends):
     def chunk(event):
         update = event["artifactUpdate"]
         return update["artifact"]["parts"][0]["text"], update["append"], update["lastChunk"]
@@ -209,8 +209,9 @@ async def test_progress_is_streamed_and_then_replaced_by_the_reply(ends):
         assert chunk(await next_event(stream)) == ("ital", True, False)
         assert status_text((await next_event(stream))["statusUpdate"]) == "Search"
         done = await ends.outbox(entry, "completed", "The capital is Paris.")
-        assert chunk(await next_event(stream)) == ("The capital is Paris.", False, True)
-        assert (await next_event(stream))["statusUpdate"]["status"] == done["status"]
+        assert chunk(await next_event(stream)) == (" is Paris.", True, True)
+        assert (await next_event(stream))["statusUpdate"]["status"].keys() == {"state", "timestamp"}
+        assert status_text(done) == "The capital is Paris."
         assert await stream.read() == b""
     assert len(done["history"]) == 2
     assert await ends.outbox(entry, "progress", "late") == done

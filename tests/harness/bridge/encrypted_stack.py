@@ -22,7 +22,7 @@ from corral.local.stack.bridge import BRIDGE, POSTGRES, SYNAPSE, BridgeStack, Op
 from corral.local.stack.topology import passable_base
 from tests.harness.armed import read_hits
 from tests.harness.bridge.homeserver import ready_to_start
-from tests.harness.bridge.nio_person import NioPerson, ok
+from tests.harness.bridge.nio_person import PASSWORD, NioPerson, ok
 
 GHOST = ghost_of("echo")
 SECRET = "confidential"
@@ -123,6 +123,18 @@ class Member(NioPerson):
         except nio.EncryptionError:
             return False
         return True
+
+
+@contextlib.asynccontextmanager
+async def second_device(stack, person):
+    device = Member(stack.homeserver.url, person.name, stack.base)
+    try:
+        ok(await device.client.login(PASSWORD))
+        device.user_id = person.user_id
+        await device.sync(0)
+        yield device
+    finally:
+        await device.client.close()
 
 
 class EncryptedStack(BridgeStack):

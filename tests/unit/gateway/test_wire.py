@@ -1,6 +1,9 @@
 """Any client request parses to a call or to an error with a JSON-RPC code."""
 
+import itertools
 import json
+import re
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
@@ -252,3 +255,31 @@ def test_page_size_of_an_unfiltered_listing(params, count):
     body = {"jsonrpc": "2.0", "id": 1, "method": "ListTasks", "params": params}
     listing = wire.parse_call(wire.parse_envelope(json.dumps(body).encode()), "1.0", LIMITS).listing
     assert (listing.state, listing.count) == (None, count)
+
+
+@pytest.mark.parametrize("old", [False, True])
+@pytest.mark.parametrize("partials", [None, [""], ["", "It is \n"], ["It", "It is Paris.\n"]])
+def test_a_stream_carries_the_reply_once(old, partials):
+    done = Task("t", "a", "c", "ctx", State.COMPLETED, 1, "It is Paris.", 0, 0)
+    working = replace(done, state=State.WORKING, text="")
+    if partials and partials[-1] == "It is \n":
+        done = replace(done, text="It is \nParis.")
+    tasks = [None, *(replace(working, partial=text) for text in partials or ()), done]
+
+    def streamed(**options):
+        call = wire.Call("1", Method.STREAM, old)
+        events = [wire.build_events(*pair, call, **options) for pair in itertools.pairwise(tasks)]
+        return "".join(map(json.loads, re.findall(r'"text": ("[^"]*")', json.dumps(events))))
+
+    assert streamed() == done.text
+    assert streamed(repeat_reply=True).count(done.text) >= 2
+
+
+def test_a_stored_fingerprint_needs_the_clients_key():
+    yes, no = (domain.fingerprint("a", domain.Send("m", text)) for text in ("yes", "no"))
+    stored = domain.seal_fingerprint(yes, b"token")
+    assert stored[8:] not in yes + domain.seal_fingerprint(yes, b"other")
+    for row in (stored, yes):
+        assert domain.matches_fingerprint(row, yes, b"token")
+        assert not domain.matches_fingerprint(row, no, b"token")
+    assert domain.matches_fingerprint(stored, yes, b"rotated")

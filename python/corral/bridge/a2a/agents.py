@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from corral.bridge import ports
 from corral.bridge.a2a import requests, responses
+from corral.bridge.a2a.chunks import Joining
 from corral.bridge.a2a.client import Endpoint, RpcClient
 from corral.bridge.a2a.errors import FULL_CODE, INVALID_PARAMS_CODE, TOO_LARGE_CODE, Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
@@ -44,9 +45,9 @@ class HttpAgents:
             enabled = self._rpc.target(agent).idempotent
             subscribe = self._rpc.target(agent).subscribe
             if subscribe is None:
-                # The Python SDK 0.3 stores each appended chunk again for every subscriber.
-                # Its cards are recognisable by their alphabetical order.
-                subscribe = endpoint.version is Version.V1_0 or not endpoint.card.alphabetical
+                # The Python SDK 0.3 stores each appended chunk again for every subscriber, and
+                # nothing identifies it.
+                subscribe = endpoint.version is Version.V1_0
             return ports.Card(
                 name=endpoint.card.name,
                 protocol=endpoint.version.value,
@@ -67,7 +68,8 @@ class HttpAgents:
             return requests.build_send(endpoint.version, submission, extensions=extensions)
 
         def read(result: dict[str, Any]) -> Task | ports.Reply:
-            response = responses.parse_send_result(result, context_id=submission.context_id or "")
+            joining, context_id = self._joining(submission.agent), submission.context_id or ""
+            response = responses.parse_send_result(result, context_id=context_id, joining=joining)
             if not isinstance(response, Task) or submission.task_id is None:
                 return response
             # Some servers start a new task for an answer. Its history proves that it is ours.
@@ -110,7 +112,7 @@ class HttpAgents:
         response = await self._rpc.call(
             agent,
             lambda endpoint: requests.build_get(endpoint.version, task_id, history=history),
-            lambda result: Task(_check_task_id(responses.parse_task(result), task_id)),
+            lambda result: Task(self._parse_task(agent, task_id, result)),
             effect=False,
         )
         if isinstance(response, Task):
@@ -118,12 +120,18 @@ class HttpAgents:
         gone = response.kind is Kind.GONE
         return TaskGone(response.code) if gone else _classify_read_fault(response)
 
+    def _joining(self, agent: str) -> Joining:
+        return self._rpc.target(agent).joining
+
+    def _parse_task(self, agent: str, task_id: str, result: dict[str, Any]) -> TaskView:
+        return _check_task_id(responses.parse_task(result, joining=self._joining(agent)), task_id)
+
     async def cancel(self, agent: str, task_id: str) -> ports.CancelResult:
         """Request cancellation once. The returned task may be in any state."""
         response = await self._rpc.call(
             agent,
             lambda endpoint: requests.build_cancel(endpoint.version, task_id),
-            lambda result: ports.Canceled(_check_task_id(responses.parse_task(result), task_id)),
+            lambda result: ports.Canceled(self._parse_task(agent, task_id, result)),
             effect=True,
         )
         if isinstance(response, ports.Canceled):
@@ -145,7 +153,10 @@ class HttpAgents:
             tasks, next_token = responses.parse_task_list(result)
             for task in tasks:
                 if responses.has_message(task, message_id):
-                    return Task(responses.parse_task(task, context_id=context_id)), ""
+                    joining = self._joining(agent)
+                    return Task(
+                        responses.parse_task(task, context_id=context_id, joining=joining)
+                    ), ""
             return None, next_token
 
         def request(_: Endpoint) -> Request:

@@ -7,12 +7,13 @@ servers publish both in one document.
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.bridge.a2a import responses
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError, iter_objects
+from corral.bridge.matrix.fields import as_dict, as_list
 from corral.core import a2a
 from corral.core.text import storable
 
@@ -20,6 +21,7 @@ RETENTION_MAX_S: Final = 10 * 365 * 86_400
 WELL_KNOWN_PATHS: Final = ("/.well-known/agent-card.json", "/.well-known/agent.json")
 BINDING: Final = "JSONRPC"
 
+HEADER_NAME: Final = r"^[A-Za-z0-9_-]{1,100}$"
 _VERSION: Final = re.compile(r"v?(\d{1,3})(?:\.(\d{1,3}))?(?:\.\d{1,6})?\Z")
 
 
@@ -39,6 +41,15 @@ class Interface:
 
 
 @dataclass(frozen=True, slots=True)
+class Security:
+    """The authentication that a card declares, as far as the bridge supports it."""
+
+    api_key_header: str | None = None
+    token_url: str | None = None  # of the OAuth2 client credentials flow
+    scopes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class AgentCard:
     """The card fields that the bridge uses. `required` lists mandatory extension URIs."""
 
@@ -48,7 +59,8 @@ class AgentCard:
     required: tuple[str, ...] = ()
     streaming: bool = False
     turn_timeout_s: float | None = None
-    alphabetical: bool = field(default=False, compare=False)  # the order of the document's keys
+    alphabetical: bool = field(default=False, compare=False)  # unused; a released field
+    security: Security = Security()
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -82,7 +94,7 @@ def parse(body: bytes) -> AgentCard:
         idempotent_for_s=_read_seconds(extensions, a2a.IDEMPOTENT_URI, a2a.RETENTION_PARAMETER),
         streaming=capabilities.get("streaming") is True,
         turn_timeout_s=_read_seconds(extensions, a2a.TURN_TIMEOUT_URI, a2a.TURN_TIMEOUT_PARAMETER),
-        alphabetical=_is_alphabetical(card),
+        security=_parse_security(card),
         required=tuple(
             extension["uri"]
             for extension in extensions
@@ -100,12 +112,6 @@ def parse_version(declared: str) -> Version | None:
     if major == 1:
         return Version.V1_0
     return Version.V0_3 if major == 0 and minor in {2, 3} else None
-
-
-def _is_alphabetical(card: dict[str, Any]) -> bool:
-    """Judged by required keys only, because a proxy may append others."""
-    keys = [key for key in card if key in {"capabilities", "description", "name", "skills"}]
-    return keys == sorted(keys)
 
 
 def _parse_interfaces(card: dict[str, Any]) -> Iterator[Interface]:
@@ -129,6 +135,29 @@ def _parse_interfaces(card: dict[str, Any]) -> Iterator[Interface]:
     for url, binding in endpoints:
         if isinstance(url, str) and isinstance(binding, str):
             yield Interface(url, binding.upper(), declared, parse_version(declared))
+
+
+def _parse_security(card: dict[str, Any]) -> Security:
+    """Take the first supported scheme of each kind, preferring those that the card requires."""
+    scopes: dict[str, object] = {}
+    for requirement in iter_objects(card.get("securityRequirements")):
+        schemes = as_dict(requirement, "schemes")
+        scopes |= {name: as_dict(schemes, name).get("list", []) for name in schemes}
+    for requirement in iter_objects(card.get("security")):  # 0.3
+        scopes |= requirement
+    security, declared = Security(), as_dict(card, "securitySchemes")
+    for name in sorted(declared, key=lambda name: name not in scopes):
+        scheme = as_dict(declared, name)
+        key = as_dict(scheme, "apiKeySecurityScheme") or scheme
+        oauth = as_dict(scheme, "oauth2SecurityScheme") or scheme
+        header, url = key.get("name"), as_dict(oauth, "flows", "clientCredentials").get("tokenUrl")
+        in_header = str(key.get("location", key.get("in"))).lower() == "header"
+        if in_header and isinstance(header, str) and re.fullmatch(HEADER_NAME, header):
+            security = replace(security, api_key_header=security.api_key_header or header)
+        elif isinstance(url, str) and security.token_url is None:
+            wanted = [storable(text) for text in as_list(scopes.get(name)) if isinstance(text, str)]
+            security = replace(security, token_url=url, scopes=tuple(wanted))
+    return security
 
 
 def _read_seconds(extensions: list[dict[str, Any]], uri: str, parameter: str) -> float | None:

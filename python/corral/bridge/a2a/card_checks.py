@@ -38,12 +38,20 @@ class Examination:
         return findings.is_healthy(self.findings)
 
 
+_CREDENTIALS_HINT: Final = (
+    "check the agent's token_file, api_key_file or oauth_client_id; if the card itself needs "
+    "credentials, also set api_key_header or oauth_token_url"
+)
 _FETCH_HINTS: Final = {
     "a2a_connect": "check that the agent is running and its address or socket is reachable",
     "a2a_connect_timeout": "check for a firewall between the bridge and the agent",
     "a2a_dns": "check the name in the agent's URL, and that this host resolves it",
     "a2a_tls": "check that the certificate matches the name and its issuer is trusted",
     "a2a_token_unreadable": "check that the token file has one line and the bridge can read it",
+    "a2a_api_key_undeclared": "the card names no header for an API key: set api_key_header",
+    "a2a_oauth_undeclared": "the card names no safe token URL: set oauth_token_url",
+    "a2a_oauth_refused": "check oauth_client_id, the client secret and oauth_scopes",
+    "a2a_oauth_unavailable": "check that the token URL is reachable and issues bearer tokens",
     "a2a_card_missing": "set the full URL of the card, ending in .json",
     "a2a_answer_too_large": "check that the URL points at an agent card",
 }
@@ -52,7 +60,7 @@ _FETCH_HINTS: Final = {
 def explain_fetch_fault(fault: Fault) -> findings.Finding:
     """Explain why the card could not be fetched."""
     if fault.kind is Kind.AUTH and fault.code.startswith("a2a_http_"):
-        hint = "the agent refuses the bridge's bearer token, or asks for one: see its token file"
+        hint = _CREDENTIALS_HINT
         text = "the agent rejects the bridge's credentials"
         return _error(fault.code, text, hint)
     hint = _FETCH_HINTS.get(fault.code, "try the card's URL with curl")
@@ -96,8 +104,12 @@ def check_target(target: Target) -> Iterator[findings.Finding]:
     address = Address.parse(target.url)
     host = urllib.parse.urlsplit(address.origin).hostname
     clear = address.origin.startswith("http:") and address.socket is None
-    if clear and target.token_file is not None and host not in LOOPBACK:
-        text = f"the bearer token travels unencrypted to {host}"
+    if (
+        clear
+        and (target.token_file or target.api_key_file or target.oauth)
+        and host not in LOOPBACK
+    ):
+        text = f"the credentials travel unencrypted to {host}"
         hint = "use an https: URL"
         yield _warning("token_in_the_clear", text, hint)
 
@@ -109,7 +121,7 @@ def check_probe(said: Version, tried: dict[Version, Fault | None]) -> Iterator[f
         return
     if fault.code not in errors.OTHER_VERSION:
         auth = fault.kind is Kind.AUTH
-        hint = "see its token file" if auth else "see the agent's own log"
+        hint = _FETCH_HINTS.get(fault.code, _CREDENTIALS_HINT if auth else "see the agent's log")
         text = f"a test GetTask failed ({fault.code})"
         yield _error("agent_unhealthy", text, hint)
         return

@@ -1,7 +1,8 @@
 """JSON-RPC client: find an agent's endpoint from its card and call it.
 
-A call is one request, with one exception. If the agent rejects the protocol version and the
-operator has not pinned it, the request is repeated in the other version, which is then remembered.
+A call is one request, unless the agent rejects it before execution for one of two reasons. If the
+protocol version is wrong and not pinned, the request is repeated in the other version, which is
+then remembered. If an OAuth2 token has expired, it is repeated with a new token.
 """
 
 import asyncio
@@ -13,14 +14,14 @@ from typing import Any, Final, TypeVar
 from corral.bridge.a2a import card as cards
 from corral.bridge.a2a import errors, requests, responses
 from corral.bridge.a2a.card import AgentCard
+from corral.bridge.a2a.credentials import Credentials
 from corral.bridge.a2a.errors import Fault, Kind
 from corral.bridge.a2a.requests import Request, Version
 from corral.bridge.a2a.responses import BadResponseError, RpcError
-from corral.bridge.a2a.target import Address, Target, read_token
+from corral.bridge.a2a.target import Address, Target
 from corral.bridge.a2a.transport import CallLimits, NoResponse, Response, Transport
 from corral.core import a2a, logs
 from corral.core.clock import Clock
-from corral.core.errors import ConfigError
 from corral.core.ids import new_uuid
 
 CARD_FRESH_S: Final = 300.0
@@ -59,6 +60,9 @@ class RpcClient:
     def __init__(self, targets: Mapping[str, Target], clock: Clock) -> None:
         self._clock = clock
         self._transport = Transport()
+        self._credentials = {
+            name: Credentials(target, self._transport, clock) for name, target in targets.items()
+        }
         self._peers = {
             name: Peer(target, Address.parse(target.url)) for name, target in targets.items()
         }
@@ -102,7 +106,9 @@ class RpcClient:
 
     async def fetch_card(self, target: Target) -> bytes | Fault:
         """Fetch the card. Only 404, 405 and 410 lead on to the next well-known path."""
-        headers = await _read_credentials(target)
+        cached = self._peers[target.agent].endpoint
+        credentials = self._credentials[target.agent]
+        headers = await credentials.build_headers(cached.card.security if cached else None)
         if isinstance(headers, Fault):
             return headers
         limits = CallLimits(target.connect_timeout_s, target.request_timeout_s, CARD_MAX_BYTES)
@@ -120,6 +126,7 @@ class RpcClient:
                 return response.body
             if response.status not in {404, 405, 410}:
                 fault = errors.classify_status(response.status)
+                credentials.discard_token(response.status)
                 return fault if fault.kind is Kind.AUTH else replace(fault, kind=Kind.NEVER_LEFT)
         return Fault(Kind.NEVER_LEFT, "a2a_card_missing")
 
@@ -162,7 +169,7 @@ class RpcClient:
         if isinstance(endpoint, Fault):
             return
         target, request = self.target(agent), requests.build_subscribe(endpoint.version, task_id)
-        headers = await _build_headers(target, endpoint, request)
+        headers = await self._build_headers(target, endpoint, request)
         if not isinstance(headers, Fault):
             body = _build_body(request, new_uuid(), endpoint.tenant)
             await self._transport.stream(
@@ -190,25 +197,33 @@ class RpcClient:
         *,
         effect: bool,
     ) -> Result | Fault:
-        headers = await _build_headers(target, endpoint, request)
+        request_id = new_uuid()
+        body = _build_body(request, request_id, endpoint.tenant)
+        timeout_s = max(target.request_timeout_s, request.timeout_s)
+        limits = CallLimits(target.connect_timeout_s, timeout_s, target.answer_max_bytes)
+        renewed = False
+        while True:  # a 401 comes before execution, so a new token may repeat the request
+            headers = await self._build_headers(target, endpoint, request)
+            if isinstance(headers, Fault):
+                return headers
+            response = await self._transport.call(
+                "POST", endpoint.address, headers=headers, limits=limits, body=body, fresh=effect
+            )
+            if isinstance(response, NoResponse):
+                return Fault(Kind.AMBIGUOUS if response.left else Kind.NEVER_LEFT, response.code)
+            if not self._credentials[target.agent].discard_token(response.status) or renewed:
+                return _parse_response(response, request_id, read)
+            renewed = True
+
+    async def _build_headers(
+        self, target: Target, endpoint: Endpoint, request: Request
+    ) -> dict[str, str] | Fault:
+        headers = await self._credentials[target.agent].build_headers(endpoint.card.security)
         if isinstance(headers, Fault):
             return headers
-        request_id = new_uuid()
-        response = await self._transport.call(
-            "POST",
-            endpoint.address,
-            headers=headers,
-            limits=CallLimits(
-                target.connect_timeout_s,
-                max(target.request_timeout_s, request.timeout_s),
-                target.answer_max_bytes,
-            ),
-            body=_build_body(request, request_id, endpoint.tenant),
-            fresh=effect,
-        )
-        if isinstance(response, NoResponse):
-            return Fault(Kind.AMBIGUOUS if response.left else Kind.NEVER_LEFT, response.code)
-        return _parse_response(response, request_id, read)
+        if endpoint.version is Version.V1_0:
+            headers[a2a.VERSION_HEADER] = Version.V1_0.value
+        return headers | _JSON | request.headers
 
 
 def choose_endpoint(target: Target, card: AgentCard, now_s: float) -> Endpoint | Fault:
@@ -250,25 +265,3 @@ def _build_body(request: Request, request_id: str, tenant: str) -> bytes:
     params = request.params | ({"tenant": tenant} if tenant else {})
     call = {"jsonrpc": "2.0", "id": request_id, "method": request.method, "params": params}
     return json.dumps(call).encode()
-
-
-async def _build_headers(
-    target: Target, endpoint: Endpoint, request: Request
-) -> dict[str, str] | Fault:
-    headers = await _read_credentials(target)
-    if isinstance(headers, Fault):
-        return headers
-    if endpoint.version is Version.V1_0:
-        headers[a2a.VERSION_HEADER] = Version.V1_0.value
-    return headers | _JSON | request.headers
-
-
-async def _read_credentials(target: Target) -> dict[str, str] | Fault:
-    """Read the token for each request, so that rotating it needs no restart."""
-    if target.token_file is None:
-        return {}
-    try:
-        token = await asyncio.to_thread(read_token, target.token_file)
-    except ConfigError:
-        return Fault(Kind.AUTH, "a2a_token_unreadable")
-    return {"Authorization": f"Bearer {token.decode()}"}

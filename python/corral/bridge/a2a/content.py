@@ -1,18 +1,13 @@
-"""Build the text of one reply from an agent's message and artifacts. No I/O.
+"""Build the text of one reply from an agent's message and artifacts. No I/O."""
 
-A2A does not say whether two pieces of text are chunks of one stream or separate texts, except for
-the parts of one artifact. The other cases are decided by how the pieces meet.
-"""
-
-import itertools
 import json
 import mimetypes
 import re
-import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from corral.bridge.a2a.chunks import Joining, join_texts
 from corral.bridge.ports import Artifact, TaskView
 from corral.core.text import storable
 
@@ -22,83 +17,47 @@ QUESTION_MAX_BYTES: Final = 6_000
 STATUS: Final = "status"  # id prefix of the artifacts that were parts of the status message
 NO_QUESTION: Final = "The agent needs more input."
 
-_QUOTATION_MIN_CHARS: Final = 40  # a shorter text may occur inside another by chance
-_TOKEN_MAX_CHARS: Final = 4
-_SENTENCE_ENDS: Final = (".", "!", "?", ":", "…")
-_SEARCH_MAX_CHARS: Final = 16_000  # keeps a result with thousands of artifacts cheap
 _GENERATED_NAME: Final = re.compile(r"[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}", re.IGNORECASE)
 
 
-def are_chunks(pieces: Sequence[str], blanks: str = " \n") -> bool:
-    """Whether separate messages or artifacts look like one text that was cut at any position.
-
-    Separate texts do not meet at one of `blanks`.
-    """
-    seams = list(itertools.pairwise(filter(None, pieces)))
-    if any(a[-1] in blanks or b[0] in f"{blanks},;!?" or b == "." for a, b in seams):
-        return True
-    # The tokens of one word or number.
-    if len(seams) > 1 and all(
-        max(len(a), len(b)) <= _TOKEN_MAX_CHARS and a[-1] != "%" and not b[0].isupper()
-        for a, b in seams
-    ):
-        return True
-    # One sentence: it starts with a capital, and the pieces after a cut do not.
-    in_word = sum(a[-1].isalpha() and b[0].islower() for a, b in seams)
-    if in_word and seams[0][0][0].isupper() and (in_word > 1 or seams[-1][1][-1] in ".!?"):
-        return True
-    # Chinese, Japanese and Thai have no spaces to go by.
-    uncased = [{unicodedata.category(c) for c in (a[-1], b[0])} == {"Lo"} for a, b in seams]
-    return sum(uncased) > 1
-
-
 def may_be_chunk(text: str) -> bool:
-    """Whether a status message could be a piece of a streamed reply. A phrase is not."""
-    return bool(text) and not (text[0].isupper() and " " in text and text == text.strip(" "))
+    """Whether a status message could be one token of a streamed reply, and not a phrase."""
+    return bool(text) and (" " not in text or text != text.strip(" "))
 
 
 def may_be_last_chunk(text: str) -> bool:
-    """Whether a text looks like the end of a sentence that began elsewhere."""
-    continues = text.startswith((" ", ",", ".", "!", "?"))
-    return continues or (text[:1].islower() and text.endswith((".", "!", "?")))
+    """Any final status can end a stream: only the messages before it tell."""
+    return bool(text)
 
 
-def message_text(parts: Sequence[str]) -> str:
-    """Concatenate the text parts of a message. Whole sentences each get a line."""
-    sentences = all(
-        left.endswith(_SENTENCE_ENDS) and right[:1].isupper()
-        for left, right in itertools.pairwise(parts)
-    )
-    return ("\n" if sentences else "").join(parts)
+def message_text(parts: Sequence[str], joining: Joining = Joining.AUTO) -> str:
+    """The text of a message's parts. Separate ones each get a line."""
+    return join_texts(parts, Joining.AUTO if joining is Joining.LAST else joining, "\n")
 
 
-def history_text(messages: Sequence[str]) -> str:
-    """The reply in consecutive agent messages: all chunks, or else the last message."""
-    pieces = [text for text in messages if text] or [""]
-    if _is_cumulative(pieces) or _ends_with_repeat(pieces) or not are_chunks(pieces):
-        return pieces[-1]
-    return _join_chunks(pieces)
+def history_text(messages: Sequence[str], joining: Joining = Joining.AUTO) -> str:
+    """The text of consecutive messages. Separate ones each get a paragraph."""
+    return join_texts(messages, joining)
 
 
 def compose_reply(text: str, artifacts: Sequence[Artifact]) -> tuple[str, tuple[Artifact, ...]]:
-    """Return the reply's Markdown, and the files and links that follow it, without repeats."""
+    """Return the reply's Markdown, and the files and links that follow it.
+
+    A status `text` that only repeats an artifact, or all of them, is left out.
+    """
     sections: list[tuple[str, str]] = []
     files: dict[object, Artifact] = {}
-    seen: set[tuple[str, str]] = set()
-    space, status = INLINE_TEXT_MAX_BYTES, text.strip()
-    for part in _merge_chunks(artifacts):
+    space = INLINE_TEXT_MAX_BYTES
+    for part in artifacts:
         inline = _inline_text(part)
-        if inline is not None:
-            body, name = inline.strip(), "" if part.structured else _display_name(part)
-            if not body or _contains(status, body) or seen & {("", body), (name, body)}:
-                continue
-            seen.add((name, body))
-            if (size := len(storable(inline).encode())) <= space:
-                space -= size
-                sections.append((name, inline))
-                continue
-        files.setdefault((part.name, part.data, part.url, part.text), _name_file(part))
-    if any(_contains(body.strip(), status) for _, body in sections):
+        if inline is not None and (size := len(storable(inline).encode())) <= space:
+            space -= size
+            if inline.strip():
+                sections.append(("" if part.structured else display_name(part.name), inline))
+        elif inline is None or inline.strip() != text.strip():
+            files.setdefault((part.name, part.data, part.url, part.text), _name_file(part))
+    bodies = [body for _, body in sections]
+    if text.strip() in {body.strip() for body in (*bodies, "".join(bodies))}:
         text = ""
     titled = len({name for name, _ in sections if name}) > 1
     blocks = [text, *(f"{name}:\n{body}" if titled and name else body for name, body in sections)]
@@ -135,64 +94,9 @@ def _in_status(artifact: Artifact) -> bool:
     return artifact.artifact_id.startswith(f"{STATUS}/")
 
 
-def _merge_chunks(artifacts: Sequence[Artifact]) -> Iterator[Artifact]:
-    """Join consecutive text artifacts that are chunks of one text."""
-    for (is_text, _), group in itertools.groupby(artifacts, _stream_key):
-        run = list(group)
-        pieces = [part.text or "" for part in run]
-        numbered = (
-            len({_display_name(part) for part in run}) > 1
-        )  # "Option 1" may well end with a newline
-        if not is_text:
-            yield from run
-        elif not numbered and _is_cumulative(pieces):
-            yield run[-1]
-        elif are_chunks(pieces, " " if numbered else " \n") or _have_one_id(run):
-            text = _join_chunks(pieces[:-1] if _ends_with_repeat(pieces) else pieces)
-            yield replace(run[0], text=text)
-        else:
-            yield from run
-
-
-def _have_one_id(artifacts: Sequence[Artifact]) -> bool:
-    return len({part.artifact_id for part in artifacts}) == 1
-
-
-def _is_cumulative(pieces: Sequence[str]) -> bool:
-    """Whether each piece is the text so far, not an addition to it."""
-    grows = all(later.startswith(earlier) for earlier, later in itertools.pairwise(pieces))
-    return grows and len(pieces[-1]) > _TOKEN_MAX_CHARS
-
-
-def _ends_with_repeat(pieces: Sequence[str]) -> bool:
-    """Whether the last piece repeats several before it. Some frameworks end a stream that way."""
-    last = pieces[-1].strip()
-    before = next((piece.strip() for piece in reversed(pieces[:-1]) if piece.strip()), last)
-    longer = len(last) > max(len(before), _TOKEN_MAX_CHARS)
-    return longer and "".join(pieces[:-1]).rstrip().endswith(last)
-
-
-def _join_chunks(pieces: Sequence[str]) -> str:
-    """Join chunks. Whole sentences before the first, such as "Let me check.", stay apart."""
-    apart = 0
-    for left, right in itertools.pairwise(pieces):
-        if not (left.endswith(_SENTENCE_ENDS) and right[:1].isupper()):
-            break
-        apart += 1
-    return "\n\n".join([*pieces[:apart], "".join(pieces[apart:])])
-
-
-def _stream_key(artifact: Artifact) -> tuple[bool, str]:
-    return artifact.text is not None, _display_name(artifact).rstrip("0123456789")
-
-
-def _display_name(artifact: Artifact) -> str:
-    return "" if _GENERATED_NAME.fullmatch(artifact.name) else artifact.name
-
-
-def _contains(whole: str, part: str) -> bool:
-    searchable = _QUOTATION_MIN_CHARS <= len(part) <= len(whole) <= _SEARCH_MAX_CHARS
-    return whole == part or (searchable and part in whole)
+def display_name(name: str) -> str:
+    """An artifact's name, unless a framework generated it."""
+    return "" if _GENERATED_NAME.fullmatch(name) else name
 
 
 def _inline_text(artifact: Artifact) -> str | None:
@@ -210,7 +114,7 @@ def _inline_text(artifact: Artifact) -> str | None:
 
 def _name_file(artifact: Artifact) -> Artifact:
     """Give a file a name that a person can use."""
-    name = _display_name(artifact)
+    name = display_name(artifact.name)
     if artifact.url is not None:
         return replace(artifact, name=name or "link")
     if artifact.structured:

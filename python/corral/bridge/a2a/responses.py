@@ -8,11 +8,12 @@ import base64
 import contextlib
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from corral.bridge.a2a import content
+from corral.bridge.a2a import chunks, content
+from corral.bridge.a2a.chunks import Joining, Piece
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
 from corral.core import a2a
 from corral.core.text import has_control, storable, without_control
@@ -28,6 +29,7 @@ _THOUGHT: Final = ("thought", "thoughts", "thinking", "reasoning")
 # Not `enable_thinking` or `include_thoughts`, which describe the model that wrote a reply.
 _THOUGHT_FLAG: Final = re.compile(r".*thought|(.*[/:.])?(.*is_?)?(thoughts|thinking|reasoning)")
 _TOOL_USE: Final = re.compile(r"(function|tool)[-_]?(call|use|response|result)")
+_AUTHOR_KEYS: Final = ("author", "agentname")
 _BINARY: Final = "application/octet-stream"
 
 
@@ -85,7 +87,9 @@ def _read_reason(data: object) -> str:
     return next((text for text in reasons if isinstance(text, str) and _REASON.match(text)), "")
 
 
-def parse_send_result(result: dict[str, Any], *, context_id: str) -> Task | Reply:
+def parse_send_result(
+    result: dict[str, Any], *, context_id: str, joining: Joining = Joining.AUTO
+) -> Task | Reply:
     """Parse a `SendMessage` result. `context_id` is the default if the agent gives none.
 
     An unknown state counts as submitted: the task exists and can be polled.
@@ -99,49 +103,58 @@ def parse_send_result(result: dict[str, Any], *, context_id: str) -> Task | Repl
     if not isinstance(inner, dict):
         raise BadResponseError("a2a_answer_bad_shape")
     if is_task:
-        return Task(parse_task(inner, context_id=context_id, unknown=TaskState.SUBMITTED))
+        unknown = TaskState.SUBMITTED
+        return Task(parse_task(inner, context_id=context_id, unknown=unknown, joining=joining))
     if not isinstance(inner.get("parts"), list):
         raise BadResponseError("a2a_answer_bad_shape")
-    text, others = _parse_parts(inner.get("parts"), "message", "")
-    return Reply(text, _read_context_id(inner, context_id), others)
+    message = _parse_message(inner, joining, "message")
+    return Reply(storable(message.text), _read_context_id(inner, context_id), (*message.others,))
 
 
 def parse_task(
-    task: dict[str, Any], *, context_id: str = "", unknown: TaskState | None = None
+    task: dict[str, Any],
+    *,
+    context_id: str = "",
+    unknown: TaskState | None = None,
+    joining: Joining = Joining.AUTO,
 ) -> TaskView:
-    """Parse a task. `unknown` replaces a missing or unrecognised state."""
+    """Parse a task, and join its chunks. `unknown` replaces a missing or unrecognised state."""
     status = task.get("status")
     status = status if isinstance(status, dict) else {}
     state = a2a.parse_state(status.get("state")) or unknown
     if state is None:
         raise BadResponseError("a2a_answer_bad_state")
-    message = status.get("message")
-    message = message if isinstance(message, dict) and not _is_thought(message) else {}
-    text, attached = _parse_parts(message.get("parts"), content.STATUS, "")
+    raw = status.get("message")
+    message = _parse_message(raw if isinstance(raw, dict) and not _is_thought(raw) else {}, joining)
     given = [item for item in iter_objects(task.get("artifacts")) if not _is_thought(item)]
-    given = _without_tool_use(given, concluded=bool(text.strip()) or state in _RUNNING)
-    artifacts = [part for artifact in given for part in _parse_artifact(artifact)]
+    given = _without_tool_use(given, concluded=bool(message.text.strip()) or state in _RUNNING)
+    artifacts = [*message.others]
+    # Text is sanitised only after joining: a chunk can end inside a surrogate pair.
+    for piece in chunks.join_pieces([_parse_artifact(item, joining) for item in given], joining):
+        if piece.text:
+            artifacts.append(Artifact(piece.ident or "artifact", piece.name, storable(piece.text)))
+        artifacts += piece.others
     snapshot = TaskView(
         task_id=_validate_id(task.get("id")),
         context_id=_read_context_id(task, context_id),
         state=state,
-        text=text,
-        artifacts=(*attached, *artifacts),
-        status_id=_read_label(message.get("messageId"), ID_MAX_CHARS),
+        text=storable(message.text),
+        artifacts=tuple(artifacts),
+        status_id=message.ident,
         status_time=_read_label(status.get("timestamp"), NAME_MAX_CHARS),
     )
-    replies = _agent_messages(task.get("history"))
-    if may_stream_text(snapshot):
-        earlier = _texts_before(snapshot, replies)
-        is_chunk = text != text.strip(" ") or content.are_chunks([*earlier, text], " ")
+    history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
+    if history and message.ident and history[-1] == message:
+        history.pop()  # some servers have the status message in the history too
+    if may_stream_text(snapshot) and joining is not Joining.SEPARATE:
+        texts = [piece.text for piece in (*history, message)]
+        is_chunk = message.text != message.text.strip(" ") or chunks.are_chunks(texts)
         return replace(snapshot, text="") if is_chunk else snapshot
-    if not replies or not needs_history(snapshot):
+    if not history or not needs_history(snapshot):
         return snapshot
-    return (
-        _with_earlier_chunks(snapshot, replies)
-        if text.strip()
-        else _with_history(snapshot, replies)
-    )
+    if message.text.strip():
+        return replace(snapshot, text=storable(_complete_status(message, history, joining)))
+    return _with_history(snapshot, [*history, message], joining)
 
 
 def may_stream_text(task: TaskView) -> bool:
@@ -159,9 +172,8 @@ def needs_history(task: TaskView) -> bool:
     if task.state not in {TaskState.COMPLETED, TaskState.FAILED, TaskState.REJECTED}:
         return False
     is_tail = task.state is TaskState.COMPLETED and content.may_be_last_chunk(task.text)
-    return (is_tail or not task.text.strip()) and not any(
-        artifact.text for artifact in task.artifacts
-    )
+    has_output = any(artifact.text for artifact in task.artifacts)
+    return (is_tail or not task.text.strip()) and not has_output
 
 
 def _agent_messages(history: object) -> list[dict[str, Any]]:
@@ -175,30 +187,28 @@ def _agent_messages(history: object) -> list[dict[str, Any]]:
     return replies
 
 
-def _with_history(task: TaskView, replies: list[dict[str, Any]]) -> TaskView:
-    """Use `replies` in place of the status message. Data before the last one is not a result."""
-    contents = [_parse_parts(item.get("parts"), content.STATUS, "") for item in replies]
-    files = [item for _, others in contents[:-1] for item in others if not item.structured]
-    return replace(
-        task,
-        text=content.history_text([text for text, _ in contents]),
-        artifacts=(*files, *contents[-1][1], *task.artifacts),
-        status_id=_read_label(replies[-1].get("messageId"), ID_MAX_CHARS),
-    )
+def _with_history(task: TaskView, messages: list[Piece], joining: Joining) -> TaskView:
+    """Take the reply from the history. `messages` ends with the status, which has no text."""
+    *earlier, last, status = messages
+    # Data before the last message is not a result.
+    files = [item for piece in earlier for item in piece.others if not item.structured]
+    pieces = chunks.join_pieces(messages if status.text else messages[:-1], joining)
+    text = content.history_text([piece.text for piece in pieces], Joining.SEPARATE)
+    artifacts = (*files, *last.others, *task.artifacts)
+    return replace(task, text=storable(text), artifacts=artifacts, status_id=last.ident)
 
 
-def _with_earlier_chunks(task: TaskView, replies: list[dict[str, Any]]) -> TaskView:
-    """Complete a status message that is the last chunk of a stream."""
-    earlier = _texts_before(task, replies)
-    if task.text.startswith(" ") or content.are_chunks(earlier, " "):
-        return replace(task, text=content.history_text([*earlier, task.text]))
-    return task
-
-
-def _texts_before(task: TaskView, replies: list[dict[str, Any]]) -> list[str]:
-    """Some servers have the status message in the history too."""
-    others = (reply for reply in replies if reply.get("messageId") != task.status_id)
-    return [_parse_parts(reply.get("parts"), content.STATUS, "")[0] for reply in others]
+def _complete_status(status: Piece, history: list[Piece], joining: Joining) -> str:
+    """A final status is the whole reply, unless it is the last chunk of a stream."""
+    if joining is Joining.JOIN:
+        return "".join(piece.text for piece in (*history, status))
+    if joining is not Joining.AUTO:
+        return status.text
+    stream = chunks.group_streams([*history, status])[-1]
+    texts = [piece.text for piece in stream]
+    if len(texts) > 2 and "".join(texts[:-1]).strip() == status.text:
+        return status.text
+    return "".join(texts) if chunks.are_chunks(texts) else texts[-1]
 
 
 def _without_tool_use(artifacts: list[dict[str, Any]], *, concluded: bool) -> list[dict[str, Any]]:
@@ -207,11 +217,8 @@ def _without_tool_use(artifacts: list[dict[str, Any]], *, concluded: bool) -> li
     for artifact in reversed(artifacts):
         parts = []
         for part in reversed(list(iter_objects(artifact.get("parts")))):
-            if not (
-                concluded
-                and "data" in part
-                and any(map(_TOOL_USE.fullmatch, _metadata_types(part)))
-            ):
+            is_tool_use = "data" in part and any(map(_TOOL_USE.fullmatch, _metadata_types(part)))
+            if not (concluded and is_tool_use):
                 parts.append(part)
             concluded = concluded or (bool(part.get("text")) and not _is_thought(part))
         kept.append(artifact | {"parts": parts[::-1]})
@@ -288,32 +295,51 @@ def iter_objects(value: object) -> Iterator[dict[str, Any]]:
         yield from (item for item in value if isinstance(item, dict))
 
 
-def _parse_artifact(artifact: dict[str, Any]) -> Iterator[Artifact]:
-    """Yield one artifact for all text parts, then one for each other part."""
-    ident = _read_label(artifact.get("artifactId"), ID_MAX_CHARS) or "artifact"
-    name = _read_label(artifact.get("name"), NAME_MAX_CHARS)
-    text, others = _parse_parts(artifact.get("parts"), ident, name, "".join)
-    if text:
-        yield Artifact(ident, name, text=text)
-    yield from others
+def _parse_artifact(artifact: dict[str, Any], joining: Joining) -> Piece:
+    """The parts of one artifact are what `append` has added up."""
+    ident = _read_label(artifact.get("artifactId"), ID_MAX_CHARS)
+    name = content.display_name(_read_label(artifact.get("name"), NAME_MAX_CHARS))
+    piece = _parse_parts(artifact, ident or "artifact", name)
+    append = artifact.get("append")
+    return replace(
+        piece,
+        texts=[chunks.join_texts(piece.texts, joining)]
+        if joining is Joining.SEPARATE
+        else piece.texts,
+        ident=ident if artifact["parts"] else "",
+        append=append if isinstance(append, bool) else None,
+        complete=len(piece.texts) > 1 or not artifact["parts"],  # empty: it was a tool call
+    )
 
 
-def _parse_parts(
-    parts: object, ident: str, name: str, join: Callable[[list[str]], str] = content.message_text
-) -> tuple[str, tuple[Artifact, ...]]:
-    """Return the joined text parts and the other parts, without thoughts."""
-    texts: list[str] = []
-    others: list[Artifact] = []
-    for part in iter_objects(parts):
+def _parse_message(
+    message: dict[str, Any], joining: Joining, prefix: str = content.STATUS
+) -> Piece:
+    piece = _parse_parts(message, prefix, "")
+    ident = _read_label(message.get("messageId"), ID_MAX_CHARS)
+    return replace(piece, texts=[content.message_text(piece.texts, joining)], ident=ident)
+
+
+def _parse_parts(holder: dict[str, Any], prefix: str, name: str) -> Piece:
+    """Read the parts of a message or artifact, without thoughts."""
+    piece = Piece([], name=name, author=_read_author(holder))
+    for part in iter_objects(holder.get("parts")):
         if _is_thought(part):
             continue
-        text = part.get("text")
-        if isinstance(text, str):
-            texts.append(text)
-        elif attachment := _parse_attachment(part, f"{ident}/{len(others) + 1}", name):
-            others.append(attachment)
-    # Cleaned after joining: a chunk can end inside a surrogate pair.
-    return storable(join(texts)), tuple(others)
+        piece.author = piece.author or _read_author(part)
+        if isinstance(text := part.get("text"), str):
+            piece.texts.append(text)
+        elif attachment := _parse_attachment(part, f"{prefix}/{len(piece.others) + 1}", name):
+            piece.others.append(attachment)
+    return piece
+
+
+def _read_author(holder: dict[str, Any]) -> str:
+    """There is no standard field. Frameworks use metadata keys such as `adk_author`."""
+    authors = (
+        value for key, value in _metadata(holder) if key.replace("_", "").endswith(_AUTHOR_KEYS)
+    )
+    return _read_label(next(authors, None), NAME_MAX_CHARS)
 
 
 def _parse_attachment(part: dict[str, Any], ident: str, name: str) -> Artifact | None:

@@ -1,4 +1,4 @@
-"""An agent's address, limits and bearer token."""
+"""An agent's address, limits and credentials."""
 
 import re
 import urllib.parse
@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from corral.bridge.a2a.chunks import Joining
 from corral.bridge.a2a.requests import Version
 from corral.core import files
 from corral.core.errors import ConfigError
@@ -87,6 +88,16 @@ def _same_server(origin: str, other: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
+class OAuthClient:
+    """OAuth2 client credentials. An unset URL or scopes are taken from the card."""
+
+    client_id: str
+    secret_file: Path
+    token_url: str | None = None
+    scopes: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Target:
     """One agent's configuration.
 
@@ -105,7 +116,11 @@ class Target:
     answer_max_bytes: int = 8 * 1024 * 1024
     idempotent: bool = False
     task_timeout_s: float | None = None  # only compared with the card, by `card_checks`
-    subscribe: bool | None = None  # None: unless the server looks like the Python SDK 0.3
+    subscribe: bool | None = None  # None: only with A2A 1.0
+    joining: Joining = Joining.AUTO
+    api_key_file: Path | None = None
+    api_key_header: str | None = None  # None: use the card's
+    oauth: OAuthClient | None = None
 
 
 def read_token(path: Path) -> bytes:

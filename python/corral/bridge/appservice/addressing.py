@@ -149,11 +149,7 @@ class _Batch:
         if reason == "edit":
             return await self._resolve_edit(event, position)
         if reason == "encrypted" and event.get(UNDECRYPTABLE) and self._rules.encryption:
-            source = event["event_id"], event["room_id"], event["sender"]
-            return [
-                Refusal(Mention(*source, ghost, "", position), Reason.UNDECRYPTABLE)
-                for ghost in (await self._get_room(event["room_id"])).ghosts[:1]
-            ]
+            return await self._refuse_unreadable(event, position)
         if reason == "encrypted" or (reason != "malformed" and "state_key" in event):
             changes = RoomChanges(self._ghosts, self._policy, self._rules, self._lookups)
             return await changes.notices(event)
@@ -194,6 +190,20 @@ class _Batch:
         for ghost in ghosts:
             results += await self._split_new(replace(message.to(ghost, text), direct=direct), event)
         return results
+
+    async def _refuse_unreadable(self, event: dict[str, Any], position: int) -> list[Classified]:
+        """A withheld key hides all of a sender's chatter, so it needs a sign that we are meant."""
+        ghosts: Sequence[str] = (await self._get_room(event["room_id"])).ghosts[:1]
+        withheld = event[UNDECRYPTABLE] == Reason.KEY_WITHHELD
+        relation = as_dict(event, "content", "m.relates_to")
+        message = events.parse_message(
+            event | {"content": {"body": "", "m.relates_to": relation}}, position
+        )
+        if withheld:
+            ghosts = await self._find_replied_agent(message) or await self._thread_agent(message)
+            ghosts = ghosts or await self._direct_partner(event)
+        reason = Reason.KEY_WITHHELD if withheld else Reason.UNDECRYPTABLE
+        return [Refusal(message.to(ghost, ""), reason) for ghost in ghosts]
 
     async def _direct_partner(self, event: dict[str, Any]) -> Sequence[str]:
         room = await self._get_room(event["room_id"])

@@ -36,6 +36,8 @@ from corral.bridge.appservice import events, remote_senders
 from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.events import Invite, Users
 from corral.bridge.incoming import (
+    REFUSED,
+    UNTRUSTED,
     Admission,
     Cancel,
     Classified,
@@ -272,7 +274,8 @@ class Intake:
         incoming = await self._classify(txn_id, txn_id.encode(), received)
         # A digest of decrypted content would let a reader of the ledger confirm a guess.
         only_ids = [{"event_id": event.get("event_id")} for event in received]
-        incoming = replace(incoming, events=events.digest_events(only_ids))
+        classified = tuple(_restrict(item, received) for item in incoming.classified)
+        incoming = replace(incoming, events=events.digest_events(only_ids), classified=classified)
         admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Committed):
             self._record_commit(incoming, admitted)
@@ -365,6 +368,16 @@ def _result_label(admitted: Committed | Replay) -> str:
     if isinstance(admitted, Committed):
         return "committed_epoch" if admitted.epoch else "committed"
     return "replay" if admitted.exact else "replay_rewritten"
+
+
+def _restrict(item: Classified, received: list[Any]) -> Classified:
+    """Apply what the event queue knows about the origin of a request's event."""
+    request = item.mention if isinstance(item, Refusal) else item
+    if not isinstance(request, Mention):
+        return item
+    event = received[request.position]
+    request.untrusted = event.get(REFUSED) or event.get(UNTRUSTED)
+    return Refusal(request, event[REFUSED]) if event.get(REFUSED) and item is request else item
 
 
 def _fingerprint(token: str) -> bytes:

@@ -1,4 +1,4 @@
-"""The command `reset-encryption`."""
+"""The commands `reset-encryption` and `trust-identity`."""
 
 import click
 
@@ -27,3 +27,24 @@ def reset_encryption(output: Output, yes: bool) -> None:
         raise UsageError("deleting the encryption keys cannot be undone", hint="confirm with --yes")
     with_ledger(lambda ledger: ledger.execute(SQL["reset"]))
     output.show({"ok": True}, "deleted the encryption keys; start the bridge to create new ones")
+
+
+@click.command("trust-identity")
+@click.argument("user_id", metavar="USER")
+@json_option
+@click.pass_obj
+def trust_identity(output: Output, user_id: str) -> None:
+    """Accept a user's changed encryption keys.
+
+    First confirm with the user that they reset them: a stolen password can do the same.
+
+    \b
+    Example:
+      a2a-bridge trust-identity @alice:example.org
+    """
+    from corral.bridge.encryption.outcomes import SQL
+
+    rows = with_ledger(lambda ledger: ledger.fetch(SQL["trust_identity"], user_id))
+    if not rows:
+        raise UsageError(f"no key of {user_id!r} has changed", hint="run a2a-bridge doctor")
+    output.show({"ok": True, "keys": len(rows)}, f"accepted the new keys of {user_id}")

@@ -15,7 +15,7 @@ from mautrix.errors import MatrixConnectionError
 
 from corral.bridge.encryption import crashpoints, protocol
 from corral.bridge.encryption.homeserver import REQUEST_ERRORS, KeyClient, error_code, is_refusal
-from corral.bridge.encryption.protocol import ONE_TIME_KEY, Json, OlmEvent, section
+from corral.bridge.encryption.protocol import ONE_TIME_KEY, Json, OlmEvent, read_identifier, section
 from corral.bridge.encryption.store import DEVICE_PREFIX, DeviceState, KeyStore
 from corral.bridge.matrix.api import HomeserverError
 from corral.core import logs
@@ -204,6 +204,13 @@ class DeviceOwner:
 async def _store_event(store: KeyStore, state: DeviceState, event: Any) -> OlmEvent | None:
     """Process one to-device event. Returns it if it shows that an Olm session is broken."""
     try:
+        if section(event).get("type") == protocol.WITHHELD:
+            names = [
+                read_identifier(event.get("content"), key) for key in ("room_id", "session_id")
+            ]
+            if event["content"].get("code") != "m.no_olm":  # that key may still arrive
+                await store.save_withheld(names[0], names[1], read_identifier(event, "sender"))
+            return None
         message = OlmEvent(state.identity, event)
     except ValueError:
         return None

@@ -1,5 +1,6 @@
 """The encryption checks of `a2a-bridge doctor`. They change nothing."""
 
+from datetime import timedelta
 from typing import Final
 
 from corral.bridge.encryption import protocol
@@ -10,7 +11,9 @@ from corral.bridge.ledger.database import Ledger, Target
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
 from corral.core.findings import Finding, fault, ok, warning
+from corral.core.text import printable
 
+CHANGE_REPORTED_FOR: Final = timedelta(days=7)
 CHECK: Final = "encryption"
 STALLED_AFTER_S: Final = 30.0  # beyond encryption_key_wait_s
 _READ_LOG: Final = "check that the bridge is running, and search its log for 'key sync failed'"
@@ -22,7 +25,8 @@ async def check_encryption(settings: BridgeSettings, target: Target) -> list[Fin
         async with Ledger(target, 1) as ledger, key_clients(settings) as clients:
             store = key_store(settings, ledger)
             devices = [await _check_device(store, client) for client in clients.values()]
-            return [*devices, await _check_queue(ledger, settings)]
+            identities = await _check_identities(ledger, settings)
+            return [*devices, *identities, await _check_queue(ledger, settings)]
     except CorralError as error:
         return [fault(CHECK, error.code, error.message, error.hint or "")]
     except REQUEST_ERRORS as error:
@@ -45,6 +49,17 @@ async def _check_device(store: KeyStore, client: KeyClient) -> Finding:
         hint = "let the homeserver accept the ghost's cross-signing keys, then restart the bridge"
         return warning(CHECK, "device_unsigned", text, hint)
     return ok(CHECK, f"{name} is cross-signed; fingerprint {state.identity.device.ed25519}")
+
+
+async def _check_identities(ledger: Ledger, settings: BridgeSettings) -> list[Finding]:
+    period = None if settings.encryption_cross_signed_only else CHANGE_REPORTED_FOR
+    users = [
+        printable(row["user_id"]) for row in await ledger.fetch(SQL["changed_identities"], period)
+    ]
+    hint = "confirm the change with the user, then run: a2a-bridge trust-identity USER"
+    return [
+        warning(CHECK, "identity_changed", f"the keys of {user} changed", hint) for user in users
+    ]
 
 
 async def _check_queue(ledger: Ledger, settings: BridgeSettings) -> Finding:

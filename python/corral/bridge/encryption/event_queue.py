@@ -1,5 +1,6 @@
-"""The durable queue in which the events of encrypted rooms wait for their keys, in room order.
+"""The durable queue in which the events of encrypted rooms wait for their keys.
 
+Events are admitted in room order, but one that lacks its key holds up only its own sender.
 An event is stored as it arrived, decrypted in memory, admitted under an id derived from its own,
 and then erased. A kill in between repeats an admission, which the ledger recognises as a replay.
 """
@@ -13,6 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, ClassVar, Final
 
+from corral.bridge.domain import Reason
 from corral.bridge.encryption import crashpoints
 from corral.bridge.encryption.homeserver import REQUEST_ERRORS
 from corral.bridge.encryption.inbound import Failure, event_ids
@@ -21,6 +23,7 @@ from corral.bridge.encryption.outcomes import Outcome
 from corral.bridge.encryption.protocol import ENCRYPTED, Json, read_identifier, section
 from corral.bridge.encryption.store import SQL
 from corral.bridge.errors import BridgeError
+from corral.bridge.incoming import REFUSED, UNTRUSTED
 from corral.bridge.ledger.database import Ledger
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -28,6 +31,7 @@ from corral.core.errors import CorralError
 from corral.core.ids import hex_id
 
 POLL_S: Final = 1.0  # new events and keys wake the queue at once
+SLOW_DECRYPTION_S: Final = 2.0  # then other senders go first: the sender's server may be down
 ROOMS_AT_ONCE: Final = 8
 NOTICE_INTERVAL: Final = timedelta(minutes=1)  # per sender and room
 OUTAGE_WAITS: Final = 20  # the wait for a key is this many times longer while keys cannot arrive
@@ -50,12 +54,15 @@ class QueueFullError(BridgeError):
 @dataclass(frozen=True)
 class QueueOptions:
     """`skips(sender, room_id)` selects events that need no decrypting, such as our own.
-    `receiving_s` returns how long keys have been able to arrive."""
+    `receiving_s` returns how long keys have been able to arrive. `check_plaintext` marks an
+    unencrypted event as untrusted. `was_answered` looks for a ghost's reply to an event."""
 
     capacity: int
     key_wait_s: float
     skips: Callable[[str, str], bool]
     receiving_s: Callable[[], float]
+    check_plaintext: Callable[[Json], Awaitable[Json]] | None = None
+    was_answered: Callable[[Json], Awaitable[bool]] | None = None
 
 
 class EventQueue:
@@ -76,6 +83,7 @@ class EventQueue:
         self._slots = asyncio.Semaphore(ROOMS_AT_ONCE)
         self._started_s = time.monotonic()
         self._counts = counts
+        self._decrypting: dict[str, asyncio.Future[Json | Failure]] = {}  # by event id
 
     def wake(self) -> None:
         self._wakeup.set()
@@ -88,6 +96,8 @@ class EventQueue:
         An encrypted room's unencrypted events are queued too, even if nothing waits ahead of them:
         a retried transaction must queue everything that its first attempt left out.
         """
+        if enabled := list(filter(None, map(_room_turning_encrypted, events))):
+            await self._ledger.execute(SQL["add_encrypted_rooms"], enabled)
         placed = [(self._room_of(event), event) for event in events]
         encrypted = {room for room, event in placed if room and event.get("type") == ENCRYPTED}
         if others := {room for room, _ in placed if room} - encrypted:
@@ -150,9 +160,15 @@ class EventQueue:
         try:
             while self._draining[room_id]:
                 self._draining[room_id] = False
-                async with self._slots:
-                    if await self._process_next(room_id, admit):
-                        self._draining[room_id] = True
+                waiting: list[str] = []
+                while True:
+                    async with self._slots:
+                        row = await self._ledger.fetchrow(SQL["next_event"], room_id, waiting)
+                        if row is None:
+                            break
+                        event = json.loads(row["event"])
+                        if not await self._process_event(event, row["waited_s"], admit):
+                            waiting.append(event["sender"])
         except CorralError as error:
             _log.warning("could not admit an event; retrying", room_id=room_id, code=error.code)
         except Exception as error:
@@ -164,15 +180,11 @@ class EventQueue:
         finally:
             del self._draining[room_id]
 
-    async def _process_next(self, room_id: str, admit: Admit) -> bool:
-        """Process the room's oldest event. False if there is none, or it has to wait."""
-        row = await self._ledger.fetchrow(SQL["next_event"], room_id)
-        if row is None:
-            return False
-        event = json.loads(row["event"])
+    async def _process_event(self, event: Json, waited_s: float, admit: Admit) -> bool:
+        """Returns False if the event has to wait."""
         unsigned = section(event, "unsigned")
         if isinstance(unsigned.get("age"), int):
-            unsigned["age"] += int(row["waited_s"] * 1_000)
+            unsigned["age"] += int(waited_s * 1_000)
         try:
             outcome = await self._admit_event(event, admit)
         except CorralError:
@@ -181,11 +193,12 @@ class EventQueue:
             _log.error("internal error in admission", **logs.fault(error))
             outcome = Failure.MALFORMED
         if isinstance(outcome, Failure):
-            if outcome is not Failure.MALFORMED and not self._is_overdue(row["waited_s"]):
+            final = outcome in {Failure.MALFORMED, Failure.WITHHELD}
+            if not final and not self._is_overdue(waited_s):
                 return False
             outcome = await self._report_undecryptable(event, outcome, admit)
         crashpoint(crashpoints.ADMITTED)
-        await self._finish(room_id, event["event_id"], outcome)
+        await self._finish(event["room_id"], event["event_id"], outcome)
         return True
 
     async def _admit_event(self, event: Json, admit: Admit) -> Outcome | Failure:
@@ -193,7 +206,7 @@ class EventQueue:
             if not event.get("content"):
                 return Outcome.REDACTED
             try:
-                result = await self._decrypt(event)
+                result = await self._decrypt_promptly(event)
             except REQUEST_ERRORS:
                 return Failure.UNKNOWN_DEVICE
             if isinstance(result, Failure):
@@ -202,8 +215,25 @@ class EventQueue:
             if result["type"] not in ACCEPTED_TYPES:
                 return Outcome.IGNORED
             event = result
+        elif self._options.check_plaintext:
+            event = await self._options.check_plaintext(event)
+        if "m.new_content" in section(event, "content") and (
+            event.get(UNTRUSTED) or event.get(REFUSED)
+        ):
+            return Outcome.IGNORED  # it could rewrite a trusted message
         await admit(_txn_id("decrypted", event), [event])
         return Outcome.ADMITTED
+
+    async def _decrypt_promptly(self, event: Json) -> Json | Failure:
+        """Leave a slow decryption running, and collect its result in a later pass."""
+        event_id = event["event_id"]
+        if event_id not in self._decrypting:
+            self._decrypting[event_id] = asyncio.ensure_future(self._decrypt(event))
+            await asyncio.wait([self._decrypting[event_id]], timeout=SLOW_DECRYPTION_S)
+        task = self._decrypting.get(event_id)
+        if task is None or not task.done():
+            return Failure.UNKNOWN_DEVICE
+        return self._decrypting.pop(event_id).result()
 
     def _is_overdue(self, waited_s: float) -> bool:
         """The bridge's own downtime does not count as waiting."""
@@ -215,6 +245,12 @@ class EventQueue:
     async def _report_undecryptable(self, event: Json, failure: Failure, admit: Admit) -> Outcome:
         event_id, room_id, sender = event_ids(event)
         _log.warning("could not decrypt", event_id=event_id, room_id=room_id, code=failure.value)
+        if failure is Failure.WITHHELD:
+            marked = event | {"corral.undecryptable": Reason.KEY_WITHHELD}
+            await admit(_txn_id("undecryptable", event), [marked])
+            return Outcome.WITHHELD
+        if self._options.was_answered and await self._options.was_answered(event):
+            return Outcome.ANSWERED_EARLIER
         if await self._ledger.fetchval(SQL["noticed_recently"], room_id, sender, NOTICE_INTERVAL):
             return Outcome.UNDECRYPTABLE_SILENT
         marked = event | {"type": ENCRYPTED, "corral.undecryptable": True}
@@ -222,8 +258,17 @@ class EventQueue:
         return Outcome.UNDECRYPTABLE
 
     async def _finish(self, room_id: str, event_id: str, outcome: Outcome) -> None:
+        if task := self._decrypting.pop(event_id, None):
+            task.cancel()
         if await self._ledger.fetchval(SQL["finish"], room_id, event_id, outcome.value):
             self._counts.outcomes.labels(outcome.value).inc()
+
+
+def _room_turning_encrypted(event: Any) -> str | None:
+    if section(event).get("type") == "m.room.encryption" and event.get("state_key") == "":
+        with contextlib.suppress(ValueError):
+            return read_identifier(event, "room_id")
+    return None
 
 
 def _serialise_event(event: Json) -> str:

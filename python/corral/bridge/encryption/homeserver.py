@@ -112,13 +112,27 @@ class KeyClient:
         body = protocol.claim_request(devices) | {"timeout": FEDERATION_TIMEOUT_MS}
         return await self.request(Method.POST, "keys/claim", body)
 
-    async def send_to_devices(self, messages: Mapping[Device, Json]) -> None:
-        path = f"sendToDevice/{protocol.ENCRYPTED}/{new_uuid()}"
+    async def send_to_devices(
+        self, messages: Mapping[Device, Json], kind: str = protocol.ENCRYPTED
+    ) -> None:
+        path = f"sendToDevice/{kind}/{new_uuid()}"
         await self.request(Method.PUT, path, {"messages": protocol.by_device(messages)})
 
     async def encryption_settings(self, room_id: str) -> Json | None:
         """The content of the room's `m.room.encryption` event; None if it is not encrypted."""
-        return await self._state(room_id, "m.room.encryption")
+        content = await self._state(room_id, "m.room.encryption")
+        # Dendrite can respond with a member event instead of 404.
+        return (
+            None if content and "membership" in content and "algorithm" not in content else content
+        )
+
+    async def list_own_events(self, room_id: str) -> list[Json]:
+        """The ghost's latest events in the room, still encrypted."""
+        only = json.dumps({"senders": [self.user_id], "types": [protocol.ENCRYPTED]})
+        path = f"rooms/{quote(room_id, safe='')}/messages"
+        response = await self.request(Method.GET, path, None, dir="b", limit="500", filter=only)
+        events = map(section, response.get("chunk", ()))
+        return [event for event in events if event.get("sender") == self.user_id]
 
     async def list_readers(self, room_id: str) -> frozenset[str]:
         """The joined members, and the invited ones unless the room hides its history from them."""

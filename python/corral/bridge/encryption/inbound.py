@@ -13,6 +13,7 @@ class Failure(StrEnum):
 
     NO_KEY = "no_key"
     UNKNOWN_DEVICE = "unknown_device"
+    WITHHELD = "withheld"
     MALFORMED = "malformed"
     REPLAYED = "replayed"
 

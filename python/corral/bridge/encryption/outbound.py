@@ -20,7 +20,9 @@ from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.protocol import Device, Json, RoomKey
 from corral.bridge.encryption.store import DeviceState, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
+from corral.bridge.encryption.trust import DeviceTrust
 from corral.bridge.errors import BridgeError
+from corral.bridge.ports import Reader
 from corral.core import logs
 from corral.core.backoff import Backoff
 
@@ -45,7 +47,10 @@ class NoRecipientError(BridgeError):
 
 @dataclass
 class OutboundSession:
-    """`offers` has, for each recipient, the key from the first message that it may read."""
+    """`offers` has, for each recipient, the key from the first message that it may read.
+
+    `absent` has the same for each member who had no usable device, or whose server was down.
+    """
 
     state: DeviceState
     settings: Json
@@ -54,6 +59,8 @@ class OutboundSession:
     offers: dict[Device, Json] = field(default_factory=dict)
     tried: set[Device] = field(default_factory=set)
     reached: set[Device] = field(default_factory=set)
+    absent: dict[str, Json] = field(default_factory=dict)
+    withheld: set[Device] = field(default_factory=set)
 
     def rotation_reason(self, state: DeviceState | None, devices: set[Device]) -> str | None:
         """Why the session must not encrypt another message for `devices`, if so."""
@@ -67,6 +74,14 @@ class OutboundSession:
             return "count"
         age_ms = (time.monotonic() - self.created_s) * 1_000
         return "age" if age_ms >= self._limit("rotation_period_ms", SESSION_MAX_AGE_MS) else None
+
+    def offer_to_returned(self, devices: set[Device]) -> set[Device]:
+        """Let the devices of members who were absent read what they missed. Returns those."""
+        returned = {device for device in devices if device.user_id in self.absent}
+        self.offers |= {device: self.absent[device.user_id] for device in returned}
+        for device in returned:
+            self.absent.pop(device.user_id, None)
+        return returned
 
     def _limit(self, name: str, maximum: int) -> int:
         value = self.settings.get(name)
@@ -98,7 +113,9 @@ class RoomEncryptor:
         olm: OlmSender,
         own: frozenset[str],
         counts: EncryptionMetrics,
+        trust: DeviceTrust | None = None,
     ) -> None:
+        self._trust = trust or DeviceTrust(store.ledger)
         self._client = client
         self._store = store
         self._olm = olm
@@ -109,7 +126,32 @@ class RoomEncryptor:
 
     async def is_encrypted(self, room_id: str) -> bool:
         """Only True is cached: a room can turn encryption on at any time, but never off."""
-        return room_id in self._rooms or await self._client.encryption_settings(room_id) is not None
+        if room_id not in self._rooms:
+            if await self._client.encryption_settings(room_id) is None:
+                return False
+            await self._store.add_encrypted_room(room_id)
+            self._get_room(room_id)
+        return True
+
+    def _get_room(self, room_id: str) -> _Room:
+        room = self._rooms[room_id] = self._rooms.pop(room_id, _Room())
+        if len(self._rooms) > ROOMS_MAX:
+            del self._rooms[next(iter(self._rooms))]
+        return room
+
+    async def check_reader(self, room_id: str, user_id: str, since_s: float) -> Reader:
+        """Share the room key, and see whether it reached a device of the user."""
+        room = self._get_room(room_id)
+        async with room.lock:
+            session, _ = await self._prepare_session(room_id, room, ())
+            if user_id not in room.members:
+                return Reader.READY
+            reached = [peer.device_id for peer in session.reached if peer.user_id == user_id]
+        ages_s = await self._trust.read_device_ages(user_id)
+        if not reached:
+            return Reader.NO_DEVICE if ages_s else Reader.NO_ENCRYPTION
+        is_new = any(ages_s.get(device_id, 0.0) < since_s for device_id in reached)
+        return Reader.NEW_DEVICE if is_new else Reader.READY
 
     async def encrypt(
         self, room_id: str, kind: str, content: Mapping[str, Any], guests: Collection[str] = ()
@@ -118,30 +160,55 @@ class RoomEncryptor:
 
         `guests` are users outside the room who may read this one event.
         """
-        room = self._rooms[room_id] = self._rooms.pop(room_id, _Room())
-        if len(self._rooms) > ROOMS_MAX:
-            del self._rooms[next(iter(self._rooms))]
+        room = self._get_room(room_id)
         async with room.lock:
-            readers, keys, state = await asyncio.gather(
-                self._client.list_readers(room_id),
-                self._client.query_keys(room.members),  # usually the same as last time
-                self._store.load_device(self._client.user_id),
-            )
-            members = readers.union(guests) - self._own
-            if members != room.members:
-                room.members = members
-                keys = await self._client.query_keys(room.members)
-            devices = protocol.parse_devices(keys, room.members)
-            session = room.session
-            reason = session.rotation_reason(state, devices) if session else "first"
-            if session is None or reason:
-                session = room.session = await self._new_session(room_id)
-                self._counts.sessions.labels(str(reason)).inc()
-            await self._share(room_id, session, devices)
-            if not session.reached and (devices or keys.get("failures")):
+            session, unreached = await self._prepare_session(room_id, room, guests)
+            if unreached:
                 raise NoRecipientError(f"no device in {room_id} can be sent the room key")
             sender = session.state.identity.device
             return protocol.encrypt_event(sender, session.megolm, room_id, kind, content)
+
+    async def _prepare_session(
+        self, room_id: str, room: _Room, guests: Collection[str]
+    ) -> tuple[OutboundSession, bool]:
+        """Rotate and share the session. Also returns whether its key missed every recipient."""
+        readers, keys, state = await asyncio.gather(
+            self._client.list_readers(room_id),
+            self._client.query_keys(room.members),  # usually the same as last time
+            self._store.load_device(self._client.user_id),
+        )
+        members = readers.union(guests) - self._own
+        if members != room.members:
+            room.members = members
+            keys = await self._client.query_keys(members)
+        verdicts = await self._trust.check_devices(keys, members)
+        devices = {device for device, refusal in verdicts.items() if refusal is None}
+        session = room.session
+        reason = session.rotation_reason(state, devices) if session else "first"
+        if session and not session.absent.keys() <= members:
+            reason = "recipient_left"
+        if session is None or reason:
+            session = room.session = await self._new_session(room_id)
+            self._counts.sessions.labels(str(reason)).inc()
+        await self._share(room_id, session, devices)
+        await self._withhold(room_id, session, verdicts.keys() - devices, "m.unverified")
+        await self._withhold(room_id, session, devices - session.reached, "m.no_olm")
+        if absent := members - {device.user_id for device in devices} - session.absent.keys():
+            session.absent |= dict.fromkeys(
+                absent, protocol.room_key_event(room_id, session.megolm)
+            )
+            self._resends.append(_Resend(session, time.monotonic() + RESEND_FOR_S))
+        return session, not session.reached and bool(devices or keys.get("failures"))
+
+    async def _withhold(
+        self, room_id: str, session: OutboundSession, devices: set[Device], code: str
+    ) -> None:
+        """Tell each device once why it has no key, so that its client can show the reason."""
+        if untold := devices - session.withheld:
+            ours, session_id = session.state.identity.device, session.megolm.session_id
+            content = protocol.withheld_event(ours, room_id, session_id, code)
+            await self._client.send_to_devices(dict.fromkeys(untold, content), protocol.WITHHELD)
+            session.withheld |= untold
 
     async def _new_session(self, room_id: str) -> OutboundSession:
         state = await self._olm.wait_until_ready()
@@ -154,6 +221,7 @@ class RoomEncryptor:
         return session
 
     async def _share(self, room_id: str, session: OutboundSession, devices: set[Device]) -> None:
+        session.offer_to_returned(devices)
         if new := devices - session.offers.keys():
             # Recorded before sending: even a failed request may have delivered the key.
             session.offers |= dict.fromkeys(new, protocol.room_key_event(room_id, session.megolm))
@@ -183,12 +251,19 @@ class RoomEncryptor:
     async def _resend(self, resend: _Resend) -> None:
         session = resend.session
         try:
+            if absent := list(session.absent):
+                keys = await self._client.query_keys(absent)
+                verdicts = await self._trust.check_devices(keys, absent)
+                devices = {device for device, refusal in verdicts.items() if refusal is None}
+                session.tried |= session.offer_to_returned(devices)
             await self._send_key(session, session.tried - session.reached)
         except FencedError:  # the device that made the session is gone
             resend.until_s = 0.0
         except Exception as error:
             _log.warning("could not send a room key; retrying", code=error_code(error))
         resend.due_s = time.monotonic() + resend.backoff.next_s()
-        if session.tried <= session.reached or resend.due_s > resend.until_s:
+        if (
+            session.tried <= session.reached and not session.absent
+        ) or resend.due_s > resend.until_s:
             with contextlib.suppress(ValueError):  # newer ones may have displaced it
                 self._resends.remove(resend)

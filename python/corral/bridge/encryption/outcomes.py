@@ -19,15 +19,22 @@ class Outcome(StrEnum):
     REPLAYED = "replayed"
     UNDECRYPTABLE = "undecryptable"
     UNDECRYPTABLE_SILENT = "undecryptable_silent"
+    WITHHELD = "withheld"
+    ANSWERED_EARLIER = "answered_earlier"
 
 
 _RESEND: Final = "ask the sender to send it again"
 _EXPLANATIONS: Final[dict[str, tuple[str, str]]] = {
     "waiting": ("is waiting for its key, or behind one that is", "run a2a-bridge doctor"),
     Outcome.ADMITTED: ("was read, but has no job", "check that it addresses an agent"),
-    Outcome.IGNORED: ("was decrypted, but is not a message", "send a text message or a file"),
+    Outcome.IGNORED: ("is not a message, or is an untrusted edit", "send a text message or a file"),
     Outcome.REDACTED: ("was redacted before it was read", _RESEND),
     Outcome.REPLAYED: ("repeats an earlier ciphertext and was dropped", "trace the original"),
+    Outcome.WITHHELD: (
+        "cannot be read: its key was withheld",
+        "check the sender's client settings",
+    ),
+    Outcome.ANSWERED_EARLIER: ("was answered before the ledger was restored", "see the room"),
     Outcome.UNDECRYPTABLE: ("could not be decrypted", _RESEND),
     Outcome.UNDECRYPTABLE_SILENT: ("could not be decrypted; its notice was rate-limited", _RESEND),
 }

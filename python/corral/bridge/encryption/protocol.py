@@ -10,7 +10,7 @@ import hashlib
 import json
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import vodozemac
@@ -18,11 +18,13 @@ from vodozemac import Account, Curve25519PublicKey, GroupSession, InboundGroupSe
 
 from corral.bridge.encryption.attachments import from_base64, to_base64
 from corral.bridge.matrix.fields import DECRYPTED
+from corral.bridge.matrix.messages import OUR_ID, PARTIAL, PLACEHOLDER
 
 OLM: Final = "m.olm.v1.curve25519-aes-sha2"
 MEGOLM: Final = "m.megolm.v1.aes-sha2"
 ENCRYPTED: Final = "m.room.encrypted"
 ROOM_KEY: Final = "m.room_key"
+WITHHELD: Final = "m.room_key.withheld"
 ONE_TIME_KEY: Final = "signed_curve25519"
 RELATION: Final = "m.relates_to"
 _IDENTIFIER: Final = re.compile("[^\x00\ud800-\udfff]{1,255}")
@@ -104,6 +106,28 @@ def parse_devices(response: Json, users: Iterable[str]) -> set[Device]:
                 if (device.user_id, device.device_id) == (user_id, device_id):
                     devices.add(device)
     return devices
+
+
+def read_cross_signing_key(response: Json, usage: str, user_id: str) -> str | None:
+    """Return a user's `master` or `self_signing` key from a `/keys/query` response."""
+    published = section(response, f"{usage}_keys", user_id)
+    keys = section(published, "keys")
+    if published.get("user_id") == user_id and len(keys) == 1:
+        with contextlib.suppress(ValueError):
+            return read_identifier(keys, next(iter(keys)))
+    return None
+
+
+def is_cross_signed(response: Json, device: Device) -> bool:
+    """Whether signatures lead from the user's master key to the device."""
+    user_id = device.user_id
+    master = read_cross_signing_key(response, "master", user_id) or ""
+    signer = read_cross_signing_key(response, "self_signing", user_id) or ""
+    links = (
+        (section(response, "self_signing_keys", user_id), master),
+        (section(response, "device_keys", user_id, device.device_id), signer),
+    )
+    return all(verify_signature(value, user_id, key, key) for value, key in links)
 
 
 def _parse_device(published: Json) -> Device:
@@ -250,6 +274,7 @@ class RoomKey:
     ed25519: str
     session: InboundGroupSession
     verified: bool = False
+    device_keys: Json | None = None  # the sender's own signed keys, if it attached them
 
     def came_from(self, device: Device) -> bool:
         claimed = (self.sender, self.curve25519, self.ed25519)
@@ -300,7 +325,7 @@ class OlmEvent:
         attached = payload.get("sender_device_keys")
         if attached is not None and not key.came_from(_parse_device(section(attached))):
             raise ValueError("the payload carries the keys of another device")
-        return key
+        return replace(key, device_keys=attached)
 
 
 # ---- Megolm: room events --------------------------------------------------------------------
@@ -317,14 +342,23 @@ def room_key_event(room_id: str, session: GroupSession) -> Json:
     return {"type": ROOM_KEY, "content": content}
 
 
+def withheld_event(sender: Device, room_id: str, session_id: str, code: str) -> Json:
+    """The content of a to-device event that says why a device does not get a room key."""
+    session = {"room_id": room_id, "session_id": session_id}
+    return session | {"algorithm": MEGOLM, "sender_key": sender.curve25519, "code": code}
+
+
 def encrypt_event(
     sender: Device, session: GroupSession, room_id: str, kind: str, content: Mapping[str, Any]
 ) -> Json:
     """Return the content of an `m.room.encrypted` event. Advances `session`."""
     payload = _encode({"room_id": room_id, "type": kind, "content": dict(content)})
     # The homeserver needs the relation to build threads and edits.
-    relation = {RELATION: content[RELATION]} if RELATION in content else {}
-    return relation | {
+    # After a restore, our id (the transaction id) shows that a request was answered.
+    cleartext = {name: content[name] for name in (RELATION, OUR_ID) if name in content}
+    if content.get("body") == PLACEHOLDER:
+        cleartext[PARTIAL] = True
+    return cleartext | {
         "algorithm": MEGOLM,
         "sender_key": sender.curve25519,
         "device_id": sender.device_id,
@@ -348,6 +382,7 @@ def decrypt_event(session: InboundGroupSession, room_id: str, event: Json) -> Js
     if payload.get("room_id") != room_id:
         raise ValueError("the message was encrypted for another room")
     content = section(payload, "content")
+    content.pop(RELATION, None)  # only the cleartext relation counts
     if relation := section(event, "content", RELATION):
         content[RELATION] = relation
     return event | {"type": read_identifier(payload, "type"), "content": content, DECRYPTED: True}

@@ -16,6 +16,7 @@ from corral.bridge.ports import (
     JoinResult,
     PostResult,
     Problem,
+    Reader,
     Unreachable,
     Uploaded,
     UploadResult,
@@ -61,6 +62,16 @@ class EncryptingRooms(MatrixRooms):
             return event
         return await super().send(ghost, room_id, txn_id, *event)
 
+    async def check_reader(
+        self, ghost: str, room_id: str, user_id: str, since_s: float
+    ) -> Reader | Problem:
+        async def check(keys: Ghost) -> Reader:
+            if not await keys.rooms.is_encrypted(room_id):
+                return Reader.READY
+            return await keys.rooms.check_reader(room_id, user_id, since_s)
+
+        return await self._with_keys(ghost, check)
+
     async def upload(
         self, ghost: str, data: bytes, media_type: str, name: str, room_id: str | None = None
     ) -> UploadResult:
@@ -87,7 +98,12 @@ class EncryptingRooms(MatrixRooms):
     async def accept(self, ghost: str, room_id: str, via: str | None = None) -> JoinResult:
         """Join only once the device is published, so that clients encrypt for it."""
         ready = await self._with_keys(ghost, lambda keys: keys.olm.wait_until_ready())
-        return ready if isinstance(ready, Problem) else await super().accept(ghost, room_id, via)
+        if isinstance(ready, Problem):
+            return ready
+        joined = await super().accept(ghost, room_id, via)
+        if not isinstance(joined, Problem):  # record an encrypted room before its first message
+            await self._with_keys(ghost, lambda keys: keys.rooms.is_encrypted(room_id))
+        return joined
 
     async def decrypt(self, ghost: str, event: dict[str, Any]) -> dict[str, Any] | Problem:
         """Decrypt an event if its key is known."""

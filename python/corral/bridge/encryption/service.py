@@ -14,22 +14,29 @@ from typing import Final
 
 import aiohttp
 
+from corral.bridge import ids
+from corral.bridge.domain import Reason
 from corral.bridge.encryption import inbound
 from corral.bridge.encryption.device import DeviceOwner
 from corral.bridge.encryption.event_queue import Admit, EventQueue, QueueOptions
-from corral.bridge.encryption.homeserver import SYNC_WAIT_S, KeyClient
+from corral.bridge.encryption.homeserver import REQUEST_ERRORS, SYNC_WAIT_S, KeyClient
 from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.outbound import RoomEncryptor
-from corral.bridge.encryption.protocol import Json
+from corral.bridge.encryption.protocol import RELATION, Device, Json, section
 from corral.bridge.encryption.store import SQL, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
+from corral.bridge.encryption.trust import DeviceTrust
 from corral.bridge.errors import LedgerError
+from corral.bridge.ids import Stage
+from corral.bridge.incoming import REFUSED, UNTRUSTED
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.matrix.api import Api
+from corral.bridge.matrix.messages import OUR_ID, PARTIAL
 from corral.bridge.settings import BridgeSettings
 from corral.core.metrics import Metrics
 
 CONNECT_TIMEOUT_S: Final = 10.0
+OTHER_GHOSTS_WAIT_S: Final = 2.0  # a key that is withheld from one ghost may reach another
 LEADER_POLL_S: Final = 0.5
 PURGE_INTERVAL_S: Final = 3_600.0
 EVENT_RETENTION: Final = timedelta(hours=48)  # of ids; longer than catch-up can look back
@@ -81,19 +88,22 @@ class Encryption:
     ) -> None:
         self._ledger = ledger
         self.store = key_store(settings, ledger)
+        self._trust = DeviceTrust(ledger, cross_signed_only=settings.encryption_cross_signed_only)
         self._owners: list[DeviceOwner] = []
         own = frozenset(client.user_id for client in clients.values())
         counts = EncryptionMetrics(metrics)
         self.ghosts: dict[str, Ghost] = {}
         for agent, client in clients.items():
             olm = OlmSender(client, self.store)
-            rooms = RoomEncryptor(client, self.store, olm, own, counts)
+            rooms = RoomEncryptor(client, self.store, olm, own, counts, self._trust)
             self.ghosts[agent] = Ghost(client, olm, rooms)
         options = QueueOptions(
             settings.encryption_queue_capacity,
             settings.encryption_key_wait_s,
             lambda sender, room_id: sender in own or bool(ignores(sender, room_id)),
             lambda: min((owner.receiving_s for owner in self._owners), default=0.0),
+            self._check_plaintext,
+            self._was_answered,
         )
         self.queue = EventQueue(ledger, options, self.decrypt, counts)
         counts.devices_down.set_function(
@@ -108,8 +118,49 @@ class Encryption:
             await asyncio.sleep(LEADER_POLL_S)
 
     async def decrypt(self, event: Json) -> Json | inbound.Failure:
+        """The result is marked `REFUSED` if its device may not talk to agents."""
         client = next(iter(self.ghosts.values())).client  # any user may query device keys
-        return await inbound.decrypt(self.store, client.list_devices, event)
+
+        async def list_devices(user_id: str) -> set[Device]:
+            return set(await self._trust.check_sender(client, user_id))
+
+        result = await inbound.decrypt(self.store, list_devices, event)
+        if result is inbound.Failure.NO_KEY:
+            age_s = await self.store.withheld_for_s(*_session_of(event))
+            if age_s is not None and (len(self.ghosts) == 1 or age_s >= OTHER_GHOSTS_WAIT_S):
+                return inbound.Failure.WITHHELD
+        if isinstance(result, inbound.Failure) or not self._trust.cross_signed_only:
+            return result
+        key = await self.store.room_key(*_session_of(event))
+        verdicts = await self._trust.check_sender(client, event["sender"])
+        refusals = (why for device, why in verdicts.items() if key and key.came_from(device))
+        return result | {REFUSED: next(refusals, Reason.DEVICE_UNVERIFIED)}
+
+    async def _check_plaintext(self, event: Json) -> Json:
+        """Anyone can send one encrypted event, so only the room's state counts. Fails closed."""
+        for ghost in self.ghosts.values():
+            with contextlib.suppress(*REQUEST_ERRORS):  # only a member can read the state
+                if not await ghost.rooms.is_encrypted(event["room_id"]):
+                    return event
+                break
+        return event | {REFUSED if self._trust.cross_signed_only else UNTRUSTED: Reason.UNENCRYPTED}
+
+    async def _was_answered(self, event: Json) -> bool:
+        """After a restore, catch-up finds requests whose jobs and keys are both gone."""
+        for agent, ghost in self.ghosts.items():
+            job_id = ids.job(event["event_id"], agent)
+            ours = [
+                ids.matrix_txn(stage, 0, job_id, agent) for stage in (Stage.PRIMARY, Stage.EDIT)
+            ]
+            with contextlib.suppress(*REQUEST_ERRORS):
+                for posted in await ghost.client.list_own_events(event["room_id"]):
+                    content = section(posted, "content")
+                    if content.get(OUR_ID) in ours and not content.get(PARTIAL):
+                        return True
+                    target = section(content, RELATION, "m.in_reply_to").get("event_id")
+                    if OUR_ID not in content and target == event["event_id"]:  # release 0.2
+                        return True
+        return False
 
     async def run(
         self, leader: asyncio.Event, register: Callable[[str], Awaitable[object]], admit: Admit
@@ -152,6 +203,11 @@ class Encryption:
         while True:
             with contextlib.suppress(LedgerError):
                 await execute(SQL["purge_events"], EVENT_RETENTION)
+                await execute(SQL["purge_withheld"], ROOM_KEY_RETENTION)
                 await execute(SQL["purge_room_keys"], ROOM_KEY_RETENTION, ROOM_KEYS_PER_SENDER)
                 await execute(SQL["purge_sessions"], SESSIONS_PER_DEVICE, SESSIONS_PER_USER)
             await asyncio.sleep(PURGE_INTERVAL_S)
+
+
+def _session_of(event: Json) -> tuple[str, str, str]:
+    return event["room_id"], event["content"]["session_id"], event["sender"]

@@ -4,6 +4,7 @@ Every change to a device or its Olm sessions happens in a transaction that locks
 """
 
 import contextlib
+import json
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/encryption.sql")
+DEVICE_KEYS_MAX_BYTES: Final = 4_096
 DEVICE_PREFIX: Final = "CORRAL_E2EE_"
 
 
@@ -56,7 +58,7 @@ class KeyStore:
     """Runs each statement on its own, or all of them in one transaction inside `lock_device`."""
 
     def __init__(self, ledger: Ledger, secret: str, connection: Any = None) -> None:
-        self._ledger = ledger
+        self.ledger = ledger
         self._secret = secret
         self._key = digest("corral.bridge.pickle-key/1", secret)
         self._db = ledger if connection is None else connection
@@ -88,7 +90,7 @@ class KeyStore:
         `owner`) has a new owner.
         """
         user_id = known.identity.user_id
-        async with self._ledger.connection() as connection, connection.transaction():
+        async with self.ledger.connection() as connection, connection.transaction():
             row = await connection.fetchrow(SQL["lock_device"], user_id)
             if (
                 row is None
@@ -98,7 +100,7 @@ class KeyStore:
             ):
                 raise FencedError(f"the device of {user_id} was changed by another process")
             state = self._parse_device(row)
-            yield KeyStore(self._ledger, self._secret, connection), state
+            yield KeyStore(self.ledger, self._secret, connection), state
             await connection.execute(
                 SQL["save_device"],
                 user_id,
@@ -167,6 +169,23 @@ class KeyStore:
             key.session.first_known_index,
             key.verified,
         )
+        if key.device_keys and len(text := json.dumps(key.device_keys)) <= DEVICE_KEYS_MAX_BYTES:
+            device = key.sender, key.device_keys["device_id"], key.ed25519
+            await self._db.execute(SQL["save_device_keys"], *device, text)
+
+    async def save_withheld(self, room_id: str, session_id: str, sender: str) -> None:
+        await self._db.execute(SQL["save_withheld"], room_id, session_id, sender)
+
+    async def withheld_for_s(self, room_id: str, session_id: str, sender: str) -> float | None:
+        """How long ago the sender withheld the session's key, if it did."""
+        age_s: float | None = await self._db.fetchval(
+            SQL["withheld_for"], room_id, session_id, sender
+        )
+        return age_s
+
+    async def add_encrypted_room(self, room_id: str) -> None:
+        """From now on, the room's messages pass through the event queue."""
+        await self._db.execute(SQL["add_encrypted_rooms"], [room_id])
 
     async def room_key(self, room_id: str, session_id: str, sender: str) -> RoomKey | None:
         """The key that `sender` shared for a session or, failing that, another user's."""

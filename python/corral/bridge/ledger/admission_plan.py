@@ -306,6 +306,9 @@ class _Planner:
             self._plan.ignored += 1
             return
         self._taken.add(mark)
+        is_answer = mention.untrusted and mention.may_answer and self._find_question(mention)
+        if mention.untrusted and is_answer and refused in _MAY_ANSWER:
+            refused = Reason(mention.untrusted)
         # Checked after deduplication: a redelivered prompt must not answer its own job's question.
         if refused in _MAY_ANSWER and mention.may_answer and self._plan_answer(mention):
             self._plan.answers.append(mention)
@@ -328,15 +331,19 @@ class _Planner:
 
     def _plan_answer(self, event: Mention) -> bool:
         """Plan the message as the answer to an open question, if it is one."""
+        job = self._find_question(event)
+        return job is not None and self._answer_job(job, event)
+
+    def _find_question(self, event: Mention) -> OpenJob | None:
         asking = [job for job in self._asking_jobs(event) if job.sender == event.sender]
         for job in asking:
             if job.is_referenced_by(event):
-                return self._answer_job(job, event)
+                return job
         # Outside a thread, any message to the agent answers the sender's only open question.
         if len(asking) != 1 or event.thread_root or event.quotes_question:
-            return False
+            return None
         saw_question = event.age_s is not None and not asking[0].asked_after(event)
-        return (saw_question or event.direct) and self._answer_job(asking[0], event)
+        return asking[0] if saw_question or event.direct else None
 
     def _answer_job(self, job: OpenJob, event: Mention) -> bool:
         kind, stale = ControlKind.CONTINUATION, job.asked_after(event)

@@ -129,7 +129,7 @@ class Control:
 
     def has_text(self, text: str) -> bool:
         """Whether the worker made this control with `text`, even if that is cleared by now."""
-        return self.fingerprint == ids.fingerprint(self.kind, "", "", self.slot, text)
+        return self.fingerprint in ids.fingerprints(self.kind, "", "", self.slot, text)
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,6 +48,7 @@ from corral.bridge.ports import (
     PinsResult,
     PostResult,
     Problem,
+    Reader,
     Sent,
     TooLarge,
     Unreachable,
@@ -155,6 +156,16 @@ class MatrixRooms:
         if isinstance(joined, Joined):
             return await self._call(ghost, request)
         return response if isinstance(joined, Forbidden) else joined
+
+    async def check_reader(
+        self,
+        ghost: str,
+        room_id: str,
+        user_id: str,
+        since_s: float,
+    ) -> Reader | Problem:
+        """Whether the user can read the ghost's next event. `since_s` is their request's age."""
+        return Reader.READY
 
     async def send_moved(
         self, ghost: str, room_id: str, txn_id: str, content: Content, asked: tuple[str, str]

@@ -5,8 +5,11 @@ Raw HTML stays text. Images become links, because clients load only `mxc:` image
 
 import functools
 import html
+import itertools
 import re
 from typing import TYPE_CHECKING, Final, NamedTuple
+
+from corral.bridge.matrix import markdown_literals as literals
 
 if TYPE_CHECKING:
     from markdown_it import MarkdownIt
@@ -15,8 +18,9 @@ if TYPE_CHECKING:
 FENCE_LINE_MAX: Final = 100  # characters; a longer opening line is not repeated in the next part
 _NESTING_MAX: Final = 20
 _FENCE_INDENT_MAX: Final = 3
-_MARKUP: Final = re.compile(r"[*_`~\[<>#|]|^ {0,3}(?:[-+=\t]|\d{1,9}[.)])|^ {4}", re.MULTILINE)
+_MARKUP: Final = re.compile(r"[*_`~\[<>#|$\\]|^ {0,3}(?:[-+=\t]|\d{1,9}[.)])|^ {4}", re.MULTILINE)
 _CODE_SPAN: Final = re.compile(r"(?<!`)(`++)[^`]++\1")
+_TABLE_NEWLINE: Final = re.compile(r"(</?t(?:head|body|r|h|d)>|<table>)\n")
 _PIPE: Final = re.compile(r"(?<!\\)\|")
 _SCHEMES: Final = ("https:", "http:", "ftp:", "mailto:", "magnet:")
 _PLAIN: Final = frozenset({"paragraph_open", "paragraph_close", "inline", "text", "softbreak"})
@@ -40,8 +44,14 @@ def _parser() -> "MarkdownIt":
             return url.lower().startswith(_SCHEMES)
 
     options = {"html": False, "breaks": True, "xhtmlOut": False, "maxNesting": _NESTING_MAX}
-    # Link definitions stay text: a list of sources that nothing refers to would vanish.
-    return Parser("commonmark", options).enable(["table", "strikethrough"]).disable("reference")
+    # Link definitions stay text: a list of sources that nothing refers to would vanish. An
+    # underlined heading is more often a column of figures above its sum.
+    parser = Parser("commonmark", options).enable(["table", "strikethrough"])
+    parser.disable(["reference", "lheading"])
+    parser.block.ruler.before("list", "maths", literals.parse_block_maths, {"alt": ["paragraph"]})
+    parser.inline.ruler.before("escape", "maths", literals.parse_inline_maths)
+    parser.inline.ruler.before("escape", "backslash", literals.keep_backslash)
+    return parser
 
 
 def to_html(text: str) -> str | None:
@@ -50,25 +60,50 @@ def to_html(text: str) -> str | None:
         return None
     parser = _parser()
     blocks = _parse(text)
+    for block in blocks:
+        literals.keep_operators(block.children or [])
     tokens = [token for block in blocks for token in (block, *(block.children or ()))]
     too_deep = any(block.level >= _NESTING_MAX - 1 for block in blocks)  # the parser drops text
     if too_deep or all(token.type in _PLAIN for token in tokens):
         return None
     for token in tokens:
         _restrict_markup(token)
-    return str(parser.renderer.render(blocks, parser.options, {})).strip()
+    rendered = str(parser.renderer.render(blocks, parser.options, {})).strip()
+    # Hydrogen fails on a table that has newlines between its tags, or has no body.
+    rendered = _TABLE_NEWLINE.sub(r"\1", rendered)
+    return rendered.replace("</thead></table>", "</thead><tbody></tbody></table>")
 
 
 def _parse(text: str) -> list["Token"]:
-    """Keep `a | b` in a table's code span in one cell; the parser drops a row's surplus cells."""
-    blocks = _parser().parse(text)
-    rows = [block.map[0] for block in blocks if block.type == "tr_open" and block.map]
-    if not rows or "`" not in text:
-        return blocks
-    lines = re.split(r"\r\n?|\n", text)
-    for row in rows:
-        lines[row] = _CODE_SPAN.sub(lambda span: _PIPE.sub(r"\\|", span[0]), lines[row])
-    return _parser().parse("\n".join(lines))
+    """Parse, after escaping what the parser would drop: surplus cells, and a lone `-` or `+`."""
+    blocks, lines = _parser().parse(text), re.split(r"\r\n?|\n", text)
+    escaped, columns = list(lines), 0
+    for block, following in itertools.pairwise(blocks):
+        row = block.map[0] if block.map else 0
+        if block.type == "table_open":
+            columns = len(_PIPE.split(lines[row + 1].strip("> \t").strip("|")))
+        elif block.type == "tr_open":
+            escaped[row] = _escape_pipes(lines[row], columns)
+        elif (block.type, following.type) == ("list_item_open", "list_item_close"):
+            escaped[row] = re.sub(r"(?<!\S)([-+*])\s*$", r"\\\1", lines[row])
+    return blocks if escaped == lines else _parser().parse("\n".join(escaped))
+
+
+def _escape_pipes(row: str, columns: int) -> str:
+    """Keep a code span or formula in one cell, and surplus cells in the last."""
+    for span in (_CODE_SPAN, literals.INLINE_MATHS):
+        spared = span.sub(lambda match: _PIPE.sub(r"\\|", match[0]), row)
+        if span is _CODE_SPAN or len(_inner_pipes(spared)) >= columns - 1:
+            row = spared
+    surplus = _inner_pipes(row)[columns - 1 :]
+    return _PIPE.sub(
+        lambda pipe: "\\|" if surplus and surplus[0] <= pipe.start() <= surplus[-1] else "|", row
+    )
+
+
+def _inner_pipes(row: str) -> list[int]:
+    start, end = len(row) - len(row.lstrip("> \t")), len(row.rstrip())
+    return [pipe.start() for pipe in _PIPE.finditer(row, start + 1, end - 1)]
 
 
 def _restrict_markup(token: "Token") -> None:
@@ -76,6 +111,10 @@ def _restrict_markup(token: "Token") -> None:
         source = str(token.attrs["src"])
         label = html.escape(token.content or source)
         token.type, token.content = "html_inline", f'<a href="{html.escape(source)}">{label}</a>'
+    elif token.type == "maths":
+        formula, tag = html.escape(token.content), token.tag
+        token.content = f'<{tag} data-mx-maths="{formula}"><code>{formula}</code></{tag}>'
+        token.type = "html_inline"
     elif token.tag == "s":
         token.tag = "del"
     token.attrs = {name: value for name, value in token.attrs.items() if name in _ATTRIBUTES}
@@ -99,3 +138,18 @@ def open_fence(text: str) -> Fence | None:
         margin = ("- " * (start // 2)).ljust(start)  # only a list item allows this indentation
     offset = sum(len(line) + 1 for line in lines[: span[0]])
     return Fence(offset, indent + last.markup, (margin + opening[start:])[:FENCE_LINE_MAX])
+
+
+def open_table(text: str, next_line: str) -> str:
+    """Return the two header lines of the table that `next_line` continues, or "" if it does not."""
+    if "|" not in next_line:
+        return ""
+    lines = [*text.split("\n"), next_line]
+    for token in _parser().parse("\n".join(lines)):
+        if (
+            token.type == "table_open"
+            and token.map
+            and token.map[0] + 2 < token.map[1] == len(lines)
+        ):
+            return "".join(f"{line}\n" for line in lines[token.map[0] : token.map[0] + 2])
+    return ""

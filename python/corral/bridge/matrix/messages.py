@@ -97,10 +97,26 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
     Reason.NOT_THE_ASKER: "This message was not applied: only the person who asked can answer.",
     Reason.MERGED: "This message is answered together with your earlier one.",
+    Reason.KEY_WITHHELD: (
+        "I cannot read this message: your client withheld its key. Verify my session, or let your "
+        "client send to unverified sessions, and send it again."
+    ),
+    Reason.UNENCRYPTED: (
+        "This message was not encrypted, so it was not applied. Send it as an encrypted message."
+    ),
+    Reason.DEVICE_UNVERIFIED: (
+        "This message was not applied: it came from a session that you have not verified. Verify "
+        "the session and send it again."
+    ),
+    Reason.IDENTITY_CHANGED: (
+        "This message was not applied: your encryption identity has changed. Ask the operator to "
+        "accept the new one."
+    ),
+    Reason.REPLY_UNREADABLE: "None of your sessions could receive the answer. Please ask again.",
     Reason.UNDECRYPTABLE: (
-        "I could not decrypt this message because its key did not arrive. Please send it again. "
-        "If that fails too, let your client send to unverified sessions, or reset the room's "
-        "session (/discardsession in Element)."
+        "I could not decrypt this message because its key did not arrive. If it is for me and has "
+        "no answer, send it again. If that fails too, let your client send to unverified sessions, "
+        "or reset the room's session (/discardsession in Element)."
     ),
 }
 NOTICES: Final[Mapping[Reason, str]] = {
@@ -302,7 +318,7 @@ def _next_part(text: str, limit: int) -> tuple[str, str]:
 
 
 def _cut_markdown(text: str, limit: int) -> tuple[str, str]:
-    """Cut before a code block if possible. Otherwise close its fence and reopen it in the rest."""
+    """Cut before a code block, or close and reopen its fence. A table repeats its header."""
     if len(text) <= limit and _json_size(text) <= limit:
         return text, ""
     text = text.replace("\r\n", "\n").replace("\r", "\n")
@@ -312,6 +328,10 @@ def _cut_markdown(text: str, limit: int) -> tuple[str, str]:
     fence = markdown.open_fence(head)
     if fence and fence.offset <= end // 2:
         return f"{head}\n{fence.closing}", f"{fence.reopening}\n{text[end:]}"
+    if not fence and text[end - 1] == "\n":
+        header = markdown.open_table(head, text[end:].partition("\n")[0])
+        if 0 < len(header) < end // 2:
+            return head, header + text[end:]
     end = fence.offset if fence else end
     return text[:end].rstrip(), text[end:].lstrip("\n")
 

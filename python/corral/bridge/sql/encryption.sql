@@ -64,6 +64,44 @@ INSERT INTO bridge_message_indexes AS m SELECT id, $4, $5 FROM used
 ON CONFLICT (key_id, message_index) DO UPDATE SET event_id = m.event_id
 RETURNING event_id;
 
+-- name: save_withheld
+INSERT INTO bridge_withheld_keys (room_id, session_id, sender) VALUES ($1, $2, $3)
+ON CONFLICT DO NOTHING;
+
+-- name: withheld_for
+SELECT extract(epoch FROM statement_timestamp() - received_at)::float FROM bridge_withheld_keys
+ WHERE (room_id, session_id, sender) = ($1, $2, $3);
+
+-- name: pinned_keys
+SELECT *, extract(epoch FROM statement_timestamp() - seen_at)::float AS age_s
+  FROM bridge_pinned_keys WHERE user_id = ANY ($1::text[]);
+
+-- name: pin_keys
+INSERT INTO bridge_pinned_keys AS p (user_id, device_id, public_key)
+SELECT * FROM unnest($1::text[], $2::text[], $3::text[])
+ON CONFLICT (user_id, device_id) DO UPDATE
+   SET changed_key = nullif(excluded.public_key, p.public_key), changed_at = statement_timestamp()
+RETURNING *;
+
+-- name: save_device_keys
+INSERT INTO bridge_pinned_keys AS p (user_id, device_id, public_key, device_keys)
+VALUES ($1, $2, $3, $4)
+ON CONFLICT (user_id, device_id) DO UPDATE SET device_keys = $4 WHERE p.public_key = $3;
+
+-- name: changed_identities
+-- $1 how long a change is reported, or NULL for ever
+SELECT DISTINCT user_id FROM bridge_pinned_keys
+ WHERE changed_key IS NOT NULL AND coalesce(changed_at > statement_timestamp() - $1::interval, true)
+ ORDER BY user_id;
+
+-- name: trust_identity
+UPDATE bridge_pinned_keys SET public_key = changed_key, changed_key = NULL, device_keys = NULL
+ WHERE user_id = $1 AND changed_key IS NOT NULL
+RETURNING device_id, public_key;
+
+-- name: add_encrypted_rooms
+INSERT INTO bridge_encrypted_rooms SELECT unnest($1::text[]) ON CONFLICT DO NOTHING;
+
 -- name: encrypted_rooms
 SELECT room_id FROM bridge_encrypted_rooms WHERE room_id = ANY ($1::text[]);
 
@@ -86,8 +124,10 @@ SELECT room_id, count(*) AS events FROM bridge_encrypted_events
  WHERE outcome IS NULL GROUP BY room_id;
 
 -- name: next_event
+-- $2 senders who are waiting for a key
 SELECT event, extract(epoch FROM statement_timestamp() - received_at)::float AS waited_s
-  FROM bridge_encrypted_events WHERE room_id = $1 AND outcome IS NULL ORDER BY seq LIMIT 1;
+  FROM bridge_encrypted_events
+ WHERE room_id = $1 AND outcome IS NULL AND sender <> ALL ($2::text[]) ORDER BY seq LIMIT 1;
 
 -- name: finish
 UPDATE bridge_encrypted_events SET event = NULL, outcome = $3, finished_at = statement_timestamp()
@@ -109,12 +149,15 @@ SELECT coalesce(outcome, 'waiting') AS outcome
 SELECT count(*) FILTER (WHERE outcome IS NULL) AS waiting,
        coalesce(extract(epoch FROM statement_timestamp()
                 - min(received_at) FILTER (WHERE outcome IS NULL)), 0)::float AS oldest_s,
-       count(*) FILTER (WHERE outcome IN ('undecryptable', 'undecryptable_silent')
+       count(*) FILTER (WHERE outcome IN ('undecryptable', 'undecryptable_silent', 'withheld')
                           AND finished_at > statement_timestamp() - interval '1 hour') AS failed
   FROM bridge_encrypted_events;
 
 -- name: purge_events
 DELETE FROM bridge_encrypted_events WHERE finished_at < statement_timestamp() - $1::interval;
+
+-- name: purge_withheld
+DELETE FROM bridge_withheld_keys WHERE received_at < statement_timestamp() - $1::interval;
 
 -- name: purge_room_keys
 -- $1 how long an unused key is kept, $2 how many keys of one sender

@@ -5,12 +5,13 @@ import dataclasses
 from collections.abc import Sequence
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import Reason
+from corral.bridge.domain import Reason, State
 from corral.bridge.ids import Stage
-from corral.bridge.matrix.messages import CONTINUED, MUTED_SIGN
-from corral.bridge.ports import Content
+from corral.bridge.matrix.messages import CONTINUED, MUTED_SIGN, standalone
+from corral.bridge.ports import Content, Reader
 from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
+from corral.bridge.worker.readers import wait_for_asker
 from corral.bridge.worker.send_event import (
     Undeliverable,
     event_txn_id,
@@ -64,8 +65,12 @@ async def _post_result(run: JobRun) -> None:
     if run.job.placeholder and run.job.primary_event_id is None:
         # The placeholder was possibly sent. Resending returns its event id, or creates it.
         await controls.post_placeholder(run)
+    is_success = run.job.intended is State.DELIVERED
+    reader = await wait_for_asker(run) if is_success else Reader.READY
     artifacts = unpack_artifacts(run.job.artifacts)
     first, *rest = _render_result(run)
+    if reader in {Reader.NEW_DEVICE, Reader.NO_DEVICE} and run.job.placeholder:
+        first = standalone(first)  # a device that cannot read the placeholder hides its edits
     await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
     for slot in range(done, total):
@@ -80,6 +85,8 @@ async def _post_result(run: JobRun) -> None:
         crashpoint(crashpoints.PART_SENT)
         await run.lease.record_part_event(event_id, slot)
         crashpoint(crashpoints.PART)
+    if reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
+        await run.lease.replace_result(Reason.REPLY_UNREADABLE, "asker_has_no_device")
 
 
 def _mark_continued(content: Content, following: int) -> Content:

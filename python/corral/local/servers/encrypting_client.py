@@ -79,6 +79,8 @@ class EncryptingPerson(Person):
         """Also store the room keys in a sync response, and decrypt its events."""
         response = await super().call(method, path, body, query)
         for event in section(response, "to_device").get("events", []):
+            if event["type"] != ENCRYPTED:
+                continue
             message = OlmEvent(self._identity, event)
             sessions = self._olm[message.sender_key]
             session, plaintext = message.decrypt(sessions)

@@ -22,6 +22,7 @@ import asyncpg
 from corral.bridge.appservice import registration
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
+from corral.core.errors import ConfigError
 from corral.core.settings import load
 from corral.local.servers import config_files, synapse, wait
 from corral.local.servers.matrix_client import MatrixError, Person
@@ -113,7 +114,19 @@ class BridgeStack:
         write_private(path, json.dumps(facts, indent=1))
         return facts
 
+    def _check_key_file(self) -> None:
+        """A new key could not read the Matrix keys in the ledger."""
+        if self.key_file.exists() or not self.config_file.exists():
+            return
+        if json.loads(self.config_file.read_bytes()).get("encryption"):
+            raise ConfigError(
+                f"the encryption key {self.key_file} is missing",
+                hint="restore it from a backup; or write the output of `openssl rand -hex 32` to "
+                "it, start again and run `a2a-bridge reset-encryption --yes`",
+            )
+
     def _write_config(self) -> None:
+        self._check_key_file()
         echo = {
             "url": f"http://{LOOPBACK}:{self.facts['agent_port']}/",
             "display_name": "Echo",
@@ -134,11 +147,11 @@ class BridgeStack:
             **TRIAL_SETTINGS,
             **self.options.settings,
         }
+        if config.get("encryption") and not self.key_file.exists():
+            write_private(self.key_file, secrets.token_hex(32))
         config_files.write(self.config_file, config)
         for name in ("as_token", "hs_token"):
             write_private(self.base / name, self.facts[name])
-        if self.options.settings.get("encryption") and not self.key_file.exists():
-            write_private(self.key_file, secrets.token_hex(32))
         write_private(self.base / "database", self.postgres.dsn("bridge"))
         exported = self.environment() | (self.side.variables() if self.side is not None else {})
         write_exports(self.base / "env", exported)

@@ -1,9 +1,14 @@
 """Bearer tokens are read from a file, reloaded, and never disclosed."""
 
+import contextlib
 import logging
 
+import aiohttp
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
+from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.ports import AuthFailed, Card, Task
 from tests.contract.bridge.a2a.kit import AGENT, agents, start_task, submission
 from tests.harness.a2a.peers import scripted_agent
@@ -73,3 +78,99 @@ async def test_only_a_valid_traceparent_is_passed_on(proxied, proxy):
     for traceparent in (valid, "00-a\r\nX-Evil: 1"):
         await start_task(proxied, "echo", traceparent=traceparent)
     assert rule.hits == 1
+
+
+SCHEMES = {
+    "1.0": {
+        "securitySchemes": {
+            "key": {"apiKeySecurityScheme": {"location": "header", "name": "X-Key"}},
+            "idp": {"oauth2SecurityScheme": {"flows": {"clientCredentials": {"tokenUrl": "/t"}}}},
+        },
+        "securityRequirements": [{"schemes": {"idp": {"list": ["ask", "read"]}}}],
+    },
+    "0.3": {
+        "securitySchemes": {
+            "key": {"type": "apiKey", "in": "header", "name": "X-Key"},
+            "idp": {"type": "oauth2", "flows": {"clientCredentials": {"tokenUrl": "/t"}}},
+        },
+        "security": [{"idp": ["ask", "read"]}],
+    },
+}
+
+
+@contextlib.asynccontextmanager
+async def secured_agent(card, *, basic=True):
+    """An agent with its own token endpoint. Yields its URL, the issued tokens and its calls."""
+    tokens, calls = [], []
+
+    async def handle(request):
+        if request.method == "GET":
+            return web.json_response({"name": "a", "url": "/rpc"} | card)
+        header = request.headers.get("Authorization", "")
+        if request.path == "/t":
+            form = dict(await request.post())
+            secret = aiohttp.BasicAuth.decode(header).password if basic and header else None
+            if form.pop("client_secret", secret) != RIGHT or form["scope"] != "ask read":
+                return web.Response(status=401)
+            tokens.append(f"secret-{len(tokens)}")
+            return web.json_response({"access_token": tokens[-1], "expires_in": 3600})
+        if request.headers.get("X-Key") != RIGHT and header.removeprefix("Bearer ") not in tokens:
+            return web.Response(status=401)
+        calls.append(await request.json())
+        result = {"kind": "message", "parts": [{"text": "hi"}]}
+        return web.json_response({"jsonrpc": "2.0", "id": calls[-1]["id"], "result": result})
+
+    async with RawTestServer(handle) as server:
+        yield str(server.make_url("/")), tokens, calls
+
+
+@pytest.fixture
+def secret_file(tmp_path):
+    (tmp_path / "secret").write_text(f"{RIGHT}\n")
+    return tmp_path / "secret"
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("version", SCHEMES)
+async def test_an_api_key_goes_into_the_declared_header(secret_file, version):
+    async with (
+        secured_agent(SCHEMES[version]) as (url, _, _),
+        agents(url, api_key_file=secret_file) as client,
+    ):
+        assert (await client.send(submission("hi"))).text == "hi"
+    async with secured_agent({}) as (url, _, _):
+        async with agents(url, api_key_file=secret_file) as client:
+            assert await client.send(submission("hi")) == AuthFailed("a2a_api_key_undeclared")
+        async with agents(url, api_key_file=secret_file, api_key_header="X-Key") as client:
+            assert (await client.send(submission("hi"))).text == "hi"
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("version", "basic"), [("1.0", True), ("0.3", False)])
+async def test_an_oauth_token_is_cached_and_renewed(secret_file, version, basic, caplog):
+    caplog.set_level(logging.DEBUG)
+    async with (
+        secured_agent(SCHEMES[version], basic=basic) as (url, tokens, calls),
+        agents(url, oauth=OAuthClient("bridge", secret_file)) as client,
+    ):
+        for _ in range(2):
+            assert (await client.send(submission("hi"))).text == "hi"
+        assert len(tokens) == 1
+        tokens[0] = "revoked"
+        assert (await client.send(submission("hi"))).text == "hi"
+        tokens[1] = "revoked"
+        secret_file.write_text(WRONG)
+        assert await client.send(submission("hi")) == AuthFailed("a2a_oauth_refused")
+    assert len(calls) == 3
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.quick
+async def test_a_card_cannot_send_the_client_secret_to_a_socket(secret_file, proxy):
+    flows = {"clientCredentials": {"tokenUrl": proxy.url}}
+    async with (
+        secured_agent({"securitySchemes": {"idp": {"flows": flows}}}) as (url, _, _),
+        agents(url, oauth=OAuthClient("bridge", secret_file)) as client,
+    ):
+        assert await client.send(submission("hi")) == AuthFailed("a2a_oauth_undeclared")
+    assert proxy.connections == 0

@@ -56,6 +56,7 @@ async function converse(page) {
   }
   return {
     code: await replies.locator("pre").allInnerTexts(),
+    cells: await replies.locator("td").allInnerTexts(),
     bold: await replies.locator("strong").allInnerTexts(),
   };
 }

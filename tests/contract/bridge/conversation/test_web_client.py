@@ -29,7 +29,7 @@ TURNS = [  # the message, the task's state, its reply, and the text to wait for
     (
         "How do I find the largest logs?",
         "COMPLETED",
-        f"Sort by **size**:\n```sh\n{CODE}\n```",
+        f"Sort by **size**:\n```sh\n{CODE}\n```\n| Log | Size |\n|-|-|\n| syslog | 2*3*4 MB |",
         CODE,
     ),
     ("Clean them up, please.", "INPUT_REQUIRED", "How many days should I keep?", "How many days"),
@@ -65,6 +65,7 @@ async def test_a_conversation_in_a_web_client(plain_chats, bridge, alice, tmp_pa
     assert done.returncode == 0, done.stderr
     page = json.loads(done.stdout)
     assert [block.strip() for block in page["code"]] == [CODE]
+    assert page["cells"] == ["syslog", "2*3*4 MB"]
     assert page["bold"] == ["size", "7 days"]
     assert bridge.prompts() == [turn[0] for turn in TURNS]
     assert bridge.received[1].task == bridge.received[2].task

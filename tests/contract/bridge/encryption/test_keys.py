@@ -1,7 +1,6 @@
 """Key sharing, event authentication and recovery, with a real Synapse and real clients."""
 
 import asyncio
-import contextlib
 import json
 import secrets
 import shutil
@@ -26,12 +25,12 @@ from tests.harness import npm
 from tests.harness.bridge.encrypted_stack import (
     GHOST,
     TIMEOUT_S,
-    Member,
     encrypted_stack,
     encryption_on,
+    second_device,
     secret_text,
 )
-from tests.harness.bridge.nio_person import PASSWORD, ok
+from tests.harness.bridge.nio_person import ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -48,17 +47,6 @@ async def stack():
 async def alice(stack):
     async with stack.member("alice") as person:
         yield person
-
-
-@contextlib.asynccontextmanager
-async def second_device(stack, person):
-    device = Member(stack.homeserver.url, person.name, stack.base)
-    try:
-        ok(await device.client.login(PASSWORD))
-        await device.sync(0)
-        yield device
-    finally:
-        await device.client.close()
 
 
 async def sessions(person, room):
@@ -412,3 +400,17 @@ async def test_a_wrong_key_is_refused_and_a_reset_starts_over(stack, alice, tmp_
         assert (await stack.run("bridge", "reset-encryption", "--yes", **wrong))[0] == 0
     await sees_device(alice, await stack.device(other_than=old))
     await alice.ask(room)
+
+
+async def test_a_request_that_was_answered_after_the_backup_gets_no_notice(stack, alice):
+    room, text = await alice.encrypted_room(), secret_text()
+    asked = await alice.say(room, text)
+    await alice.sees(room, GHOST, text)
+    await stack.idle()
+    async with stack.down():
+        await stack.value(
+            "TRUNCATE bridge_room_keys, bridge_encrypted_events, bridge_delegations,"
+            " bridge_appservice_transactions, bridge_seen CASCADE"
+        )
+    assert await stack.outcome(asked) == "answered_earlier"
+    assert len(await alice.ciphertexts(room)) == 1

@@ -80,6 +80,13 @@ async def test_an_event_without_its_key_holds_up_only_its_own_room(ledger):
     assert await queue.drain_until("$4") == ["$3", "$1", "$2", "$4"]
 
 
+@pytest.mark.quick
+async def test_an_event_without_its_key_holds_up_no_other_sender(ledger):
+    queue = Queue(ledger, "$1")
+    await queue.store([event("$1"), event("$2"), event("$3") | {"sender": "@bob:x"}])
+    assert await queue.drain_until("$3") == ["$3"]
+
+
 async def test_downtime_does_not_count_as_waiting_for_a_key(ledger):
     await Queue(ledger).store([event("$1"), event("$2", "!b")])
     await ledger.execute("UPDATE bridge_encrypted_events SET received_at = now() - '1d'::interval")

@@ -66,10 +66,10 @@ async def test_the_stream_wakes_a_worker_that_would_poll_in_an_hour(one_target, 
         assert await bridge.quiet() == [ANSWERED]
 
 
-async def test_only_the_python_sdk_0_3_is_not_subscribed_to(peer, request):
+async def test_only_a_1_0_agent_is_subscribed_to(peer):
     async with agents(peer.url) as found:
         card = await found.card("scout")
-    assert card.streams is (request.node.callspec.params["peer"] != "python-0.3")
+    assert card.streams is (card.protocol == "1.0")
 
 
 @pytest.mark.parametrize("release", ["1", "0.3"])

@@ -4,10 +4,11 @@ import itertools
 import json
 
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from corral.bridge.a2a import card, card_checks, content, responses
+from corral.bridge.a2a.chunks import Joining
 from corral.bridge.a2a.target import Target
 from corral.core import a2a
 
@@ -29,8 +30,9 @@ def apart(*pieces):
     return [parts(one, artifactId=f"a{number}") for number, one in enumerate(pieces)]
 
 
-def view(state="completed", message=None, **task):
-    return responses.parse_task({"id": "t", "status": {"state": state, "message": message}, **task})
+def view(state="completed", message=None, joining="auto", **task):
+    task |= {"id": "t", "status": {"state": state, "message": message}}
+    return responses.parse_task(task, joining=Joining(joining))
 
 
 def reply(**task):
@@ -44,28 +46,30 @@ def reply(**task):
     ({"artifacts": [parts("Par"), parts("is")]}, "Paris"),
     ({"artifacts": apart(*CHUNKS)}, WHOLE),
     ({"artifacts": apart(*CHUNKS, WHOLE)}, WHOLE),
-    ({"artifacts": apart("首都", "是巴", "黎。")}, "首都是巴黎。"),
-    ({"artifacts": apart("1", "0", "0")}, "100"),
-    ({"history": [USER, *apart("Par", "i", "s")]}, "Paris"),
+    ({"artifacts": apart("1", "0", "0")}, "1\n\n0\n\n0"),
+    ({"artifacts": apart("1", "0", "0"), "joining": "join"}, "100"),
+    ({"history": [USER, *apart("1", "0")], "message": parts("0"), "joining": "join"}, "100"),
+    ({"artifacts": apart("a ", "b"), "joining": "separate"}, "a \n\nb"),
+    ({"artifacts": apart("The", "The capital", WHOLE), "joining": "last"}, WHOLE),
+    ({"history": [USER, *apart("Working", "Paris")], "joining": "last"}, "Paris"),
+    ({"artifacts": [parts(n * 2, name=f"result{n}", artifactId=n) for n in "12"]},
+     "result1:\n11\n\nresult2:\n22"),
+    ({"history": [USER, *apart("-", "40")]}, "-\n\n40"),
+    ({"artifacts": apart("Let me see.", CALL, *CHUNKS)}, f"Let me see.\n\n{WHOLE}"),
     ({"artifacts": apart("Rome", "Oslo", "Bern")}, "Rome\n\nOslo\n\nBern"),
-    ({"artifacts": apart("The cap", "ital is Paris.")}, WHOLE),
-    ({"artifacts": apart("Supercali", "fragilis", "ticexpi")}, "Supercalifragilisticexpi"),
-    ({"artifacts": apart("The", "The capital", WHOLE)}, WHOLE),
     ({"artifacts": apart("```\n", "x\n", "x\n", "```")}, "```\nx\nx\n```"),
-    ({"artifacts": apart("Let me see.", *CHUNKS, WHOLE)}, f"Let me see.\n\n{WHOLE}"),
-    ({"artifacts": apart("Paris\n", "Paris\n")}, "Paris\n"),
+    ({"artifacts": apart("Paris\n", "Paris\n")}, "Paris\nParis\n"),
     ({"artifacts": [parts("a\n", name="Plan 1"), parts("b", name="Plan 2", artifactId="b")]},
      "Plan 1:\na\n\n\nPlan 2:\nb"),
     ({"history": [USER, *apart("- one\n", "- two\n", "- three")]}, "- one\n- two\n- three"),
-    ({"history": [USER, *apart("The cap", "ital is Paris.")]}, WHOLE),
-    ({"history": [USER, *apart("Searching...", *CHUNKS)]}, f"Searching...\n\n{WHOLE}"),
+    ({"history": [USER, *apart("It ", "is ")], "message": parts("It is")}, "It is"),
     ({"history": [USER, *apart(*CHUNKS[:3])], "message": parts("is.")}, WHOLE),
     ({"history": [USER, parts("It is"), parts(" Paris", messageId="m")],
       "message": parts(" Paris", messageId="m")}, "It is Paris"),
     ({"history": apart(*CHUNKS[:3]), "message": parts("timed out."), "state": "failed"},
      "timed out."),
     ({"history": [USER, parts("Working")], "message": parts("done.")}, "done."),
-    ({"history": [USER, *apart("Working", "echo: hello")]}, "echo: hello"),
+    ({"history": [USER, *apart("Working", "echo: hello")]}, "Working\n\necho: hello"),
     ({"artifacts": [parts("Paris", metadata={"enable_thinking": True, "reasoning": 1})]}, "Paris"),
     ({"artifacts": [parts("Hmm", metadata={"isThinking": True}), parts("Paris")]}, "Paris"),
     ({"artifacts": apart(CALL, RESULT, "Paris")}, "Paris"),
@@ -78,10 +82,9 @@ def reply(**task):
     ({"message": parts("It is Paris.", "Anything else?")}, "It is Paris.\nAnything else?"),
     ({"message": parts(WHOLE), "artifacts": [parts(*CHUNKS)]}, WHOLE),
     ({"message": parts("Took 4 s"), "artifacts": [parts("4")]}, "Took 4 s\n\n4"),
-    ({"history": [parts("old"), USER, parts("Searching"), parts("Paris")]}, "Paris"),
+    ({"history": [parts("old"), USER, parts("Searching"), parts("Paris")]}, "Searching\n\nParis"),
     ({"history": [USER, *apart(*CHUNKS)]}, WHOLE),
     ({"history": [USER, *apart(*CHUNKS, WHOLE)]}, WHOLE),
-    ({"history": [USER, *apart("The ", "The capital ", WHOLE)]}, WHOLE),
     ({"history": [parts("old"), USER]}, ""),
     ({"history": [parts("Searching")], "artifacts": [parts("Paris")]}, "Paris"),
     ({"artifacts": [parts(THOUGHT, "Paris")]}, "Paris"),
@@ -94,11 +97,47 @@ def test_one_reply(task, text):
     assert reply(**task) == (text, ())
 
 
-@given(st.sets(st.integers(0, 30)))
-def test_an_artifact_is_whole_wherever_it_is_cut(cuts):
-    text = "Use System.Console:\n\n  ha ha ha"
-    pieces = [text[a:b] for a, b in itertools.pairwise([0, *sorted(cuts), len(text)])]
-    assert reply(artifacts=[parts(*pieces)]) == (text, ())
+TEXTS = st.sampled_from([
+    "-40", "100 1000 10", "Pay 100 euros.", '{"a": [1, 1, -2.5], "b": "x y"}', "首都是巴黎。巴黎",
+    "Use System.Console:\n\n  ha ha ha ha", "def f(x):\n\treturn x * 2\n", "😀 ok",
+]) | st.text("01 -.\n", min_size=1, max_size=8).filter(str.strip)  # fmt: skip
+# Each shape, and whether it has evidence that its pieces are one text.
+SHAPES = [
+    (lambda pieces: {"artifacts": [parts(*pieces)]}, True),
+    (lambda pieces: {"artifacts": [parts(piece) for piece in pieces]}, True),
+    (lambda pieces: {"artifacts": [item | {"append": True} for item in apart(*pieces)]}, True),
+    (lambda pieces: {"history": [parts(piece, messageId="m") for piece in pieces]}, True),
+    (lambda pieces: {"artifacts": apart(*pieces), "joining": "join"}, True),
+    (lambda pieces: {"artifacts": apart(*pieces)}, False),
+    (lambda pieces: {"history": [USER, *apart(*pieces)]}, False),
+    (lambda pieces: {"message": parts(*pieces)}, False),
+]
+
+
+@given(TEXTS, st.sets(st.integers(1, 30)))
+def test_a_text_cut_anywhere_loses_nothing(text, cuts):
+    pieces = [text[a:b] for a, b in itertools.pairwise([0, *sorted(cuts), 99]) if text[a:b]]
+    assume(pieces[-1] != "".join(pieces[:-1]))  # reads as a stream and its repeat
+    at_space = any(" " in (a[-1], b[0]) for a, b in itertools.pairwise(pieces))
+    for shape, has_evidence in SHAPES:
+        shown, _ = reply(**shape(pieces))
+        if has_evidence or at_space:
+            assert shown == text
+        else:
+            assert shown.split() == " ".join(pieces).split()
+
+
+@given(st.lists(TEXTS, min_size=2, max_size=4), st.sampled_from(["name", "author", "tool"]))
+def test_texts_that_evidence_separates_are_never_fused(texts, evidence):
+    artifacts = []
+    for number, artifact in enumerate(apart(*texts)):
+        marks = {
+            "name": {"name": f"r{number}"},
+            "author": {"metadata": {"adk_author": f"{number}"}},
+        }
+        artifacts += [artifact | marks[evidence]] if evidence in marks else [parts(CALL), artifact]
+    titles = [f"r{number}:\n" * (evidence == "name") for number in range(len(texts))]
+    assert reply(artifacts=artifacts)[0] == "\n\n".join(map(str.__add__, titles, texts))
 
 
 def test_a_file_in_the_history_is_kept_though_text_follows_it():
@@ -152,5 +191,5 @@ def test_a_timeout_below_the_agents_is_reported(ours, codes):
 def test_a_long_question_is_attached_in_full():
     longest = "x" * content.QUESTION_MAX_BYTES
     assert content.question_files(view("input-required", parts(longest))) == []
-    [file] = content.question_files(view("input-required", parts(longest, "!")))
+    [file] = content.question_files(view("input-required", parts(longest + "!")))
     assert (file.name, file.data) == ("question.txt", f"{longest}!".encode())

@@ -74,6 +74,14 @@ def test_a_message_is_bound_to_its_room():
         protocol.decrypt_event(session, "!b", event)
 
 
+def test_a_relation_inside_the_ciphertext_is_ignored():
+    session = room_key(to_device()).session
+    inner = {"m.relates_to": {"m.in_reply_to": {"event_id": "$question"}}}
+    content = protocol.encrypt_event(ALICE.device, MEGOLM, "!a", "m.x", inner)
+    del content["m.relates_to"]
+    assert protocol.decrypt_event(session, "!a", {"content": content})["content"] == {}
+
+
 def test_devices_and_one_time_keys_need_their_own_signature():
     def devices(keys):
         return protocol.parse_devices({"device_keys": {"@bob:x": {"D": keys}}}, ["@bob:x"])

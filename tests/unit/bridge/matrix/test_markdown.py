@@ -25,7 +25,7 @@ ENCRYPTABLE_BYTES = 45_000
         ('[a](https://a.test "title")', '<p><a href="https://a.test">a</a></p>'),
         ("![<b>](https://a.test/p.png)", '<p><a href="https://a.test/p.png">&lt;b&gt;</a></p>'),
         ('```a"b\n<\n```', '<pre><code class="language-a&quot;b">&lt;\n</code></pre>'),
-        ("| a |\n| --: |", "<table>\n<thead>\n<tr>\n<th>a</th>\n</tr>\n</thead>\n</table>"),
+        ("| a |\n| --: |", "<table><thead><tr><th>a</th></tr></thead><tbody></tbody></table>"),
     ],
 )
 def test_only_the_specifications_html_is_produced(text, rendered):
@@ -67,9 +67,45 @@ def test_a_notification_names_only_the_asker():
     ("text", "kept"),
     [
         ("**Sources**\n\n[1]: https://a.test", "[1]: https://a.test"),
-        ("| a | b |\n|-|-|\n| `int | None` | last |", "int | None</code></td>\n<td>last"),
-        ("| a | b |\r\n|-|-|\r\n| `x \\| y` | `z` |", "x | y</code></td>\n<td><code>z"),
+        ("| a | b |\n|-|-|\n| `int | None` | last |", "int | None</code></td><td>last"),
+        ("| a | b |\r\n|-|-|\r\n| `x \\| y` | `z` |", "x | y</code></td><td><code>z"),
+        ("| a | b |\n|-|-|\n| 1 | size |x| |", "<td>size |x|</td>"),
+        ("| a | b |\n|-|-|\n| $|x|$ | $5 |", "<code>|x|</code></span></td><td>$5</td>"),
+        ("**a**\n\n-\n\n40", "<p>-</p>"),
+        ("12\n+34\n---\n46", "<p>12<br>\n+34</p>"),
+        ("**2*3*4** is **$5**/month", "<strong>2*3*4</strong> is <strong>$5</strong>/month"),
+        ("**/etc/hosts**, _this_ and (*that*).", "</strong>, <em>this</em> and (<em>that</em>)."),
+        ("这是**重点**内容 ***both***", "这是<strong>重点</strong>内容 <em><strong>both"),
+        (r"**a** snake\_case \*b\* \[1\]", "snake_case *b* [1]"),
+        (
+            r"So $a_1*b_2<c$.",
+            '<span data-mx-maths="a_1*b_2&lt;c"><code>a_1*b_2&lt;c</code></span>.',
+        ),
+        (r"So \(\{x\}\)", r'<span data-mx-maths="\{x\}">'),
+        ("Sum:\n$$\na \\\\\n- b\n$$\nend", '<div data-mx-maths="a \\\\\n- b"><code>'),
+        ("\\[\nx^2\n\\]", '<div data-mx-maths="x^2"><code>x^2</code></div>'),
+        ("`$a$`", "<code>$a$</code>"),
     ],
 )
 def test_rendering_drops_no_text(text, kept):
     assert kept in to_html(text)
+
+
+@pytest.mark.parametrize("text", [
+    "2*3*4", "2**3**4", "(a+b)*(c+d)*2", "π*r*r", "x*-1*y", "COUNT(*) + COUNT(*)", "f(*args, **kw)",
+    "__init__.py", "if __name__ is", "_private_.txt", "*test*.py", "*.py,*.js", "/a/*/b/*/c",
+    "src/**/x/**/y", "**/test/**", "logs/*old*", r"C:\Users\_me\*.txt", r"\\server\share\.git",
+    r"^\d+\.\d+\$", "$5 or $6", "$5-$10", "$HOME/$USER", "$(a)/$(b)", "'*' or '*'",
+])  # fmt: skip
+def test_expressions_names_and_paths_keep_their_characters(text):
+    assert html.unescape(to_html(f"`a` {text}")) == f"<p><code>a</code> {text}</p>"
+
+
+def test_a_long_table_is_a_table_in_every_part():
+    rows = [f"| {number} | {'x' * 50} |" for number in range(900)]
+    text = "\n".join(["Rows:", "", "| n | text |", "|--|--|", *rows])
+    parts = RoomContents().answer(PLACE, text, failed=False, our_id="i")
+    assert len(parts) > 1
+    assert all("<th>n</th>" in part["formatted_body"] for part in parts)
+    cells = re.findall(r"<td>(\d+)</td>", "".join(part["formatted_body"] for part in parts))
+    assert cells == [str(number) for number in range(900)]

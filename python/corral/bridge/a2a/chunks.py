@@ -1,0 +1,118 @@
+"""Decide which artifacts or messages are chunks of one text. No I/O.
+
+A2A does not say whether two pieces of text are one stream or separate texts. Protocol evidence
+decides first: a shared id or `append` joins pieces, and different names or authors, or a tool call
+between them, keep them apart. Pieces without evidence are one stream only if some of them meet at
+a space, as a model's tokens do. No piece is dropped.
+"""
+
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+
+from corral.bridge.ports import Artifact
+
+
+class Joining(StrEnum):
+    """The values of an agent's `text_pieces` setting."""
+
+    AUTO = "auto"
+    JOIN = "join"
+    SEPARATE = "separate"
+    LAST = "last"  # for an agent whose every piece is the whole text so far
+
+
+@dataclass(slots=True)
+class Piece:
+    """One artifact or message: its text parts, its other parts, and its evidence."""
+
+    texts: list[str]
+    others: list[Artifact] = field(default_factory=list)
+    ident: str = ""
+    name: str = ""
+    author: str = ""
+    append: bool | None = None
+    complete: bool = False  # evidence shows where its text starts and ends
+
+    @property
+    def text(self) -> str:
+        return "".join(self.texts)
+
+
+def are_chunks(pieces: Sequence[str], blanks: str = " ") -> bool:
+    """Whether some of the pieces meet at one of `blanks`."""
+    seams = itertools.pairwise(filter(None, pieces))
+    return any(left[-1] in blanks or right[0] in blanks for left, right in seams)
+
+
+def join_texts(texts: Sequence[str], joining: Joining, separator: str = "\n\n") -> str:
+    """Make one text of pieces that have no evidence."""
+    texts = [text for text in texts if text] or [""]
+    *earlier, last = texts
+    # Some frameworks end a stream with the whole of it.
+    repeats = "".join(earlier) == last and are_chunks(earlier) and not are_chunks(texts[-2:])
+    if joining is Joining.LAST or (joining is Joining.AUTO and repeats):
+        return last
+    if joining is Joining.JOIN or (joining is Joining.AUTO and are_chunks(texts)):
+        return "".join(texts)
+    seams = itertools.pairwise(texts)
+    return texts[0] + "".join(separator * _needs_separator(*seam) + seam[1] for seam in seams)
+
+
+def _needs_separator(left: str, right: str) -> bool:
+    in_surrogate_pair = "\ud800" <= left[-1] <= "\udbff"
+    return not (in_surrogate_pair or "\n" in (left[-1], right[0]))
+
+
+def join_pieces(pieces: Sequence[Piece], joining: Joining) -> list[Piece]:
+    """Return one piece for each separate text, in order."""
+    if joining is Joining.AUTO:
+        groups = group_streams(pieces)
+    elif joining is Joining.SEPARATE:
+        groups = [[piece] for piece in pieces]
+    else:
+        groups = [list(pieces)] if pieces else []
+    return [
+        replace(
+            group[0],
+            texts=[join_texts([piece.text for piece in group], joining)],
+            others=[part for piece in group for part in piece.others],
+        )
+        for group in groups
+    ]
+
+
+def _merge_continued(pieces: Sequence[Piece]) -> list[Piece]:
+    """Add each piece to the earlier one that it continues, by id or by `append`."""
+    merged: list[Piece] = []
+    by_id: dict[str, Piece] = {}
+    for piece in pieces:
+        earlier = by_id.get(piece.ident) or (merged[-1] if piece.append and merged else None)
+        if earlier and _may_continue(piece, earlier):
+            earlier.texts += piece.texts
+            earlier.others += piece.others
+            earlier.complete = True
+        else:
+            merged.append(earlier := replace(piece, texts=[*piece.texts], others=[*piece.others]))
+        if piece.ident:
+            by_id[piece.ident] = earlier
+    return merged
+
+
+def _may_continue(piece: Piece, earlier: Piece) -> bool:
+    same_origin = piece.name in {"", earlier.name} and piece.author in {"", earlier.author}
+    return same_origin and piece.append is not False
+
+
+def group_streams(pieces: Sequence[Piece]) -> list[list[Piece]]:
+    """Merge what evidence joins, and group the consecutive pieces that no evidence separates."""
+    groups: list[list[Piece]] = []
+    for piece in _merge_continued(pieces):
+        last = groups[-1][-1] if groups else None
+        is_open = last is not None and not (last.complete or last.others or piece.complete)
+        if is_open and _may_continue(piece, groups[-1][0]):
+            groups[-1].append(piece)
+        else:
+            groups.append([piece])
+    return groups

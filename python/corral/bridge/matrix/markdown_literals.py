@@ -1,0 +1,121 @@
+"""Parser rules that keep the characters of arithmetic, file names, paths and LaTeX.
+
+CommonMark reads `2*3*4` and `__init__.py` as emphasis, and drops the backslashes of a Windows path.
+Where markup could be either, it stays text.
+"""
+
+import re
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from markdown_it.rules_block import StateBlock
+    from markdown_it.rules_inline import StateInline
+    from markdown_it.token import Token
+
+MATHS_MAX_CHARS: Final = 2_000  # of an inline formula
+MATHS_MAX_LINES: Final = 100
+_CONTEXT_CHARS: Final = 100
+_WORD: Final = r"(?:(?![\u0590-\U0010ffff])\w)"  # of scripts that put spaces between words
+# `$5 or $6` and `$HOME/$USER` are not formulas, and neither is the escaped `\[1\]`.
+INLINE_MATHS: Final = re.compile(
+    rf"""(?<!{_WORD})(?:
+        \$\$([^$`]{{1,{MATHS_MAX_CHARS}}})\$\$
+      | (?<!\$)\$(?![\s(])([^$`\n]{{1,{MATHS_MAX_CHARS}}})(?<![\s\\])\$(?!{_WORD}|[{{($])
+      | \\\(((?:(?!\\[()]).){{1,{MATHS_MAX_CHARS}}})\\\)
+      | \\\[((?![\w, ]*\\\])(?:(?!\\[][]).){{1,{MATHS_MAX_CHARS}}})\\\]
+    )""",
+    re.VERBOSE,
+)
+_BLOCK_MATHS: Final = {"$$": "$$", "\\[": "\\]"}
+_ESCAPABLE: Final = re.compile(r"\\(?:[_`~|\[\]#$<>]|\*(?!\.\w)|(?<!\S\\)[-+]|(?<=\d\\)[.)](?!\S))")
+_PATH: Final = re.compile(r"\\[^\W_]|[:.]\\")
+_ENDS_OPERAND: Final = re.compile(rf"(?:{_WORD}|[)\]\\])\Z")
+_STARTS_OPERAND: Final = re.compile(rf"\.?{_WORD}")
+
+
+def parse_inline_maths(state: "StateInline", silent: bool) -> bool:
+    match = INLINE_MATHS.match(state.src, state.pos, state.posMax)
+    if match is None or not (formula := match[match.lastindex or 0].strip()):
+        return False
+    if not silent:
+        state.push("maths", "span", 0).content = formula
+    state.pos = match.end()
+    return True
+
+
+def parse_block_maths(state: "StateBlock", start: int, end: int, silent: bool) -> bool:
+    """Lines from `$$` to `$$`, or from `\\[` to `\\]`."""
+
+    def read(line: int) -> str:
+        return state.src[state.bMarks[line] + state.tShift[line] : state.eMarks[line]].rstrip()
+
+    closing = _BLOCK_MATHS.get(read(start)[:2])
+    if closing is None:
+        return False
+    lines = [read(start)[2:]]
+    while closing not in lines[-1]:
+        if start + len(lines) >= min(end, start + MATHS_MAX_LINES):
+            return False
+        lines.append(read(start + len(lines)))
+    formula, _, rest = "\n".join(lines).partition(closing)
+    if rest or not formula.strip() or "```" in formula or re.fullmatch(r"[\d, ]+", formula):
+        return False
+    if not silent:
+        state.push("maths", "div", 0).content = formula.strip()
+        state.line = start + len(lines)
+    return True
+
+
+def keep_backslash(state: "StateInline", silent: bool) -> bool:
+    """A backslash escapes only Markdown's own characters, and nothing in a path or pattern."""
+    text, at = state.src, state.pos
+    if text[at] != "\\":
+        return False
+    before, after = text[max(0, at - _CONTEXT_CHARS) : at], text[at : at + _CONTEXT_CHARS]
+    word = re.split(r"\s", before)[-1] + after.split()[0]
+    if _ESCAPABLE.match(text, at) and not _PATH.search(word):
+        return False
+    if not silent:
+        state.pending += "\\"
+    state.pos += 1
+    return True
+
+
+def keep_operators(tokens: list["Token"]) -> None:
+    """Turn emphasis back into text where its marks belong to an expression or a name."""
+    opened: list[int] = []
+    for index, token in enumerate(tokens):
+        if token.type in {"em_open", "strong_open"}:
+            opened.append(index)
+        elif token.type in {"em_close", "strong_close"}:
+            start = opened.pop()
+            before, after = _text_at(tokens, start, -1), _text_at(tokens, index, 1)
+            inner = "".join(
+                part.content if part.type == "text" else "x" for part in tokens[start + 1 : index]
+            )
+            if _is_literal(before, token.markup, inner, after):
+                for mark in (tokens[start], token):
+                    mark.type, mark.content = "text", mark.markup
+
+
+def _text_at(tokens: list["Token"], index: int, step: int) -> str:
+    """The text next to a mark, past any adjacent marks."""
+    while 0 <= (index := index + step) < len(tokens):
+        if tokens[index].tag not in {"em", "strong"} and (
+            tokens[index].content or tokens[index].tag
+        ):
+            text = tokens[index].content if tokens[index].type == "text" else ""
+            return text[-2:] if step < 0 else text[:2]
+    return ""
+
+
+def _is_literal(before: str, mark: str, inner: str, after: str) -> bool:
+    if _ENDS_OPERAND.search(before) or _STARTS_OPERAND.match(after):
+        return True  # 2*3*4, *test*.py
+    if before[-1:].strip() and not inner[:1].isalnum():
+        return True  # COUNT(*) + COUNT(*), a/*/b/*
+    if mark == "__" and " " not in inner:
+        return True  # __init__
+    if mark == "**":
+        return inner.startswith("/") and inner.endswith("/")  # **/test/**
+    return bool(re.search(r"\w/\Z", before) or re.match(r"/\w", after))
