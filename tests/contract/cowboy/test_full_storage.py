@@ -278,8 +278,9 @@ async def test_a_full_redis_stops_work_and_loses_nothing(
 
 
 async def test_replies_leave_a_redis_that_is_full_of_unanswered_messages(backend: Backend) -> None:
-    async with House(backend, only=("echo",)) as house:
-        await house.start()
+    changes = {"echo": {"runner": {"kind": "echo", "reply_max_bytes": 500_000}}}
+    async with House(backend, only=("echo",), changes=changes) as house:
+        await house.start(DAEMON)
         await house.until_state("echo", "running")
         await house.stop(DAEMON)
         waiting = {await house.send("echo", b"%d" % n * 500_000) for n in range(8)}
