@@ -1,9 +1,10 @@
-"""The release writes its stores and is killed. The current code finishes the work from them."""
+"""A release writes its stores and is killed. The current code finishes the work from them."""
 
 import asyncio
 import json
 import subprocess
 import sys
+from itertools import chain
 from pathlib import Path
 
 import asyncpg
@@ -13,6 +14,7 @@ from corral import programs
 from corral.cowboy.config import load_sources
 from corral.cowboy.domain import NOTICES, Outcome
 from corral.local.servers import wait
+from corral.local.servers.matrix_client import shown
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 from corral.local.servers.supervisor import left_behind
 from tests.contract.local.kit import WAIT_S, Shell, visible_replies
@@ -20,21 +22,21 @@ from tests.crash.tamq_kit import Armed, Pane
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.lint.repository import ROOT
 
-pytestmark = pytest.mark.full
-RELEASE = "49778de"
+RELEASES = {"0.1": "49778de", "0.2": "a765e4e"}
 RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    """The import root of the release, from the repository's history."""
+def release(request, tmp_path_factory):
+    """The import root of a release, from the repository's history."""
     folder = tmp_path_factory.mktemp("release")
-    git = ["git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", RELEASE]
+    git = ["git", "-c", f"safe.directory={ROOT}", "-C", ROOT, "archive", RELEASES[request.param]]
     archive = subprocess.check_output([*git, "python/corral", "examples"])
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     return str(folder / "python")
 
 
+@pytest.mark.parametrize("release", RELEASES, indirect=True)
 def test_tamq_keeps_receipts_keys_and_sessions(release, tmp_path):
     tamq = Armed(tmp_path)
     pane = Pane(tamq, tmp_path)
@@ -118,12 +120,27 @@ def backup(verb, shell, base):
     subprocess.run(argv, env=env, check=True)
 
 
+def open_shells(release, folder):
+    """The deployment's directory, a shell with the release, and one with the current code."""
+    new = Shell(folder)
+    old = Shell(folder, new.env | {"PYTHONPATH": release}, (sys.executable, "-c", RELEASED_UP))
+    return folder / ".corral/bridge", old, new
+
+
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("from_backup", [False, True])
+@pytest.mark.parametrize(
+    ("release", "from_backup"),
+    [
+        ("0.1", False),
+        pytest.param("0.1", True, marks=pytest.mark.full),
+        pytest.param("0.2", False, marks=pytest.mark.full),
+        pytest.param("0.2", True, marks=pytest.mark.full),
+    ],
+    indirect=["release"],
+)
 def test_open_work_finishes_and_finished_work_stays(release, reachable, from_backup):
     ready_to_start()
-    base, new = reachable / ".corral/bridge", Shell(reachable)
-    old = Shell(reachable, new.env | {"PYTHONPATH": release}, (sys.executable, "-c", RELEASED_UP))
+    base, old, new = open_shells(release, reachable)
     with old.up("--bridge") as process:
         asyncio.run(leave_work(old, base))
         (orphan,) = agents(base)
@@ -149,3 +166,43 @@ def test_open_work_finishes_and_finished_work_stays(release, reachable, from_bac
     (notice,) = replies.pop("@scout slow 3000 running")
     assert NOTICES[Outcome.INTERRUPTED] in notice
     assert replies == {"@scout finished": ["FINISHED"], "@scout queued": ["QUEUED"]}
+
+
+async def leave_approval(shell, base):
+    """One finished turn, one that waits for an approval, and one job queued behind it."""
+    async with shell.room() as (person, room_id):
+        _, asking, _ = [
+            await person.say(room_id, f"@scout {text}", mention=["@scout:corral.test"])
+            for text in ("remember this", "run deploy", "queued")
+        ]
+        await person.until(
+            room_id, lambda event: "Run deploy" in shown(event), "a question", WAIT_S
+        )
+    await until_jobs(base, 3, 1)
+    return asking
+
+
+async def approve(shell, asking):
+    async with shell.room() as (person, room_id):
+        await person.say(room_id, "yes", thread=asking)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", ["0.2"], indirect=True)
+def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
+    ready_to_start()
+    base, old, new = open_shells(release, reachable)
+    agent = (sys.executable, f"{release}/corral/local/agents/acp_scripted.py", str(reachable))
+    with old.up("--bridge", "--acp", "--", *agent) as process:
+        asking = asyncio.run(leave_approval(old, base))
+        process.kill()
+    wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
+    with new.up("--bridge"):
+        asyncio.run(approve(new, asking))
+        replies = asyncio.run(final_replies(new, base))
+        assert new.say("--agent", "scout", "history").startswith("remember this | run deploy")
+    assert replies["@scout remember this"] == ["echo: remember this"]
+    assert replies["@scout queued"] == ["echo: queued"]
+    # The agent that asked died with the release, so the approval runs nothing.
+    assert not (reachable / "ran").exists()
+    assert any(NOTICES[Outcome.APPROVAL_EXPIRED] in text for text in chain(*replies.values()))
