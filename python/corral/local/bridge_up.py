@@ -36,6 +36,9 @@ def options_from(given: argparse.Namespace) -> Options:
     a2a = {"url": given.a2a, "display_name": A2A_NAME.capitalize()} if given.a2a else {}
     if given.a2a_token_file:
         a2a["token_file"] = str(given.a2a_token_file.absolute())
+    for name, _, value in (setting.partition("=") for setting in given.a2a_setting):
+        text = str(Path(value).absolute()) if name.endswith("_file") else value
+        a2a[name] = text.split() if name == "oauth_scopes" else text
     settings = {"order": "conversation", "encryption": True, "merge_messages": _merges(given.dir)}
     return Options(
         given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a

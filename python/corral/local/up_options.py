@@ -32,6 +32,8 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
         parser.error("PROCESS, --agent and --server cannot be combined with --bridge")
     if given.a2a_token_file and not given.a2a:
         parser.error("--a2a-token-file needs --a2a")
+    if not all(given.a2a and "=" in setting for setting in given.a2a_setting):
+        parser.error("--a2a-setting needs --a2a, and the form NAME=VALUE")
     kind = location.BRIDGE if given.bridge else location.UP
     given.dir = (given.dir or location.default_directory(kind)).resolve()
     if given.print_dir:
@@ -60,6 +62,13 @@ def _parser() -> argparse.ArgumentParser:
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
     add("--a2a", type=own_agent.http_url, metavar="URL", help="bridge to this A2A server")
     add("--a2a-token-file", type=Path, metavar="FILE", help="the bearer token for --a2a")
+    add(
+        "--a2a-setting",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="an agent setting for --a2a, such as api_key_file=FILE",
+    )
     add(
         "--synapse-database",
         choices=["sqlite", "postgres"],

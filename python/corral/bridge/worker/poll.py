@@ -120,6 +120,9 @@ async def wait_for_input(run: JobRun) -> None:
     if await preflight.is_ghost_removed(run):
         await submit.abandon_task(run, Reason.NOT_A_MEMBER)
         return
+    if await preflight.is_room_unreadable(run):  # any answer would be plaintext
+        await submit.abandon_task(run, Reason.ROOM_ENCRYPTED)
+        return
     try:
         if run.job.primary_event_id is None:
             await controls.post_placeholder(run)

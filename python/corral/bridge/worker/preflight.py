@@ -57,6 +57,14 @@ async def is_ghost_removed(run: JobRun) -> bool:
     return room.known and run.job.ghost not in room.ghosts
 
 
+async def is_room_unreadable(run: JobRun) -> bool:
+    """Whether the room has turned encryption on, while the bridge has it off."""
+    homeserver = run.homeserver
+    if homeserver.rules.encryption:
+        return False
+    return (await _read_room(run, homeserver.cache_age_s)).encrypted
+
+
 async def load_attachments(run: JobRun, stored: str | None) -> Reason | None:
     """Download attachments into `run.files`, or return why that is not possible."""
     run.files = ()

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from corral.bridge import crashpoints
 from corral.bridge.domain import Reason, State
 from corral.bridge.ids import Stage
-from corral.bridge.matrix.messages import CONTINUED, MUTED_SIGN, standalone
+from corral.bridge.matrix.messages import CONTINUED, MUTED_SIGN
 from corral.bridge.ports import Content, Reader
 from corral.bridge.worker import controls, progress
 from corral.bridge.worker.context import JobRun, intended_outcome, unpack_artifacts
-from corral.bridge.worker.readers import wait_for_asker
+from corral.bridge.worker.readers import check_asker
 from corral.bridge.worker.send_event import (
     Undeliverable,
     event_txn_id,
@@ -66,11 +66,10 @@ async def _post_result(run: JobRun) -> None:
         # The placeholder was possibly sent. Resending returns its event id, or creates it.
         await controls.post_placeholder(run)
     is_success = run.job.intended is State.DELIVERED
-    reader = await wait_for_asker(run) if is_success else Reader.READY
+    reader = await check_asker(run, wait=is_success)
     artifacts = unpack_artifacts(run.job.artifacts)
-    first, *rest = _render_result(run)
-    if reader in {Reader.NEW_DEVICE, Reader.NO_DEVICE} and run.job.placeholder:
-        first = standalone(first)  # a device that cannot read the placeholder hides its edits
+    # A device that cannot read the placeholder hides its edits too.
+    first, *rest = _render_result(run, edit=reader not in {Reader.NEW_DEVICE, Reader.NO_DEVICE})
     await _post_first_part(run, _mark_continued(first, len(rest) + len(artifacts)))
     done, total = len(run.job.part_event_ids), len(rest) + len(artifacts)
     for slot in range(done, total):
@@ -85,7 +84,7 @@ async def _post_result(run: JobRun) -> None:
         crashpoint(crashpoints.PART_SENT)
         await run.lease.record_part_event(event_id, slot)
         crashpoint(crashpoints.PART)
-    if reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
+    if is_success and reader in {Reader.NO_DEVICE, Reader.NO_ENCRYPTION}:
         await run.lease.replace_result(Reason.REPLY_UNREADABLE, "asker_has_no_device")
 
 
@@ -111,12 +110,12 @@ def _first_txn_id(run: JobRun) -> str:
     return event_txn_id(run, Stage.EDIT if run.job.placeholder else Stage.PRIMARY)
 
 
-def _render_result(run: JobRun) -> Sequence[Content]:
+def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
     """Notify the asker if the reply took long enough for them to have looked away."""
     job, contents, txn_id = run.job, run.contents, _first_txn_id(run)
     slow = job.placeholder or job.took_s >= NOTIFY_AFTER_S
     where = dataclasses.replace(reply_place(run), notify=job.sender if slow else None)
-    edited = job.primary_event_id if job.placeholder else None
+    edited = job.primary_event_id if job.placeholder and edit else None
     _, reason = intended_outcome(job)
     if reason in REASONS_WITH_TEXT and (job.result or reason is Reason.ANSWERED):
         text, failed = job.result or "", reason is Reason.TASK_FAILED

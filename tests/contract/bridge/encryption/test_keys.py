@@ -278,7 +278,7 @@ async def test_missing_keys_give_one_notice_and_the_room_goes_on(stack, alice):
     assert "is cross-signed" in output
 
 
-async def test_a_key_from_a_device_that_the_sender_does_not_have_is_refused(stack, alice):
+async def test_a_key_from_a_deleted_device_without_attached_keys_is_refused(stack, alice):
     room, text = await alice.encrypted_room(), secret_text()
     async with second_device(stack, alice) as phone, stack.down():
         await phone.say(room, text)

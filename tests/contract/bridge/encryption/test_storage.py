@@ -2,18 +2,20 @@
 
 import asyncio
 import contextlib
+from dataclasses import replace
 from unittest.mock import AsyncMock
 
 import pytest
 from vodozemac import Account, GroupSession, InboundGroupSession
 
-from corral.bridge.encryption import protocol
+from corral.bridge.encryption import inbound, protocol
 from corral.bridge.encryption.event_queue import EventQueue, QueueFullError, QueueOptions
 from corral.bridge.encryption.inbound import Failure
 from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.service import ROOM_KEY_RETENTION
 from corral.bridge.encryption.store import SQL, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
+from corral.bridge.encryption.trust import DeviceTrust
 from corral.bridge.ledger.database import Ledger
 from corral.core.metrics import Metrics
 from corral.local.servers import wait
@@ -113,6 +115,7 @@ async def test_a_full_queue_refuses_until_it_has_drained(ledger):
     assert await queue.drain_until("$3") == ["$1", "$2", "$3"]
 
 
+@pytest.mark.quick
 async def test_only_a_real_redaction_in_the_same_room_removes_an_event(ledger):
     queue = Queue(ledger)
     await queue.store([event("$1"), event("$2")])
@@ -122,6 +125,7 @@ async def test_only_a_real_redaction_in_the_same_room_removes_an_event(ledger):
     assert sorted(await queue.drain_until("$5")) == ["$2", "$4", "$5"]
 
 
+@pytest.mark.quick
 async def test_a_new_owner_fences_the_previous_one(ledger):
     store = KeyStore(ledger, "secret")
     first, second = [await store.take_ownership("@echo:x") for _ in range(2)]
@@ -133,6 +137,7 @@ async def test_a_new_owner_fences_the_previous_one(ledger):
     assert (await store.load_device("@echo:x")).sync_position == "new"
 
 
+@pytest.mark.quick
 async def test_an_olm_session_that_was_rolled_back_never_sends_again(ledger):
     store, client = KeyStore(ledger, "secret"), AsyncMock()
     state = await store.take_ownership("@echo:x")
@@ -166,3 +171,38 @@ async def test_purging_keeps_the_most_recently_used_room_keys(ledger):
     await ledger.execute(SQL["purge_room_keys"], ROOM_KEY_RETENTION, 2)
     kept = [await store.room_key("!a", one.session_id, "@alice:x") for one in sessions]
     assert list(map(bool, kept)) == [True, False, True]
+
+
+@pytest.mark.quick
+async def test_a_deleted_device_is_known_by_its_attached_keys_and_a_changed_one_is_refused(ledger):
+    first, other = (
+        protocol.Identity("@a:x", "D", *(Account() for _ in range(3))) for _ in range(2)
+    )
+    trust, client = DeviceTrust(ledger), AsyncMock()
+    client.query_keys.return_value = {}
+    assert await trust.check_sender(client, "@a:x") == {}
+    session, device = InboundGroupSession(GroupSession().session_key), first.device
+    key = protocol.RoomKey("!a", "@a:x", device.curve25519, device.ed25519, session)
+    await KeyStore(ledger, "secret").save_room_key(replace(key, device_keys=first.device_keys()))
+    assert await trust.check_sender(client, "@a:x") == {device: None}
+    client.query_keys.return_value = {"device_keys": {"@a:x": {"D": other.device_keys()}}}
+    assert await trust.check_sender(client, "@a:x") == {}
+
+
+@pytest.mark.quick
+async def test_only_its_sender_uses_a_room_key_and_each_message_once(ledger):
+    store, session = KeyStore(ledger, "secret"), GroupSession()
+    device = protocol.Identity("@alice:x", "A", Account(), Account(), Account()).device
+    origin = device.user_id, device.curve25519, device.ed25519
+    await store.save_room_key(
+        protocol.RoomKey("!a", *origin, InboundGroupSession(session.session_key))
+    )
+    first = event("$1") | {"content": protocol.encrypt_event(device, session, "!a", "m.x", {})}
+
+    async def decrypt(one, *devices):
+        return await inbound.decrypt(store, AsyncMock(return_value=set(devices)), one)
+
+    assert await decrypt(first) is Failure.UNKNOWN_DEVICE
+    assert await decrypt(first | {"sender": "@bob:x"}, device) is Failure.NO_KEY
+    assert (await decrypt(first, device))["type"] == "m.x"
+    assert await decrypt(first | {"event_id": "$2"}, device) is Failure.REPLAYED
