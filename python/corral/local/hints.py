@@ -18,6 +18,8 @@ def program(name: str = "corral") -> str:
 def install(package: str) -> str:
     """Return the command that adds a Python package to the environment that Corral runs in."""
     prefix, python = Path(sys.prefix), shlex.quote(sys.executable)
+    if prefix.is_relative_to("/nix/store"):
+        return "nix shell .#with-servers, in a clone of Corral"
     if (prefix / "pipx_metadata.json").exists():
         return f"pipx inject {prefix.name} {package}"
     if importlib.util.find_spec("pip") is None:
