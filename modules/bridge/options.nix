@@ -212,6 +212,13 @@ let
       allowed_inviters = list [ "@*:example.org" ] ''
         Users who may invite agents, with the same rules as `allowed_senders`.
       '';
+      exclude_bridged_users = setting types.bool true ''
+        Whether people on bridged networks need their own entry in `allowed_senders`. Unset: true,
+        unless release 0.1 or 0.2 created the ledger.
+      '';
+      bridged_users = list [ "@signal_*" ] ''
+        Local users who stand for people on bridged networks. Unset: those of well-known bridges.
+      '';
       message_age_max_s = time 3600 "Older messages get a notice and are not run. 0: no limit.";
       attachment_max_bytes = setting types.ints.unsigned 1048576 "Maximum size of an attachment.";
       attachment_types = list [ "image/*" ] "Media types of accepted attachments.";
