@@ -219,7 +219,8 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     assert typed | ours == set(BridgeSettings.model_fields)
     assert not typed & ours
     agent = {one.removeprefix("agents.<name>.") for one in names if one.startswith("agents.<name>")}
-    assert (agent - {"tokenFile"}) | {"token_file"} == set(AgentSettings.model_fields)
+    snake_case = {re.sub(r"[A-Z]", r"_\g<0>", name).lower() for name in agent}
+    assert snake_case == set(AgentSettings.model_fields)
 
 
 def test_settings_that_the_program_refuses_fail_the_build(tmp_path: Path) -> None:
