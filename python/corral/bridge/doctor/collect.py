@@ -53,7 +53,10 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
     findings = list(check_ledger(ledger, room_capacity=per_room, capacity=total))
     if ledger.error is None:
         findings += check_access(ledger, settings.unset_access, settings.server_name)
-        findings += check_bridged_access(ledger, chosen=settings.exclude_bridged_users is not None)
+        senders = settings.allowed_senders or ("*",)
+        if any(pattern.startswith(("*", "@*")) for pattern in senders):
+            chosen = settings.exclude_bridged_users is not None
+            findings += check_bridged_access(ledger, chosen=chosen)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
     findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
     if settings.encryption and ledger.error is None:

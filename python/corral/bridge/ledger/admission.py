@@ -162,7 +162,7 @@ class LedgerAdmission:
         plan = admission_plan.plan(added or incoming, known, self._limits, by_power=self._by_power)
         if added:
             plan.redacted += admission_plan.redacted_since(incoming, known)
-        reused = 0 if added else epoch
+        reused = epoch if self._epochs else 0  # an extended retry is no conflict
         several = epoch > 0 or not plan.jobs_alone  # several statements need a transaction
         redacted: list[str] = []
         if several:

@@ -1,5 +1,7 @@
 """Deployments with settings of their own, behind the proxy that imitates other homeservers."""
 
+import asyncio
+
 from corral.local.servers import wait
 from corral.local.stack.bridge import BRIDGE
 from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE
@@ -8,17 +10,13 @@ from tests.harness.bridge.nio_person import TIMEOUT_S, NioPerson
 from tests.harness.bridge.quirks import Quirk
 
 
-async def is_running():
-    return True
-
-
 async def test_an_agent_missing_from_the_registration_does_not_stop_the_others():
     with scratch_folder() as folder:
         bridge = QuirkyDeployment(folder)
         users = bridge.registration["namespaces"]["users"]
         users[:] = [user for user in users if "echo" not in user["regex"]]  # the first agent
         bridge.stack.homeserver.write()
-        bridge.stack.supervisor.services[BRIDGE].ready = is_running
+        bridge.stack.supervisor.services[BRIDGE].ready = lambda: asyncio.sleep(0, True)
         async with bridge.running(), NioPerson(bridge.url, "alice") as alice:
             room_id = await alice.room(SCRIBE)
             bridge.proxy.quirks.add(Quirk.LOSES_TRANSACTIONS)

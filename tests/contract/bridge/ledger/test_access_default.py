@@ -17,5 +17,6 @@ async def test_the_migration_tells_an_upgrade_from_a_new_ledger(one_target, monk
                 await database.migrate(made)
         await database.migrate(made)
         found = await made.fetchval(conversations.SQL["open_by_default"])
+        assert await made.fetchval(conversations.SQL["admits_bridged"]) is upgraded
         await made.execute("DROP SCHEMA scratch CASCADE")
     assert found is upgraded

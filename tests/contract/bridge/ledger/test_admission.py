@@ -106,6 +106,22 @@ async def test_other_events_under_a_known_id_conflict_and_leave_evidence(
     assert row["last_digest"] == changed.body_digest
 
 
+async def test_a_retry_may_add_events_but_not_change_or_drop_any(admission, sql) -> None:
+    early_cancel = Cancel("$stop", ROOM, ALICE, "$b", 1)  # it had no target at first
+    first = mention("a"), early_cancel
+    await admission.admit(incoming("1", *first))
+    changed = incoming("1", *first, mention("b")).events
+    changed = [EventDigest("$a", sha("other")), *changed[1:]]
+    assert await admission.admit(incoming("1", *first, mention("b"), events=changed)) == Conflict()
+    assert await admission.admit(incoming("1", mention("a"), mention("b"))) == Conflict()
+    await admission.admit(incoming("2", mention("b")))
+    extended = incoming("1", *first, mention("c"))
+    assert await admission.admit(extended) == Committed(accepted=1, ignored=1)
+    assert await admission.admit(extended) == Replay(exact=True)
+    assert await admission.admit(incoming("1", *first)) == Replay(exact=False)
+    assert await rows(sql) == [(name, "pending", None) for name in ("$a", "$b", "$c")]
+
+
 async def test_with_epochs_the_events_decide(target: Target, sql: Any) -> None:
     admission = LedgerAdmission(target, SMALL, epochs=True)
     await admission.admit(incoming("1", mention("a")))
