@@ -95,7 +95,7 @@ def blockbuster() -> Iterator[BlockBuster]:
             "asyncpg/connect_utils.py", "_parse_connect_dsn_and_args"
         )
         # The local stack reads its own settings through the helpers in `corral.core`.
-        detector.functions[function].can_block_in("corral/local/stack/bridge.py", "_settings")
+        detector.functions[function].can_block_in("corral/local/stack/bridge.py", "_load_settings")
     detector.activate()
     try:
         yield detector
