@@ -95,7 +95,7 @@ class Pause:
     ],
     ids=lambda pause: pause.side,
 )
-async def test_a_worker_that_stands_still_past_its_lease_changes_nothing_afterwards(
+async def test_a_worker_stalled_past_its_lease_is_fenced(
     pause: Pause, ledger: Target, tmp_path: Path
 ) -> None:
     async with halted(ledger, tmp_path, pause.side, LEASE_S) as (world, still, other, gate):
@@ -115,9 +115,7 @@ async def test_a_worker_that_stands_still_past_its_lease_changes_nothing_afterwa
     assert world.rooms.said() == [pause.said, "next"]
 
 
-async def test_the_other_waits_for_the_lease_while_the_first_only_stands_still(
-    ledger: Target, tmp_path: Path
-) -> None:
+async def test_a_stalled_worker_keeps_its_unexpired_lease(ledger: Target, tmp_path: Path) -> None:
     """The control: within its lease nothing is taken from it, and it goes on itself."""
     async with halted(ledger, tmp_path, "agent", 600.0) as (world, still, other, gate):
         await other.deliver(mention("b", text="reply b", room="!b"))

@@ -146,7 +146,7 @@ async def everything(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     await bridge.quiet(len(texts) + 3)
 
 
-async def test_nothing_that_was_said_is_in_logs_metrics_or_terminal_rows(
+async def test_no_content_is_in_logs_metrics_or_terminal_rows(
     one_target: Target, log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     metrics = Metrics("bridge")

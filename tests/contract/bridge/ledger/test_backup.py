@@ -61,9 +61,7 @@ async def _checked(target: Target) -> None:
         await check(made)
 
 
-def test_what_was_dumped_takes_the_place_of_what_is_there_only_when_wanted(
-    target: Target, tmp_path: Path
-) -> None:
+def test_restore_overwrites_only_on_request(target: Target, tmp_path: Path) -> None:
     asyncio.run(_migrated(target))
     # A table of nobody's release stands for a row, and for a schema of a later one.
     asyncio.run(_asked(target, "CREATE TABLE of_then AS SELECT 'secret words' AS text"))
@@ -94,7 +92,7 @@ def test_a_dump_that_is_cut_changes_nothing(target: Target, tmp_path: Path) -> N
     asyncio.run(_checked(target))
 
 
-def test_a_server_that_is_away_is_said_to_be(target: Target, tmp_path: Path) -> None:
+def test_an_unavailable_server_is_reported(target: Target, tmp_path: Path) -> None:
     away = target.dsn.replace("port=", "port=1")
     with (
         (tmp_path / "dump").open("xb") as file,

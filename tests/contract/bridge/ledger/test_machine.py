@@ -48,7 +48,7 @@ async def test_a_mention_is_answered(target: Target) -> None:
     ("down 5 up", ("dead", "agent_unreachable"), "NOTICE agent_unreachable"),
     ("reply a|b|c", ("delivered", "answered"), "a"),
 ])  # fmt: skip
-async def test_every_answer_has_its_end(
+async def test_each_agent_response_leads_to_its_terminal_state(
     bridge: Bridge, text: str, end: tuple[str, str], said: str
 ) -> None:
     await bridge.receive(mention("a", text=text))
@@ -137,7 +137,7 @@ async def test_a_question_is_asked_and_answered_in_its_thread(bridge: Bridge) ->
     assert {row["state"] for row in rows} == {"applied"}
 
 
-async def test_readiness_comes_back_with_any_answer_that_is_no_refusal_of_us(
+async def test_any_definite_response_clears_an_auth_failure(
     bridge: Bridge,
 ) -> None:
     await bridge.receive(mention("a", text="task 600 x"))
@@ -155,7 +155,7 @@ async def test_readiness_comes_back_with_any_answer_that_is_no_refusal_of_us(
     assert pauses.failing == []
 
 
-async def test_a_refusal_of_us_is_forgotten_when_nobody_asks_any_more(
+async def test_an_auth_failure_expires(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     pauses = AuthBackoff()
@@ -168,7 +168,7 @@ async def test_a_refusal_of_us_is_forgotten_when_nobody_asks_any_more(
 UNSENT: list[NotSent | AuthFailed] = [NotSent("refused")] * 7 + [AuthFailed("http_401")] * 2
 
 
-async def test_an_answer_that_never_left_is_sent_when_the_agent_is_back(bridge: Bridge) -> None:
+async def test_an_unsent_answer_is_retried(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="ask color"))
     bridge.world.agent.unsent = [*UNSENT]
     await bridge.answer()
@@ -178,9 +178,7 @@ async def test_an_answer_that_never_left_is_sent_when_the_agent_is_back(bridge: 
 
 
 @pytest.mark.parametrize("word", ["ask", "task 600"])
-async def test_a_control_that_never_leaves_ends_with_the_time_of_its_job(
-    one_target: Target, word: str
-) -> None:
+async def test_an_unsent_control_ends_at_the_jobs_deadline(one_target: Target, word: str) -> None:
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text=f"{word} x"))
         await bridge.reaches("awaiting_input" if word == "ask" else "awaiting_task")
@@ -209,7 +207,7 @@ async def test_the_tasks_deadline_ends_it(one_target: Target) -> None:
         assert len(bridge.world.agent.cancels) == 1
 
 
-async def test_a_refused_credential_makes_no_task_immortal(one_target: Target) -> None:
+async def test_a_task_times_out_despite_auth_failures(one_target: Target) -> None:
     async with Bridge(one_target, agent=AgentPolicy(task_timeout_s=0.5)) as bridge:
         bridge.world.agent.get_answers = [AuthFailed("http_401")] * 10_000
         await bridge.receive(mention("a", text="task 600 x"))
@@ -238,7 +236,7 @@ async def test_a_task_is_cancelled_while_it_runs(bridge, unsent):
     assert await bridge.controls() == [("cancel", "applied", None)]
 
 
-async def test_a_cancel_that_comes_while_the_agent_is_asked_waits_for_no_pause(
+async def test_a_cancel_during_a_poll_skips_the_poll_delay(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     agent, real = bridge.world.agent, bridge.world.agent.get
@@ -292,7 +290,7 @@ async def test_limits_are_obeyed_rooms_joined_and_outages_waited_for(bridge: Bri
     (TooLarge(), "reply_undeliverable"),
     (Forbidden("m_forbidden"), "room_refused"),
 ])  # fmt: skip
-async def test_what_the_room_never_takes_ends_dead_with_a_reason(
+async def test_an_undeliverable_reply_ends_dead(
     bridge: Bridge, problem: TooLarge | Forbidden, reason: str
 ) -> None:
     bridge.world.rooms.problems = [problem] * 4
@@ -300,7 +298,7 @@ async def test_what_the_room_never_takes_ends_dead_with_a_reason(
     assert await bridge.quiet() == [("dead", reason)]
 
 
-async def test_denied_mentions_are_told_once(one_target: Target) -> None:
+async def test_a_denied_mention_gets_one_notice(one_target: Target) -> None:
     async with Bridge(one_target, limits=Limits(room_queue_capacity=1)) as bridge:
         await bridge.receive(mention("a", text="task inf x"), mention("b"))
         await bridge.reaches("awaiting_task")
@@ -314,7 +312,7 @@ async def test_denied_mentions_are_told_once(one_target: Target) -> None:
         assert (await bridge.rows())[1]["notice_event_id"]
 
 
-async def test_a_notice_at_which_a_fault_shows_holds_up_no_other_and_ends(bridge: Bridge) -> None:
+async def test_a_failing_notice_blocks_no_other_and_expires(bridge: Bridge) -> None:
     bridge.world.rooms.faulty, told = {"gone"}, ["NOTICE sender_not_allowed"]
     refused = (
         Refusal(mention(ghost, ghost=ghost), "sender_not_allowed") for ghost in ("gone", "scout")
@@ -338,7 +336,7 @@ async def test_a_placeholder_is_pinned_and_unpinned(one_target: Target) -> None:
         assert await bridge.controls() == [("pin", "applied", None), ("unpin", "applied", None)]
 
 
-async def test_pins_that_fail_are_evidence_and_nothing_more(one_target: Target) -> None:
+async def test_a_failed_pin_does_not_fail_the_job(one_target: Target) -> None:
     async with Bridge(one_target, placeholder_after_s=0.0, pin=True) as bridge:
         bridge.world.rooms.pins_forbidden = True
         await bridge.receive(mention("a", text="task 0.3 x"))

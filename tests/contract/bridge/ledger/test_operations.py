@@ -68,7 +68,7 @@ async def test_a_transaction_of_several_jobs_names_them(bridge: Bridge) -> None:
     assert all(job in refused.value.hint for job in jobs)
 
 
-async def test_a_worker_that_is_gone_is_not_said_to_work(bridge: Bridge) -> None:
+async def test_explain_reports_a_dead_worker(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="task 600 x"))
     await bridge.reaches("awaiting_task")
     job_id = await admin.find_job(bridge.pool, "$a")
@@ -155,9 +155,7 @@ async def test_a_command_that_changes_a_job_tells_who_did_it(
     assert SECRET not in done.stderr
 
 
-async def test_of_a_ledger_that_is_too_new_nothing_is_said_or_changed(
-    one_target: Target, tmp_path: Path
-) -> None:
+async def test_commands_refuse_a_newer_schema(one_target: Target, tmp_path: Path) -> None:
     later = len(KNOWN) + 1
     async with connection(one_target) as made:
         await made.execute("INSERT INTO bridge_migrations VALUES ($1, '', $1)", later)

@@ -34,7 +34,7 @@ def faulty(monkeypatch: pytest.MonkeyPatch, faults: int) -> None:
     monkeypatch.setattr(Contents, "answer", answer)
 
 
-async def test_a_homeserver_that_is_away_for_days_gets_the_answer_in_the_end(
+async def test_a_reply_survives_a_homeserver_outage_of_days(
     bridge: Bridge,
 ) -> None:
     bridge.world.rooms.problems = AWAY * 1_000
@@ -47,7 +47,7 @@ async def test_a_homeserver_that_is_away_for_days_gets_the_answer_in_the_end(
     assert bridge.world.rooms.said() == ["hello"]
 
 
-async def test_what_fails_on_the_way_to_the_homeserver_is_as_if_it_were_away(
+async def test_an_internal_error_in_a_send_counts_as_an_outage(
     bridge: Bridge,
 ) -> None:
     bridge.world.rooms.faulty = {"scout"}
@@ -58,7 +58,7 @@ async def test_what_fails_on_the_way_to_the_homeserver_is_as_if_it_were_away(
     assert await bridge.quiet() == [("delivered", "answered")]
 
 
-async def test_a_fault_at_a_pin_is_no_fault_of_the_answer(
+async def test_an_internal_error_in_a_pin_does_not_fail_the_reply(
     one_target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def pins(*_: Any) -> None:
@@ -110,7 +110,7 @@ async def test_an_answer_outlives_an_outage_of_the_database_that_is_longer_than_
         assert len(agent.sends) == 1
 
 
-async def test_a_fault_of_the_program_after_an_outage_has_tries_of_its_own(
+async def test_internal_errors_have_their_own_retry_budget(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rooms, most = bridge.world.rooms, bridge.policy.attempts_max
@@ -131,7 +131,7 @@ async def test_an_answer_that_cannot_be_shown_ends_with_a_notice(
     assert (await bridge.rows())[0]["error_code"] == "ValueError"
 
 
-async def test_a_part_that_is_too_large_is_told_beside_what_the_room_has(
+async def test_an_oversized_file_gets_a_notice_after_the_text(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def upload(*_: Any) -> TooLarge:
@@ -143,7 +143,7 @@ async def test_a_part_that_is_too_large_is_told_beside_what_the_room_has(
     assert bridge.world.rooms.said() == ["see below", "NOTICE reply_undeliverable"]
 
 
-async def test_a_question_of_which_nobody_knows_is_looked_for_when_ids_are_forgotten(
+async def test_a_possibly_sent_question_is_searched_for_after_half_a_day(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The room had it, the answer was lost, and half a day later the homeserver knows no id."""
@@ -170,7 +170,7 @@ async def test_a_question_of_which_nobody_knows_is_looked_for_when_ids_are_forgo
     assert rooms.said() == ["PLACEHOLDER", "QUESTION which one?"]
 
 
-async def test_what_one_room_alone_does_not_take_for_a_day_is_given_up(
+async def test_a_reply_is_dropped_if_only_its_room_fails_for_a_day(
     bridge: Bridge, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The homeserver serves everybody else meanwhile: that is no outage."""

@@ -146,7 +146,7 @@ async def test_a_process_that_only_works_leaves_transactions_to_others(
         assert not works.heard("STATUS=accepting transactions")
 
 
-async def test_whoever_stands_still_with_the_intakes_lock_is_cut_off(
+async def test_a_stalled_leader_is_disconnected(
     one_target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As a process that is stopped: it holds its connection, and says nothing."""
@@ -184,7 +184,7 @@ async def test_whoever_stands_still_with_the_intakes_lock_is_cut_off(
         "BEGIN; SELECT pg_advisory_xact_lock(1129272898, 3);",
     ],
 )
-async def test_whoever_stands_still_in_a_transaction_holds_up_the_others_for_so_long_only(
+async def test_an_idle_transaction_times_out(
     one_target: Target, monkeypatch: pytest.MonkeyPatch, lock: str
 ) -> None:
     with monkeypatch.context() as short:  # not for the others, who may be slow
@@ -197,7 +197,7 @@ async def test_whoever_stands_still_in_a_transaction_holds_up_the_others_for_so_
     await until_true(still.is_closed, PATIENCE_S, "the connection's end")
 
 
-async def test_whoever_stands_still_within_a_statement_is_cut_off_by_another_worker(
+async def test_a_stalled_statement_is_terminated_by_another_worker(
     target: Target, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Prepared and not executed: the server's own limit does not run."""
@@ -213,7 +213,7 @@ async def test_whoever_stands_still_within_a_statement_is_cut_off_by_another_wor
         assert await harmless.fetchval("SELECT 1") == 1  # it held up nobody
 
 
-async def test_a_worker_that_was_forgotten_makes_itself_known_again(bridge: Bridge) -> None:
+async def test_a_purged_worker_registers_again(bridge: Bridge) -> None:
     """PostgreSQL went away, and another worker was back first: it took this one for dead."""
     session = bridge.coordinator.session
     await asyncio.wait_for(session.alive.wait(), PATIENCE_S)

@@ -149,7 +149,7 @@ async def test_gateway_never_leaves_the_outcome_uncertain(one_target, tmp_path, 
         assert bridge.world.rooms.said() == ["0", "1", "2"]
 
 
-async def test_gateway_without_room_is_asked_again_until_there_is_some(one_target, tmp_path, token):
+async def test_a_full_gateway_is_retried(one_target, tmp_path, token):
     """A full gateway is a definite refusal, which spends no attempt."""
     url = f"unix:{tmp_path / 'socket'}:/a2a/scout/"
     async with (
@@ -222,7 +222,7 @@ class Away(Agent):
         return answer
 
 
-async def test_agent_that_is_away_when_a_call_is_recovered_is_waited_for(
+async def test_recovery_waits_for_an_unavailable_agent(
     one_target: Target,
 ) -> None:
     """It is asked for its card before the message goes again; no card is no answer."""

@@ -49,7 +49,7 @@ async def test_the_bound_on_leases_holds_for_all_workers_together(target: Target
         assert len(first.world.agent.begun) == 12
 
 
-async def test_work_of_a_dead_session_goes_on_long_before_its_lease_is_over(
+async def test_a_dead_workers_job_resumes_before_its_lease_expires(
     target: Target,
 ) -> None:
     async with AsyncExitStack() as stack:
@@ -186,7 +186,7 @@ UPDATE bridge_delegations
 """
 
 
-async def test_a_clock_of_the_database_that_goes_back_holds_up_nothing(one_target: Target) -> None:
+async def test_setting_the_database_clock_back_delays_no_job(one_target: Target) -> None:
     """What waits was set by the clock of before; so was a lease whose owner nobody knows."""
     async with Bridge(one_target, lease_s=2.0, retry_max_s=1.0) as bridge:
         await bridge.stop()
@@ -207,7 +207,7 @@ deadline_left = interval '1 min', attempts = 1, prepared_at = now()
 """
 
 
-async def test_what_waits_as_it_was_told_to_waits_on(one_target: Target) -> None:
+async def test_clock_correction_keeps_valid_delays(one_target: Target) -> None:
     """A look at the clock shortens nothing that may be set: a pause, a lease, an answer's time."""
     longest = [timedelta(minutes=10), timedelta(hours=1), timedelta(seconds=2.0)]
     async with Ledger(one_target, 1) as ledger, Bridge(one_target) as bridge:
@@ -271,7 +271,7 @@ async def test_behind_a_pooler_no_lock_is_taken_and_leases_only_expire(
         assert await bridge.pool.fetch("SELECT 1 FROM bridge_workers") == []
 
 
-async def test_a_graceful_end_finishes_what_runs_and_claims_nothing_more(bridge: Bridge) -> None:
+async def test_drain_finishes_running_jobs_and_claims_no_more(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="task inf x"), mention("b", text="reply y"))
     await bridge.reaches("awaiting_task")
     bridge.world.agent.finish(after_polls=2)
@@ -279,7 +279,7 @@ async def test_a_graceful_end_finishes_what_runs_and_claims_nothing_more(bridge:
     assert [row["state"] for row in await bridge.rows()] == ["delivered", "pending"]
 
 
-async def test_a_graceful_end_gives_back_what_does_not_end_in_time(bridge: Bridge) -> None:
+async def test_drain_releases_unfinished_jobs(bridge: Bridge) -> None:
     await bridge.receive(mention("a", text="task 600 x"))
     await bridge.reaches("awaiting_task")
     await bridge.coordinator.drain(0.2)
@@ -287,7 +287,7 @@ async def test_a_graceful_end_gives_back_what_does_not_end_in_time(bridge: Bridg
     assert (row["state"], row["lease_owner"]) == ("awaiting_task", None)
 
 
-async def test_a_graceful_end_gives_back_a_job_whose_change_takes_longer(
+async def test_drain_waits_for_a_write_before_releasing(
     one_target: Target,
 ) -> None:
     """The row is locked when the time is over: the job is stopped after its change, not in it."""
