@@ -65,10 +65,10 @@ def parse_json(text: str | bytes) -> Any:
 
 def normalize_base64(text: str) -> str:
     """Accept both alphabets, missing padding and wrapped lines. Raises `ValueError`."""
-    bare = text.encode().translate(bytes.maketrans(b"-_", b"+/"), b"\r\n").rstrip(b"=")
-    padded = bare + b"=" * (-len(bare) % 4)
-    base64.b64decode(padded, validate=True)
-    return padded.decode()
+    data = text.encode().translate(bytes.maketrans(b"-_", b"+/"), b"\r\n").rstrip(b"=")
+    data += b"=" * (-len(data) % 4)
+    base64.b64decode(data, validate=True)
+    return data.decode()
 
 
 def to_text_part(text: str, *, old: bool) -> dict[str, Any]:

@@ -7,6 +7,7 @@ import signal
 from typing import NoReturn
 
 from corral.core import logs, sockets
+from corral.core.allocator import release_large_blocks
 from corral.core.errors import StorageError, UnavailableError
 from corral.core.notify import Notifier
 from corral.core.redis import ClusterError
@@ -30,6 +31,7 @@ async def run(settings: GatewaySettings) -> None:
     Raises `ConfigError`, `StorageError`, or `UnavailableError` if another gateway holds the state
     directory or the socket. An unexpected error in any component stops the process.
     """
+    release_large_blocks()
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)

@@ -145,14 +145,13 @@ class Server:
                 envelope = self._parse_envelope(request, body)
                 call = self._parse_call(request, envelope, len(body))
                 method = call.method.value
+                del body  # the call has its own copy of the upload
+                envelope.params.clear()
                 if call.send is not None:
                     task_id = (
                         await self._gateway.send(caller, _message_from_request(request, call))
                     ).task_id
                     call = replace(call, send=None, task_id=task_id)
-            # The response may take minutes, so release the upload first.
-            del body
-            envelope.params.clear()
             response = await self._respond(request, caller, call)
         except BodyError as error:
             self._count_call(method, error.code)

@@ -9,6 +9,7 @@ from contextlib import nullcontext
 from pathlib import Path
 
 from corral.core import logs, sockets
+from corral.core.allocator import release_large_blocks
 from corral.core.clock import SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError
@@ -215,4 +216,5 @@ class Daemon:
 
 async def run_daemon(settings: CowboySettings, agent: str) -> None:
     """Run the daemon of one agent until it gets a stop signal."""
+    release_large_blocks()
     await (await asyncio.to_thread(Daemon, settings, agent)).run()
