@@ -179,7 +179,7 @@ class PostgresNode(PostgresServer):
     def _tool(self, name, *words):
         return self._run([str(self._bin / name), *map(str, words)])
 
-    def _answers(self):
+    def _responds(self):
         self._must_run(f"see {self.log_file}")
         return self._tool("pg_isready", "-d", self.dsn()).returncode == 0
 
