@@ -20,7 +20,10 @@ QUICK = (
     "contract/tamq/test_contract.py",
     "contract/tamq/terminal/test_injection.py::test_a_draft_defers",
     "contract/bridge/ledger/test_(admission|following|machine).py(?!.*pg15)",
-    "contract/gateway/test_stream.py::test_(message_goes|lost_answer)(?!.*valkey)",
+    "contract/gateway/test_stream.py::test_(message_goes|lost.*_adds|older|same)(?!.*valkey)",
+    "contract/gateway/test_idempotency.py",
+    "contract/gateway/test_tasks.py::test_requests_need_a_token",
+    "contract/gateway/test_conversations.py::test_an_approval_applies",
     # Each crash point, killing the process that owns it.
     r"crash/test_boundaries.py::test_kill\[((cowboy|core)\..*-daemon|runner\..*-runner)\]",
     r"crash/test_live_session_kills.py::test_killed\[.*-self\]",
