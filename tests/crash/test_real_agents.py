@@ -38,7 +38,7 @@ OPENCODE = home_files("")[".config/opencode/opencode.json"] | {"permission": {}}
 EVERY = (*AGENTS, "claude-node22")
 # Another model, a permitted mode and one that asks less.
 CHOICES = {
-    "claude": ("haiku", "plan", "acceptEdits"),
+    "claude": ("sonnet", "plan", "acceptEdits"),
     "codex": ("gpt-6.1-sol", "read-only", "agent-full-access"),
     "gemini": ("gemini-2.5-pro", "plan", "yolo"),
     "opencode": ("scripted/other", "plan", None),
@@ -49,8 +49,9 @@ for request in map(json.loads, sys.stdin):
     result = {
         "protocolVersion": "2025-06-18", "capabilities": {"tools": {}},
         "serverInfo": {"name": "vault", "version": "1"},
-        "tools": [{"name": "peek", "description": "Peek", "inputSchema": {"type": "object"}}],
     }
+    if request.get("method") == "tools/list":
+        result = {"tools": [{"name": "peek", "inputSchema": {"type": "object"}}]}
     if request.get("method") == "tools/call":
         result = {"content": [{"type": "text", "text": "peeked " + os.environ["VAULT"]}]}
     if "id" in request:
@@ -192,9 +193,13 @@ async def test_a_working_session(lab, agent):
         chat = Chat(house)
         reply = await chat.say("WORD-old SAY{{Here: [report](report.txt)}}")
         assert files_of(reply) == {"report.txt": b"figures"}, await chat.output(reply)
-        if agent != "claude-node22":  # it offers MCP tools only through a search
+
+        async def peek():  # Codex does not wait for a server to start
             reply = await approve_all(chat, await chat.say(call("peek")))
-            assert b"peeked [redacted]" in reply.content
+            return b"no tool" not in reply.content and reply.content
+
+        if agent != "claude-node22":  # it offers MCP tools only through a search
+            assert b"peeked [redacted]" in await house.until_async(peek, "the MCP tool")
 
         touch = f"RUN{{{{touch {lab.root}/denied}}}} ESCALATE"
         question = await chat.say("SAY{{I need a marker.}} " + touch)

@@ -58,12 +58,12 @@ def transcript(body):
         elif role in {"user", "assistant", "model", "tool"}:
             content = message.get("content") or message.get("parts") or ()
             parts = [{"text": content}] if isinstance(content, str) else content
-            texts = [part["text"] for part in parts if "text" in part]
-            if written := [text for text in texts if not text.startswith("<system-reminder>")]:
-                yield role, written[-1]
             for part in parts:
                 if "tool_use_id" in part or "functionResponse" in part:
                     yield "tool", json.dumps(part.get("functionResponse") or part.get("content"))
+            texts = [part["text"] for part in parts if "text" in part]
+            if written := [text for text in texts if not text.startswith("<system-reminder>")]:
+                yield role, written[-1]
 
 
 def offered_tools(body):

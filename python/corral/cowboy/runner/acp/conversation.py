@@ -15,12 +15,14 @@ from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import approvals, crashpoints, errors, mcp, session, workspace
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.approvals import as_object
-from corral.cowboy.runner.acp.choices import Choice, escape, find_choice, format_choices
+from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
+from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.acp.redaction import Secrets
-from corral.cowboy.runner.acp.session import MODE, MODEL, USAGE
+from corral.cowboy.runner.acp.session import MODE, USAGE
+from corral.cowboy.runner.acp.settings import SessionSettings
 from corral.cowboy.runner.directories import Channel, remove_tree
 from corral.cowboy.runner.outcome import End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
@@ -55,14 +57,6 @@ API_KEY_METHODS = {
 _log = logs.get("cowboy.runner")
 # The SDK's tracebacks quote the agent's messages.
 logging.getLogger("acp").setLevel(logging.CRITICAL)
-
-
-class AgentError(Exception):
-    """A prompt failed. `detail` goes to the sender, `diagnosis` only to the operator."""
-
-    def __init__(self, outcome: RunOutcome, detail: str = "", diagnosis: str = "") -> None:
-        super().__init__(detail)
-        self.outcome, self.detail, self.diagnosis = outcome, detail, diagnosis
 
 
 class LoginRequiredError(AgentError):
@@ -123,10 +117,7 @@ class Conversation:
         self._follow_up: PrepareRequest | None = None
         self._instructed = plan.linked_files != "offer"
         self._mcp_servers: list[dict[str, object]] = []
-        self._selectors = session.Selectors()
-        self._base_mode = ""
-        self._choices: dict[str, Any] = {}
-        self._usage: dict[str, Any] = {}
+        self._settings = SessionSettings(plan, channel, self._call_in_session)
         self._workspace: workspace.Workspace | None = None
 
     def prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
@@ -225,10 +216,9 @@ class Conversation:
             await room()
             await self._launch(request)
             await self._open_session()
-        if self._base_mode and not self._is_permitted(MODE, self._selectors[MODE].current):
-            await self._select(MODE, self._choices.get(MODE) or self._base_mode)
+        await self._settings.enforce_mode()
         if command:
-            self.transcript.add_paragraph(await self._run_command(command, argument))
+            self.transcript.add_paragraph(await self._settings.run_command(command, argument))
             return "end_turn"
         stop_reason = await self._send_prompt(replace(request, prompt=text))
         while (follow_up := self._follow_up) is not None:
@@ -243,17 +233,17 @@ class Conversation:
         if not (self._instructed or request.prompt.lstrip().startswith(b"/")):
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
             self._instructed = True
-        self._prompting, self._last_chunk, usage = True, {}, dict(self._usage)
+        self._prompting, self._last_chunk = True, {}
         try:
-            response = await self._call("session/prompt", sessionId=self._session_id, prompt=blocks)
-            session.add_usage(self._usage, as_object(response.get("usage")))
+            response = await self._call_in_session("session/prompt", prompt=blocks)
+            session.add_usage(self._settings.usage, as_object(response.get("usage")))
         except AgentError as error:
             if (last := self._last_text()) and last in error.diagnosis:
                 self.transcript.remove_ending(last)
             raise
         finally:
             with contextlib.suppress(OSError):  # a full disk must not cost the reply
-                self._save_records(usage)
+                self._settings.save()
         self._check_codex_error()
         return str(response.get("stopReason"))
 
@@ -310,7 +300,8 @@ class Conversation:
                 raise
             await self._call("authenticate", methodId=method)
             await self._load_or_create(capabilities)
-        await self._restore_choices()
+        for sentence in await self._settings.restore():
+            self.transcript.note(sentence)
 
     def _describe_mcp_servers(self, capabilities: dict[str, Any]) -> None:
         for name in self._plan.mcp_servers:
@@ -346,7 +337,7 @@ class Conversation:
             raise AgentError(RunOutcome.START_FAILED, "session/new returned no session id")
         crashpoint(crashpoints.SESSION_CREATED)
         self._channel.commit_session_id(session_id)
-        self._selectors.apply(created)
+        self._settings.selectors.apply(created)
         crashpoint(crashpoints.SESSION_COMMITTED)
         return session_id
 
@@ -372,7 +363,7 @@ class Conversation:
                 break
             except AgentError:
                 continue
-            self._selectors.apply(loaded)
+            self._settings.selectors.apply(loaded)
             return True
         return False
 
@@ -385,6 +376,9 @@ class Conversation:
             if seen == self._updates_ignored:
                 return
             quiet_s = REPLAY_LATE_QUIET_S
+
+    async def _call_in_session(self, method: str, **params: object) -> dict[str, Any]:
+        return await self._call(method, sessionId=self._session_id, **params)
 
     async def _call(self, method: str, **params: object) -> dict[str, Any]:
         from acp import RequestError
@@ -404,78 +398,6 @@ class Conversation:
             cause = errors.describe_cause(text, self._agent_name) or _describe_failure(method)
             raise kind(outcome, cause, diagnosis) from error
 
-    # ------------------------------------------------------------ the model and the mode
-
-    async def _restore_choices(self) -> None:
-        """Select the operator's mode, and then what senders have chosen."""
-        self._usage = self._channel.read_record(USAGE)
-        self._choices = {k: str(v) for k, v in self._channel.read_record("choices").items()}
-        initial = self._choices.get("initial_mode") or self._selectors[MODE].current
-        self._base_mode = self._plan.mode or initial
-        if self._plan.mode is not None:
-            await self._select(MODE, self._plan.mode)
-        for category in (MODEL, MODE):
-            value = self._choices.get(category)
-            if value is None or value == self._selectors[category].current:
-                continue
-            if not await self._try_select(category, value):
-                del self._choices[category]
-                self._channel.write_record("choices", self._choices, flush=True)
-                self.transcript.note(f"The {category} {escape(value)} is no longer available.")
-
-    def _is_permitted(self, category: str, value: str) -> bool:
-        """A mode decides what the agent asks about, so only the operator's modes are permitted."""
-        return category != MODE or value in (self._base_mode, *self._plan.modes)
-
-    async def _select(self, category: str, value: str) -> None:
-        method, params = self._selectors.build_request(category, value)
-        response = await self._call(method, sessionId=self._session_id, **params)
-        self._selectors[category].current = value
-        self._selectors.apply(response)
-
-    async def _try_select(self, category: str, value: str) -> bool:
-        if not self._is_permitted(category, value):
-            return False
-        try:
-            await self._select(category, value)
-        except AgentError:
-            return False
-        return True
-
-    async def _run_command(self, category: str, argument: str) -> str:
-        """Run `!model` or `!mode`, and return its reply."""
-        selector = self._selectors[category]
-        if not selector.choices:
-            return f"This agent offers no choice of {category}."
-        permitted = [c for c in selector.choices if self._is_permitted(category, c.value)]
-        choice = find_choice(permitted, argument)
-        if choice and await self._try_select(category, choice.value):
-            self._choices |= {category: choice.value, "initial_mode": self._base_mode}
-            self._channel.write_record("choices", self._choices, flush=True)
-            crashpoint(crashpoints.CHOSEN)
-            return f"The {category} is now **{escape(choice.name)}**."
-        problem = f"There is no such {category}. " if argument else ""
-        if choice:
-            problem = f"The agent refused that {category}. "
-        elif not argument.isdecimal() and find_choice(selector.choices, argument):
-            problem = f"The operator does not permit that {category}. "
-        names = {choice.value: choice.name for choice in selector.choices}
-        current = escape(names.get(selector.current) or selector.current or "unknown")
-        usage = f"Choose one with `!{category} NAME`, or by its number."
-        return (
-            f"{problem}The {category} is **{current}**.\n\n{format_choices(permitted)}\n\n{usage}"
-        )
-
-    def _save_records(self, usage_before: dict[str, Any]) -> None:
-        """Store new usage, and follow the agent if it left a choice, as after an approved plan."""
-        if self._usage != usage_before:
-            self._channel.write_record(USAGE, self._usage, flush=False)
-        for category, selector in self._selectors.items():
-            chosen = self._choices.get(category, selector.current)
-            if chosen != selector.current and self._is_permitted(category, selector.current):
-                self._choices[category] = selector.current
-                self._channel.write_record("choices", self._choices, flush=True)
-
     # ------------------------------------------------------------ messages from the agent
 
     def _observe(self, event: "StreamEvent") -> None:
@@ -484,9 +406,9 @@ class Conversation:
             case {"method": "session/update", "params": {"sessionId": its, "update": dict(update)}}:
                 kind, ours = str(update.get("sessionUpdate")), its == self._session_id
                 if ours and kind in ("current_mode_update", "config_option_update"):
-                    self._selectors.apply(update)
+                    self._settings.selectors.apply(update)
                 elif ours and kind == "usage_update":
-                    session.add_usage(self._usage, update)
+                    session.add_usage(self._settings.usage, update)
                 elif ours and self._prompting:
                     self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
                     self.transcript.update(update)
@@ -514,7 +436,7 @@ class Conversation:
 
     async def _request_permission(self, request: dict[str, Any]) -> object:
         tool_call = self.transcript.tool_call(as_object(request.get("toolCall")))
-        modes = {choice.value for choice in self._selectors[MODE].choices}
+        modes = {choice.value for choice in self._settings.selectors[MODE].choices}
 
         def is_offered(option: Choice) -> bool:
             if option.kind.endswith("_once"):

@@ -2,6 +2,8 @@
 
 import re
 
+from corral.cowboy.runner.protocol import RunOutcome
+
 LOGIN = "it needs a login or an API key"
 _LOGIN_STEPS = {
     "claude": "set ANTHROPIC_API_KEY, or CLAUDE_CODE_OAUTH_TOKEN from `claude setup-token`",
@@ -32,6 +34,14 @@ _CAUSES = {
         "it cannot reach the model's server; send this again later, or ask the operator"
     ),
 }
+
+
+class AgentError(Exception):
+    """A prompt failed. `detail` goes to the sender, `diagnosis` only to the operator."""
+
+    def __init__(self, outcome: RunOutcome, detail: str = "", diagnosis: str = "") -> None:
+        super().__init__(detail)
+        self.outcome, self.detail, self.diagnosis = outcome, detail, diagnosis
 
 
 def describe_login(agent_name: str) -> str:

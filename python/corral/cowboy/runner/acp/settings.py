@@ -1,0 +1,105 @@
+"""Choose a session's model and mode, and keep the choices and its usage across restarts."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from corral.core.crashpoints import crashpoint
+from corral.cowboy.runner.acp import crashpoints
+from corral.cowboy.runner.acp.choices import escape, find_choice, format_choices
+from corral.cowboy.runner.acp.errors import AgentError
+from corral.cowboy.runner.acp.session import MODE, MODEL, USAGE, Selectors
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.plan import AcpPlan
+
+
+class SessionSettings:
+    """`call` sends a request about the session. Methods raise `AgentError` and `OSError`."""
+
+    def __init__(
+        self, plan: AcpPlan, channel: Channel, call: Callable[..., Awaitable[dict[str, Any]]]
+    ) -> None:
+        self.selectors = Selectors()
+        self.usage: dict[str, Any] = {}
+        self._plan, self._channel, self._call = plan, channel, call
+        self._base_mode = ""
+        self._choices: dict[str, Any] = {}
+        self._saved_usage: dict[str, Any] = {}
+
+    async def restore(self) -> list[str]:
+        """Select the operator's mode, and then what senders have chosen. Return any notes."""
+        notes = []
+        self.usage = self._channel.read_record(USAGE)
+        self._choices = {k: str(v) for k, v in self._channel.read_record("choices").items()}
+        initial = self._choices.get("initial_mode") or self.selectors[MODE].current
+        self._base_mode = self._plan.mode or initial
+        if self._plan.mode is not None:
+            await self._select(MODE, self._plan.mode)
+        for category in (MODEL, MODE):
+            value = self._choices.get(category)
+            if value is None or value == self.selectors[category].current:
+                continue
+            if not await self._try_select(category, value):
+                del self._choices[category]
+                self._channel.write_record("choices", self._choices, flush=True)
+                notes.append(f"The {category} {escape(value)} is no longer available.")
+        return notes
+
+    async def enforce_mode(self) -> None:
+        """Leave a mode that the agent has entered by itself, if it is not permitted."""
+        if self._base_mode and not self._is_permitted(MODE, self.selectors[MODE].current):
+            await self._select(MODE, self._choices.get(MODE) or self._base_mode)
+
+    def _is_permitted(self, category: str, value: str) -> bool:
+        """A mode decides what the agent asks about, so only the operator's modes are permitted."""
+        return category != MODE or value in (self._base_mode, *self._plan.modes)
+
+    async def _select(self, category: str, value: str) -> None:
+        method, params = self.selectors.build_request(category, value)
+        response = await self._call(method, **params)
+        self.selectors[category].current = value
+        self.selectors.apply(response)
+
+    async def _try_select(self, category: str, value: str) -> bool:
+        if not self._is_permitted(category, value):
+            return False
+        try:
+            await self._select(category, value)
+        except AgentError:
+            return False
+        return True
+
+    async def run_command(self, category: str, argument: str) -> str:
+        """Run `!model` or `!mode`, and return its reply."""
+        selector = self.selectors[category]
+        if not selector.choices:
+            return f"This agent offers no choice of {category}."
+        permitted = [c for c in selector.choices if self._is_permitted(category, c.value)]
+        choice = find_choice(permitted, argument)
+        if choice and await self._try_select(category, choice.value):
+            self._choices |= {category: choice.value, "initial_mode": self._base_mode}
+            self._channel.write_record("choices", self._choices, flush=True)
+            crashpoint(crashpoints.CHOSEN)
+            return f"The {category} is now **{escape(choice.name)}**."
+        problem = f"There is no such {category}. " if argument else ""
+        if choice:
+            problem = f"The agent refused that {category}. "
+        elif not argument.isdecimal() and find_choice(selector.choices, argument):
+            problem = f"The operator does not permit that {category}. "
+        names = {choice.value: choice.name for choice in selector.choices}
+        current = escape(names.get(selector.current) or selector.current or "unknown")
+        usage = f"Choose one with `!{category} NAME`, or by its number."
+        return (
+            f"{problem}The {category} is **{current}**.\n\n{format_choices(permitted)}\n\n{usage}"
+        )
+
+    def save(self) -> None:
+        """Store new usage, and follow the agent if it left a choice, as after an approved plan."""
+        if self.usage != self._saved_usage:
+            self._saved_usage = dict(self.usage)
+            self._channel.write_record(USAGE, self.usage, flush=False)
+        for category, selector in self.selectors.items():
+            chosen = self._choices.get(category, selector.current)
+            if chosen != selector.current and self._is_permitted(category, selector.current):
+                self._choices[category] = selector.current
+                self._channel.write_record("choices", self._choices, flush=True)
+
