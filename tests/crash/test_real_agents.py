@@ -210,18 +210,21 @@ async def test_a_working_session(lab, agent):
         assert b"token" in (await chat.say("!usage")).content
 
         await chat.say("/clear WORD-new")
-        assert b"is now" in (await chat.say(f"!model {model}")).content
+        failed = await chat.say("HTTP400 ERROR{{Your credit balance is too low}}")
+        assert b"out of credit" in failed.content  # and the process has stopped
+        assert (await chat.say("recall")).content.endswith(b"remembered: new")
+
         assert b"is now" in (await chat.say(f"!mode {mode}")).content
+        chosen = (await chat.say(f"!model {model}")).content.removeprefix(b"The model is now ")
         if wider_mode:
             assert b"does not permit" in (await chat.say(f"!mode {wider_mode}")).content
         await house.stop()
         await house.start()
-        assert (await chat.say("recall")).content.endswith(b"remembered: new")
-        assert model.rpartition("/")[2] in lab.last_model()
+        assert (await chat.say("!model")).content.startswith(b"The model is " + chosen)
         assert mode in (await chat.say("!mode")).content.decode().lower().partition("\n")[0]
-
-        failed = await chat.say("HTTP400 ERROR{{Your credit balance is too low}}")
-        assert b"out of credit" in failed.content
+        if agent != "codex":  # its other models use a request format that the script lacks
+            await chat.say("hello")
+            assert model.rpartition("/")[2] in lab.last_model()
 
 
 @pytest.mark.parametrize("agent", ["claude", "claude-node22", "codex"])

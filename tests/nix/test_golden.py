@@ -131,7 +131,8 @@ FULL = """{
       h.runner = {
         kind = "acp"; command = [ "x" ]; environment.K = "v"; permissions = "deny"; mode = "plan";
         turn_timeout_s = 1; reply_max_bytes = 2; approval_timeout_s = 3; processes_max = 4;
-        idle_timeout_s = 5; working_directory = "/srv";
+        idle_timeout_s = 5; working_directory = "/srv"; allow_always = true; modes = [ "ask" ];
+        linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
       g.runner = {
         kind = "tamq"; repo = "shop"; socket = "/t/tamq.sock";

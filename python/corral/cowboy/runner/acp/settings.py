@@ -102,4 +102,3 @@ class SessionSettings:
             if chosen != selector.current and self._is_permitted(category, selector.current):
                 self._choices[category] = selector.current
                 self._channel.write_record("choices", self._choices, flush=True)
-
