@@ -38,6 +38,12 @@ def state(event: dict[str, str]) -> tuple[str, str]:
     return event["state"], event["text"]
 
 
+def streamed(events):
+    """The final state, and the reply, which no status may repeat."""
+    assert not any(event["text"] for event in events if event["state"] == "completed")
+    return events[-1]["state"], max(event["output"] for event in events)
+
+
 async def test_sdk_client(told: dict[str, Any]) -> None:
     assert told["name"] == "scout"
     assert state(told["blocking"]) == ("completed", "grüße")
@@ -54,7 +60,7 @@ async def test_sdk_client(told: dict[str, Any]) -> None:
     assert state(told["canceled"]) == ("canceled", "")
     assert "canceled" in told["canceled again"]
     assert "no such task" in told["unknown"]
-    assert state(told["streaming"][-1]) == ("completed", "bit by bit")
+    assert streamed(told["streaming"]) == ("completed", "bit by bit")
     assert told["streaming"][0]["state"] in {"submitted", "working", "completed"}
     assert told["followed"]["state"] == "canceled"
     if told["listed"]:
@@ -65,7 +71,7 @@ async def test_sdk_client(told: dict[str, Any]) -> None:
 
 def more(told: dict[str, Any]) -> None:
     assert state(told["stream asks"][-1]) == ("input-required", "which?")
-    assert state(told["stream answered"][-1]) == ("completed", "blue")
+    assert streamed(told["stream answered"]) == ("completed", "blue")
     assert {one["task"] for one in told["stream answered"]} == {told["stream asks"][0]["task"]}
     assert told["history"] == ["which?", "say blue", "blue"]
     assert "no such task" in told["stream of nothing"]
@@ -80,7 +86,7 @@ def more(told: dict[str, Any]) -> None:
         assert len({task for page in told["pages"] for task in page}) == 3
         assert told["failed pages"] == [told["pages"][0]]
     else:
-        assert [state(one) for one in told["stream over"]] == [("completed", "blue")]
+        assert [streamed([one]) for one in told["stream over"]] == [("completed", "blue")]
 
 
 @pytest.mark.parametrize("version", ["1.3.0", "0.3.14"])

@@ -46,7 +46,6 @@ class Talk:
             return [
                 seen_1(one)
                 async for one in self.client.send_message(SendMessageRequest(message=sent))
-                if not one.HasField("artifact_update")
             ]
         return [seen_task(task) async for task, _ in self.client.send_message(sent)]
 
@@ -136,6 +135,10 @@ def seen_1(event: Any) -> dict[str, str]:
     kind = event.WhichOneof("payload")
     if kind == "task":
         return seen_task(event.task)
+    if kind == "artifact_update":
+        chunk = event.artifact_update
+        text = "".join(part.text for part in chunk.artifact.parts)
+        return {"task": chunk.task_id, "state": "working", "text": "", "output": text}
     update = event.status_update
     return seen_task(update) | {"task": update.task_id}
 
@@ -147,7 +150,11 @@ def seen_task(task: Any) -> dict[str, str]:
     if task.status.message is not None:
         parts = list(task.status.message.parts)
     name = TaskState.Name(state) if IS_1 else state.value
+    output = [
+        part for artifact in getattr(task, "artifacts", None) or () for part in artifact.parts
+    ]
     return {
+        "output": "".join(part.text if IS_1 else part.root.text for part in output),
         "task": getattr(task, "id", ""),
         "context": task.context_id,
         "state": name.lower().removeprefix("task_state_").replace("_", "-"),
