@@ -228,7 +228,7 @@ async def encrypted_stack(*first_arms, **settings):
     ready_to_start()
     base, port = passable_base("corral-e2ee-"), free_port()
     agent = FileAgent(f"http://{LOOPBACK}:{port}/")
-    settings |= {"encryption": True, "welcome": False}
+    settings |= {"encryption": True, "welcome": False, "plain_direct_chats": False}
     options = Options(base, settings=settings, agents={"echo": {"url": agent.url}})
     try:
         async with (
