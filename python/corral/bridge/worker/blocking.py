@@ -8,6 +8,7 @@ from typing import Final
 from corral.bridge import ports
 from corral.bridge.domain import ControlKind, ControlState
 from corral.bridge.worker.context import JobRun
+from corral.bridge.worker.placeholder import send_placeholder
 from corral.bridge.worker.send_event import Undeliverable
 
 BLOCKING_AFTER_S: Final = 5.0  # a quicker call is never interrupted: it brings the task's id
@@ -17,8 +18,6 @@ CANCELED_CODE: Final = "canceled_while_blocking"
 
 async def call_agent(run: JobRun, submission: ports.Submission) -> ports.SendResult:
     """Send a message, and wait for the response until the task timeout or a cancellation."""
-    from corral.bridge.worker.controls import post_placeholder  # which imports this module
-
     policy = run.agent_policy
     if policy is None or await _is_idempotent(run):  # a resend recovers its task sooner
         return await run.agents.send(submission)
@@ -35,7 +34,7 @@ async def call_agent(run: JobRun, submission: ports.Submission) -> ports.SendRes
                 return ports.PossiblySent(CANCELED_CODE)
             if waited_s >= run.policy.placeholder_after_s and not call.done():
                 with contextlib.suppress(Undeliverable):
-                    await post_placeholder(run, required=False)
+                    await send_placeholder(run, required=False)
             await run.sleep(CANCEL_CHECK_S)
             waited_s += CANCEL_CHECK_S
         return call.result()

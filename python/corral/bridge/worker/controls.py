@@ -15,6 +15,7 @@ from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.messages import QUESTION_ENDINGS
 from corral.bridge.worker import blocking, preflight, send_event, submit
 from corral.bridge.worker.context import JobRun, Released, unpack_artifacts
+from corral.bridge.worker.placeholder import send_placeholder
 from corral.bridge.worker.send_event import Undeliverable
 from corral.core.crashpoints import crashpoint
 
@@ -299,20 +300,10 @@ async def plan_question(run: JobRun) -> None:
 
 
 async def post_placeholder(run: JobRun, *, required: bool = True) -> None:
-    """Post the placeholder once, and pin it if configured. A plain chat shows only typing."""
-    if run.job.plain and not run.job.placeholder:
-        return
-    if not run.job.placeholder:
-        await run.lease.plan_placeholder()
-    if run.job.primary_event_id is None:
-        txn_id = send_event.event_txn_id(run, ids.Stage.PRIMARY)
-        content = run.contents.placeholder(send_event.reply_place(run), our_id=txn_id)
-        event_id = await send_event.post_message(run, txn_id, content, required=required)
-        crashpoint(crashpoints.PLACEHOLDER_SENT)
-        await run.lease.record_primary_event(event_id)
-        crashpoint(crashpoints.PLACEHOLDER)
-        if run.policy.pin and await add_control(run, ControlKind.PIN, 0):
-            await _run_optional_controls(run)
+    """Post the placeholder once, and pin it if configured."""
+    posted = await send_placeholder(run, required=required)
+    if posted and run.policy.pin and await add_control(run, ControlKind.PIN, 0):
+        await _run_optional_controls(run)
 
 
 async def unpin_placeholder(run: JobRun) -> None:

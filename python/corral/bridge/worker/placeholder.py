@@ -1,0 +1,22 @@
+"""Post the message that stands in for a slow reply."""
+
+from corral.bridge import crashpoints
+from corral.bridge.ids import Stage
+from corral.bridge.worker import send_event
+from corral.bridge.worker.context import JobRun
+from corral.core.crashpoints import crashpoint
+
+
+async def send_placeholder(run: JobRun, *, required: bool) -> bool:
+    """Return whether the placeholder was posted just now. A plain chat shows only typing."""
+    if run.job.primary_event_id is not None or (run.job.plain and not run.job.placeholder):
+        return False
+    if not run.job.placeholder:
+        await run.lease.plan_placeholder()
+    txn_id = send_event.event_txn_id(run, Stage.PRIMARY)
+    content = run.contents.placeholder(send_event.reply_place(run), our_id=txn_id)
+    event_id = await send_event.post_message(run, txn_id, content, required=required)
+    crashpoint(crashpoints.PLACEHOLDER_SENT)
+    await run.lease.record_primary_event(event_id)
+    crashpoint(crashpoints.PLACEHOLDER)
+    return True
