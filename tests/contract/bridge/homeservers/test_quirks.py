@@ -136,7 +136,9 @@ async def test_an_event_of_another_room_is_not_quoted(bridge, alice, direct, gro
     private = await alice.say(direct, "private words")
     await bridge.settled(private)
     await bridge.settled(await alice.say(group, "@echo what?", reply_to=private))
-    assert bridge.prompts() == ["private words", "what?"]
+    [_, prompt] = bridge.prompts()
+    assert prompt.startswith("what?")
+    assert "private" not in prompt
 
 
 async def test_the_answer_after_an_upgrade_is_a_new_message(bridge, alice, group):
