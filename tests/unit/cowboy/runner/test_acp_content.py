@@ -204,13 +204,13 @@ def test_endless_text_keeps_its_end_within_the_limits(monkeypatch, attachments_m
 )
 def test_only_files_inside_the_workspace_are_sent(tmp_path, link, sent, note):
     root = tmp_path / "work"
-    for name in ("out/a b.txt", ".env", "channels/other", "../secret", "../shared", "large"):
+    for name in ("out/a b.txt", ".env", "channels/other", "../secret", "../twin", "large"):
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text("x" * 2000 if name == "large" else name)
     links = {"inside": "out/a b.txt", "escape": "../secret", "up": "..", "alias": ".env"}
     for name, target in links.items():
         (root / name).symlink_to(target)
-    (root / "hard").hardlink_to(tmp_path / "shared")
+    (root / "hard").hardlink_to(tmp_path / "twin")
     os.mkfifo(root / "pipe")
     transcript = Transcript(OutputRules(False, 500, 1000), None, Workspace(root, root / "channels"))
     transcript.update(chunk(link.replace("ROOT", str(root))))
