@@ -85,6 +85,7 @@ async def test_the_token_may_be_in_the_header_or_query(endpoint, client, prefix)
         ({"Authorization": "Bearer wrong"}, f"?access_token={TOKEN}", 403, "M_FORBIDDEN"),
     ],
 )
+@pytest.mark.quick
 async def test_a_bad_token_is_rejected_before_the_body_is_read(
     endpoint, client, headers, query, status, errcode
 ):
