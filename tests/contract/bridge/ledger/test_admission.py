@@ -198,7 +198,11 @@ async def test_a_queued_job_is_cancelled_by_its_sender_only(
         controls=1
     )
     row = await sql.fetchrow("SELECT * FROM bridge_delegations")
-    assert (row["state"], row["intended"], row["reason"]) == ("reply_pending", "denied", "canceled")
+    assert (row["state"], row["notice_pending"], row["reason"]) == (
+        "denied",
+        "canceled",
+        "canceled",
+    )
     assert row["prompt"] is None
     assert row["generation"] == 2
 
@@ -215,7 +219,7 @@ async def test_a_cancel_of_a_mention_of_several_agents_cancels_them_all(
         " WHERE ghost = 'scout'"
     )
     assert await admission.admit(incoming("2", cancel)) == Committed(controls=2)
-    assert [row[1] for row in await rows(sql)] == ["pending", "reply_pending"]
+    assert [row[1] for row in await rows(sql)] == ["pending", "denied"]
     assert await sql.fetchval("SELECT kind FROM bridge_delegation_controls") == "cancel"
 
 
@@ -225,7 +229,7 @@ async def test_a_cancel_in_the_transaction_of_a_mention_of_several_agents_cancel
     both = (mention("a"), mention("a", ghost="other"))
     cancel = Cancel("$x", ROOM, ALICE, "$a", 1)
     assert await admission.admit(incoming("1", *both, cancel)) == Committed(accepted=2, controls=2)
-    assert [row[1] for row in await rows(sql)] == ["reply_pending"] * 2
+    assert [row[1] for row in await rows(sql)] == ["denied"] * 2
 
 
 async def test_a_mention_may_be_cancelled_or_redacted_in_its_own_transaction(
@@ -240,7 +244,7 @@ async def test_a_mention_may_be_cancelled_or_redacted_in_its_own_transaction(
             Redaction("$z", ROOM, ALICE, "$b", 3),
         )
     )
-    assert [row[1] for row in await rows(sql)] == ["reply_pending", "denied"]
+    assert [row[1] for row in await rows(sql)] == ["denied", "denied"]
 
 
 async def claimed(sql: Any, state: str = "") -> None:
