@@ -50,7 +50,7 @@ def test_errors_of_one_code_share_their_exit_code() -> None:
 def test_every_count_has_its_meaning() -> None:
     """The kinds that the code counts are those of the reference."""
     package = Path(corral.cowboy.__path__[0])
-    calls = r"\.(?:count|note)\(\s*\"(\w+)\""
+    calls = r"\.(?:increment|note_anomaly)\(\s*\"(\w+)\""
     used = {kind for file in package.rglob("*.py") for kind in re.findall(calls, file.read_text())}
     assert used <= set(metrics.KINDS)
     assert set(metrics.KINDS) - used == {State.DONE, State.DEAD, State.CANCELLED}

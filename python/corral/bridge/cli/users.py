@@ -1,6 +1,5 @@
 """The command `create-users`."""
 
-import asyncio
 from pathlib import Path
 
 import click
@@ -29,6 +28,8 @@ def create_users(output: Output, file: Path, timeout: float) -> None:
     Example:
       a2a-bridge create-users users.toml
     """
+    import asyncio
+
     from pydantic import ValidationError
 
     from corral.bridge.matrix import provisioning
