@@ -79,6 +79,8 @@ def test_every_outcome_of_a_run(outcome: RunOutcome) -> None:
     assert turn.slot is (Slot.REPLY if replies else Slot.NOTICE)
     world.finish()
     words = "words" if replies else f"{NOTICES[Outcome(outcome.value)]} (exit status 3)"
+    if outcome in {"agent_error", "exit_nonzero", "limit_exceeded", "timeout"}:
+        words += "\n\nIts text so far:\n\nwords"
     assert world.answers(entry) == [(outcome.value, words)]
 
 
