@@ -42,7 +42,9 @@ def test_shell_functions_fit_in_a_head() -> None:
 
 
 def test_no_registry_address_and_no_path_of_one_machine() -> None:
-    assert_none(violations(repository.files(), rules.addresses))
+    # Go's module paths look like addresses.
+    paths = [path for path in repository.files() if path.name not in {"go.mod", "go.sum"}]
+    assert_none(violations(paths, rules.addresses))
 
 
 def test_tests_wait_for_conditions_instead_of_sleeping() -> None:

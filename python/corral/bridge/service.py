@@ -321,24 +321,17 @@ class Bridge:
             noticed=notices.wake.set,
             encrypted=self._encryption.queue if self._encryption else None,
         )
+        active = self.replica.active
+        timing = settings.catch_up_interval_s, settings.catch_up_age_max_s
+        options = catchup.Options(*timing, self._users.own, active.is_set)
         catch_up = CatchUp(
-            rooms,
-            list(settings.agents),
-            catchup.Options(
-                settings.catch_up_interval_s,
-                settings.catch_up_age_max_s,
-                self._users.own,
-                self.replica.active.is_set,
-            ),
-            admit=intake.catch_up,
-            invited=joining.enqueue,
+            rooms, list(settings.agents), options, admit=intake.catch_up, invited=joining.enqueue
         )
         intake.heard = catch_up.record_delivered
         intake.warnings = lambda: [
             *(["catch_up_failing"] if catch_up.is_failing else []),
             *(["join_failing"] if joining.failing else []),
         ]
-        active = self.replica.active
         loops: list[Loop] = [joining.run, catch_up.run, lambda: notices.run(active)]
         loops += [lambda: self._ping(rooms), lambda: self._prepare_ghosts(rooms)]
         if encryption := self._encryption:

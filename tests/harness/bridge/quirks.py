@@ -1,8 +1,8 @@
 """A proxy between the bridge and Synapse that imitates Dendrite and the Conduit family."""
 
-import asyncio
 import contextlib
 import json
+import math
 import re
 import secrets
 from enum import Enum, auto
@@ -10,6 +10,8 @@ from enum import Enum, auto
 import aiohttp
 from aiohttp import web
 from yarl import URL
+
+from corral.local.servers import wait
 
 
 class Quirk(Enum):
@@ -61,19 +63,18 @@ class QuirkProxy:
     async def deliver_forever(self):
         headers = {"Authorization": f"Bearer {self._settings.hs_token.get_secret_value()}"}
         while True:
-            await asyncio.sleep(0.02)
-            events = list(self.queue)
+            events = await wait.until_true(self._due_events, math.inf, "a transaction")
             ids = [event["event_id"] for event in events]
-            if not ids or (
-                Quirk.RETRIES_ON_NEW_EVENTS in self.quirks and [ids] == self.attempts[-1:]
-            ):
-                continue
             url = f"{self._settings.appservice_url}/transactions/{ids[0][1:]}"
             self.attempts.append(ids)
             with contextlib.suppress(aiohttp.ClientError):
                 async with self._http.put(url, json={"events": events}, headers=headers) as got:
                     if got.status == 200:
                         del self.queue[: len(events)]
+
+    def _due_events(self):
+        tried = [[event["event_id"] for event in self.queue]] == self.attempts[-1:]
+        return [] if tried and Quirk.RETRIES_ON_NEW_EVENTS in self.quirks else list(self.queue)
 
     async def forward(self, request):
         if refusal := await self._refuse(request):
