@@ -5,6 +5,7 @@ import json
 import math
 import re
 import secrets
+import time
 from enum import Enum, auto
 
 import aiohttp
@@ -12,6 +13,8 @@ from aiohttp import web
 from yarl import URL
 
 from corral.local.servers import wait
+
+RETRY_S = 0.02
 
 
 class Quirk(Enum):
@@ -71,6 +74,7 @@ class QuirkProxy:
                 async with self._http.put(url, json={"events": events}, headers=headers) as got:
                     if got.status == 200:
                         del self.queue[: len(events)]
+            await wait.at(time.monotonic() + RETRY_S)
 
     def _due_events(self):
         tried = [[event["event_id"] for event in self.queue]] == self.attempts[-1:]

@@ -1,6 +1,6 @@
 """Deployments with settings of their own, behind the proxy that imitates other homeservers."""
 
-import asyncio
+from unittest.mock import AsyncMock
 
 from corral.local.servers import wait
 from corral.local.stack.bridge import BRIDGE
@@ -16,7 +16,9 @@ async def test_an_agent_missing_from_the_registration_does_not_stop_the_others()
         users = bridge.registration["namespaces"]["users"]
         users[:] = [user for user in users if "echo" not in user["regex"]]  # the first agent
         bridge.stack.homeserver.write()
-        bridge.stack.supervisor.services[BRIDGE].ready = lambda: asyncio.sleep(0, True)
+        bridge.stack.supervisor.services[BRIDGE].ready = AsyncMock(
+            return_value=True
+        )  # /readyz is 503
         async with bridge.running(), NioPerson(bridge.url, "alice") as alice:
             room_id = await alice.room(SCRIBE)
             bridge.proxy.quirks.add(Quirk.LOSES_TRANSACTIONS)
