@@ -31,7 +31,7 @@ def _new_control_ids() -> None:
     async def fresh(machine: Any, _txn: str, content: Any, **more: Any) -> str:
         return await post_message(machine, new_uuid(), content, **more)
 
-    controls.send_event.post = fresh  # type: ignore[attr-defined]
+    controls.send_event.post_message = fresh
 
 
 def _call_before_commit() -> None:
