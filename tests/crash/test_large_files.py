@@ -27,6 +27,24 @@ def peak_mib(pid):
     return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) // 1024
 
 
+async def call(http, method, params):
+    """Return the result, or None if the request should be retried."""
+    body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
+    headers = {"Authorization": f"Bearer {TOKEN}", "A2A-Version": "1.0"}
+    url, data = f"http://localhost/a2a/{AGENT}/", io.BytesIO(json.dumps(body).encode())
+    try:
+        async with http.post(url, data=data, headers=headers) as response:
+            return (await response.json())["result"] if response.ok else None
+    except aiohttp.ClientError:
+        return None
+
+
+def send_params(number, file):
+    parts = [{"text": f"m{number}\n"}, file]
+    message = {"messageId": f"m{number}", "role": "ROLE_USER", "parts": parts}
+    return {"message": message, "configuration": {"returnImmediately": True}}
+
+
 async def test_each_file_is_answered_once_despite_kills(tmp_path, seed):
     rng, log = random.Random(seed), tmp_path / "starts"
     kill_at = rng.randint(20, 80)
@@ -37,32 +55,15 @@ async def test_each_file_is_answered_once_despite_kills(tmp_path, seed):
         await house.start()
         gateway = GatewayProcess(house.base / "gateway", house.topology, AGENT)
         uploads, peaks = asyncio.Semaphore(4), {}
-        headers = {"Authorization": f"Bearer {TOKEN}", "A2A-Version": "1.0"}
         http = aiohttp.ClientSession(connector=aiohttp.UnixConnector(str(gateway.place)))
 
-        async def call(method, params):
-            body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-            data = io.BytesIO(json.dumps(body).encode())
-            try:
-                async with http.post(
-                    f"http://localhost/a2a/{AGENT}/", data=data, headers=headers
-                ) as response:
-                    return (await response.json())["result"] if response.ok else None
-            except aiohttp.ClientError:
-                return None
-
         async def send(number):
-            message = {
-                "messageId": f"m{number}",
-                "role": "ROLE_USER",
-                "parts": [{"text": f"m{number}\n"}, file],
-            }
-            params = {"message": message, "configuration": {"returnImmediately": True}}
+            params = send_params(number, file)
             async with uploads:
-                await until_async(lambda: call("SendMessage", params), WAIT_S, "an upload")
+                await until_async(lambda: call(http, "SendMessage", params), WAIT_S, "an upload")
 
         async def completed(count):
-            page = await call("ListTasks", {"status": "TASK_STATE_COMPLETED", "pageSize": 1})
+            page = await call(http, "ListTasks", {"status": "TASK_STATE_COMPLETED", "pageSize": 1})
             return page and page["totalSize"] >= count
 
         def measure():

@@ -14,6 +14,7 @@ MAY_SLEEP = frozenset({"tests/harness/a2a/fasta2a_agent.py", "tests/harness/a2a/
 
 # The modules that set up connections, and begin and end transactions.
 OWN_TRANSACTIONS = {
+    "python/corral/core/sqlite/compaction.py",
     "python/corral/core/sqlite/files.py",
     "python/corral/core/sqlite/reader.py",
     "python/corral/core/sqlite/writer.py",
