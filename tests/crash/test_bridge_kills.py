@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -66,10 +67,12 @@ async def test_a_kill_loses_nothing_and_repeats_nothing(
     assert not wrong, "\n".join(wrong)
 
 
+# An answer to the first of two copies would be refused, so nobody answers here.
+UNANSWERED = replace(ASK, answers=False, policy={"input_wait_timeout_s": 1.0})
 PLANTED = {
     "send-again": (Kill(crashpoints.CALLED, TASK), "left 2 times"),
     "new-transaction-ids": (Kill(crashpoints.REPLY_SENT, REPLY), "['hello', 'hello']"),
-    "new-control-ids": (Kill(crashpoints.QUESTION_SENT, ASK), "2 events for 1 controls"),
+    "new-control-ids": (Kill(crashpoints.QUESTION_SENT, UNANSWERED), "2 events for 1 controls"),
     "call-before-commit": (Kill(crashpoints.CALLED, TASK), "left 2 times"),
 }
 
