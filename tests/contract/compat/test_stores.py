@@ -164,7 +164,7 @@ def test_open_work_finishes_and_finished_work_stays(release, reachable, from_bac
         assert not is_agent(orphan)
         assert new.say("--agent", "scout", "later") == "LATER"
     (notice,) = replies.pop("@scout slow 3000 running")
-    assert NOTICES[Outcome.INTERRUPTED] in notice
+    assert "The agent was interrupted. The outcome is unknown." in notice
     assert replies == {"@scout finished": ["FINISHED"], "@scout queued": ["QUEUED"]}
 
 

@@ -150,7 +150,7 @@ def test_default_is_off_and_holds_what_a_replay_needs(deployment: Deployment) ->
     assert "on" in listed["operator"]
     assert "off" in listed["default"]
     assert "nopass" not in listed["default"]
-    assert [rule for rule in listed["default"] if rule[0] in "~%+"] == ["~*", "+@write"]
+    assert [rule for rule in listed["default"] if rule[0] in "~%+"] == ["~*", "+@write", "+select"]
 
 
 # ---- the verbs ------------------------------------------------------------------------------
