@@ -36,6 +36,7 @@ class Stage:
     timeout_s: int
     floor: bool = False  # with the oldest supported dependencies
     parallel: bool = True
+    spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
 
     @property
     def name(self) -> str:
@@ -48,9 +49,9 @@ STAGES = (
     Stage("unit", 1200),
     Stage("unit", 900, floor=True),
     Stage("nix", 1200),
-    Stage("contract", 5400),
+    Stage("contract", 5400, spare_workers=1),
     Stage("contract", 2400, floor=True),
-    Stage("crash", 3600),
+    Stage("crash", 3600, spare_workers=1),
     Stage("vm", 5400, parallel=False),
 )
 FOLDERS = tuple(dict.fromkeys(stage.folder for stage in STAGES))
@@ -140,7 +141,7 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
     report = scratch / "junit.xml"
     argv = [python, "-P", "-m", "pytest", "-q", "--no-header", f"--basetemp={scratch / 't'}"]
     if selection.parallel and stage.parallel:
-        argv += ["-n", str(suites.cores()), "--dist=worksteal"]
+        argv += ["-n", str(suites.cores() + stage.spare_workers), "--dist=worksteal"]
     tests = selection.tests.get(stage.folder) or [f"tests/{stage.folder}"]
     argv += [f"--junitxml={report}", *selection.options, *tests]
     ending = Bounded().run(argv, bound_s=stage.timeout_s, env=env)

@@ -125,10 +125,10 @@ async def test_killed_when_an_overdue_task_has_ended(house: House, gateway: Gate
         with running(gateway):
             assert (await task_of(agents, message("hello"))).view.state is TaskState.FAILED
 
-            async def told() -> bool:
-                return any(one.outcome == "cancel_applied" for one in await house.outbox(SOURCE))
+            async def is_cancelled() -> bool:  # the gateway trims the outbox as it reads
+                return (await house.counters(SOURCE)).get("cancelled") == 1
 
-            await until_async(told, WAIT_S, "the agent's side to be told")
+            await until_async(is_cancelled, WAIT_S, "cowboy to cancel the turn")
 
 
 async def test_killed_after_requeueing_a_lost_entry(house: House, gateway: GatewayProcess) -> None:

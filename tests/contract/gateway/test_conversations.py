@@ -225,9 +225,10 @@ async def test_a_silent_task_gets_keep_alives(ends, monkeypatch, method, filler)
     async with ends.post(method, message=message("hi")) as response:
         assert (await response.content.readuntil(filler)).endswith(filler)
         await ends.outbox(await ends.inbox(), "completed", "done")
-        last = (await response.read()).replace(filler, b"").split(b"data:")[-1]
-    [result] = json.loads(last)["result"].values()
-    assert status_text(result) == "done"
+        body = (await response.read()).replace(filler, b"")
+    [result] = json.loads(body.split(b"data:")[-1])["result"].values()
+    assert result["status"]["state"] == "TASK_STATE_COMPLETED"
+    assert b'"done"' in body
 
 
 def answering(task):
