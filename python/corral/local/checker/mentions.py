@@ -9,7 +9,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any, Final
 
-from corral.bridge.domain import State
+from corral.bridge.domain import Reason, State
 from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.local.checker.evidence import Effect, TurnRow, sha
 from corral.local.checker.rules import TERMINAL, Report, Violation
@@ -62,8 +62,9 @@ class MentionEvidence:
     """The record of one run's mentions.
 
     `jobs` counts the bridge's open, ambiguous and dead jobs by state. The gateway is idempotent, so
-    none may be ambiguous. `session_ends_ms` has the live session's kills, after which the next
-    session may start a turn again.
+    none may be ambiguous, except for an interrupted turn, which counts as a notice.
+    `session_ends_ms` has the live session's kills, after which the next session may start a turn
+    again.
     """
 
     planned: int = 0
@@ -317,7 +318,8 @@ def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> No
     evidence.asked = [
         replace(asked, place=places.get(asked.event_id, -1)) for asked in evidence.asked
     ]
-    states = Counter(State(job["state"]) for job in jobs)
+    others = [job for job in jobs if job.get("reason") != Reason.TASK_INTERRUPTED]
+    states = Counter(State(job["state"]) for job in others)
     evidence.jobs = {state: count for state, count in states.items() if state not in FINE}
 
 
