@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 import subprocess
 import sys
 from itertools import chain
@@ -101,7 +102,7 @@ def agents(base):
 
 def is_agent(pid):
     try:
-        return b"scout.py" in Path(f"/proc/{pid}/cmdline").read_bytes()
+        return re.search(rb"(scout|uppercase)\.py", Path(f"/proc/{pid}/cmdline").read_bytes())
     except OSError:
         return False
 
