@@ -93,7 +93,7 @@ def test_an_address_that_is_too_long_is_no_reason_to_die() -> None:
     ("usec", "pid", "expected"),
     [
         ("30000000", None, 15.0),
-        ("30000000", str(os.getpid()), 15.0),
+        pytest.param("30000000", str(os.getpid()), 15.0, id="own-pid"),
         ("30000000", "1", None),
         ("0", None, None),
         ("soon", None, None),
