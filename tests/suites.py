@@ -29,11 +29,11 @@ QUICK = (
     r"crash/test_live_session_kills.py::test_killed\[.*-self\]",
     "crash/test_(bridge|gateway|tamq)_kills.py",
     r"crash/\w+.py::test_every_\w*point",
-    "crash/test_demo.py",
 )
 SLOW = (
     "unit/(bench|local)/",
     ".*::test_a_planted_",  # mutations
+    "contract/compat/test_stores.py::test_(open_work|acp_session)",  # .ci/run runs these itself
     # Further kills at points that another quick test kills.
     "crash/test_tamq_kills.py::.*(into_a_pty|delivered_again|half_submitted|the_tmux_server)",
     r"crash/test_bridge_kills.py::.*\[(.*-(slow|quiz|show|direct)|claim.woken-.*|finish.c.*)\]",

@@ -22,7 +22,7 @@ NOBODY = 65534
 ENTER = """
 import os, sys
 from pathlib import Path
-from corral.cowboy import netns
+from corral.cowboy.streams import netns
 if len(sys.argv) > 2:
     os.setgroups([]); os.setgid(int(sys.argv[2])); os.setuid(int(sys.argv[2]))
 folder = Path(sys.argv[1])
@@ -73,7 +73,7 @@ def test_root_enters_a_namespace_by_its_name(tmp_path: Path) -> None:
 
 def test_another_user_is_told_that_only_root_can(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
-    for parent in tmp_path.parents[:2]:
+    for parent in tmp_path.parents[:-2]:
         parent.chmod(0o755)
     if not may_make_namespaces():
         (tmp_path / "there").touch()
