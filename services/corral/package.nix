@@ -10,6 +10,7 @@ python3Packages.callPackage (
     aiosqlite,
     asyncpg,
     click,
+    cronsim,
     hiredis,
     markdown-it-py,
     mautrix,
@@ -62,6 +63,7 @@ python3Packages.callPackage (
       aiosqlite
       asyncpg
       click
+      cronsim
       hiredis
       markdown-it-py
       mautrix

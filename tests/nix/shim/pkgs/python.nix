@@ -26,6 +26,7 @@ let
     "aiosqlite"
     "asyncpg"
     "click"
+    "cronsim"
     "hiredis"
     "hypothesis"
     "markdown-it-py"
