@@ -10,6 +10,7 @@ import sys
 import pytest
 import pytest_asyncio
 
+from corral.bridge.matrix.messages import NOTICES
 from corral.gateway import crashpoints
 from corral.local.servers.wait import until_async
 from corral.local.stack.bridge import BRIDGE, ghost_of
@@ -165,8 +166,19 @@ async def test_the_person_is_told_if_the_agent_died_before_the_answer(chain, roo
     await chain.kill(RUNNER)
     await chain.start(RUNNER)
     await room.answer(question, "yes")
-    await room.final("This answer was not applied")
+    assert (await room.final("not applied"))["body"].startswith("This answer was not applied")
     assert chain.runs("orphan") == 0
+
+
+async def test_a_killed_runner_is_no_failure_and_retry_runs_the_request_again(chain, room):
+    await room.ask("wait retried")
+    await room.sees("waiting")
+    await chain.kill(RUNNER)
+    await chain.start(RUNNER)
+    assert (await room.final("unknown"))["body"] == NOTICES["task_interrupted"]
+    (chain.state / "retried").touch()
+    await room.person.say(room.id, "!retry")
+    await room.final("waiting done")
 
 
 async def test_a_request_too_long_to_show_is_attached_to_its_question(room):

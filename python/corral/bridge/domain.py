@@ -128,6 +128,7 @@ class Reason(StrEnum):
 
     ANSWERED = "answered"
     TASK_FAILED = "task_failed"
+    RUN_FAILED = "run_failed"
     TASK_REJECTED = "task_rejected"
     TASK_CANCELED = "task_canceled"
     CANCELED = "canceled"
@@ -177,6 +178,7 @@ class Reason(StrEnum):
 TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.DENIED) | {
     Reason.ANSWERED: State.DELIVERED,
     Reason.TASK_FAILED: State.DELIVERED,
+    Reason.RUN_FAILED: State.DELIVERED,
     Reason.TASK_TIMEOUT: State.AMBIGUOUS,
     Reason.TASK_LOST: State.AMBIGUOUS,
     Reason.TASK_INTERRUPTED: State.AMBIGUOUS,

@@ -45,6 +45,7 @@ class TaskView:
     # The status message's id and the status timestamp, if given: they identify a question.
     status_id: str = field(default="", compare=False)
     status_time: str = field(default="", compare=False)
+    notice: str = ""  # the outcome, if `text` is the server's notice and not the agent's words
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,11 +20,9 @@ RETENTION_PARAMETER: Final = "retentionSeconds"
 TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
 TURN_TIMEOUT_PARAMETER: Final = "turnTimeoutSeconds"
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metadata
-# The whole text of a failed task at the gateway whose run was interrupted. It is cowboy's notice.
-INTERRUPTED_TEXTS: Final = (
-    "The agent was interrupted while working on this. The outcome is unknown.",
-    "The agent was interrupted on every attempt. Ask the operator for help.",
-)
+# In a failed task's status message, `{"outcome": …}`: its text is the server's, not the agent's.
+NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
+INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
 
 # Item keys and their names in a 1.0 part and in the `file` object of a 0.3 part.
 PART_FIELDS: Final = {

@@ -121,7 +121,6 @@ class Outcome(StrEnum):
 
 REPLY_OUTCOMES = frozenset({Outcome.COMPLETED, Outcome.INPUT_REQUIRED, Outcome.FAILED})
 
-# The bridge recognises two of these: see `corral.core.a2a.INTERRUPTED_TEXTS`.
 NOTICES: Mapping[Outcome, str] = {
     Outcome.INTERRUPTED: "The agent was interrupted while working on this. The outcome is unknown.",
     Outcome.EXIT_NONZERO: "The agent ended with an error.",

@@ -106,6 +106,7 @@ class Task:
     partial: str = ""  # output so far, while working
     approval: str = ""  # id of the open approval request
     attachments: bytes = b""  # of the reply or question in `text`
+    notice: str = ""  # the outcome, if the task failed without the agent saying so
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +153,7 @@ class Answer:
     partial: str = ""
     approval: str = ""
     expires_at_ms: int | None = None  # of the approval request
+    notice: str = ""  # the outcome, if a failure is cowboy's notice
 
 
 def task_id(client: str, message_id: str) -> str:

@@ -40,6 +40,7 @@ BATCH: Final = 64
 READ_BATCH: Final = 4  # each entry may carry 8 MiB of attachments
 BLOCK_MS: Final = 5_000  # below the connection's response timeout
 ROLLBACK_CHECK_S: Final = 2.0  # an idle publisher would not notice a failover otherwise
+OUTCOME_MAX_CHARS: Final = 64
 ROLES: Final = ("publish", "read")
 
 _log = logs.get(__name__)
@@ -308,6 +309,8 @@ def parse_outbox_entry(
         expiry = fields.get(b"corral_expires_at_ms", b"")
         expires_at_ms = int(expiry) if expiry.isdigit() and len(expiry) <= 18 else None
         answer = replace(answer, approval=text(b"corral_approval"), expires_at_ms=expires_at_ms)
+    if state is State.FAILED and text(b"outcome") != "failed":
+        answer = replace(answer, notice=text(b"outcome")[:OUTCOME_MAX_CHARS])
     attached, note = attachments.from_outbox(fields.get(b"corral_attachments", b""))
     content = "\n\n".join(filter(None, (answer.text, note)))
     return replace(answer, text=content, attachments=attached)

@@ -165,7 +165,7 @@ def end_task(
     conn: sqlite3.Connection, row: sqlite3.Row, state: State, text: str, now_ms: int
 ) -> None:
     """Finish a task without the agent: drop unsent messages, and cancel those possibly sent."""
-    _transition(conn, row, state, text, now_ms)
+    _transition(conn, row, state, text, now_ms, "expired" if state is State.FAILED else "")
     untaken = conn.execute(_SQL["delete_untaken"], {"task": row["id"]}).rowcount
     messages = _fetch_all(conn, "messages", _history_query(row))
     if untaken < len(messages):  # the agent may have received a message
@@ -334,7 +334,7 @@ def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: i
             values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
             conn.execute(_SQL["insert_late"], values)
         return False
-    _transition(conn, row, answer.state, answer.text, now_ms)
+    _transition(conn, row, answer.state, answer.text, now_ms, answer.notice)
     if answer.partial or answer.approval:
         values = {
             "task": row["id"], "partial": answer.partial, "approval": answer.approval,
@@ -456,11 +456,11 @@ def task_row(conn: sqlite3.Connection, task_id: str) -> sqlite3.Row:
 
 
 def _transition(
-    conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_ms: int
+    conn: sqlite3.Connection, row: sqlite3.Row, to: State, text: str, now_ms: int, notice: str = ""
 ) -> None:
     values = {
         "task": row["id"], "from": row["state"], "generation": row["generation"],
-        "to": to.value, "text": text, "now_ms": now_ms,
+        "to": to.value, "text": text, "notice": notice, "now_ms": now_ms,
     }  # fmt: skip
     if conn.execute(_SQL["move"], values).rowcount != 1:
         raise GuardError(f"the task was not {row['state']} any more", ids=_ids(row))
@@ -482,6 +482,7 @@ def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         channel=row["channel"],
         partial=row["partial"],
         approval=row["approval"],
+        notice=row["notice"],
     )
 
 

@@ -381,6 +381,8 @@ def _build_status(task: Task, *, old: bool) -> dict[str, Any]:
         status["message"] = _build_message(task, message, old=old)
         if task.approval:
             status["message"]["metadata"] = {APPROVAL_KEY: {"id": task.approval}}
+        if task.notice:
+            status["message"]["metadata"] = {a2a.NOTICE_KEY: {"outcome": task.notice}}
     return status
 
 

@@ -142,6 +142,7 @@ def parse_task(
         artifacts=tuple(artifacts),
         status_id=message.ident,
         status_time=_read_label(status.get("timestamp"), NAME_MAX_CHARS),
+        notice=_read_notice(raw),
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     if history and message.ident and history[-1] == message:
@@ -155,6 +156,13 @@ def parse_task(
     if message.text.strip():
         return replace(snapshot, text=storable(_complete_status(message, history, joining)))
     return _with_history(snapshot, [*history, message], joining)
+
+
+def _read_notice(message: object) -> str:
+    match message:
+        case {"metadata": {a2a.NOTICE_KEY: {"outcome": outcome}}}:
+            return _read_label(outcome, NAME_MAX_CHARS)
+    return ""
 
 
 def may_stream_text(task: TaskView) -> bool:

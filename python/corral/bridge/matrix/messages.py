@@ -42,6 +42,7 @@ SHORTENED: Final = "[The answer is longer than what is shown.]"
 _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.ANSWERED: "Done; the agent sent no text.",
     Reason.TASK_FAILED: FAILED,
+    Reason.RUN_FAILED: "The agent's run failed.",
     Reason.TASK_REJECTED: "The agent declined this request.",
     Reason.TASK_CANCELED: "The agent canceled this request.",
     Reason.CANCELED: "Canceled.",

@@ -23,7 +23,9 @@ from corral.bridge.worker.send_event import (
 from corral.core.crashpoints import crashpoint
 
 NOTIFY_AFTER_S = 10.0
-REASONS_WITH_TEXT = frozenset({Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED})
+REASONS_WITH_TEXT = frozenset(
+    {Reason.ANSWERED, Reason.TASK_FAILED, Reason.RUN_FAILED, Reason.TASK_REJECTED}
+)
 
 
 async def deliver_result(run: JobRun) -> None:

@@ -193,8 +193,10 @@ async def finish_if_done(
         return False
     shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
     text, files = content.compose_reply(view.text, view.artifacts) if shown else ("", ())
-    if reason is Reason.TASK_FAILED and text in a2a.INTERRUPTED_TEXTS:
+    if reason is Reason.TASK_FAILED and view.notice in a2a.INTERRUPTED_OUTCOMES:
         reason, text = Reason.TASK_INTERRUPTED, ""
+    elif reason is Reason.TASK_FAILED and view.notice:
+        reason = Reason.RUN_FAILED
     if text and reason is Reason.TASK_REJECTED:
         text = f"{DECLINED}\n\n{text}"
     await run.commit_result(

@@ -51,7 +51,7 @@ INSERT INTO deliveries (task, kind, message) VALUES (:task, :kind, :message);
 
 -- name: move
 UPDATE tasks SET state = :to, generation = generation + 1, text = :text, changed_at_ms = :now_ms,
-                 partial = '', approval = '', expires_at_ms = NULL
+                 notice = :notice, partial = '', approval = '', expires_at_ms = NULL
 WHERE id = :task AND state = :from AND generation = :generation;
 
 -- name: describe_state

@@ -13,6 +13,7 @@ from aiohttp import web
 from yarl import URL
 
 from corral.bridge.settings import BridgeSettings
+from corral.core.a2a import NOTICE_KEY
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
@@ -108,7 +109,7 @@ class Deployment:
 
     @web.middleware
     async def _record(self, request, handler):
-        """`script` replaces the echo agent's reply to a text with (state, reply)."""
+        """`script` replaces the echo agent's reply to a text with (state, reply, notice)."""
         response = await handler(request)
         call = await request.json() if request.method == "POST" else {}
         if call.get("method") != "SendMessage":
@@ -122,8 +123,11 @@ class Deployment:
         ]
         task = self.agent._tasks[body["result"]["task"]["id"]]
         self.received.append(Received(text, files, task.context_id, task.task_id))
-        task.state, task.text = self.script.get(text, (task.state, task.text))
-        return web.json_response(body | {"result": {"task": task.view()}})
+        task.state, task.text, *notice = self.script.get(text, (task.state, task.text))
+        view = task.view()
+        for outcome in notice:
+            view["status"]["message"]["metadata"] = {NOTICE_KEY: {"outcome": outcome}}
+        return web.json_response(body | {"result": {"task": view}})
 
     async def _forward(self, request):
         self.requests.append(request.path)

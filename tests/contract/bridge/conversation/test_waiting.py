@@ -3,7 +3,6 @@
 import pytest
 
 from corral.bridge.matrix.messages import MUTED_SIGN, NOTICES
-from corral.core.a2a import INTERRUPTED_TEXTS
 from tests.contract.bridge.conversation.deployment import ECHO
 from tests.harness.bridge.nio_person import ok, shown
 
@@ -29,7 +28,7 @@ async def test_a_direct_chat_has_only_plain_messages(plain_chats, bridge, alice,
 
 
 async def test_retry_runs_an_interrupted_request_again_once(bridge, alice, bob, group):
-    bridge.script["deploy it"] = "TASK_STATE_FAILED", INTERRUPTED_TEXTS[0]
+    bridge.script["deploy it"] = "TASK_STATE_FAILED", "Any words", "interrupted"
     await alice.say(group, "@echo deploy it")
     notice = shown(await alice.sees(group, ECHO, "outcome is unknown"))["body"]
     assert "!retry" in notice

@@ -13,7 +13,7 @@ from corral.bridge.incoming import Cancel, NoticeKind, RoomNotice
 from corral.bridge.worker import blocking
 from corral.bridge.worker.context import AgentPolicy
 from corral.core import a2a
-from corral.cowboy.domain import NOTICES, Outcome
+from corral.cowboy.domain import Outcome
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import at, until_true
@@ -138,8 +138,8 @@ async def test_a_muted_ghost_runs_nothing_and_another_one_says_so(bridge):
 
 
 async def test_an_interrupted_turn_is_unknown_and_only_its_asker_retries_it_once(bridge):
-    assert (NOTICES[Outcome.INTERRUPTED], NOTICES[Outcome.POISONED]) == a2a.INTERRUPTED_TEXTS
-    failed = ports.TaskView("task-1", "c", ports.TaskState.FAILED, NOTICES[Outcome.INTERRUPTED])
+    assert (Outcome.INTERRUPTED, Outcome.POISONED) == a2a.INTERRUPTED_OUTCOMES
+    failed = ports.TaskView("task-1", "c", ports.TaskState.FAILED, "Any words", notice="poisoned")
     bridge.world.agent.get_answers = [ports.Task(failed)]
     await bridge.receive(mention("a", text="task inf x"))
     assert await bridge.quiet() == [("ambiguous", "task_interrupted")]
