@@ -2,7 +2,7 @@
 
 | state | goes to |
 | --- | --- |
-| `pending` | `a2a_prepared`, `reply_pending`, `denied` |
+| `pending` | `a2a_prepared`, `awaiting_task`, `reply_pending`, `denied` |
 | `a2a_prepared` | `a2a_prepared`, `awaiting_task`, `awaiting_input`, `reply_pending` |
 | `awaiting_task` | `awaiting_input`, `reply_pending` |
 | `awaiting_input` | `awaiting_task`, `reply_pending` |
@@ -16,7 +16,7 @@
 until `never_left(n)` records that attempt n was not. `reply_pending` holds the intended terminal
 state until the room has its reply or notice. Reaching a terminal state clears the job's content.
 A job that is denied at admission or cancelled while it waits goes straight to `denied`, and gets
-its notice separately.
+its notice separately. One that is admitted with its task goes from `pending` to `awaiting_task`.
 
 | control | goes to |
 | --- | --- |
@@ -50,6 +50,17 @@ DELIVERY_BUDGET_S: Final = 24 * 3600.0
 SEARCH_AFTER_S: Final = 12 * 3600.0  # unused; releases 0.1 and 0.2 export it
 LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
+QUIET_REPLY: Final = "NOTHING_TO_REPORT"
+QUIET_INSTRUCTION: Final = f"If there is nothing to report, reply with only {QUIET_REPLY}."
+
+
+class Origin(StrEnum):
+    """What started a job."""
+
+    MESSAGE = "message"
+    SCHEDULE = "schedule"
+    WEBHOOK = "webhook"
+    LATE = "late"  # output that an agent sent after its turn
 
 
 class State(StrEnum):
@@ -65,7 +76,9 @@ class State(StrEnum):
 
 
 TRANSITIONS: Final[Mapping[State, frozenset[State]]] = {
-    State.PENDING: frozenset({State.A2A_PREPARED, State.REPLY_PENDING, State.DENIED}),
+    State.PENDING: frozenset({
+        State.A2A_PREPARED, State.AWAITING_TASK, State.REPLY_PENDING, State.DENIED,
+    }),
     State.A2A_PREPARED: frozenset({
         State.A2A_PREPARED, State.AWAITING_TASK, State.AWAITING_INPUT, State.REPLY_PENDING,
     }),
@@ -172,6 +185,8 @@ class Reason(StrEnum):
     DEVICE_UNVERIFIED = "device_unverified"
     IDENTITY_CHANGED = "identity_changed"
     REPLY_UNREADABLE = "reply_unreadable"
+    NOBODY_TO_ASK = "nobody_to_ask"
+    NOTHING_TO_REPORT = "nothing_to_report"
 
 
 # The terminal state that each reason leads to: `denied`, unless it is listed.
@@ -179,6 +194,7 @@ TERMINAL_STATE_OF: Final[Mapping[Reason, State]] = dict.fromkeys(Reason, State.D
     Reason.ANSWERED: State.DELIVERED,
     Reason.TASK_FAILED: State.DELIVERED,
     Reason.RUN_FAILED: State.DELIVERED,
+    Reason.NOTHING_TO_REPORT: State.DELIVERED,
     Reason.TASK_TIMEOUT: State.AMBIGUOUS,
     Reason.TASK_LOST: State.AMBIGUOUS,
     Reason.TASK_INTERRUPTED: State.AMBIGUOUS,
@@ -234,6 +250,11 @@ def control_fits(kind: ControlKind, existing: int, limits: Limits) -> bool:
     """Whether a job that has `existing` controls may have one more; one slot is for `unpin`."""
     reserve = 0 if kind is ControlKind.UNPIN else 1
     return existing + reserve < limits.control_capacity_per_job
+
+
+def is_quiet_reply(text: str) -> bool:
+    """Whether a reply says nothing. Any text besides `QUIET_REPLY` and its markup is a report."""
+    return not text.strip() or text.strip(" \t\r\n.*`") == QUIET_REPLY
 
 
 def can_transition(state: State, target: State) -> bool:

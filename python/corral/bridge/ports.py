@@ -298,13 +298,14 @@ class Rooms(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where to post an event: as a reply to `reply_to`, in the thread if there is one."""
+    """Where to post an event: as a reply to `reply_to` unless that is empty, in any thread."""
 
     room_id: str
     reply_to: str
     thread_root: str | None = None
     notify: str | None = None  # the user who gets a notification
     canceled_by: str | None = None  # named in the notice of a cancellation
+    header: str = ""  # names the origin of a job that has no event to reply to
 
 
 class Contents(Protocol):

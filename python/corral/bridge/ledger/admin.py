@@ -5,7 +5,7 @@ import pwd
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.domain import TERMINAL, ControlKind, State
+from corral.bridge.domain import TERMINAL, ControlKind, Origin, Reason, State
 from corral.bridge.errors import JobStateError, NoSuchJobError
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
@@ -108,6 +108,8 @@ async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
 def explain_job(row: Row) -> list[str]:
     """Describe a job's state and the next step, one sentence per line."""
     lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
+    if row.get("origin", Origin.MESSAGE) != Origin.MESSAGE:
+        lines.append(f"No message started it: it is {row['event_id']}.")
     if row.get("merged"):
         lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")
     if row["waits_for"]:
@@ -121,9 +123,9 @@ def explain_job(row: Row) -> list[str]:
 
 
 def _describe_call(row: Row) -> list[str]:
-    if row["attempts"] == 0:
+    if row["attempts"] == 0 and not row["task_id"]:
         return ["The agent was not called."]
-    if row["attempts"] == row["never_left"]:
+    if 0 < row["attempts"] == row["never_left"]:
         return [f"The agent was unreachable or full on all {row['attempts']} attempts."]
     if row["task_id"]:
         return [f"The agent has it as task {row['task_id']}; it was polled {row['polls']} times."]
@@ -173,6 +175,8 @@ def _describe_ended_job(row: Row) -> list[str]:
     shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
     if shown_as:
         lines.append(f"The result was posted as {shown_as}.")
+    elif row["reason"] == Reason.NOTHING_TO_REPORT:
+        lines.append("The agent had nothing to report, so nothing was posted.")
     elif row["notice_pending"]:
         lines.append("The result is not posted yet; the bridge will retry.")
     else:

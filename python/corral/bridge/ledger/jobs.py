@@ -11,6 +11,7 @@ from corral.bridge.domain import (
     TERMINAL,
     ControlKind,
     ControlState,
+    Origin,
     Reason,
     State,
 )
@@ -71,12 +72,18 @@ class Job:
     canceled_by: str | None = None
     mergeable: bool = False
     plain: bool = False  # answered as in a chat: without quote or placeholder
+    origin: Origin = (
+        Origin.MESSAGE
+    )  # for any other, `event_id` is no event and `sender` may be empty
+    origin_name: str | None = None
+    quiet: bool = False  # it may end without posting
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":
         ended = row.get("reply_pending_at")
         converted = {
             "state": State(row["state"]),
+            "origin": Origin(row.get("origin", Origin.MESSAGE)),
             "intended": row["intended"] and State(row["intended"]),
             "reason": row["reason"] and Reason(row["reason"]),
             "message_id": row["a2a_message_id"],
@@ -90,6 +97,10 @@ class Job:
     def call_open(self) -> bool:
         """Whether the latest attempt was possibly sent."""
         return self.state is State.A2A_PREPARED and self.attempts > self.never_left
+
+    @property
+    def has_event(self) -> bool:
+        return self.origin is Origin.MESSAGE
 
     @property
     def terminal(self) -> bool:

@@ -88,6 +88,9 @@ class LeasedJob:
     async def record_task(self, view: TaskView) -> None:
         await self.change("task_known", view.task_id, view.context_id or None)
 
+    async def adopt_task(self, *, task_timeout_s: float) -> None:
+        await self.change("adopt_task", timedelta(seconds=task_timeout_s))
+
     async def record_poll(self) -> None:
         await self.change("polled")
 

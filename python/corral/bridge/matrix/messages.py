@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from corral.bridge.domain import RETRYABLE, Reason, storable
+from corral.bridge.domain import RETRYABLE, Origin, Reason, storable
 from corral.bridge.matrix import markdown
 from corral.bridge.ports import Artifact, Content, Place
 
@@ -114,6 +114,11 @@ _TEXTS: Final[Mapping[Reason, str]] = {
         "accept the new one."
     ),
     Reason.REPLY_UNREADABLE: "None of your sessions could receive the answer. Please ask again.",
+    Reason.NOBODY_TO_ASK: (
+        "The agent asked for an approval or an answer, but this job has no owner to ask. The "
+        "request was denied and the job was stopped."
+    ),
+    Reason.NOTHING_TO_REPORT: "Nothing to report.",
     Reason.UNDECRYPTABLE: (
         "I could not decrypt this message because its key did not arrive. If it is for me and has "
         "no answer, send it again. If that fails too, let your client send to unverified sessions, "
@@ -126,6 +131,16 @@ NOTICES: Final[Mapping[Reason, str]] = {
 }
 
 
+def locate_job(
+    room_id: str, event_id: str, thread_root: str | None, origin: str, origin_name: str | None
+) -> Place:
+    """Where a job posts. Without an event to reply to, its messages begin with their origin."""
+    if origin == Origin.MESSAGE:
+        return Place(room_id, event_id, thread_root)
+    header = "" if origin == Origin.LATE else f"{origin.capitalize()} {origin_name}:"
+    return Place(room_id, "", thread_root, header=header)
+
+
 def part_id(our_id: str, number: int) -> str:
     """Derive the id of a reply's part. Part 0 has the reply's own id."""
     return our_id if number == 0 else f"{our_id}.{number}"
@@ -135,7 +150,7 @@ class RoomContents:
     """Implements `corral.bridge.ports.Contents`."""
 
     def answer(self, place: Place, text: str, *, failed: bool, our_id: str) -> Sequence[Content]:
-        first, *rest = _shown_parts(text, failed=failed)
+        first, *rest = _shown_parts(text, failed=failed, header=place.header)
         return [
             _notify(_m_notice(first, our_id) | _html(first) | _reply_to(place), place),
             *self._further_parts(place, rest, our_id),
@@ -144,7 +159,7 @@ class RoomContents:
     def edit(
         self, place: Place, primary: str, text: str, *, failed: bool, our_id: str
     ) -> Sequence[Content]:
-        first, *rest = _shown_parts(text, failed=failed)
+        first, *rest = _shown_parts(text, failed=failed, header=place.header)
         return [
             _notify(_edit_content(first, primary, our_id), place),
             *self._further_parts(place, rest, our_id),
@@ -157,7 +172,7 @@ class RoomContents:
         return _notify(_edit_content(_text_of(reason, place), primary, our_id), place)
 
     def placeholder(self, place: Place, *, our_id: str) -> Content:
-        return _m_notice(PLACEHOLDER, our_id) | _reply_to(place)
+        return _m_notice(f"{place.header} {PLACEHOLDER}".lstrip(), our_id) | _reply_to(place)
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
         shown = _only_part(text, room_for=HOW_TO_ANSWER)
@@ -233,12 +248,15 @@ def _m_notice(body: str, our_id: str) -> dict[str, Any]:
 
 
 def _reply_to(place: Place) -> dict[str, Any]:
-    relation: dict[str, Any] = {"m.in_reply_to": {"event_id": place.reply_to}}
+    target = place.reply_to or place.thread_root
+    if not target:
+        return {}
+    relation: dict[str, Any] = {"m.in_reply_to": {"event_id": target}}
     if place.thread_root is not None:
         relation |= {
             "rel_type": "m.thread",
             "event_id": place.thread_root,
-            "is_falling_back": False,
+            "is_falling_back": not place.reply_to,
         }
     return {"m.relates_to": relation}
 
@@ -282,19 +300,21 @@ def _without_room_ping(content: dict[str, Any]) -> dict[str, Any]:
 def _text_of(reason: str, place: Place) -> str:
     if place.canceled_by and reason in (Reason.CANCELED, Reason.TASK_CANCELED):
         by = place.canceled_by if place.canceled_by.startswith("@") else "the operator"
-        return f"{CANCELED_BY} {by}."
-    return NOTICES[Reason(reason) if reason in NOTICES else Reason.RETRIES_EXHAUSTED]
+        return f"{place.header} {CANCELED_BY} {by}.".lstrip()
+    texts = NOTICES if place.reply_to else _TEXTS  # only a message can be retried
+    text = texts[Reason(reason) if reason in texts else Reason.RETRIES_EXHAUSTED]
+    return f"{place.header} {text}".lstrip()
 
 
 # ---- cutting --------------------------------------------------------------------------------
 
 
-def _shown_parts(text: str, *, failed: bool) -> list[str]:
+def _shown_parts(text: str, *, failed: bool, header: str = "") -> list[str]:
     clean = storable(text).strip()
     if failed:
         clean = f"{FAILED}\n\n{clean}" if clean else FAILED
     parts: list[str] = []
-    rest = clean or NOTICES[Reason.ANSWERED]
+    rest = f"{header}\n\n{clean or NOTICES[Reason.ANSWERED]}".lstrip()
     while rest and len(parts) < PARTS_MAX:
         part, rest = _next_part(rest, PART_MAX_BYTES)
         parts += [part] if part else []

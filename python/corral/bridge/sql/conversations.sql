@@ -21,7 +21,7 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
                OR EXISTS (SELECT FROM bridge_delegation_controls AS c
                            WHERE c.job_id = d.job_id AND c.state = 'prepared'),
            1 + (state = 'awaiting_input')::integer, created_at,
-           CASE WHEN state = 'pending'
+           CASE WHEN state = 'pending' AND origin = 'message'
                 THEN extract(epoch FROM statement_timestamp() - created_at)::float8 END
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
@@ -45,7 +45,8 @@ SELECT d.ghost, false FROM bridge_delegation_controls AS c JOIN bridge_delegatio
 SELECT input_generation, reason, coalesce(edit_event_id, primary_event_id) AS reply,
        extract(epoch FROM statement_timestamp() - terminal_at)::float8 AS ended_s
   FROM bridge_delegations
- WHERE coalesce(moved_to, room_id) = $1 AND ghost = $2 AND attempts > 0
+ WHERE coalesce(moved_to, room_id) = $1 AND ghost = $2
+   AND (attempts > 0 OR task_id IS NOT NULL)
    AND ($3::text IS NULL OR $3 IN (thread_root, event_id, primary_event_id, edit_event_id))
  ORDER BY seq DESC LIMIT 1;
 
@@ -58,7 +59,7 @@ SELECT d.job_id, d.ghost, first.room_id,
   FROM bridge_delegations AS d
   JOIN bridge_delegations AS first ON first.job_id = coalesce(d.retry_of, d.job_id)
  WHERE d.sender = $2 AND coalesce(d.moved_to, d.room_id) = $3
-   AND d.reason = ANY ($4::text[]) AND d.ghost = coalesce($5, d.ghost)
+   AND d.origin = 'message' AND d.reason = ANY ($4::text[]) AND d.ghost = coalesce($5, d.ghost)
    AND first.created_at > statement_timestamp() - interval '24 hours'
  ORDER BY EXISTS (SELECT FROM bridge_delegations WHERE job_id = d.retried_by AND event_id = $1) DESC,
           ($6 IN (d.event_id, d.thread_root, d.primary_event_id, d.edit_event_id)) IS TRUE DESC,
@@ -136,7 +137,7 @@ ON CONFLICT DO NOTHING;
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
 SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
  WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL AND NOT plain
-   AND created_at < statement_timestamp() - $1::interval
+   AND origin = 'message' AND created_at < statement_timestamp() - $1::interval
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
  ORDER BY seq
  LIMIT greatest(0, $2 - (SELECT count(*) FROM bridge_room_notices
@@ -167,7 +168,8 @@ SELECT event_id, ghost, sender, room_id, true FROM done
 ON CONFLICT DO NOTHING;
 
 -- name: room_status
-SELECT ghost, sender, state,
+SELECT ghost, state,
+       CASE WHEN origin = 'message' THEN sender ELSE origin || ' ' || origin_name END AS sender,
        extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
   FROM bridge_delegations
  WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = $1 ORDER BY seq;

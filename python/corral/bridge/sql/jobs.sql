@@ -106,6 +106,14 @@ WITH job AS (
 )
 SELECT * FROM job;
 
+-- name: adopt_task
+-- Start to poll the task that the job was admitted with. $4 timeout.
+UPDATE bridge_delegations
+   SET generation = generation + 1, state = 'awaiting_task', task_known_at = statement_timestamp(),
+       deadline_at = statement_timestamp() + $4::interval, failures = 0, faults = 0, error_code = NULL
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'pending'
+RETURNING *;
+
 -- name: polled
 -- A successful poll resets the failure counts.
 UPDATE bridge_delegations
@@ -354,7 +362,8 @@ SELECT * FROM job;
 -- name: add_notice
 -- Queue a room notice ($2) of kind $3 about the job. It changes no job, so it needs no fence.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_to, thread_root)
-SELECT $2, $3, room_id, ghost, sender, event_id, thread_root FROM bridge_delegations WHERE job_id = $1
+SELECT $2, $3, room_id, ghost, sender, CASE WHEN origin = 'message' THEN event_id END, thread_root
+  FROM bridge_delegations WHERE job_id = $1
 ON CONFLICT DO NOTHING;
 
 -- name: conversation

@@ -3,7 +3,7 @@
 -- name: list
 -- $1 states, or NULL for open and unresolved jobs; $2 limit
 SELECT job_id, event_id, state, reason, room_id, ghost, attempts, failures, error_code, resolved_at,
-       lease_owner IS NOT NULL AS leased,
+       origin, origin_name, lease_owner IS NOT NULL AS leased,
        extract(epoch FROM statement_timestamp() - created_at)::float8 AS age_s
   FROM bridge_delegations
  WHERE CASE WHEN $1::text[] IS NULL
@@ -36,7 +36,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        d.notice_pending, d.notice_event_id, d.resolved_at, d.resolved_note, d.resolved_by,
        ARRAY(SELECT event_id FROM bridge_delegations WHERE merged_into = d.job_id
               ORDER BY seq) AS merged,
-       d.canceled_by, d.faults, t.txn_id, t.epoch,
+       d.origin, d.origin_name, d.canceled_by, d.faults, t.txn_id, t.epoch,
        d.lease_expires_at > statement_timestamp() AS lease_valid,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,
        extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s,

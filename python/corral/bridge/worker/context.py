@@ -145,6 +145,8 @@ class JobRun:
         together: Sequence[Change] = (),
     ) -> None:
         """Commit the job's outcome and reply, atomically with the changes in `together`."""
+        if self.job.quiet and reason is Reason.ANSWERED and not artifacts:
+            reason = Reason.NOTHING_TO_REPORT if domain.is_quiet_reply(text) else reason
         await self.lease.store_result(
             reason,
             text=storable(text) or None,

@@ -9,7 +9,7 @@ import contextlib
 import functools
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Final
 
@@ -22,7 +22,7 @@ from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
-from corral.bridge.matrix import portals, resend
+from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
 from corral.bridge.worker import dispatch
 from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
@@ -307,9 +307,8 @@ class Coordinator:
     async def _send_notice(self, row: Any) -> ports.PostResult:
         ghost, room_id = row["ghost"], row["room_id"]
         txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
-        where = ports.Place(
-            room_id, row["event_id"], row["thread_root"], canceled_by=row["canceled_by"]
-        )
+        source = row["event_id"], row["thread_root"], row["origin"], row["origin_name"]
+        where = replace(messages.locate_job(room_id, *source), canceled_by=row["canceled_by"])
         content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
         rooms, homeserver = self._clients.rooms, self._homeserver
         room = await homeserver.directory.get(room_id, homeserver.cache_age_s)

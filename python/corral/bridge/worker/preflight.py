@@ -36,7 +36,8 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     # An upgrade mutes the old room, but the reply goes to the new one.
     if not await may_speak(run, room, job.ghost) and not (await _read_room(run, 0.0)).successor:
         return Reason.GHOST_MUTED
-    homeserver.activity.read(job.ghost, job.room_id, job.event_id)
+    if job.has_event:
+        homeserver.activity.read(job.ghost, job.room_id, job.event_id)
     return await load_attachments(run, job.attachments)
 
 

@@ -15,7 +15,7 @@ RETRY_MAX_S: Final = 10.0
 async def check_asker(run: JobRun, *, wait: bool) -> Reader:
     """With `wait`, release the job while the asker is signed out, up to the configured time."""
     job, homeserver = run.job, run.homeserver
-    if not homeserver.rules.encryption or not (wait or job.placeholder):
+    if not (homeserver.rules.encryption and job.sender) or not (wait or job.placeholder):
         return Reader.READY
     clocks = await run.lease.read_clocks()
 

@@ -45,7 +45,7 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
     if run.job.reason is error.reason:  # the notice itself is undeliverable
         return
     job = run.job
-    if job.reason is Reason.GHOST_MUTED:  # nobody may write, but reactions may be allowed
+    if job.reason is Reason.GHOST_MUTED and job.has_event:  # reactions may still be allowed
         relation = {"rel_type": "m.annotation", "event_id": job.event_id, "key": MUTED_SIGN}
         reaction = event_txn_id(run, Stage.NOTICE), "m.reaction", {"m.relates_to": relation}
         await request_once(run, lambda: run.rooms.send(job.ghost, job.room_id, *reaction))
@@ -64,6 +64,8 @@ async def _post_failure_notice(run: JobRun, error: Undeliverable) -> None:
 
 
 async def _post_result(run: JobRun) -> None:
+    if run.job.reason is Reason.NOTHING_TO_REPORT and not run.job.placeholder:
+        return
     if run.job.placeholder and run.job.primary_event_id is None:
         # The placeholder was possibly sent. Resending returns its event id, or creates it.
         await controls.post_placeholder(run)
@@ -115,8 +117,8 @@ def _first_txn_id(run: JobRun) -> str:
 def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
     """Notify the asker if the reply took long enough for them to have looked away."""
     job, contents, txn_id = run.job, run.contents, _first_txn_id(run)
-    slow = job.placeholder or job.took_s >= NOTIFY_AFTER_S
-    where = dataclasses.replace(reply_place(run), notify=job.sender if slow else None)
+    away = job.placeholder or job.took_s >= NOTIFY_AFTER_S or not job.has_event
+    where = dataclasses.replace(reply_place(run), notify=(away and job.sender) or None)
     edited = job.primary_event_id if job.placeholder and edit else None
     _, reason = intended_outcome(job)
     if reason in REASONS_WITH_TEXT and (job.result or reason is Reason.ANSWERED):

@@ -1,6 +1,7 @@
 """Send one Matrix event of a job under its transaction id, and handle each kind of failure."""
 
 import asyncio
+import dataclasses
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import Final, NamedTuple, TypeVar
@@ -43,7 +44,10 @@ class _Target(NamedTuple):
 
 def reply_place(run: JobRun) -> ports.Place:
     job = run.job
-    return ports.Place(job.room_id, job.event_id, job.thread_root, canceled_by=job.canceled_by)
+    place = messages.locate_job(
+        job.room_id, job.event_id, job.thread_root, job.origin, job.origin_name
+    )
+    return dataclasses.replace(place, canceled_by=job.canceled_by)
 
 
 def event_txn_id(run: JobRun, stage: Stage, slot: int = 0) -> str:
@@ -128,7 +132,8 @@ async def _locate_target(
         event = await homeserver.client.event(ghost, room_id, related) if related else None
         if as_dict(event).get("room_id") != room_id:  # some servers return another room's event
             content = messages.standalone(content)
-    if room.bridged and not optional and content.get("body") != messages.PLACEHOLDER:
+    placeholder = f"{reply_place(run).header} {messages.PLACEHOLDER}".lstrip()
+    if room.bridged and not optional and content.get("body") != placeholder:
         content = portals.adapt_content(
             content, job.thread_root if room_id == job.room_id else None
         )

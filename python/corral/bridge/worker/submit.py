@@ -13,7 +13,7 @@ from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.worker import blocking, merge, preflight
-from corral.bridge.worker.context import JobRun, Released, pack_artifacts
+from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
 from corral.core import a2a
 from corral.core.crashpoints import crashpoint
 
@@ -51,7 +51,16 @@ async def _attempt_call(run: JobRun) -> None:
     if refusal := await preflight.check_job(run, clocks.since_created_s):
         await run.commit_result(refusal)
         return
-    card = await _fetch_card(run, clocks.since_created_s)
+    if job.task_id is not None:
+        await run.lease.adopt_task(task_timeout_s=policy.task_timeout_s)
+        crashpoint(crashpoints.TASK)
+    else:
+        await _call_agent(run, policy, clocks.since_created_s)
+
+
+async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None:
+    job = run.job
+    card = await _fetch_card(run, waited_s)
     if card is None:
         return
     if refusal := await merge.merge_waiting(run):
@@ -161,9 +170,11 @@ async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> 
     """Commit the task's question, with `note` appended, and wait for input."""
     controls = await run.lease.read_controls()
     # The answer needs a slot too.
-    if not domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits):
-        reason, context_id = Reason.CONTROLS_EXHAUSTED, view.context_id or None
-        await abandon_task(run, reason, context_id=context_id, task_id=view.task_id)
+    fits = domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits)
+    # Without an owner the task is cancelled: "no" is not a safe answer to every question.
+    if not (fits and run.job.sender):
+        reason = Reason.CONTROLS_EXHAUSTED if run.job.sender else Reason.NOBODY_TO_ASK
+        await abandon_task(run, reason, context_id=view.context_id or None, task_id=view.task_id)
         return
     files = content.question_files(view)
     await run.lease.await_input(

@@ -1,0 +1,125 @@
+"""Admit jobs that no Matrix event started, inside the caller's transaction.
+
+They share the queue limits, the deduplication keys and the worker with messages.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from corral.bridge import ids
+from corral.bridge.domain import Limits, Origin, Queue, Reason, storable
+from corral.core import logs
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/unprompted.sql")
+
+_log = logs.get("bridge.audit")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UnpromptedJob:
+    """A job to admit. `origin`, `name` and `key` identify it permanently, and hold no content."""
+
+    origin: Origin
+    name: str  # of the schedule, the webhook, or the agent that has late output
+    key: str  # the due instant, delivery id or task id
+    room_id: str
+    ghost: str
+    prompt: str = ""
+    owner: str | None = None  # gets notifications and questions; without one, a question is denied
+    thread_root: str | None = None
+    context_key: str | None = None  # None: the room's conversation
+    isolated: bool = False  # it has a conversation of its own, which is dropped afterwards
+    task_id: str | None = None  # the agent already has this task, so the job only polls
+    context_id: str | None = None
+    plain: bool = False  # answered as in a direct chat, without a placeholder
+    quiet: bool = False  # a reply that is empty or `domain.QUIET_REPLY` is not posted
+    denial: Reason | None = None  # it does not run, and the room gets this notice
+
+    @property
+    def identity(self) -> str:
+        """Stored in place of an event id."""
+        return f"{self.origin}:{self.name}:{self.key}"
+
+    @property
+    def job_id(self) -> str:
+        return ids.job(self.identity, self.ghost)
+
+    @property
+    def seen_key(self) -> bytes:
+        """It omits the agent, so that a changed configuration repeats nothing."""
+        return ids.mention_key(self.identity, "")
+
+
+@dataclass(frozen=True, slots=True)
+class Verdict:
+    """The result for one job. It runs if it is `stored` and has no `refusal`."""
+
+    job: UnpromptedJob
+    stored: bool
+    refusal: Reason | None = None
+
+    @property
+    def duplicate(self) -> bool:
+        return not self.stored and self.refusal is None
+
+
+async def lock_intake(connection: Any) -> None:
+    """Take the admission lock. A caller that locks other rows before `admit` calls this first."""
+    await connection.execute(SQL["lock_intake"])
+
+
+async def admit(
+    connection: Any, jobs: Sequence[UnpromptedJob], limits: Limits, *, post_refusals: bool = False
+) -> list[Verdict]:
+    """Admit the jobs in order. Call `log_verdicts` after the commit.
+
+    A job that does not fit leaves no trace and can be offered again. With `post_refusals`, it is
+    stored as denied instead, and the room gets a notice.
+    """
+    if not connection.is_in_transaction():
+        raise ValueError("admit needs an open transaction")
+    await lock_intake(connection)
+    keys = [job.seen_key for job in jobs]
+    load = await connection.fetchrow(SQL["read_load"], keys, [job.room_id for job in jobs])
+    queue, seen = Queue(limits, Counter(load["rooms"]), load["total"]), set(load["seen"])
+    verdicts = []
+    for job, key in zip(jobs, keys, strict=True):
+        if key in seen:
+            verdicts.append(Verdict(job, stored=False))
+            continue
+        refusal = job.denial or queue.admit(job.room_id)
+        stored = refusal is None or job.denial is not None or post_refusals
+        if stored:
+            seen.add(key)
+        verdicts.append(Verdict(job, stored, refusal))
+    if rows := [_build_row(verdict) for verdict in verdicts if verdict.stored]:
+        await connection.execute(SQL["insert"], *zip(*rows, strict=True))
+    return verdicts
+
+
+def _build_row(verdict: Verdict) -> tuple[Any, ...]:
+    job, context_key = verdict.job, verdict.job.context_key
+    job_id = job.job_id
+    # An existing task may belong to a context that `!new` has ended. It must not bring that back.
+    if job.isolated or job.task_id:
+        context_key = f"{context_key or job.room_id}\n{job_id}"
+    return (
+        job.seen_key, job_id, job.identity, job.origin.value, job.name, job.room_id, job.ghost,
+        job.owner or "", job.thread_root, storable(job.prompt), ids.message(job_id), context_key,
+        job.task_id, job.context_id, job.plain, job.quiet, verdict.refusal,
+    )  # fmt: skip
+
+
+def log_verdicts(verdicts: Iterable[Verdict]) -> None:
+    """Write the audit records of the stored jobs."""
+    for verdict in verdicts:
+        job, refusal = verdict.job, verdict.refusal
+        if verdict.stored:
+            _log.info(
+                "denied" if refusal else "admitted", job_id=job.job_id, event_id=job.identity,
+                room_id=job.room_id, agent=job.ghost, by=job.owner or "", origin=job.origin.value,
+                **({"reason": refusal.value} if refusal else {}),
+            )  # fmt: skip
