@@ -44,10 +44,11 @@ class Trials:
 
 
 @pytest.fixture(scope="session")
-def trials(request: pytest.FixtureRequest) -> Iterator[Trials]:
+def trials(request: pytest.FixtureRequest, worker_id: str) -> Iterator[Trials]:
+    """An xdist worker collects every test but runs only some, so it starts no trial ahead."""
     params = [
         item.callspec.params.get("trial")
-        for item in request.session.items
+        for item in (request.session.items if worker_id == "master" else ())
         if isinstance(item, pytest.Function) and hasattr(item, "callspec")
     ]
     wanted = [trial for trial in params if isinstance(trial, Trial)]
