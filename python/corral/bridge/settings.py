@@ -398,8 +398,8 @@ class BridgeSettings(ServiceSettings):
         return RoomRules(
             self.message_age_max_s,
             self.attachment_max_bytes,
-            AllowList(tuple(one.lower() for one in self.attachment_types)),
-            frozenset(key for key, one in self.agents.items() if one.context == "thread"),
+            AllowList(tuple(pattern.lower() for pattern in self.attachment_types)),
+            frozenset(key for key, pattern in self.agents.items() if pattern.context == "thread"),
             self.welcome,
             plain_direct_chats=self.plain_direct_chats,
             encryption=self.encryption,

@@ -199,8 +199,10 @@ def check_config(output: Output, file: Path) -> int:
             {"path": w.check, "message": w.text, "hint": w.hint} for w in warnings
         ]
     output.show(fields, f"ok: agent {sources.agent}, sources {', '.join(names)}")
-    for one in () if output.as_json else warnings:
-        click.echo(printable(f"warning: {one.check}: {one.text} ({one.hint})"), err=True)
+    for warning in () if output.as_json else warnings:
+        click.echo(
+            printable(f"warning: {warning.check}: {warning.text} ({warning.hint})"), err=True
+        )
     return 0
 
 
@@ -225,8 +227,8 @@ def status(output: Output, agent: str | None) -> int:
     settings = settings_of_host()
     names = [agent] if agent else settings.agents()
     reports = [report.collect_status(settings, name) for name in names]
-    healthy = bool(reports) and all(one["healthy"] for one in reports)
-    text = "\n\n".join(tables.agent_status(one) for one in reports)
+    healthy = bool(reports) and all(agent_report["healthy"] for agent_report in reports)
+    text = "\n\n".join(tables.agent_status(agent_report) for agent_report in reports)
     output.show(
         {"healthy": healthy, "agents": reports}, text or f"no agents in {settings.config_dir}"
     )

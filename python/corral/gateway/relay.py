@@ -171,7 +171,9 @@ class Relay:
                 raise
             await self._make_group(client)
             return []
-        streams = reply.values() if isinstance(reply, dict) else [one for _, one in reply or ()]
+        streams = (
+            reply.values() if isinstance(reply, dict) else [stream for _, stream in reply or ()]
+        )
         return [
             (outbox_id, fields or {})  # an entry that was deleted has no fields
             for entries in streams

@@ -99,9 +99,9 @@ class Server:
         return web.Response(status=204)
 
     async def _readiness(self, _request: web.Request) -> web.StreamResponse:
-        trouble = dict(self._trouble())
+        problems = dict(self._trouble())
         return web.json_response(
-            {"ready": not trouble, "trouble": trouble}, status=503 if trouble else 200
+            {"ready": not problems, "trouble": problems}, status=503 if problems else 200
         )
 
     async def _card(self, request: web.Request) -> web.StreamResponse:

@@ -271,18 +271,20 @@ async def _run(
 
 
 def _check_evidence(
-    settings: Settings, found: RunEvidence, supervisors: Sequence[Supervisor]
+    settings: Settings, evidence: RunEvidence, supervisors: Sequence[Supervisor]
 ) -> Reports:
-    inbound, wakes = reconcile(found.inbound), check_wakes(found.wakes)
-    mentions = None if found.mentions is None else mentions_model.check_mentions(found.mentions)
+    inbound, wakes = reconcile(evidence.inbound), check_wakes(evidence.wakes)
+    mentions = (
+        None if evidence.mentions is None else mentions_model.check_mentions(evidence.mentions)
+    )
     table = [*rows(inbound.summary), *wakes.summary.rows()]
     violations = [*inbound.violations, *wakes.violations]
-    messages, hops = html_data.messages(found.inbound), html_data.hops(found.inbound)
-    if found.mentions is not None and mentions is not None:
+    messages, hops = html_data.messages(evidence.inbound), html_data.hops(evidence.inbound)
+    if evidence.mentions is not None and mentions is not None:
         table = [*mentions.summary.rows(), *table]
         violations += mentions.violations
-        messages = [*mentions_model.messages(found.mentions), *messages]
-        hops = [*mentions_model.hops(found.mentions), *hops]
+        messages = [*mentions_model.messages(evidence.mentions), *messages]
+        hops = [*mentions_model.hops(evidence.mentions), *hops]
     page = Page(
         title=f"Corral's demo, seed {settings.seed}",
         ok=not violations,

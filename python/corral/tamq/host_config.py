@@ -34,8 +34,8 @@ def settings_file(user: str | None) -> Path | None:
     """Return the user's system-wide settings file, if it exists."""
     if not user or "/" in user or user.startswith("."):
         return None
-    found = FOLDER / user / "settings.json"
-    return found if found.is_file() else None
+    path = FOLDER / user / "settings.json"
+    return path if path.is_file() else None
 
 
 def socket_of(user: str | None) -> Path | None:

@@ -97,8 +97,8 @@ def doctor(context: click.Context, output: Output) -> int:
     from corral.tamq.cli import doctor as checks
 
     results = checks.run(Target.of(context))
-    lines = [f"{MARKS[one['level']]} {one['check']}: {one['text']}" for one in results]
-    healthy = all(one["ok"] for one in results)
+    lines = [f"{MARKS[result['level']]} {result['check']}: {result['text']}" for result in results]
+    healthy = all(result["ok"] for result in results)
     output.show({"healthy": healthy, "checks": results}, "\n".join(lines))
     return 0 if healthy else 1
 

@@ -260,7 +260,7 @@ async def _applied(
 
 
 def _oldest(text: str) -> int:
-    found = _OLDEST.match(text)
-    if found is None:
+    match = _OLDEST.match(text)
+    if match is None:
         raise ValueError("a migration of the bridge begins with '-- oldest: N'")
-    return int(found[1])
+    return int(match[1])

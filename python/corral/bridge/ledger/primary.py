@@ -55,21 +55,21 @@ def hosts_of(dsn: str) -> list[tuple[str, int]]:
     if "," not in listed:
         return []
     hosts, ports = listed.split(","), parameters.get("port", "").split(",")
-    found = []
+    targets = []
     try:
         for item, default in zip(hosts, ports if ports[1:] else ports * len(hosts), strict=True):
             host, colon, port = item.strip().rpartition(":")
             if not colon or item.startswith("/") or item.endswith("]"):
                 host, port = item.strip(), default
-            found.append((unquote(host).strip("[]"), int(port or PORT)))
+            targets.append((unquote(host).strip("[]"), int(port or PORT)))
     except ValueError:
-        found = []
-    if not found or not all(host and 0 < port < 65536 for host, port in found):
+        targets = []
+    if not targets or not all(host and 0 < port < 65536 for host, port in targets):
         raise ConfigError(
             "database: the list of hosts and ports is invalid",
             hint="write postgresql://user@host:port,host:port/name",
         )
-    return found
+    return targets
 
 
 async def connect_primary(dsn: str, **options: Any) -> Any:

@@ -89,12 +89,12 @@ def turn_argument(command: CommandT) -> CommandT:
 def _complete_turn(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
     request = {"op": "turns", "source": None, "state": None}
     try:
-        found = request_daemon(str(context.params.get("agent")), request, COMPLETION_TIMEOUT_S)[
+        turns = request_daemon(str(context.params.get("agent")), request, COMPLETION_TIMEOUT_S)[
             "turns"
         ]
     except CorralError:
         return []
-    names = [str(turn["turn_id"]) for turn in found]
+    names = [str(turn["turn_id"]) for turn in turns]
     return [CompletionItem(name) for name in names if name.startswith(start)]
 
 

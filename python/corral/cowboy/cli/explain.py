@@ -107,14 +107,14 @@ def _body(content: str | None, case: "Case") -> bytes | None:
 
     limit = case.source.content_limit_bytes
     if content == "-":
-        found = sys.stdin.buffer.read(limit + 1)
+        data = sys.stdin.buffer.read(limit + 1)
     elif content is None:
         return None
     else:
-        found = os.fsencode(content)
-    if not found.strip() or len(found) > limit:
+        data = os.fsencode(content)
+    if not data.strip() or len(data) > limit:
         raise UsageError(f"the content must have 1 to {limit} bytes")
-    return found
+    return data
 
 
 def _send(case: "Case", again: Any) -> str:

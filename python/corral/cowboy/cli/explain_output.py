@@ -125,7 +125,7 @@ def _outbox_lines(case: Case) -> str:
 
 
 def _content_lines(case: Case) -> str | None:
-    for found in (case.evidence.fields, case.evidence.dead):
-        if found and b"content" in found:
-            return found[b"content"].decode(errors="backslashreplace")
+    for fields in (case.evidence.fields, case.evidence.dead):
+        if fields and b"content" in fields:
+            return fields[b"content"].decode(errors="backslashreplace")
     return None

@@ -45,8 +45,8 @@ def turns_list(
     answer = request_daemon(
         agent, {"op": "turns", "source": source, "state": state}, COMMAND_TIMEOUT_S
     )
-    found = answer.get("turns", [])
-    shown, more = found[:limit], len(found[limit:]) + answer.get("more", 0)
+    listed = answer.get("turns", [])
+    shown, more = listed[:limit], len(listed[limit:]) + answer.get("more", 0)
     text = tables.turns(shown, wall_ms())
     output.show({"turns": shown, "more": more}, f"{text}\n{more} more" if more else text)
 
@@ -66,8 +66,8 @@ def turns_show(output: Output, agent: str, turn_id: str) -> None:
     from corral.cowboy.cli import tables
 
     request = {"op": "turn", "turn_id": turn_id_of(agent, turn_id)}
-    found = request_daemon(agent, request, COMMAND_TIMEOUT_S).get("turn", {})
-    output.show(found, tables.fields(found))
+    turn = request_daemon(agent, request, COMMAND_TIMEOUT_S).get("turn", {})
+    output.show(turn, tables.fields(turn))
 
 
 def _decision(op: str, done: str, what: str) -> None:

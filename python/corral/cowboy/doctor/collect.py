@@ -194,7 +194,7 @@ async def _read_stream(wire: Wire, source: SourceConfig) -> tuple[StreamFacts, M
         else bool(group),
         has_stream=isinstance(groups, list),
         consumers=_parse_consumers(consumers),
-        newest_id=max((one for one in newest if one), key=_sort_key, default=None),
+        newest_id=max((entry_id for entry_id in newest if entry_id), key=_sort_key, default=None),
         ledger_uuid=_decode(mark.get("uuid")),
         ledger_sequence=int(mark["sequence"]) if "sequence" in mark else None,
         skipped=None,
@@ -242,7 +242,9 @@ def _with_skipped(
             passed = asyncio.run(_read_passed_entries(endpoint, sources[name], taken, delivered))
             adopted_ms = _adopted_ms(daemon, name)
             entries = [
-                one for one in passed if one not in pending and _entry_time_ms(one) >= adopted_ms
+                entry
+                for entry in passed
+                if entry not in pending and _entry_time_ms(entry) >= adopted_ms
             ]
             request = {"op": "unknown", "source": name, "entries": entries}
             answer = ask(settings.control_socket(agent), request, ASK_TIMEOUT_S)

@@ -219,7 +219,8 @@ def _egress_targets(settings: CowboySettings) -> list[tuple[str, str, int]]:
         return []
     rules_matched = _EGRESS.finditer(rules)
     return [
-        (one["address"].split("/")[0], one["protocol"], int(one["port"])) for one in rules_matched
+        (rule["address"].split("/")[0], rule["protocol"], int(rule["port"]))
+        for rule in rules_matched
     ]
 
 

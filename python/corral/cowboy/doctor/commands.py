@@ -35,8 +35,8 @@ def check(sources: Mapping[str, SourceConfig], search_path: str | None) -> Itera
 
 
 def _program_problem(program: str, path: str | None) -> tuple[str, str] | None:
-    if found := shutil.which(program, path=path or DEFAULT_PATH):
-        return interpreter_problem(found)
+    if resolved := shutil.which(program, path=path or DEFAULT_PATH):
+        return interpreter_problem(resolved)
     first = (program.split() or [""])[0]
     if "=" in first and not first.startswith("/"):
         return "it starts with a variable assignment", "move the variable to runner.environment"

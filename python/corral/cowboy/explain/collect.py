@@ -63,11 +63,11 @@ def cases_of(settings: CowboySettings, agent: str, name: str, source: str | None
         outbox_id = (known.turn or {}).get("outbox_id")
         seen = _collect_evidence(endpoint, refused, sources[each], entry, outbox_id)
         cases.append(Case(sources[each], entry, known, seen))
-    found = [case for case in cases if case.found]
-    if not found and classify_id(name) == "entry":
+    known_cases = [case for case in cases if case.found]
+    if not known_cases and classify_id(name) == "entry":
         turns = _turns_of_answer(settings, agent, name, source)
-        found = [case for turn in turns for case in cases_of(settings, agent, turn, source)]
-    return found or cases
+        known_cases = [case for turn in turns for case in cases_of(settings, agent, turn, source)]
+    return known_cases or cases
 
 
 def _turns_of_answer(
@@ -105,7 +105,7 @@ def _query_daemon(
 ) -> _DaemonResponse:
     socket = settings.control_socket(agent)
     try:
-        found = ask(socket, {"op": "find", "id": name, "source": source}, ASK_TIMEOUT_S)
+        matches = ask(socket, {"op": "find", "id": name, "source": source}, ASK_TIMEOUT_S)
         status = ask(socket, {"op": "status"}, ASK_TIMEOUT_S)
     except RemoteError as error:
         if error.code == UsageError.code:
@@ -115,7 +115,7 @@ def _query_daemon(
         return _DaemonResponse(error.message, {}, {})
     return _DaemonResponse(
         "",
-        {part["source"]: part for part in found["sources"]},
+        {part["source"]: part for part in matches["sources"]},
         {part["source"]: part["reason"] for part in status["sources"] if part["reason"]},
     )
 

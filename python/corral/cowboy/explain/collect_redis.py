@@ -22,7 +22,7 @@ async def gather(
     `outbox_id` is the reply's id in the ledger. It is found even beyond the search limit.
     """
     stream = source.stream
-    found, info, groups, pending, outbox_groups, outbox = await wire.pipeline(
+    entries, info, groups, pending, outbox_groups, outbox = await wire.pipeline(
         [
             ("XRANGE", stream, entry, entry),
             ("XINFO", "STREAM", stream),
@@ -32,7 +32,7 @@ async def gather(
             ("XINFO", "STREAM", source.outbox),
         ]
     )
-    replies = (found, info, groups, pending, outbox_groups, outbox)
+    replies = (entries, info, groups, pending, outbox_groups, outbox)
     faults = [r for r in replies if isinstance(r, RedisFault) and not is_absence(r)]
     readers = groups_of(outbox_groups)
     reader = readers.get(OUTBOX_GROUP)
@@ -42,10 +42,12 @@ async def gather(
         if found_there := _fields(page):
             answers.append(await _read_outbox_entry(wire, source, outbox_id, found_there, reader))
     dead_id, dead = await _dead_letter(wire, source, entry)
-    fields = _fields(found)
+    fields = _fields(entries)
     group = groups_of(groups).get(GROUP)
     seen = Seen(
-        present=None if isinstance(found, RedisFault) and not is_absence(found) else bool(fields),
+        present=None
+        if isinstance(entries, RedisFault) and not is_absence(entries)
+        else bool(fields),
         last_id=_text(pairs_of(info).get("last-generated-id")),
         last_delivered=_text(group.get("last-delivered-id")) if group else None,
         pending=_parse_pending(pending),

@@ -49,11 +49,11 @@ def explain(entry: str, seen: Seen, known: Known, reclaim_idle_ms: int) -> Expla
     """The conclusion about one entry id."""
     if known.why_not:
         return _explain_from_redis(entry, seen, known, reclaim_idle_ms)
-    told = _explain_from_ledger(entry, seen, known, reclaim_idle_ms)
+    explanation = _explain_from_ledger(entry, seen, known, reclaim_idle_ms)
     if known.verified:
-        return told
-    doubt = f"{told.uncertain}, and whether this is the right ledger ({known.unhealthy})"
-    return replace(told, uncertain=doubt, todo=_WHOSE)
+        return explanation
+    doubt = f"{explanation.uncertain}, and whether this is the right ledger ({known.unhealthy})"
+    return replace(explanation, uncertain=doubt, todo=_WHOSE)
 
 
 _WHOSE: Final = "first check which ledger owns the stream: 'cowboy doctor'"
@@ -203,11 +203,11 @@ _WORDS: Final[Mapping[str, str]] = {
 def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     outcome = str(turn["outcome"])
     queued = _newest_reply(turn, seen)
-    told = _describe_reply(queued, turn)
+    description = _describe_reply(queued, turn)
     if outcome in _ANSWERED:
         return Explanation(
             "answered",
-            f"the agent replied ({outcome}){told}",
+            f"the agent replied ({outcome}){description}",
             "whether it reached the sender" if queued is None
             or queued.delivery is not Delivery.UNREAD else "when it will be read",
             _follow_up_hint(queued),
@@ -217,7 +217,7 @@ def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     if outcome not in _MAY_HAVE_ACTED:
         return Explanation(
             outcome,
-            f"{words}{told}{dead}",
+            f"{words}{description}{dead}",
             NOTHING if outcome == "empty" else "whether its sender has seen the notice",
             _AFTERWARDS.get(outcome, "ask its sender to correct the message"),
         )
@@ -226,7 +226,7 @@ def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     )
     return Explanation(
         verdict,
-        f"{words}{told}{dead}",
+        f"{words}{description}{dead}",
         "the side effects of its run" if turn["starts"] else "nothing: it never ran",
         "check for side effects; if there are none, retry with 'cowboy resubmit'",
         SIDE_EFFECTS if turn["starts"] else (),

@@ -51,8 +51,8 @@ def configured_namespace(settings: CowboySettings) -> str | None:
     if settings.redis_netns is not None:
         return settings.redis_netns
     try:
-        found: Any = files.read_config(settings.config_dir / "namespace.json")
-        return str(found["name"])
+        config: Any = files.read_config(settings.config_dir / "namespace.json")
+        return str(config["name"])
     except (ConfigError, KeyError):
         return None
 
@@ -70,20 +70,20 @@ def with_operator_env(settings: CowboySettings) -> CowboySettings:
             f"{settings.operator_env} {error.problem}",
             hint="run this as root, or set COWBOY_REDIS_URL and a credential",
         ) from None
-    found = parse_env(text)
-    if "REDIS_URL" not in found:
+    variables = parse_env(text)
+    if "REDIS_URL" not in variables:
         raise ConfigError(f"operator_env: {settings.operator_env} does not set REDIS_URL")
-    url, username, password = split_url(found["REDIS_URL"])
+    url, username, password = split_url(variables["REDIS_URL"])
     shared: dict[str, Any] = {}
     for key in (*RedisSettings.model_fields, "redis_metrics_password"):
-        exported = found.get(f"COWBOY_{key.upper()}") or None
+        exported = variables.get(f"COWBOY_{key.upper()}") or None
         shared[key] = getattr(settings, key) if key in settings.model_fields_set else exported
     return load(
         CowboySettings,
         redis_url=url,
         redis_username=settings.redis_username or username,
-        redis_password=settings.redis_password or found.get("REDISCLI_AUTH") or password,
-        redis_netns=settings.redis_netns or found.get("COWBOY_REDIS_NETNS"),
+        redis_password=settings.redis_password or variables.get("REDISCLI_AUTH") or password,
+        redis_netns=settings.redis_netns or variables.get("COWBOY_REDIS_NETNS"),
         config_dir=settings.config_dir,
         **shared,
     )

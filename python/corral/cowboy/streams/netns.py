@@ -19,8 +19,8 @@ class NamespaceError(UnavailableError):
 
 def identity_of(path: Path) -> tuple[int, int]:
     """Return the device and inode that identify a namespace. Raises OSError."""
-    found = path.stat()
-    return found.st_dev, found.st_ino
+    status = path.stat()
+    return status.st_dev, status.st_ino
 
 
 def of_process(pid: int) -> tuple[int, int]:

@@ -45,7 +45,9 @@ NOTHING: Final = "corral-gateway-doctor"  # a hash field that does not exist
 
 async def diagnose(settings: GatewaySettings) -> list[Finding]:
     """Run every check."""
-    findings = [check_secret(one) for one in await asyncio.to_thread(collect_secrets, settings)]
+    findings = [
+        check_secret(secret) for secret in await asyncio.to_thread(collect_secrets, settings)
+    ]
     findings += check_tasks(await collect_tasks(settings), settings.limits)
     findings += check_service(await collect_service(settings))
     for agent in settings.agents:
@@ -77,14 +79,14 @@ def collect_secrets(settings: GatewaySettings) -> list[SecretFacts]:
     return facts
 
 
-def _stat_secret(check: str, path: Path, trouble: str) -> SecretFacts:
+def _stat_secret(check: str, path: Path, problem: str) -> SecretFacts:
     try:
         mode = path.stat().st_mode & 0o777
     except FileNotFoundError:
         return SecretFacts(check, str(path), missing=True)
     except OSError as error:
         return SecretFacts(check, str(path), trouble=f"{path}: {error.strerror}")
-    return SecretFacts(check, str(path), mode, trouble=trouble)
+    return SecretFacts(check, str(path), mode, trouble=problem)
 
 
 # ---- tasks ----------------------------------------------------------------------------------

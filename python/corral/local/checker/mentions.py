@@ -239,7 +239,7 @@ def _check_turns_terminal(case: Case) -> Iterator[Violation]:
 def _check_order(case: Case) -> Iterator[Violation]:
     """Within a room, each agent starts its turns in the order of the mentions."""
     rooms: dict[tuple[str, str], list[tuple[Mention, float]]] = defaultdict(list)
-    for asked in sorted(case.evidence.asked, key=lambda one: one.place):
+    for asked in sorted(case.evidence.asked, key=lambda mention: mention.place):
         answer = case.answer(asked)
         if answer is not None and case.starts[answer[1]]:
             first_ms = min(case.starts[answer[1]])

@@ -67,7 +67,7 @@ def plan(rng: random.Random) -> tuple[list[Planned], list[float]]:
             at_s = rng.uniform(0.5, SENDING_S) if number else 0.0
             body = BODIES[number % len(BODIES)].format(rng.randrange(100, 1_000))
             planned.append(Planned(at_s, repo, f"{repo}-{number}", body))
-    planned.sort(key=lambda one: one.at_s)
+    planned.sort(key=lambda step: step.at_s)
     return planned, [rng.uniform(*between) for between in KILLS_S]
 
 

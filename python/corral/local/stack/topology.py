@@ -170,10 +170,10 @@ class Topology:
     def acl(self) -> list[str]:
         """The lines of the ACL file, every placeholder replaced by its secret's SHA-256."""
 
-        def digest(found: re.Match[str]) -> str:
-            if found[1] not in self._secrets:
-                raise ConfigError(f"redis.acl: unknown credential {found[1]}")
-            return hashlib.sha256(self._secrets[found[1]].encode()).hexdigest()
+        def digest(match: re.Match[str]) -> str:
+            if match[1] not in self._secrets:
+                raise ConfigError(f"redis.acl: unknown credential {match[1]}")
+            return hashlib.sha256(self._secrets[match[1]].encode()).hexdigest()
 
         return [PLACEHOLDER.sub(digest, line) for line in self.rendered["redis"]["acl"]]
 

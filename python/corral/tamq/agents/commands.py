@@ -13,8 +13,8 @@ def command(program: str) -> list[str]:
     PATH comes first: on NixOS it gives a path that survives an upgrade.
     """
     beside_us = str(Path(sys.argv[0]).absolute().parent)
-    if found := shutil.which(program) or shutil.which(program, path=beside_us):
-        return [str(Path(found).absolute())]
+    if resolved := shutil.which(program) or shutil.which(program, path=beside_us):
+        return [str(Path(resolved).absolute())]
     source = Path(corral.__file__).parents[1]
     return ["env", f"PYTHONPATH={source}", sys.executable, "-P", "-m", f"corral.{program}.main"]
 

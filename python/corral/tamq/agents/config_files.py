@@ -92,7 +92,9 @@ def _merge(theirs: Any, ours: Any, key: str) -> object:
     if isinstance(ours, list) and isinstance(theirs, list):
         return theirs + [our for our in ours if our not in theirs]
     if isinstance(ours, dict) and isinstance(theirs, dict):
-        return theirs | {name: _merge(theirs.get(name), one, name) for name, one in ours.items()}
+        return theirs | {
+            name: _merge(theirs.get(name), value, name) for name, value in ours.items()
+        }
     raise ValueError(f"{key} is not {'a list' if isinstance(ours, list) else 'an object'}")
 
 

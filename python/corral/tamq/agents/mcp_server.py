@@ -131,7 +131,7 @@ def _call(client: Client, name: str, arguments: dict[str, Any]) -> object:
             return _summary(_send(client, arguments))
         case "history":
             page = client.request({**arguments, "op": "history"})
-            return page | {"messages": [_summary(one) for one in page["messages"]]}
+            return page | {"messages": [_summary(message) for message in page["messages"]]}
     raise UsageError(f"unknown tool {name!r}", hint=f"use {', '.join(tool.name for tool in TOOLS)}")
 
 

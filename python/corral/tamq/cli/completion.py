@@ -49,9 +49,9 @@ def endpoints(context: click.Context, _: click.Parameter, start: str) -> list[Co
     """Ids of live sessions."""
     sessions = _request(context, {"op": "endpoints"}).get("endpoints", [])
     return [
-        CompletionItem(one["endpoint_id"], help=",".join(one["repos"]))
-        for one in sessions
-        if one["endpoint_id"].startswith(start)
+        CompletionItem(session["endpoint_id"], help=",".join(session["repos"]))
+        for session in sessions
+        if session["endpoint_id"].startswith(start)
     ]
 
 
@@ -61,7 +61,7 @@ def messages(state: str | None = None) -> Complete:
     def complete(context: click.Context, _: click.Parameter, start: str) -> list[CompletionItem]:
         page = {"op": "history", "state": state, "limit": PAGE_DEFAULT}
         receipts = _request(context, page).get("messages", [])
-        return _matching_items((str(one["message_id"]) for one in receipts), start)
+        return _matching_items((str(receipt["message_id"]) for receipt in receipts), start)
 
     return complete
 

@@ -94,9 +94,10 @@ def _check_sessions(place: Target) -> str | findings.Finding:
         raise FindingError("no live session", hint="use 'tamq run' or 'tamq attach'")
     if blocked := [session for session in sessions if _is_blocked(session)]:
         shown = [
-            f"{one['endpoint_id']} is {one['ready']} ({one['ready_reason']}), with "
-            f"{one['open_messages']} open and the next deferred for {one.get('deferred_s', '?')} s"
-            for one in blocked[:SESSIONS_SHOWN_MAX]
+            f"{endpoint['endpoint_id']} is {endpoint['ready']} ({endpoint['ready_reason']}), with "
+            f"{endpoint['open_messages']} open and the next deferred for "
+            f"{endpoint.get('deferred_s', '?')} s"
+            for endpoint in blocked[:SESSIONS_SHOWN_MAX]
         ]
         raise FindingError("; ".join(shown), hint=f"run 'tamq screen {blocked[0]['endpoint_id']}'")
     for session in sessions:
@@ -129,7 +130,9 @@ def _check_orphans(place: Target) -> str:
     cursor, orphans = None, []
     for _ in range(WAITING_PAGES_MAX):
         page = place.ask({"op": "history", "state": "pending", "limit": PAGE_MAX, "cursor": cursor})
-        orphans += [one for one in page["messages"] if one["waiting_reason"] == ENDPOINT_GONE]
+        orphans += [
+            message for message in page["messages"] if message["waiting_reason"] == ENDPOINT_GONE
+        ]
         cursor = page["cursor"]
         if cursor is None:
             break

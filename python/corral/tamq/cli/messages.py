@@ -121,17 +121,19 @@ def message(context: click.Context, output: Output, message_id: str) -> int:
     """
     receipt = Target.of(context).ask({"op": "message", "message_id": message_id})
     lines = [format_receipt(receipt)]
-    for one in reversed(receipt["attempts"]):
-        reason = f" ({one['reason']})" if one["reason"] else ""
-        lines.append(f"  attempt {one['attempt']} {one['leased_at']} {one['outcome']}{reason}")
+    for attempt in reversed(receipt["attempts"]):
+        reason = f" ({attempt['reason']})" if attempt["reason"] else ""
+        lines.append(
+            f"  attempt {attempt['attempt']} {attempt['leased_at']} {attempt['outcome']}{reason}"
+        )
     lines += [
-        f"  retried {one['at']} by {one['actor']} (uid {one['uid']}): {one['why']}"
-        for one in reversed(receipt["retries"])
+        f"  retried {retry['at']} by {retry['actor']} (uid {retry['uid']}): {retry['why']}"
+        for retry in reversed(receipt["retries"])
     ]
     lines += [
-        f"  bound to {one['to_endpoint_id']} {one['at']} by {one['actor']} (uid {one['uid']}): "
-        f"{one['why']}"
-        for one in reversed(receipt["rebindings"])
+        f"  bound to {move['to_endpoint_id']} {move['at']} by {move['actor']} "
+        f"(uid {move['uid']}): {move['why']}"
+        for move in reversed(receipt["rebindings"])
     ]
     times = ("next_attempt_at", "lease_until", "ack_deadline_at", "waiting_since")
     lines += [f"  {name} {receipt[name]}" for name in times if receipt[name] is not None]
@@ -181,7 +183,9 @@ def history(
         "limit": limit,
         "cursor": cursor,
     })  # fmt: skip
-    lines = [f"{one['admitted_at']} {format_receipt(one)}" for one in answer["messages"]]
+    lines = [
+        f"{receipt['admitted_at']} {format_receipt(receipt)}" for receipt in answer["messages"]
+    ]
     if answer["cursor"] is not None:
         lines.append(f"more: --cursor {answer['cursor']}")
     output.show(answer, "\n".join(lines) or "no messages")

@@ -82,11 +82,11 @@ def endpoints(context: click.Context, /, output: Output, repo: str | None) -> No
     """
     sessions = Target.of(context).endpoints(repo)
     lines = [
-        f"{one['endpoint_id']} {one['terminal']['kind']} {','.join(one['repos'])}: "
-        f"{one['ready']} ({one['ready_reason']}) since {one['ready_since']}, "
-        f"{one['open_messages']} open"
-        + (f", next deferred for {one['deferred_s']} s" if one.get("deferred_s") else "")
-        for one in sessions
+        f"{session['endpoint_id']} {session['terminal']['kind']} {','.join(session['repos'])}: "
+        f"{session['ready']} ({session['ready_reason']}) since {session['ready_since']}, "
+        f"{session['open_messages']} open"
+        + (f", next deferred for {session['deferred_s']} s" if session.get("deferred_s") else "")
+        for session in sessions
     ]
     output.show({"endpoints": sessions}, "\n".join(map(printable, lines)) or "no live sessions")
 

@@ -109,7 +109,9 @@ class Capture:
         shown = _without_content(fields)
         listed = shown.get("messages")
         if isinstance(listed, list):
-            shown["messages"] = [_without_content(one) for one in listed if isinstance(one, dict)]
+            shown["messages"] = [
+                _without_content(message) for message in listed if isinstance(message, dict)
+            ]
         return shown
 
     async def _write(self) -> None:

@@ -122,7 +122,7 @@ class Operations:
             raise UnavailableTamqError(
                 f"the queue cannot be read: {error.message}", hint=error.hint, ids=error.ids
             ) from error
-        shown = [(one.id.row, rows.receipt(one, body=page.bodies)) for one in rows_read]
+        shown = [(message.id.row, rows.receipt(message, body=page.bodies)) for message in rows_read]
         return _fit_page("messages", shown, cursor)
 
     async def ack(self, fields: Fields, _: Peer) -> Answer:

@@ -105,7 +105,7 @@ class Server:
                 while self.working:
                     self._idle.clear()
                     await self._idle.wait()
-        late = [task for one in self.working if (task := one.cancel()) is not None]
+        late = [task for peer in self.working if (task := peer.cancel()) is not None]
         await asyncio.gather(*late, return_exceptions=True)
 
     def done(self, connection: "Connection") -> None:

@@ -98,12 +98,12 @@ class Schedule:
 
     def list_attempted(self, endpoint: int) -> list[ScheduleEntry]:
         """Return the endpoint's eligible messages that have been attempted before."""
-        entries = (self._current(*one) for one in self._eligible.get(endpoint, []))
+        entries = (self._current(*entry) for entry in self._eligible.get(endpoint, []))
         return [
-            one
-            for one in entries
-            if one is not None and one.serial and one.endpoint == endpoint
-            if one.due is Due.ATTEMPT
+            entry
+            for entry in entries
+            if entry is not None and entry.serial and entry.endpoint == endpoint
+            if entry.due is Due.ATTEMPT
         ]
 
     def count_of(self, endpoint: int) -> int:

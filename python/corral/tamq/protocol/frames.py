@@ -107,7 +107,7 @@ def check_peer(pong: Mapping[str, Any]) -> None:
     check_protocol(pong.get("protocol"))
     capabilities = pong.get("capabilities")
     missing = REQUIRED_CAPABILITIES.difference(
-        (one for one in capabilities if isinstance(one, str))
+        (capability for capability in capabilities if isinstance(capability, str))
         if isinstance(capabilities, list)
         else ()
     )

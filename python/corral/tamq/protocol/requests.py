@@ -247,7 +247,7 @@ def _parse_repos(fields: Fields) -> tuple[str, ...]:
     value = fields.get("repos")
     if not isinstance(value, list) or not 1 <= len(value) <= REPOS_MAX:
         raise InvalidRequestError(f"repos: must be a list of 1 to {REPOS_MAX} names")
-    names = {required_text({"repos": one}, "repos", frames.REPO_MAX_BYTES) for one in value}
+    names = {required_text({"repos": repo}, "repos", frames.REPO_MAX_BYTES) for repo in value}
     return tuple(sorted(names))
 
 

@@ -81,10 +81,10 @@ class Emulator:
         return Screen(rows, screen.cursor.y, column, screen.columns, screen.title)
 
 
-def _translate_sequence(found: re.Match[str]) -> str:
+def _translate_sequence(match: re.Match[str]) -> str:
     """Translate a sequence for pyte, or return "" if pyte does not support it."""
-    text = found[0]
-    if not text.startswith("\x1b[") or found["private"] or found["between"]:
+    text = match[0]
+    if not text.startswith("\x1b[") or match["private"] or match["between"]:
         return ""
     if text.endswith("m") and ":" in text:
         kept = [part for part in text[2:-1].split(";") if ":" not in part]
@@ -156,7 +156,12 @@ class _Screen(pyte.Screen):
         if len(self._cells) > ATTRIBUTES_MAX:
             self._cells.clear()
         cells = self._cells[cursor.attrs]
-        cells.update({one: cursor.attrs._replace(data=one) for one in {*data} - cells.keys()})
+        cells.update(
+            {
+                character: cursor.attrs._replace(data=character)
+                for character in {*data} - cells.keys()
+            }
+        )
         while data:
             if cursor.x >= self.columns:
                 self.carriage_return()
@@ -259,8 +264,8 @@ class _Screen(pyte.Screen):
         self.cursor.y = row
 
 
-def _advances(one: str) -> bool:
-    return wcwidth(one) > 0
+def _advances(character: str) -> bool:
+    return wcwidth(character) > 0
 
 
 def _resizes(mode: int, private: bool) -> bool:

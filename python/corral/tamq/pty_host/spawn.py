@@ -91,8 +91,8 @@ def spawn(command: Sequence[str], size: Size, settings: list[Any] | None) -> Spa
 
 def _is_missing_from_path(name: str) -> bool:
     """Whether PATH lacks the program. A bad PATH entry can hide that in execvp()'s errno."""
-    found = (os.access(Path(folder) / name, os.F_OK) for folder in os.get_exec_path())
-    return "/" not in name and not any(found)
+    exists = (os.access(Path(folder) / name, os.F_OK) for folder in os.get_exec_path())
+    return "/" not in name and not any(exists)
 
 
 def _exec_child(command: Sequence[str], slave: int, report: int) -> NoReturn:

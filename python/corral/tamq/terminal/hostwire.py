@@ -35,7 +35,7 @@ def parse_wake(fields: object) -> Wake:
     for key, kind in _WAKE_TYPES.items():
         if not isinstance(fields[key], kind):
             raise InvalidRequestError(f"wake.{key}: must be of type {kind.__name__}")
-    if not all(isinstance(one, int) for one in fields["earlier_attempts"]):
+    if not all(isinstance(attempt, int) for attempt in fields["earlier_attempts"]):
         raise InvalidRequestError("wake.earlier_attempts: must be numbers")
     return Wake(**{**fields, "earlier_attempts": tuple(fields["earlier_attempts"])})
 

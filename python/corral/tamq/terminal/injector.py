@@ -159,7 +159,7 @@ class Injector:
             self._turn_by_s = self._clock.mono_s() + TURN_START_MAX_MS / 1000
         if injection.reason == "not_read":
             self._unread += (
-                (wake.message_id, one) for one in (*wake.earlier_attempts, wake.attempt)
+                (wake.message_id, number) for number in (*wake.earlier_attempts, wake.attempt)
             )
         return injection
 
@@ -194,7 +194,7 @@ class Injector:
     ) -> tuple[Readiness, Paste | None] | None:
         """Look for text left by the message's earlier attempts."""
         remembered = ((wake.message_id, number) for number in wake.earlier_attempts)
-        if wake.unread or any(one in self._unread for one in remembered):
+        if wake.unread or any(key in self._unread for key in remembered):
             return Readiness(Ready.READY, "read_late", pasted=True), None
         pastes = [self.paste(wake, sight, number) for number in wake.earlier_attempts]
         for paste in pastes:

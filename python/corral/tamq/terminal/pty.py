@@ -65,7 +65,7 @@ class PtyTerminal(Terminal):
     async def capture(self) -> tuple[str, ...]:
         try:
             answer = await self._looking.request({"op": "capture"})
-            return tuple(str(one) for one in answer["lines"])
+            return tuple(str(line) for line in answer["lines"])
         except (TamqError, KeyError) as error:
             raise OSError(f"cannot inspect the session at {self._address.socket}") from error
 
@@ -90,7 +90,7 @@ class PtyTerminal(Terminal):
         except OSError:
             return True  # connecting will report the error
         try:
-            found = os.fstat(fd)
+            status = os.fstat(fd)
         finally:
             os.close(fd)
-        return stat.S_ISSOCK(found.st_mode) and found.st_uid == os.getuid()
+        return stat.S_ISSOCK(status.st_mode) and status.st_uid == os.getuid()

@@ -124,8 +124,8 @@ def resembles(shown: str, paste: Paste, *, scrolled: bool) -> bool:
     be exact, because that is where a person's keys land.
     """
     whole, head, end = squeeze(paste.text), squeeze(paste.head), squeeze(paste.end)
-    before, found, after = shown.partition(end)
-    if not before or not found or after:
+    before, separator, after = shown.partition(end)
+    if not before or not separator or after:
         return False
     cut = not shown.startswith(head)
     if cut and (not scrolled or head in shown):
@@ -158,8 +158,8 @@ _ASCII_DROPPED: Final = dict.fromkeys([*range(33), 127])
 _DROPPED: Final = frozenset({"Cc", "Cf", "Cn", "Cs", "Zl", "Zp"})
 
 
-def _escape_match(found: re.Match[str]) -> str:
-    return f"\\x{ord(found[0]):02x}"
+def _escape_match(match: re.Match[str]) -> str:
+    return f"\\x{ord(match[0]):02x}"
 
 
 def _escape_id(message_id: str, body: str) -> str:
@@ -167,4 +167,4 @@ def _escape_id(message_id: str, body: str) -> str:
     if not message_id or message_id.lower() not in body.lower():
         return body
     pattern = re.compile(re.escape(message_id), re.IGNORECASE)
-    return pattern.sub(lambda found: f"{found[0][:-1]}\\x{ord(found[0][-1]):02x}", body)
+    return pattern.sub(lambda match: f"{match[0][:-1]}\\x{ord(match[0][-1]):02x}", body)

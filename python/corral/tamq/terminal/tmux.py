@@ -200,7 +200,7 @@ async def run(socket: str, *commands: tuple[str, ...], data: bytes = b"") -> Com
     argv = ["tmux", "-N", "-u", "-S", socket]
     for number, command in enumerate(commands):
         argv += [";"] if number else []
-        argv += [f"{one[:-1]}\\;" if one.endswith(";") else one for one in command]
+        argv += [f"{word[:-1]}\\;" if word.endswith(";") else word for word in command]
     try:
         client = await asyncio.create_subprocess_exec(
             *argv,

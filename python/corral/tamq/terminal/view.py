@@ -210,9 +210,9 @@ def _working_evidence(screen: Screen, profile: Profile, rows: range) -> str:
     above = screen.lines[max(0, rows.start - WORKING_LINES) : rows.start]
     below = screen.texts[rows.stop :]
     if profile.busy_footer is None:
-        near = [*(one.text for one in above), *(below if profile.layout is Layout.BOX else ())]
+        near = [*(line.text for line in above), *(below if profile.layout is Layout.BOX else ())]
     else:  # a faint bullet before normal text starts a reply, whatever its words
-        near = [one.text for one in above if one.faint != {0, 1}]
+        near = [line.text for line in above if line.faint != {0, 1}]
     return (
         _match(profile, "title_busy", [screen.title])
         or _match(profile, "busy_footer", below)
