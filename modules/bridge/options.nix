@@ -164,6 +164,10 @@ let
       '';
       room_queue_capacity = count 64 "Maximum open jobs per room.";
       global_queue_capacity = count 512 "Maximum open jobs in total.";
+      agent_share = setting types.number 0.75 ''
+        With several agents, the share of `concurrency` and `global_queue_capacity` that one may
+        take. Unset: 1.
+      '';
       control_capacity_per_job = count 32 ''
         Maximum questions, answers and other controls per job.
       '';

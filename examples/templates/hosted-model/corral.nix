@@ -16,6 +16,7 @@
     # One sender's waiting messages become one turn, and a busy agent holds up no other.
     merge_messages = true;
     order = "conversation";
+    agent_share = 0.75;
   };
 
   # Accepts the subscriber agreement of Let's Encrypt: https://letsencrypt.org/repository/

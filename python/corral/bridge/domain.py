@@ -224,24 +224,38 @@ class Limits:
     global_queue_capacity: int = 256
     control_capacity_per_job: int = 2_048
     progress_posts_max: int = 3
+    agent_queue_capacity: int | None = None
+
+    @property
+    def agent_jobs_max(self) -> int:
+        return self.agent_queue_capacity or self.global_queue_capacity
 
 
 class Queue:
     """Queue occupancy while one transaction's mentions are admitted, in order."""
 
-    def __init__(self, limits: Limits, rooms: Mapping[str, int], total: int) -> None:
+    def __init__(
+        self,
+        limits: Limits,
+        rooms: Mapping[str, int],
+        total: int,
+        agents: Mapping[str, int] | None = None,
+    ) -> None:
         self._limits = limits
         self._rooms = dict(rooms)
+        self._agents = dict(agents or {})
         self._total = total
 
-    def admit(self, room_id: str) -> Reason | None:
+    def admit(self, room_id: str, ghost: str = "") -> Reason | None:
         """Reserve a slot, or return why the queue is full. The room's limit is checked first."""
-        in_room = self._rooms.get(room_id, 0)
+        in_room, of_agent = self._rooms.get(room_id, 0), self._agents.get(ghost, 0)
         if in_room >= self._limits.room_queue_capacity:
             return Reason.ROOM_QUEUE_FULL
         if self._total >= self._limits.global_queue_capacity:
             return Reason.GLOBAL_QUEUE_FULL
-        self._rooms[room_id] = in_room + 1
+        if of_agent >= self._limits.agent_jobs_max:
+            return Reason.GLOBAL_QUEUE_FULL
+        self._rooms[room_id], self._agents[ghost] = in_room + 1, of_agent + 1
         self._total += 1
         return None
 

@@ -147,6 +147,7 @@ def job_policy(settings: BridgeSettings) -> Policy:
         placeholder_after_s=settings.placeholder_after_s,
         pin=settings.pin_placeholders,
         order_per_conversation=settings.order == "conversation",
+        agent_concurrency=settings.apply_agent_share(settings.concurrency),
         poll_attempts_max=settings.poll_attempts,
         partial_output_interval_s=settings.partial_output_interval_s,
     )

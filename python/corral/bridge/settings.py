@@ -166,6 +166,13 @@ class BridgeSettings(ServiceSettings):
         default=32, ge=1, le=100_000, description="Open jobs per room."
     )
     global_queue_capacity: int = Field(default=256, ge=1, le=1_000_000, description="Open jobs.")
+    agent_share: float = Field(
+        default=1.0,
+        gt=0,
+        le=1,
+        description="With several agents, the share of `concurrency` and `global_queue_capacity` "
+        "that one may take. Below 1, a stuck agent cannot block the others.",
+    )
     control_capacity_per_job: int = Field(default=2_048, ge=2, le=10_000)
     max_task_progress_posts: int = Field(default=3, ge=0, le=100)
     claim_interval_s: float = Field(default=1.0, gt=0, le=60)
@@ -349,7 +356,13 @@ class BridgeSettings(ServiceSettings):
             self.global_queue_capacity,
             self.control_capacity_per_job,
             self.max_task_progress_posts,
+            self.apply_agent_share(self.global_queue_capacity),
         )
+
+    def apply_agent_share(self, total: int) -> int | None:
+        """Return one agent's part of a limit, or None if it may take all of it."""
+        part = max(1, int(total * self.agent_share))
+        return part if part < total and len(self.agents) > 1 else None
 
     @property
     def unset_access(self) -> list[str]:

@@ -39,7 +39,12 @@ def options_from(given: argparse.Namespace) -> Options:
     for name, _, value in (setting.partition("=") for setting in given.a2a_setting):
         text = str(Path(value).absolute()) if name.endswith("_file") else value
         a2a[name] = text.split() if name == "oauth_scopes" else text
-    settings = {"order": "conversation", "encryption": True, "merge_messages": _merges(given.dir)}
+    settings = {
+        "order": "conversation",
+        "agent_share": 0.75,
+        "encryption": True,
+        "merge_messages": _merges(given.dir),
+    }
     return Options(
         given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a
     )

@@ -127,7 +127,7 @@ class LedgerAdmission:
         """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
         load = self._load
         _, marks, _, rooms, needs_jobs = admission_plan.build_query(incoming)
-        if not load or needs_jobs or load.total + len(marks) > self._limits.global_queue_capacity:
+        if not load or needs_jobs or load.total + len(marks) > self._limits.agent_jobs_max:
             return None
         known = LedgerSnapshot(
             load.admissions, epoch=None, body_digest=None, events={}, seen=frozenset(),

@@ -102,6 +102,7 @@ class LedgerSnapshot:
     total: int
     rooms: dict[str, int]
     jobs: list[OpenJob]
+    agents: dict[str, int] = field(default_factory=dict)
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":
@@ -116,6 +117,7 @@ class LedgerSnapshot:
             total=row["total"],
             rooms=json.loads(row["rooms"]) if row["rooms"] else {},
             jobs=[OpenJob.of(job) for job in jobs],
+            agents=json.loads(row["agents"] or "{}"),
         )
 
 
@@ -274,7 +276,7 @@ class _Planner:
         self._known = known
         self._limits = limits
         self._by_power = by_power
-        self._queue = Queue(limits, known.rooms, known.total)
+        self._queue = Queue(limits, known.rooms, known.total, known.agents)
         self._taken: set[bytes] = set(known.seen)
         self._plan = Plan()
 
@@ -317,7 +319,7 @@ class _Planner:
             asked = {job.sender for job in self._asking_jobs(mention)}
             foreign = asked and mention.sender not in asked
             refused = Reason.NOT_THE_ASKER if foreign else Reason.ANSWER_NOT_DELIVERED
-        reason = refused or self._queue.admit(mention.room_id)
+        reason = refused or self._queue.admit(mention.room_id, mention.ghost)
         self._plan.denied += reason is not None
         job_id = ids.job(mention.event_id, mention.ghost)
         self._plan.jobs.append(NewJob(job_id, mention, reason))

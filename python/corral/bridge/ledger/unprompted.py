@@ -84,13 +84,14 @@ async def admit(
     await lock_intake(connection)
     keys = [job.seen_key for job in jobs]
     load = await connection.fetchrow(SQL["read_load"], keys, [job.room_id for job in jobs])
-    queue, seen = Queue(limits, Counter(load["rooms"]), load["total"]), set(load["seen"])
+    queue = Queue(limits, Counter(load["rooms"]), len(load["agents"]), Counter(load["agents"]))
+    seen = set(load["seen"])
     verdicts = []
     for job, key in zip(jobs, keys, strict=True):
         if key in seen:
             verdicts.append(Verdict(job, stored=False))
             continue
-        refusal = job.denial or queue.admit(job.room_id)
+        refusal = job.denial or queue.admit(job.room_id, job.ghost)
         stored = refusal is None or job.denial is not None or post_refusals
         if stored:
             seen.add(key)

@@ -26,6 +26,10 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
            SELECT coalesce(moved_to, room_id) AS room_id, count(*) AS queued FROM bridge_delegations
             WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($4::text[]) GROUP BY 1
        ) AS rooms) AS rooms,
+       (SELECT json_object_agg(ghost, queued) FROM (
+           SELECT ghost, count(*) AS queued FROM bridge_delegations
+            WHERE terminal_at IS NULL GROUP BY 1
+       ) AS agents) AS agents,
        (
            SELECT json_agg(json_build_object(
                'job_id', job_id, 'event_id', event_id, 'sender', sender,

@@ -7,7 +7,7 @@ UPDATE bridge_intake SET admissions = admissions + 1;
 -- name: read_load
 -- $1 deduplication keys, $2 rooms
 SELECT ARRAY(SELECT mention FROM bridge_seen WHERE mention = ANY ($1::bytea[])) AS seen,
-       (SELECT count(*) FROM bridge_delegations WHERE terminal_at IS NULL) AS total,
+       ARRAY(SELECT ghost FROM bridge_delegations WHERE terminal_at IS NULL) AS agents,
        ARRAY(SELECT coalesce(moved_to, room_id) FROM bridge_delegations
               WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])) AS rooms;
 

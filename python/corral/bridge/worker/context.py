@@ -54,6 +54,7 @@ class Policy:
     poll_attempts_max: int | None = None  # None: `attempts_max`
     partial_output_interval_s: float = 2.0
     order_per_conversation: bool = False  # False: per room
+    agent_concurrency: int | None = None  # leases that one agent may hold
 
 
 class AuthBackoff:

@@ -175,12 +175,15 @@ class Coordinator:
             if self._may_hold_stray_leases:
                 mine = (self.session.worker_id, list(self._running))
                 await connection.execute(SQL["disown"], *mine)
+            full, batch = await self._check_agent_shares(connection, free)
             rows = await connection.fetch(
-                self._claim_sql, self.session.worker_id, lease, free, self._concurrency,
-                paused, list(self._running),
+                self._claim_sql, self.session.worker_id, lease, batch, self._concurrency,
+                [*paused, *full], list(self._running),
             )  # fmt: skip
             await connection.execute(SQL["commit"])
         self._may_hold_stray_leases = False
+        if len(rows) == batch < free:
+            self._woken.set()
         if rows:
             crashpoint(crashpoints.CLAIMED)
         for row in rows:
@@ -188,6 +191,16 @@ class Coordinator:
                 self._counts.count_recovery()
         for row in sorted(rows, key=lambda row: int(row["seq"])):
             self._start_job(row, expires)
+
+    async def _check_agent_shares(self, connection: Any, free: int) -> tuple[list[str], int]:
+        """Return the agents that have used up their share, and how many jobs fit any other's."""
+        share = self._policy.agent_concurrency
+        if share is None:
+            return [], free
+        leases = dict(await connection.fetch(SQL["count_leases"]))
+        busiest = max((count for count in leases.values() if count < share), default=0)
+        full = [ghost for ghost, count in leases.items() if count >= share]
+        return full, min(free, share - busiest)
 
     def _start_job(self, row: Any, expires: float) -> None:
         count = self._counts.count_transition if self._counts else lambda _before, _job: None

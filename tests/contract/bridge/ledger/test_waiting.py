@@ -150,3 +150,17 @@ async def test_an_interrupted_turn_is_unknown_and_only_its_asker_retries_it_once
     nothing = "NOTICE nothing_to_retry"
     assert bridge.world.rooms.said() == ["NOTICE task_interrupted", nothing, "again", nothing]
     assert (await bridge.rows())[0]["resolved_by"] == ALICE
+
+
+async def test_a_stuck_agent_leaves_workers_and_queue_places_for_the_others(one_target):
+    limits = Limits(global_queue_capacity=6, agent_queue_capacity=5)
+    async with Bridge(one_target, concurrency=4, agent_concurrency=3, limits=limits) as bridge:
+        stuck = [mention(f"s{n}", text="task inf stuck", room=f"!r{n}") for n in range(6)]
+        await bridge.receive(*stuck[:4])
+        for request in stuck[4:]:
+            await bridge.receive(request)
+        await shows(bridge, "NOTICE queue_global_capacity_rejected")
+        await until_true(lambda: len(bridge.world.agent.tasks) >= 3, PATIENCE_S, "three tasks")
+        await bridge.receive(mention("o", text="reply alive", ghost="other"))
+        await shows(bridge, "alive")
+        assert len(bridge.world.agent.tasks) == 3
