@@ -23,6 +23,7 @@ IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metada
 # In a failed task's status message, `{"outcome": …}`: its text is the server's, not the agent's.
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
 INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
+COST_KEY: Final = "urn:corral:a2a:cost:1"  # in a task's metadata: `{"amount": …}`, so far
 
 # Item keys and their names in a 1.0 part and in the `file` object of a 0.3 part.
 PART_FIELDS: Final = {

@@ -158,6 +158,7 @@ METADATA_FIELDS = ("sender", "channel", "thread", "message_id", "traceparent")
 _METADATA_KEYS = tuple(name.encode() for name in METADATA_FIELDS)
 APPROVAL_FIELD = "corral_approval"
 EXPIRES_FIELD = "corral_expires_at_ms"
+COST_FIELD = "corral_cost_micros"
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
 LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits
 _APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.encode()

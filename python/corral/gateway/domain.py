@@ -107,6 +107,7 @@ class Task:
     approval: str = ""  # id of the open approval request
     attachments: bytes = b""  # of the reply or question in `text`
     notice: str = ""  # the outcome, if the task failed without the agent saying so
+    cost_micros: int = 0  # of all its turns, as the agent reported it
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +155,7 @@ class Answer:
     approval: str = ""
     expires_at_ms: int | None = None  # of the approval request
     notice: str = ""  # the outcome, if a failure is cowboy's notice
+    cost_micros: int = 0
 
 
 def task_id(client: str, message_id: str) -> str:

@@ -293,6 +293,10 @@ def parse_outbox_entry(
     def text(name: bytes) -> str:
         return fields.get(name, b"").decode(errors="replace")
 
+    def number(name: bytes) -> int | None:
+        digits = fields.get(name, b"")
+        return int(digits) if digits.isdigit() and len(digits) <= 18 else None
+
     state = domain.state_for_outcome(text(b"outcome"))
     if state is None or not fields:
         return None
@@ -303,13 +307,13 @@ def parse_outbox_entry(
         task_id=text(b"thread"),
         state=state,
         text=text(b"content"),
+        cost_micros=number(b"corral_cost_micros") or 0,
     )
     if state is State.WORKING:
         answer = replace(answer, approval=text(b"corral_withdrawn"))
         return replace(answer, text=text(b"corral_activity"), partial=answer.text)
     if state is State.INPUT_REQUIRED:
-        expiry = fields.get(b"corral_expires_at_ms", b"")
-        expires_at_ms = int(expiry) if expiry.isdigit() and len(expiry) <= 18 else None
+        expires_at_ms = number(b"corral_expires_at_ms")
         answer = replace(answer, approval=text(b"corral_approval"), expires_at_ms=expires_at_ms)
     if state is State.FAILED and text(b"outcome") != "failed":
         answer = replace(answer, notice=text(b"outcome")[:OUTCOME_MAX_CHARS])

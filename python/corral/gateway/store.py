@@ -335,6 +335,8 @@ def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: i
             conn.execute(_SQL["insert_late"], values)
         return False
     _transition(conn, row, answer.state, answer.text, now_ms, answer.notice)
+    if answer.cost_micros:
+        conn.execute(_SQL["add_cost"], {"task": row["id"], "cost_micros": answer.cost_micros})
     if answer.partial or answer.approval:
         values = {
             "task": row["id"], "partial": answer.partial, "approval": answer.approval,
@@ -483,6 +485,7 @@ def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         partial=row["partial"],
         approval=row["approval"],
         notice=row["notice"],
+        cost_micros=row["cost_micros"],
     )
 
 

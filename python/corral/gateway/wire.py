@@ -313,6 +313,8 @@ def build_task(task: Task, *, old: bool, history: int, artifacts: bool = True) -
     }  # fmt: skip
     if artifacts and (results := _build_artifacts(task, old=old)):
         result["artifacts"] = results
+    if task.cost_micros:
+        result["metadata"] = {a2a.COST_KEY: {"amount": task.cost_micros / 1_000_000}}
     if history and task.messages:
         result["history"] = [
             _build_message(task, message, old=old) for message in task.messages[-history:]

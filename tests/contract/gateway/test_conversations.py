@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from corral.core import sockets
-from corral.core.a2a import TURN_TIMEOUT_URI
+from corral.core.a2a import COST_KEY, TURN_TIMEOUT_URI
 from corral.core.ids import digest
 from corral.core.sqlite import SqliteWriter
 from corral.gateway import attachments, domain, expiry, relay, store, wire
@@ -308,3 +308,12 @@ async def test_a_body_in_another_format_is_an_unsupported_content_type(ends):
     headers = {"Authorization": f"Bearer {CLIENTS['ann']}", "Content-Type": "text/xml"}
     async with ends.http.post(URL, data=b"<a/>", headers=headers) as response:
         assert (await response.json())["error"]["code"] == -32005
+
+
+async def test_a_task_reports_the_cost_of_all_its_turns(ends):
+    task = await ends.send("hi")
+    asked = await ends.outbox(await ends.inbox(), "input_required", "?", corral_cost_micros=250_000)
+    assert asked["metadata"] == {COST_KEY: {"amount": 0.25}}
+    await ends.send("yes", taskId=task["id"])
+    failed = await ends.outbox(await ends.inbox(), "timeout", "late", corral_cost_micros=500_000)
+    assert failed["metadata"] == {COST_KEY: {"amount": 0.75}}

@@ -18,6 +18,7 @@ from corral.cowboy.config import (
 )
 from corral.cowboy.domain import (
     APPROVAL_FIELD,
+    COST_FIELD,
     EXPIRES_FIELD,
     REPLY_OUTCOMES,
     TERMINAL,
@@ -230,6 +231,8 @@ class TurnMachine:
         if result.approval:
             fields[APPROVAL_FIELD] = result.approval.encode()
             fields[EXPIRES_FIELD] = b"%d" % result.expires_at_ms
+        if result.cost_micros:
+            fields[COST_FIELD] = b"%d" % result.cost_micros
         if fields:
             self._add_reply_fields(turn, fields)
         tails = {"stdout": result.stdout_tail, "stderr": result.stderr_tail}

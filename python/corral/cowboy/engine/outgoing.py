@@ -8,7 +8,16 @@ from typing import Protocol
 
 from corral.core import logs
 from corral.cowboy import attachments
-from corral.cowboy.domain import METADATA_FIELDS, NOTICES, Ack, Outcome, Slot, State, unpack_id
+from corral.cowboy.domain import (
+    COST_FIELD,
+    METADATA_FIELDS,
+    NOTICES,
+    Ack,
+    Outcome,
+    Slot,
+    State,
+    unpack_id,
+)
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.streams.connection import NotNow, RedisFault
 from corral.cowboy.streams.consumer import BATCH_BYTES, SETTLE_MAX, Effect, Settled, Settlement
@@ -79,9 +88,10 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
         "slot", str(turn.slot),
         *routing_fields(turn),
     ]  # fmt: skip
-    if turn.reply_fields and turn.slot is Slot.REPLY:
+    if turn.reply_fields:
         for pair in turn.reply_fields.items():
-            strings += pair
+            if turn.slot is Slot.REPLY or pair[0] == COST_FIELD:
+                strings += pair
     return strings
 
 

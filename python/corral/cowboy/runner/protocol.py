@@ -84,6 +84,7 @@ class RunResult:
     # The end of a failed run's output. It may contain secrets: only the operator sees it.
     stdout_tail: bytes = field(default=b"", compare=False, repr=False)
     stderr_tail: bytes = field(default=b"", compare=False, repr=False)
+    cost_micros: int = 0  # in millionths of the currency that the agent reports
 
     @property
     def blank(self) -> bool:
@@ -311,6 +312,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "attachments",
         "approval",
         "expires_at_ms",
+        "cost_micros",
         "stdout_tail",
         "stderr_tail",
         "result",
@@ -366,6 +368,7 @@ def _decode_result(frame: Fields) -> RunResult:
         else 0,
         stdout_tail=frame.octets_or_none("stdout_tail") or b"",
         stderr_tail=frame.octets_or_none("stderr_tail") or b"",
+        cost_micros=frame.number("cost_micros") if frame.raw("cost_micros") is not None else 0,
     )
 
 

@@ -58,6 +58,9 @@ WHERE id = :task AND state = :from AND generation = :generation;
 UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expires_at_ms
 WHERE id = :task;
 
+-- name: add_cost
+UPDATE tasks SET cost_micros = min(cost_micros + :cost_micros, 1 << 60) WHERE id = :task;
+
 -- name: insert_late
 INSERT INTO late (task, state, at_ms) VALUES (:task, :state, :now_ms);
 

@@ -85,9 +85,18 @@ def add_usage(usage: dict[str, Any], report: Mapping[str, Any]) -> None:
     if _is_amount(amount := cost.get("amount", "")):
         # The amount is cumulative, but some agents count from zero again after a restart.
         last, total = (usage[k] if _is_amount(usage.get(k)) else 0 for k in ("amount", "cost"))
-        usage["cost"] = total + (amount - last if amount >= last else amount)
+        if usage.pop("restarted", False) and (amount < last or usage.get("resets")):
+            last, usage["resets"] = 0, True
+        spent = amount - last if amount >= last else amount
+        usage["cost"], usage["unreported"] = total + spent, take_unreported(usage) + spent
         usage["amount"] = amount
         usage["currency"] = re.sub("[^A-Z]", "", str(cost.get("currency")).upper())[:3]
+
+
+def take_unreported(usage: dict[str, Any]) -> float:
+    """Remove and return the cost that no turn's result has carried yet."""
+    amount = usage.pop("unreported", 0.0)
+    return float(amount) if _is_amount(amount) else 0.0
 
 
 def format_usage(usage: Mapping[str, Any]) -> str:

@@ -1,5 +1,6 @@
 """Choose a session's model and mode, and keep the choices and its usage across restarts."""
 
+import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -7,9 +8,11 @@ from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
-from corral.cowboy.runner.acp.session import MODE, MODEL, USAGE, Selectors
+from corral.cowboy.runner.acp.session import MODE, MODEL, USAGE, Selectors, take_unreported
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
+
+COST_MAX_MICROS = 10**15
 
 
 class SessionSettings:
@@ -28,7 +31,7 @@ class SessionSettings:
     async def restore(self) -> list[str]:
         """Select the operator's mode, and then what senders have chosen. Return any notes."""
         notes = []
-        self.usage = self._channel.read_record(USAGE)
+        self.usage = self._channel.read_record(USAGE) | {"restarted": True}
         self._choices = {k: str(v) for k, v in self._channel.read_record("choices").items()}
         initial = self._choices.get("initial_mode") or self.selectors[MODE].current
         self._base_mode = self._plan.mode or initial
@@ -91,6 +94,13 @@ class SessionSettings:
         return (
             f"{problem}The {category} is **{current}**.\n\n{format_choices(permitted)}\n\n{usage}"
         )
+
+    def take_cost_micros(self) -> int:
+        """Return the cost since the last call, in millionths of the agent's currency."""
+        if cost := take_unreported(self.usage):
+            with contextlib.suppress(OSError):
+                self.save()
+        return min(round(cost * 1_000_000), COST_MAX_MICROS)
 
     def save(self) -> None:
         """Store new usage, and follow the agent if it left a choice, as after an approved plan."""
