@@ -3,18 +3,17 @@
 import re
 from typing import Final
 
+from corral.core.decisions import ALWAYS, NO, YES, split_words
+
 _CANCEL: Final = re.compile(r"!(?:cancel|stop)(?![\w-])", re.IGNORECASE)
-_EMOJI_MODIFIERS: Final = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
-_FILLERS: Final = frozenset({"", "please", "pls", "thanks", "now", "it", "that"})
+_FILLERS: Final = frozenset({"now", "it", "that"})
 _REACTIONS: Final = {"\N{THUMBS UP SIGN}": "yes", "\N{THUMBS DOWN SIGN}": "no"}
 # These are also what people say to a finished answer.
 _ACKNOWLEDGEMENTS: Final = frozenset(
     {"ok", "okay", "\N{THUMBS UP SIGN}", "\N{WHITE HEAVY CHECK MARK}"}
 )
-_DECISIONS: Final = _ACKNOWLEDGEMENTS | {
-    "yes", "y", "yep", "yeah", "approve", "approved", "allow",
-    "no", "n", "nope", "deny", "denied", "reject", "\N{THUMBS DOWN SIGN}",
-}  # fmt: skip
+_ENCOURAGEMENTS: Final = frozenset({"go", "ahead", "on", "do", "sure"})
+_DECISIONS: Final = YES | NO | {ALWAYS}
 _LENGTH_MAX: Final = 100
 
 
@@ -29,20 +28,25 @@ def is_stop(text: str, *, asking: bool = False) -> bool:
 
 
 def is_decision(text: str) -> bool:
-    return _consists_of(text, _DECISIONS)
+    return _consists_of(text, _DECISIONS, _ENCOURAGEMENTS)
 
 
 def is_acknowledgement(text: str) -> bool:
-    return _consists_of(text, _ACKNOWLEDGEMENTS)
+    """Whether a decision could as well follow a finished answer: "ok", or "yes, go on"."""
+    return _consists_of(text, _ACKNOWLEDGEMENTS) or not _consists_of(text, _DECISIONS)
 
 
 def reaction_answer(key: object) -> str | None:
     """Return the answer that a reaction stands for."""
-    return _REACTIONS.get(_EMOJI_MODIFIERS.sub("", key)) if isinstance(key, str) else None
+    return (
+        _REACTIONS.get(" ".join(split_words(key[:_LENGTH_MAX]))) if isinstance(key, str) else None
+    )
 
 
-def _consists_of(text: str, vocabulary: frozenset[str]) -> bool:
+def _consists_of(
+    text: str, vocabulary: frozenset[str], ignored: frozenset[str] = frozenset()
+) -> bool:
     if len(text) > _LENGTH_MAX:
         return False
-    words = set(re.split(r"[\s.,:!*]+", _EMOJI_MODIFIERS.sub("", text).casefold())) - _FILLERS
+    words = set(split_words(text)) - _FILLERS - ignored
     return bool(words) and words <= vocabulary

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from corral.core.decisions import ALWAYS, NO, YES, split_words
 from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices, make_visible
 
@@ -16,14 +17,6 @@ MARKDOWN_MAX_BYTES = 10_000  # of a plan, which must fit one chat message with t
 ANSWER_MAX_BYTES = 512
 DIFF_LINE_PAIRS_MAX = 25_000_000  # difflib is quadratic, and it blocks the runner
 UNCLEAR = "That was not a plain yes or no."
-
-# docs/how-to/connect-agent.md lists these words.
-YES = frozenset(
-    {"yes", "y", "yep", "yeah", "approve", "approved", "allow", "ok", "okay", "👍", "✅"}
-)
-NO = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
-COURTESIES = frozenset({"please", "thanks"})
-_EMOJI_MODIFIERS = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
 
 
 @dataclass(slots=True, eq=False)
@@ -69,7 +62,7 @@ class Permission:
         if bare and not decision and option and self.only("reject_once"):
             option = None  # whatever an option is called, a plain no never approves
         words = set(_split_words(answer, agent))
-        if option is None and words - YES == {"always"} and len(answer) <= ANSWER_MAX_BYTES:
+        if option is None and words - YES == {ALWAYS} and len(answer) <= ANSWER_MAX_BYTES:
             option = self.only("allow_always")
             if not any(offered.kind == "allow_always" for offered in self.options):
                 return '"Always" is not available for this request.'
@@ -131,9 +124,7 @@ def remove_mentions(text: str, agent: str) -> str:
 
 
 def _split_words(answer: bytes, agent: str) -> list[str]:
-    text = _EMOJI_MODIFIERS.sub("", answer[:ANSWER_MAX_BYTES].decode(errors="replace"))
-    words = re.split(r"[\s.,:!*]+", remove_mentions(text, agent).casefold())
-    return [word for word in words if word and word not in COURTESIES]
+    return split_words(remove_mentions(answer[:ANSWER_MAX_BYTES].decode(errors="replace"), agent))
 
 
 def find_option(options: object, kind: str) -> str | None:

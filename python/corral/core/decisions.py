@@ -1,0 +1,24 @@
+"""The words that answer a question. The runner applies them, and the bridge holds back late ones.
+
+docs/how-to/connect-agent.md lists them.
+"""
+
+import re
+from typing import Final
+
+YES: Final = frozenset(
+    {"yes", "y", "yep", "yeah", "approve", "approved", "allow", "ok", "okay", "👍", "✅"}
+)
+NO: Final = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
+ALWAYS: Final = "always"
+COURTESIES: Final = frozenset({"please", "pls", "thanks"})
+
+_EMOJI_MODIFIERS: Final = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
+# Also full-width punctuation, and the empty gap beside an emoji.
+_BETWEEN_WORDS: Final = re.compile(r"[\s.,:!*\u3002\uff01\uff0c]+|(?<=[👍👎✅❌])|(?=[👍👎✅❌])")
+
+
+def split_words(text: str) -> list[str]:
+    """Return the words in lower case, without punctuation, skin tones and courtesies."""
+    plain = _EMOJI_MODIFIERS.sub("", text).casefold().replace("thank you", "thanks")
+    return [word for word in _BETWEEN_WORDS.split(plain) if word and word not in COURTESIES]

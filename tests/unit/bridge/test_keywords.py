@@ -1,0 +1,34 @@
+"""Whatever answers a permission request must not become a prompt when it comes late."""
+
+import asyncio
+
+import pytest
+
+from corral.bridge.appservice import keywords
+from corral.core import decisions
+from corral.cowboy.runner.acp.approvals import Permission
+from corral.cowboy.runner.acp.choices import Choice
+
+KINDS = ("allow_once", "allow_always", "reject_once")
+PHRASES = ("Always", "always allow", "Yes, always!", "ok, thank you", "yes。", "👍🏽👍🏽", "yes👍")
+
+
+@pytest.mark.parametrize("text", [*sorted(decisions.YES | decisions.NO), *PHRASES])
+async def test_the_bridge_knows_every_answer_that_the_runner_applies(text):
+    permission = Permission({}, asyncio.Future(), [Choice(k, k, kind=k) for k in KINDS])
+    assert permission.answer(text.encode(), "scout") is None
+    assert keywords.is_decision(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "may_follow_an_answer"),
+    [("yes", False), ("ok", True), ("Yes, go ahead", True)],
+)
+def test_some_decisions_are_also_what_people_say_to_an_answer(text, may_follow_an_answer):
+    assert keywords.is_decision(text)
+    assert keywords.is_acknowledgement(text) is may_follow_an_answer
+
+
+@pytest.mark.parametrize("text", ["go on", "yes and no?", "always use tabs", "no tests", "thanks"])
+def test_other_short_messages_are_prompts(text):
+    assert not keywords.is_decision(text)
