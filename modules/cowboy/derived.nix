@@ -28,7 +28,7 @@ let
   # Options that each kind of runner writes to sources.json.
   runnerKeys = lib.mapAttrs (_: keys: lib.splitString " " "kind reply_max_bytes${keys}") {
     echo = "";
-    exec = " command environment turn_timeout_s output";
+    exec = " command environment turn_timeout_s output redact_secrets";
     tamq = " repo turn_timeout_s";
     acp =
       " command environment turn_timeout_s permissions approval_timeout_s"

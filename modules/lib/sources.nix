@@ -132,6 +132,7 @@ let
           "text"
           "json"
         ];
+        redact_secrets = types.bool;
         inherit environment;
       }
       // wholeNumbers [

@@ -141,6 +141,9 @@ class ExecRunner(_Model):
     reply_max_bytes: int = Field(
         default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="Longest output of a run."
     )
+    redact_secrets: bool = Field(
+        default=True, description="Replace the program's credentials in its reply and files."
+    )
 
 
 class McpServer(_Model):

@@ -8,17 +8,19 @@ import pytest
 import pytest_asyncio
 
 from corral.local.stack.cowboy import DAEMON, RUNNER
-from tests.contract.agents import Chat
+from tests.contract.agents import Chat, files_of, house_with
 from tests.contract.kit import AGENT, PAIRS, House
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def house():
+async def house(tmp_path_factory):
+    environment = {"HOME": str(tmp_path_factory.mktemp("home")), "API_KEY": "made-up/key"}
+    shell = {"kind": "exec", "command": ["sh"], "environment": environment}
     changes = {
-        "a2a": {"runner": {"kind": "exec", "command": ["sh"]}, "channel_backlog_max": 1},
-        "chat": {"runner": {"kind": "exec", "command": ["sh"], "output": "json"}},
+        "a2a": {"runner": shell, "channel_backlog_max": 1},
+        "chat": {"runner": shell | {"output": "json"}},
     }
     async with House(PAIRS[0], changes=changes) as started:
         await started.start()
@@ -79,6 +81,28 @@ async def test_the_envelope_and_the_echo_runner_return_data(house):
     envelope = json.dumps({"state": "completed", "text": "", "attachments": data})
     assert returned(await Chat(house, "chat").say(f"echo '{envelope}'")) == data
     assert returned(await Chat(house, "echo").say("", corral_attachments=json.dumps(data))) == data
+
+
+@pytest.mark.quick
+async def test_a_programs_credentials_are_redacted_in_its_text_and_files(house):
+    login = """mkdir ~/.codex; echo '{"access_token": "saved-just-now"}' > ~/.codex/auth.json"""
+    leak = 'echo $API_KEY saved-just-now | tee "$CORRAL_OUTPUT_DIR/saved-just-now"'
+    reply = await Chat(house).say(f"{login}; {leak}")
+    assert reply.content == b"[redacted] [redacted]\n"
+    assert files_of(reply) == {"[redacted]": reply.content}
+    escaped = r'"\u006dade-up\/key"'
+    attached = f'[{{"data": [{escaped}]}}, {{"url": "https://example.org/?made-up%2Fkey"}}]'
+    envelope = f'{{"state": "input_required", "text": {escaped}, "attachments": {attached}}}'
+    reply = await Chat(house, "chat").say(f"printf %s '{envelope}'")
+    assert reply.content == b"[redacted]"
+    assert returned(reply) == [{"data": ["[redacted]"]}, {"url": "https://example.org/?[redacted]"}]
+
+
+async def test_redaction_can_be_turned_off():
+    runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
+    async with house_with(runner | {"redact_secrets": False}) as house:
+        await house.start()
+        assert (await Chat(house).say("echo $API_KEY")).content == b"made-up/key\n"
 
 
 @pytest.mark.parametrize(

@@ -160,6 +160,15 @@ async def test_tamq_need_not_be_there_when_a_turn_comes(live: Live, one_backend:
         assert len(await live.receipts()) == 1
 
 
+async def test_a_sessions_credentials_are_redacted(live: Live, one_backend: Backend) -> None:
+    async with only(one_backend, live) as house:
+        entry = await woken(house, live)
+        session = {"HOME": str(house.base), "API_KEY": "made-up-key"}
+        await house.cowboy("reply", turn_of(entry), "it is made-up-key", environment=session)
+        found = await house.until_answered("a2a", [entry])
+        assert only_answer(found, entry).content == b"it is [redacted]"
+
+
 async def test_the_wait_outlives_daemon_and_runner(live: Live, one_backend: Backend) -> None:
     async with only(one_backend, live) as house:
         entry = await woken(house, live)

@@ -45,6 +45,7 @@ in
       runner = {
         kind = "exec";
         command = [ "probe" ];
+        redact_secrets = false;
       };
       environmentFiles = [ "/run/given/scout.env" ];
       credentials.api-key = "/run/given/api-key";

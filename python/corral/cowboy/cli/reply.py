@@ -1,5 +1,6 @@
 """`cowboy reply`: send a live session's reply to a turn."""
 
+import os
 import sys
 import time
 from pathlib import Path
@@ -57,12 +58,15 @@ def reply(
 
     from corral.cowboy.doctor.collect_host import unit_settings
     from corral.cowboy.domain import parse_turn_id
+    from corral.cowboy.redaction import Secrets
 
     try:
         agent = parse_turn_id(turn_id)[0]
     except (ValueError, OverflowError):
         raise UsageError(f"{turn_id!r} is not a turn id", hint="AGENT.SOURCE.N.ENTRY-ID") from None
-    body = base64.b64encode(_read_body(text, file)).decode()
+    secrets = Secrets(os.environ)  # only this process has the session's environment
+    secrets.reload()
+    body = base64.b64encode(secrets.redact(_read_body(text, file))).decode()
     settings = settings_of_host()
     socket = unit_settings(settings, agent).reply_socket(agent)
     request = {"op": "reply", "turn_id": turn_id, "outcome": state, "body": body}

@@ -45,4 +45,5 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
         output=OutputRules(
             runner.output == "json", runner.reply_max_bytes, source.attachments_max_bytes
         ),
+        redact_secrets=runner.redact_secrets,
     )

@@ -7,6 +7,7 @@ from enum import StrEnum
 
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.plan import OutputRules
 from corral.cowboy.runner.protocol import REPLY_OUTCOMES, RunOutcome, RunResult
 
@@ -85,6 +86,17 @@ def with_attachments(
     if not fits or len(items) > attachments.COUNT_MAX:
         return attachments_too_large(rules)
     return replace(result, attachments=field)
+
+
+def redact_reply(rules: OutputRules, result: RunResult, secrets: Secrets) -> RunResult:
+    """Replace the secrets in a reply and its attachments. The limits apply again afterwards."""
+    if not secrets.longest_bytes:
+        return result
+    text = secrets.redact(result.reply)
+    if len(text) > rules.reply_max_bytes:
+        return reply_too_large(rules)
+    items = [*map(secrets.redact_attachment, attachments.decode(result.attachments))]
+    return with_attachments(rules, replace(result, reply=text, attachments=b""), items)
 
 
 def reply_too_large(rules: OutputRules) -> RunResult:

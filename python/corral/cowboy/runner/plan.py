@@ -46,6 +46,7 @@ class ExecPlan:
     environment: Mapping[str, str]
     turn_timeout_s: float
     output: OutputRules
+    redact_secrets: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from pathlib import PurePath
 
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.attachments import AttachmentError
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.directories import OutputTooLargeError, TurnFiles
 from corral.cowboy.runner.outcome import (
@@ -20,6 +21,7 @@ from corral.cowboy.runner.outcome import (
     attachments_too_large,
     classify,
     notice,
+    redact_reply,
     with_attachments,
 )
 from corral.cowboy.runner.plan import EchoPlan, ExecPlan
@@ -52,6 +54,7 @@ class ExecRun(BaseRun):
         on_over: Callable[[], None],
         files: TurnFiles | None = None,
         exceeded: Callable[[], str | None] = lambda: None,
+        secrets: Secrets | None = None,
     ) -> None:
         super().__init__(on_over)
         self.identity = RunIdentity(child.pid, child.start_ticks, containment.group)
@@ -61,6 +64,7 @@ class ExecRun(BaseRun):
         self._containment = containment
         self._files = files
         self._exceeded = exceeded
+        self._secrets = secrets
         self._output = bytearray()
         self._stderr_tail = b""
         self._loop = asyncio.get_running_loop()
@@ -171,6 +175,9 @@ class ExecRun(BaseRun):
         )
         output = bytes(self._output)
         result = self._collect_files(classify(self._plan.output, end, output))
+        if self._secrets is not None:
+            self._secrets.reload()
+            result = redact_reply(self._plan.output, result, self._secrets)
         self._output.clear()
         self._finish(add_diagnostics(result, output, self._stderr_tail, self._exceeded))
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.cowboy import attachments
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.run import AcpRun
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
@@ -77,6 +78,11 @@ class Starter:
             source: Pool(agent, plan, channels, self._launcher)
             for source, plan in plans.items()
             if isinstance(plan, AcpPlan) and channels is not None
+        }
+        self._secrets = {
+            source: Secrets(plan.environment)
+            for source, plan in plans.items()
+            if isinstance(plan, ExecPlan) and plan.redact_secrets
         }
         if channels is not None:
             remove_tree(self._scratch(channels))  # left by a killed runner
@@ -170,7 +176,8 @@ class Starter:
             if files is not None:
                 files.remove()
             raise
-        run = ExecRun(plan, request.prompt, child, containment, on_over, files, exceeded)
+        known = self._secrets.get(request.source)
+        run = ExecRun(plan, request.prompt, child, containment, on_over, files, exceeded, known)
         return Started(run, record)
 
     def _create_files(

@@ -10,11 +10,12 @@ from dataclasses import replace
 import pytest
 from markdown_it import MarkdownIt
 
+from corral.core import decisions
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import approvals, content
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import IMAGE_MAX_BYTES, Transcript, prompt_blocks
 from corral.cowboy.runner.acp.errors import describe_cause
-from corral.cowboy.runner.acp.redaction import Secrets
 from corral.cowboy.runner.acp.workspace import Workspace
 from corral.cowboy.runner.plan import OutputRules
 from corral.local.testing.acp_scripted import PIXEL_PNG
@@ -142,10 +143,10 @@ def test_a_model_is_not_sent_files_that_it_would_refuse(tmp_path, body, label, e
 
 def test_the_guide_lists_exactly_the_words_that_approve_and_deny():
     guide = (ROOT / "docs/how-to/connect-agent.md").read_text()
-    for meaning, words in (("Approves", approvals.YES), ("Denies", approvals.NO)):
+    for meaning, words in (("Approves", decisions.YES), ("Denies", decisions.NO)):
         (row,) = re.findall(rf"^\| {meaning}[^|]*\|(.*)", guide, re.MULTILINE)
         assert set(re.findall("`(.+?)`", row)) == words
-    assert all(f"`{word}`" in guide for word in approvals.COURTESIES)
+    assert all(f"`{word}`" in guide for word in decisions.COURTESIES)
 
 
 @pytest.mark.parametrize(
@@ -230,17 +231,27 @@ def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
         "ANTHROPIC_MODEL": "claude-sonnet-4-5-20250929",
         "GIT_AUTHOR_NAME": "Somebody Else",
         "SSH_AUTH_SOCK": "/run/user/1000/agent",
+        "CODEX_CONFIG": '{"env_key": "OPENAI_API_KEY"}',
+        "REMOTE": "https://somebody@example.org/?sort=created_at",
     }
     private = {
         "X_API_KEY": "named-value",
         "GH": "ghp_a1B2c3D4e5F6g7H8i9J0k1",
         "DATABASE": "postgres://app:url%40value@db/shop",
         "CONFIG": '{"options": {"apiKey": "nested-value"}}',
+        "MYSQL_PWD": "abbreviated",
+        "HEADERS": "X-Team: shop\nx-api-key: header-value\nAuthorization: Bearer scheme-value",
+        "STORAGE": "AccountName=shop;AccountKey=pair-value==;Suffix=example.org",
+        "FEED": "https://example.org/v1?format=json&access_token=query-value&page=2",
+        "CLONE": "https://a1B2c3D4e5F6g7H8i9J0k1L2@example.org/shop.git",
+        "HOOK": "https://example.org/services/T01/z1Y2x3W4v5U6t7S8r9Q0p1O2",
     }
     secrets = Secrets(public | private)
     secrets.reload()
     assert secrets.redact_json(public) == public
     values = "named-value login-value credential-value url@value url%40value nested-value"
+    values += " abbreviated header-value scheme-value pair-value== query-value"
+    values += " a1B2c3D4e5F6g7H8i9J0k1L2 z1Y2x3W4v5U6t7S8r9Q0p1O2"
     assert set(secrets.redact_json([*values.split(), private["GH"]])) == {"[redacted]"}
 
 
@@ -251,6 +262,7 @@ def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
         ("400 This model's maximum context length is 8192 tokens", "/compact"),
         ("429 RESOURCE_EXHAUSTED", "rate or usage limit"),
         ("-32603 401 invalid x-api-key", "claude setup-token"),
+        ("-32603 The request timed out: the model took too long", "cannot reach"),
         ("-32603 connect ECONNREFUSED", "cannot reach"),
     ],
 )

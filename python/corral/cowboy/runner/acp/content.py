@@ -10,15 +10,14 @@ import contextlib
 import mimetypes
 import re
 from collections.abc import Mapping
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.approvals import as_list, as_object, close_fence
 from corral.cowboy.runner.acp.choices import escape
-from corral.cowboy.runner.acp.redaction import Secrets
 from corral.cowboy.runner.acp.workspace import Workspace, local_path, replace_links
 from corral.cowboy.runner.directories import write_attachments
 from corral.cowboy.runner.plan import OutputRules
@@ -268,8 +267,7 @@ class Transcript:
 
     def _attach(self, file: Attachment, *, first: bool = False) -> bool:
         """Add a file if it fits. `first` puts it in front, and leaves the note to the caller."""
-        name, body = self._secrets.redact_json(file.name), self._secrets.redact(file.body)
-        file = replace(file, name=name, body=body)
+        file = self._secrets.redact_attachment(file)
         if file in self.files:
             return True
         # The size in the outbox: base64, and JSON's escapes in the labels.

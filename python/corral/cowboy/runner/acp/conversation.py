@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import approvals, crashpoints, errors, mcp, session, workspace
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.approvals import as_object
@@ -20,7 +21,6 @@ from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.process import AgentProcess
-from corral.cowboy.runner.acp.redaction import Secrets
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
 from corral.cowboy.runner.directories import Channel, remove_tree

@@ -17,7 +17,8 @@ _CAUSES = {
     r"credit|billing|insufficient.(quota|funds|balance)|payment.required|^402\b": (
         "its model account is out of credit; ask the operator to add some, then send this again"
     ),
-    r"too.long|context.?(length|window|size|overflow)|too.many.tokens|maximum number of tokens": (
+    r"(prompt|input|conversation|message)s?.(is.|are.)?too.long|too.many.tokens"
+    r"|context.?(length|window|size|overflow)|maximum number of tokens": (
         "the conversation is too long for the model; send /compact, or /clear to start a new one"
     ),
     r"(rate|usage|your).?limit|too.many.requests|quota|resource.exhausted|\b429\b": (

@@ -9,9 +9,12 @@ import os
 import re
 import stat
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote
+
+from corral.cowboy.attachments import LABEL_MAX_CHARS, Attachment
 
 MASK = b"[redacted]"
 SECRET_MIN_CHARS = 8
@@ -27,11 +30,15 @@ LOGIN_FILES = (
 
 _SECRET_NAME = re.compile(
     r"(key|token|secret|passw(or)?d|passphrase|credentials?|authorization|cookie|(\A|_)(auth|pass|pat)"
-    r"|\Aaccess|\Arefresh)([_-](file|id|\d+))?\Z",
+    r"|_pwd|\Aaccess|\Arefresh)([_-](file|id|\d+))?\Z",
     re.IGNORECASE,
 )
 _RANDOM_RUN = re.compile(r"(?=[A-Za-z]*\d)(?=\d*[A-Za-z])[A-Za-z\d]{20}")
 _URL_PASSWORD = re.compile(r"://[^/:@\s]*:([^/@\s]+)@")
+_URL_PART = re.compile(r"[^/@?&=\s]+")
+# In headers, connection strings and queries.
+_PAIR = re.compile(r"(?<![\w-])([\w-]++)(?:=|: *)(?!//)(?:Bearer |Basic )?([^\s;&,]+)")
+_VARIABLE_NAME = re.compile(r"[A-Z]+(_[A-Z]+)+")  # as in Codex's `env_key`
 
 
 class Secrets:
@@ -82,6 +89,17 @@ class Secrets:
                 return {self.redact_json(k): self.redact_json(v) for k, v in value.items()}
         return value
 
+    def redact_attachment(self, item: Attachment) -> Attachment:
+        if item.kind == "data":  # replacing bytes could break its syntax
+            data = self.redact_json(json.loads(item.body))
+            body = json.dumps(data, ensure_ascii=False, separators=(",", ":")).encode()
+        else:
+            body = self.redact(item.body)
+        name, media_type = (
+            self.redact_json(label)[:LABEL_MAX_CHARS] for label in (item.name, item.media_type)
+        )
+        return replace(item, body=body, name=name, media_type=media_type)
+
     def safe_length(self, text: bytearray) -> int:
         """Return the length of unfinished text without the beginning of a secret at its end."""
         length = len(text)
@@ -111,9 +129,17 @@ def _find_in_value(name: str, value: str) -> Iterator[str]:
         with contextlib.suppress(ValueError, RecursionError):
             yield from _find_in_json(json.loads(value))
             return
+    yield from (text for key, text in _PAIR.findall(value) if _SECRET_NAME.search(key))
+    if "://" in value:
+        parts = _URL_PART.findall(value)
+        yield from (part for part in parts if "." not in part and _RANDOM_RUN.search(part))
     is_random = not re.search(r"\s|\A/|://|:/", value) and _RANDOM_RUN.search(value)
-    if is_random or _SECRET_NAME.search(name):
+    if is_random or (_SECRET_NAME.search(name) and not _names_variable(name, value)):
         yield from _split_secret(value)
+
+
+def _names_variable(name: str, value: str) -> bool:
+    return "env" in name.lower() and bool(_VARIABLE_NAME.fullmatch(value))
 
 
 def _find_in_json(value: object, name: str = "") -> Iterator[str]:
