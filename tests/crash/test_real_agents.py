@@ -43,6 +43,12 @@ CHOICES = {
     "gemini": ("gemini-2.5-pro", "plan", "yolo"),
     "opencode": ("scripted/other", "plan", None),
 }
+USAGE = {
+    "claude": ["Context", "Last turn", "Cost"],
+    "codex": ["Context", "Last turn"],
+    "gemini": ["Last turn"],
+    "opencode": ["Last turn"],
+}
 MCP_SERVER = """
 import json, os, sys
 for request in map(json.loads, sys.stdin):
@@ -207,7 +213,10 @@ async def test_a_working_session(lab, agent):
         await chat.answer(question, f"no, use ls in {agent}")
         assert lab.prompts(f"no, use ls in {agent}")
         assert not (lab.root / "denied").exists()
-        assert b"token" in (await chat.say("!usage")).content
+        usage = re.findall(
+            r"(?m)^- (Context|Last turn|Cost)", (await chat.say("!usage")).content.decode()
+        )
+        assert usage == USAGE[agent.removesuffix("-node22")]
 
         await chat.say("/clear WORD-new")
         failed = await chat.say("HTTP400 ERROR{{Your credit balance is too low}}")
