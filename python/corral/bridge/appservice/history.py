@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from corral.bridge.appservice import quotes, visibility
-from corral.bridge.appservice.visibility import Event, Reader
+from corral.bridge.appservice.visibility import Event, Reader, is_edit
 from corral.bridge.matrix.fields import as_dict, as_list
 
 HEADING: Final = "Recent messages in this room, oldest first:"
@@ -23,13 +23,13 @@ async def format_history(
 ) -> str:
     """Return the newest messages that fit. In a thread, only that thread's count."""
     events, complete = await _read_timeline(reader, messages_max * EVENTS_PER_MESSAGE)
-    edits = visibility.newest_first(event for event in events if _is_edit(event))
+    edits = visibility.newest_first(event for event in events if is_edit(event))
     root = reader.request.thread_root
     left_bytes = min(max_bytes, HISTORY_MAX_BYTES) - len(f"{HEADING}\n{INCOMPLETE}")
     lines: list[str] = []
     for event in events:
         related = event["event_id"], as_dict(event, "content", "m.relates_to").get("event_id")
-        if _is_edit(event) or not is_listed(event["sender"]) or (root and root not in related):
+        if is_edit(event) or not is_listed(event["sender"]) or (root and root not in related):
             continue
         edit = next((edit for edit in edits if visibility.replaces(edit, event)), {})
         content = as_dict(edit, "content", "m.new_content") or event["content"]
@@ -71,7 +71,3 @@ async def _read_timeline(reader: Reader, limit: int) -> tuple[list[Event], bool]
         else:
             complete = False
     return readable, complete
-
-
-def _is_edit(event: Event) -> bool:
-    return as_dict(event, "content", "m.relates_to").get("rel_type") == "m.replace"

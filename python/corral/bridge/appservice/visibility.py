@@ -85,13 +85,16 @@ def is_message(event: Event) -> bool:
     return event.get("type") in MESSAGE_TYPES and "state_key" not in event and not redacted
 
 
+def is_edit(event: Event) -> bool:
+    return as_dict(event, "content", "m.relates_to").get("rel_type") == "m.replace"
+
+
 def replaces(edit: Event, original: Event) -> bool:
     """Whether an event of the same room is a valid edit of `original`."""
-    relation = as_dict(edit, "content", "m.relates_to")
     return (
         is_message(edit)
-        and relation.get("rel_type") == "m.replace"
-        and relation.get("event_id") == original["event_id"]
+        and is_edit(edit)
+        and as_dict(edit, "content", "m.relates_to").get("event_id") == original["event_id"]
         and all(edit.get(key) == original.get(key) for key in ("sender", "type"))
         and bool(edit.get(DECRYPTED) or not original.get(DECRYPTED))
         and bool(as_dict(edit, "content", "m.new_content"))
