@@ -75,9 +75,9 @@ def to_html(text: str) -> str | None:
 
 
 def _parse(text: str) -> list["Token"]:
-    """Parse, after escaping what the parser would drop: surplus cells, and a lone `-` or `+`."""
+    """Parse, after escaping what the parser would drop: surplus cells and meaningful markers."""
     blocks, lines = _parser().parse(text), re.split(r"\r\n?|\n", text)
-    escaped, columns = list(lines), 0
+    escaped, columns = literals.escape_markers(blocks, lines), 0
     for block, following in itertools.pairwise(blocks):
         row = block.map[0] if block.map else 0
         if block.type == "table_open":

@@ -29,6 +29,10 @@ INLINE_MATHS: Final = re.compile(
 _BLOCK_MATHS: Final = {"$$": "$$", "\\[": "\\]"}
 _ESCAPABLE: Final = re.compile(r"\\(?:[_`~|\[\]#$<>]|\*(?!\.\w)|(?<!\S\\)[-+]|(?<=\d\\)[.)](?!\S))")
 _PATH: Final = re.compile(r"\\[^\W_]|[:.]\\")
+_MARKER: Final = re.compile(r"(\d+(?=[.)])|(?=[-+*]))(.)")
+_FIGURE: Final = re.compile(r"\s*+[$€£]?\d[\d.,\s]*+")
+_CRONTAB: Final = re.compile(r"\s*+\*(?:\s++[\d*/,-]++){4}\s")
+_PRICES: Final = re.compile(r"\d[^\\^_=+*/<>]*\s[^\W\d]{2}[^\\^_=+*/<>]*")  # $5 or about 6$
 _ENDS_OPERAND: Final = re.compile(rf"(?:{_WORD}|[)\]\\])\Z")
 _STARTS_OPERAND: Final = re.compile(rf"\.?{_WORD}")
 
@@ -36,6 +40,8 @@ _STARTS_OPERAND: Final = re.compile(rf"\.?{_WORD}")
 def parse_inline_maths(state: "StateInline", silent: bool) -> bool:
     match = INLINE_MATHS.match(state.src, state.pos, state.posMax)
     if match is None or not (formula := match[match.lastindex or 0].strip()):
+        return False
+    if match[2] and _PRICES.fullmatch(formula):
         return False
     if not silent:
         state.push("maths", "span", 0).content = formula
@@ -81,6 +87,35 @@ def keep_backslash(state: "StateInline", silent: bool) -> bool:
     return True
 
 
+def escape_markers(blocks: list["Token"], lines: list[str]) -> list[str]:
+    """Return the lines, with the list markers escaped that are operators or meaningful numbers."""
+    escaped = list(lines)
+    lists: list[list[Token]] = []  # the items so far of each open list
+    for block in blocks:
+        if block.type.endswith("_list_open"):
+            lists.append([])
+        elif block.type == "list_item_open":
+            lists[-1].append(block)
+        elif block.type.endswith("_list_close"):
+            for row in _find_false_items(lists.pop(), lines):
+                escaped[row] = _MARKER.sub(r"\1\\\2", lines[row], count=1)
+    return escaped
+
+
+def _find_false_items(items: list["Token"], lines: list[str]) -> list[int]:
+    rows = [item.map[0] for item in items if item.map]
+    if items[0].info:  # a client numbers the items itself
+        first = int(items[0].info)
+        numbers = [item.info for item in items]
+        counted = [str(first + offset) for offset in range(len(items))]
+        return [] if numbers in (counted, ["1"] * len(items), ["0"] * len(items)) else rows
+    above = rows[0] - 1
+    follows_figure = above >= 0 and _FIGURE.fullmatch(lines[above].lstrip("+*-"))
+    if follows_figure and all(_FIGURE.fullmatch(lines[row].lstrip()[1:]) for row in rows):
+        return rows
+    return [row for row in rows if _CRONTAB.match(lines[row])]
+
+
 def keep_operators(tokens: list["Token"]) -> None:
     """Turn emphasis back into text where its marks belong to an expression or a name."""
     opened: list[int] = []
@@ -112,6 +147,10 @@ def _text_at(tokens: list["Token"], index: int, step: int) -> str:
 def _is_literal(before: str, mark: str, inner: str, after: str) -> bool:
     if _ENDS_OPERAND.search(before) or _STARTS_OPERAND.match(after):
         return True  # 2*3*4, *test*.py
+    if mark == "*" and (
+        before[-1:] == inner[-1:] == "." or (before[-1:].isalnum() and after[:1].isalnum())
+    ):
+        return True  # .*name.*, and a product in a script without spaces
     if before[-1:].strip() and not inner[:1].isalnum():
         return True  # COUNT(*) + COUNT(*), a/*/b/*
     if mark == "__" and " " not in inner:

@@ -73,6 +73,17 @@ def test_a_notification_names_only_the_asker():
         ("| a | b |\n|-|-|\n| $|x|$ | $5 |", "<code>|x|</code></span></td><td>$5</td>"),
         ("**a**\n\n-\n\n40", "<p>-</p>"),
         ("12\n+34\n---\n46", "<p>12<br>\n+34</p>"),
+        ("10\n+ 20\n- 5\n* 2\n= 50\n\n`a`", "<p>10<br>\n+ 20<br>\n- 5<br>\n* 2<br>\n= 50</p>"),
+        ("Sizes:\n- 20\n- 5", "<li>20</li>"),
+        ("In 2024\n- 20 people came", "<li>20 people came</li>"),
+        ("`a`\n\n* * * * * backup.sh", "<p>* * * * * backup.sh</p>"),
+        ("`a`\n\n* 5 * * 1 backup.sh", "<p>* 5 * * 1 backup.sh</p>"),
+        ("1999. First\n2004. **Second**", "1999. First<br>\n2004. <strong>Second</strong>"),
+        ("> 3. c\n>    - x\n> 1. a", "1. a"),
+        ("`a`\n\n007. Bond", "007. Bond"),
+        ("1. a\n1. b\n1. c", "<li>c</li>"),
+        ("9. a\n   1. x\n   2. y\n10. b", "<li>b</li>"),
+        ("$2 x$, $2^n + 1$", '<span data-mx-maths="2 x"><code>2 x</code></span>, <span'),
         ("**2*3*4** is **$5**/month", "<strong>2*3*4</strong> is <strong>$5</strong>/month"),
         ("**/etc/hosts**, _this_ and (*that*).", "</strong>, <em>this</em> and (<em>that</em>)."),
         ("这是**重点**内容 ***both***", "这是<strong>重点</strong>内容 <em><strong>both"),
@@ -96,6 +107,7 @@ def test_rendering_drops_no_text(text, kept):
     "__init__.py", "if __name__ is", "_private_.txt", "*test*.py", "*.py,*.js", "/a/*/b/*/c",
     "src/**/x/**/y", "**/test/**", "logs/*old*", r"C:\Users\_me\*.txt", r"\\server\share\.git",
     r"^\d+\.\d+\$", "$5 or $6", "$5-$10", "$HOME/$USER", "$(a)/$(b)", "'*' or '*'",
+    "长*宽*高", "2*长*宽", ".*foo.*", "$5, tax: 2$", "$1.5M and 2M$",
 ])  # fmt: skip
 def test_expressions_names_and_paths_keep_their_characters(text):
     assert html.unescape(to_html(f"`a` {text}")) == f"<p><code>a</code> {text}</p>"
