@@ -51,10 +51,13 @@ if [ -n "$NAMESPACE" ] && [ "$1" = doctor ]; then
   # Since systemd 254 this implies PrivateMounts=yes, which hides the service's credentials.
   options+=("--property=NetworkNamespacePath=$NAMESPACE" --property=PrivateMounts=no)
 fi
-# No standard input: systemd would hand the terminal to the service's user. Dollar signs are
-# doubled, because systemd expands them and Matrix ids start with one.
+# Only `query` reads standard input, and never a terminal: systemd would hand it to the service's user.
+if [ "$1" != query ] || [ -t 0 ]; then
+  exec </dev/null
+fi
+# Dollar signs are doubled, because systemd expands them and Matrix ids start with one.
 status=0
-"$SYSTEMD_RUN" "${options[@]}" -- "$PROGRAM" "${@//\$/\$\$}" </dev/null || status=$?
+"$SYSTEMD_RUN" "${options[@]}" -- "$PROGRAM" "${@//\$/\$\$}" || status=$?
 case $status in # systemd's own words: for a namespace, and for credentials that it cannot read
   225) refuse 69 unavailable "the namespace $NAMESPACE is not there" 'systemctl start cowboy-ns' ;;
   243) refuse 78 secret_unreadable "a secret of the $WHAT cannot be read" "it has: ${SECRETS[*]}" ;;

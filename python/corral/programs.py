@@ -59,23 +59,19 @@ class Program:
 
 
 COWBOY: Final = (Question("agents", ("status",)),)
-TAMQ: Final = (
-    Question("sessions", ("endpoints",)),
-    Question("pending", ("history", "--state", "pending")),
-    Question("awaiting_ack", ("history", "--state", "awaiting_ack")),
-    Question("failed", ("history", "--state", "failed")),
-)
-JOBS: Final = Question("jobs", ("jobs", "list"))
+STATUS: Final = (Question("status", ("status",)),)
 PROGRAMS: Final = (
     Program("cowboy", "corral.cowboy.main", ("COWBOY_CONFIG_DIR",), COWBOY),
-    Program("tamq", "corral.tamq.main", ("TAMQ_SOCKET",), TAMQ),
-    Program(
-        "a2a-bridge", "corral.bridge.main", ("BRIDGE_CONFIG", "BRIDGE_DATABASE"), (DOCTOR, JOBS)
-    ),
-    Program(
-        "corral-gateway", "corral.gateway.main", ("GATEWAY_CONFIG", "GATEWAY_SOCKET"), (DOCTOR,)
-    ),
+    Program("tamq", "corral.tamq.main", ("TAMQ_SOCKET",), STATUS),
+    Program("a2a-bridge", "corral.bridge.main", ("BRIDGE_CONFIG", "BRIDGE_DATABASE"), STATUS),
+    Program("corral-gateway", "corral.gateway.main", ("GATEWAY_CONFIG", "GATEWAY_SOCKET"), STATUS),
 )
+# Unused; releases 0.1 and 0.2 export them.
+TAMQ: Final = (
+    Question("sessions", ("endpoints",)),
+    *(Question(one, ("history", "--state", one)) for one in ("pending", "awaiting_ack", "failed")),
+)
+JOBS: Final = Question("jobs", ("jobs", "list"))
 
 
 @dataclass(frozen=True)

@@ -97,6 +97,28 @@ def show_registration() -> None:
 
 
 @cli.command()
+@json_option
+@click.pass_obj
+def status(output: Output) -> int:
+    """Show the service's health and count its jobs.
+
+    Checks that the bridge, its database, the homeserver and the agents respond. Exits with status
+    1 if one is unhealthy. Nothing is changed.
+
+    \b
+    Example:
+      a2a-bridge status --json
+    """
+    import asyncio
+
+    from corral.bridge.doctor.status import read_status
+    from corral.core import findings
+
+    found, counts = asyncio.run(read_status(_load_settings()))
+    return findings.show(output, found, **counts)
+
+
+@cli.command()
 @click.option("--room", "rooms", multiple=True, metavar="ROOM", help="Also check this room.")
 @json_option
 @click.pass_obj

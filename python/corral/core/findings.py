@@ -99,13 +99,13 @@ def is_healthy(findings: Iterable[Finding]) -> bool:
     return all(finding.level not in {Level.FAULT, Level.UNKNOWN} for finding in findings)
 
 
-def show(output: Output, found: Sequence[Finding]) -> int:
-    """Print the findings and return the program's exit status."""
+def show(output: Output, found: Sequence[Finding], **fields: object) -> int:
+    """Print the findings and return the program's exit status. `fields` are added to the JSON."""
     lines = []
     for finding in found:
         lines.append(f"{MARKS[finding.level]} {finding.check}: {finding.text}")
         if finding.hint and finding.level is not Level.OK:
             lines.append(f"     {finding.hint} [{finding.code}]")
     healthy, checks = is_healthy(found), [finding.as_dict() for finding in found]
-    output.show({"healthy": healthy, "checks": checks}, "\n".join(lines))
+    output.show({"healthy": healthy, "checks": checks, **fields}, "\n".join(lines))
     return 0 if healthy else EXIT_UNHEALTHY

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, Final, cast
 from aiohttp import StreamReader, web
 
 from corral.core.errors import CorralError
+from corral.core.httplimits import HttpLimits as HttpLimits  # noqa: PLC0414  re-exported
 from corral.core.weblog import wire_logger
 
 READ_BYTES: Final = 32 * 1024  # per system call; bounds the memory used by a burst of uploads
@@ -22,16 +23,6 @@ _BUSY: Final = (
     b"HTTP/1.1 503 Service Unavailable\r\n"
     b"Retry-After: 1\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 )
-
-
-@dataclass(frozen=True, slots=True)
-class HttpLimits:
-    """Limits of one server. `memory_max_bytes` applies to each direction separately."""
-
-    header_timeout_s: float = 10.0
-    body_timeout_s: float = 30.0  # without progress, in a request or a response
-    connections_max: int = 900  # below the usual limit of 1,024 open files
-    memory_max_bytes: int = 32 * 1024 * 1024
 
 
 class BodyError(CorralError):

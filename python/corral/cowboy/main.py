@@ -18,6 +18,7 @@ import click
 from corral import __version__
 from corral.core.cli import log_level_option
 from corral.core.errors import UsageError
+from corral.core.queries import add_query_commands
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
@@ -32,7 +33,7 @@ from corral.cowboy.cli.common import (
 from corral.cowboy.cli.doctor import doctor
 from corral.cowboy.cli.explain import explain, resubmit
 from corral.cowboy.cli.reply import reply
-from corral.cowboy.cli.turns import turns
+from corral.cowboy.cli.turns import list_requests, turns
 
 BACKUP_TIMEOUT_S: Final = 600.0
 
@@ -293,6 +294,7 @@ def schema() -> None:
 
 for _command in (turns, doctor, explain, resubmit, reply):
     cli.add_command(_command)
+add_query_commands(cli, list_requests, "explain")
 
 
 if __name__ == "__main__":

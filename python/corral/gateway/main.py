@@ -1,12 +1,12 @@
 """The `corral-gateway` command line.
 
-Exit codes: 0 done, 1 something is wrong (doctor), 64 usage, 69 unavailable, 70 internal,
+Exit codes: 0 done, 1 something is wrong (status, doctor), 64 usage, 69 unavailable, 70 internal,
 74 storage, 78 configuration, 130 interrupted.
 """
 
 import asyncio
 import sys
-from typing import ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import click
 
@@ -17,6 +17,10 @@ from corral.core.cli import (
     json_option,
     log_level_option,
 )
+from corral.core.queries import add_query_commands
+
+if TYPE_CHECKING:
+    from corral.core.listing import Query
 
 
 class GatewayGroup(ProgramGroup):
@@ -74,6 +78,27 @@ def check_config(output: Output) -> None:
     agents = sorted(settings.agents)
     settings.stream(agents[0])  # checks that the Redis settings fit together
     output.show({"ok": True, "agents": agents}, f"the settings are valid; agents: {agents}")
+
+
+@cli.command()
+@json_option
+@click.pass_obj
+def status(output: Output) -> int:
+    """Show the service's health and count its open tasks.
+
+    Exits with status 1 if it is unhealthy. Nothing is changed.
+
+    \b
+    Example:
+      corral-gateway status --json
+    """
+    from corral.core import findings
+    from corral.core.settings import load
+    from corral.gateway.settings import GatewaySettings
+    from corral.gateway.status import read_status
+
+    found, counts = asyncio.run(read_status(load(GatewaySettings)))
+    return findings.show(output, found, **counts)
 
 
 @cli.command()
@@ -160,6 +185,17 @@ def backup(output: Output) -> None:
         raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
     made = back_up(path)
     output.show({"path": str(made)}, str(made))
+
+
+def _list_requests(query: "Query") -> dict[str, Any]:
+    from corral.core.settings import load
+    from corral.gateway.settings import GatewaySettings
+    from corral.gateway.status import list_requests
+
+    return asyncio.run(list_requests(load(GatewaySettings), query))
+
+
+add_query_commands(cli, _list_requests, "tasks")
 
 
 if __name__ == "__main__":

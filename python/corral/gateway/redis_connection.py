@@ -4,13 +4,13 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
-import redis.asyncio
-
-import corral.core.redis
 from corral.core import files, redisurl
 from corral.core.redisurl import RedisEndpoint
+
+if TYPE_CHECKING:
+    import redis.asyncio
 
 SOURCE: Final = "a2a"
 ANSWER_TIMEOUT_S: Final = 20.0
@@ -81,6 +81,8 @@ class Stream:
 
 async def connect(stream: Stream, *, timeout_s: float = ANSWER_TIMEOUT_S) -> "redis.asyncio.Redis":
     """Open a connection to the primary. Raises `RedisError`, `OSError` or `ConfigError`."""
+    import corral.core.redis  # the settings import this module, and `status` needs no Redis
+
     login = replace(stream.server, password=await asyncio.to_thread(stream.password))
     return await corral.core.redis.connect(login, timeout_s)
 

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field
 from pydantic_settings import SettingsConfigDict
 
-from corral.core.httpserver import HttpLimits
+from corral.core.httplimits import HttpLimits
 from corral.core.redis_settings import RedisSettings
 from corral.core.settings import FileMode
 from corral.gateway import redis_connection

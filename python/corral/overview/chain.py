@@ -1,7 +1,7 @@
 """Build a message's trace: its hops, the next step and the recorded facts. No I/O."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, Final
@@ -24,6 +24,27 @@ WAKE_WORDS: Final = {
 
 
 @dataclass(frozen=True)
+class Fact:
+    """What one service recorded. cowboy's verdict also has `uncertain` and `todo`."""
+
+    service: str
+    text: str
+    uncertain: str = ""
+    todo: str = ""
+    is_output: bool = False  # a line that the agent printed, which may hold message content
+
+    @property
+    def sentence(self) -> str:
+        doubt = f"; not certain: {self.uncertain}; do: {self.todo}." if self.uncertain else ""
+        return f"{self.service}: {self.text}{doubt}"
+
+    @property
+    def lines(self) -> list[str]:
+        doubt = [f"unknown: {self.uncertain}", f"do: {self.todo}"] if self.uncertain else []
+        return [self.text, *doubt]
+
+
+@dataclass(frozen=True)
 class Chain:
     """`gap` is the missing step after the last hop, or None. `certain` lists the services' facts,
     and `todo` is the next step, if any. `starts` counts the agent's committed starts; it is None if
@@ -34,7 +55,7 @@ class Chain:
     certain: tuple[str, ...]
     todo: str
     starts: int | None
-    printed: tuple[str, ...] = ()  # `certain` for the terminal: cowboy's verdict has three lines
+    facts: tuple[Fact, ...] = ()  # `certain`, in parts
 
     def as_dict(self, any_id: str) -> dict[str, Any]:
         return {
@@ -55,25 +76,21 @@ class Chain:
             yield "  ".join(part for part in (text, hop.state, hop.at) if part)
         if self.gap is not None:
             yield f"gap: {self.gap}"
-        yield from _group_by_service(self.printed or self.certain)
+        facts = self.facts or [Fact(*sentence.partition(": ")[::2]) for sentence in self.certain]
+        for service, group in groupby(facts, key=lambda fact: fact.service):
+            yield from ("", f"{service}:")
+            yield from (f"  {line}" for fact in group for line in fact.lines)
+        yield ""
         yield f"next: {self.todo or 'nothing is in transit; see the outcome above'}"
-
-
-def _group_by_service(facts: Sequence[str]) -> Iterator[str]:
-    """Print the facts under their service's name."""
-    pairs = (fact.split(": ", 1) for fact in facts)
-    for service, group in groupby(pairs, key=lambda pair: pair[0]):
-        yield from ("", f"{service}:")
-        yield from (f"  {text}" for _, text in group)
-    yield ""
 
 
 def build_chain(records: Records) -> Chain:
     """Build the trace. `records` must hold at least one record."""
     way = hops.list_hops(records)
     gap, todo = gaps.find_gap(records, way[-1])
-    certain, printed = (tuple(_list_facts(records, split=split)) for split in (False, True))
-    return Chain(way, gap, certain, todo, _count_starts(records), printed)
+    facts = tuple(_list_facts(records))
+    certain = tuple(fact.sentence for fact in facts)
+    return Chain(way, gap, certain, todo, _count_starts(records), facts)
 
 
 def _count_starts(records: Records) -> int | None:
@@ -86,27 +103,22 @@ def _count_starts(records: Records) -> int | None:
     return sum(int(case["turn"]["starts"]) for case in records.turns.values() if case["turn"])
 
 
-def _list_facts(records: Records, *, split: bool) -> Iterator[str]:
+def _list_facts(records: Records) -> Iterator[Fact]:
     """Yield each service's recorded facts, starting at the sender's end."""
-    yield from (f"{BRIDGE}: {line}" for line in records.job_lines)
+    yield from (Fact(BRIDGE, line) for line in records.job_lines)
     for task in records.tasks.values():
-        yield f"{GATEWAY}: {_describe_task(task)}"
-        if task["late"]:
-            yield (
-                f"{GATEWAY}: {len(task['late'])} replies arrived after task {task['task_id']} "
-                "had ended"
-            )
+        yield Fact(GATEWAY, _describe_task(task))
+        if late := len(task["late"]):
+            yield Fact(GATEWAY, f"{late} replies arrived after task {task['task_id']} had ended")
     for _, case in sorted(records.turns.items()):
-        verdict = [case["sentence"].removeprefix("Certain: ")]
-        if split and "uncertain" in case:
-            verdict = [case["certain"], f"unknown: {case['uncertain']}", f"do: {case['do']}"]
-        yield from (f"{COWBOY}: {line}" for line in verdict)
+        yield Fact(COWBOY, case["certain"] or case["sentence"], case["uncertain"], case["do"])
         for stream, tail in (case["turn"] or {}).get("output", {}).items():
-            yield from (f"{COWBOY}: {stream}: {printable(line)}" for line in tail.splitlines())
+            for line in tail.splitlines():
+                yield Fact(COWBOY, f"{stream}: {printable(line)}", is_output=True)
         if case.get("daemon"):
-            yield f"{COWBOY}: its daemon is unreachable: {case['daemon']}"
+            yield Fact(COWBOY, f"its daemon is unreachable: {case['daemon']}")
     for wake in records.wakes.values():
-        yield f"{TAMQ}: {WAKE_WORDS.get(wake['state'], wake['state'])}"
+        yield Fact(TAMQ, WAKE_WORDS.get(wake["state"]) or wake["state"])
 
 
 def _describe_task(task: Data) -> str:

@@ -4,7 +4,7 @@ Each line has a subject, a level (`ok`, `warn`, `bad`), its backlog and a sugges
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
@@ -41,6 +41,8 @@ def lines_of(service: str, answers: Sequence[Answer]) -> list[Line]:
     responses = {answer.key: answer.data for answer in answers if answer.data is not None}
     if "agents" in responses:
         lines += format_cowboy(responses["agents"])
+    if "status" in responses:
+        lines += format_status(service, responses["status"])
     if "sessions" in responses:
         lines += format_tamq(responses)
     if "doctor" in responses:
@@ -79,33 +81,59 @@ def _format_source(agent: str, source: Data, stream: Data | None) -> Line:
     return Line("cowboy", f"{agent}/{source['source']}", level, text, source.get("reason") or "")
 
 
+def format_status(service: str, data: Data) -> Iterator[Line]:
+    """Format the `status` of the bridge, the gateway or TAMQ."""
+    if "checks" in data:
+        yield from format_checks(service, data)
+    yield from map(_format_session, data.get("endpoints", ()))
+    if "messages" in data:
+        yield _format_message_counts(data["messages"])
+    if "jobs" in data:
+        yield _format_job_counts(data["jobs"])
+    if "tasks" in data:
+        yield Line(service, "tasks", "ok", _list_counts(data["tasks"]))
+
+
+def _format_session(session: Data) -> Line:
+    repos, text = ",".join(session["repos"]), f"live, {session['ready']}"
+    if not session.get("overdue"):
+        return Line("tamq", repos, "ok", text)
+    text += f" ({session['ready_reason']}); a wake is deferred for {session['deferred_s']} s"
+    return Line("tamq", repos, "warn", text, f"tamq screen {session['endpoint_id']}")
+
+
+def _format_message_counts(counts: Mapping[str, int], partial: Container[str] = ()) -> Line:
+    text = ", ".join(
+        f"{n}{'+' * (state in partial)} {state.replace('_', ' ')}" for state, n in counts.items()
+    )
+    if counts.get("failed"):
+        return Line("tamq", "messages", "warn", text, "tamq history --state failed")
+    return Line("tamq", "messages", "ok", text)
+
+
+def _format_job_counts(counts: Mapping[str, int]) -> Line:
+    if counts.get("ambiguous") or counts.get("dead"):
+        return Line(
+            "a2a-bridge", "jobs", "warn", _list_counts(counts), "corral messages --attention"
+        )
+    return Line("a2a-bridge", "jobs", "ok", _list_counts(counts))
+
+
+def _list_counts(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{n} {state}" for state, n in sorted(counts.items())) or "none is open"
+
+
 def format_tamq(known: Mapping[str, Data]) -> Iterator[Line]:
-    """Format TAMQ's sessions and message counts. A count ends in + if there are more pages."""
-    for one in known["sessions"]["endpoints"]:
-        repos, text = ",".join(one["repos"]), f"live, {one['ready']}"
-        if one.get("overdue"):
-            text += f" ({one['ready_reason']}); a wake is deferred for {one['deferred_s']} s"
-            yield Line("tamq", repos, "warn", text, f"tamq screen {one['endpoint_id']}")
-        else:
-            yield Line("tamq", repos, "ok", text)
-    counts = []
-    for state in ("pending", "awaiting_ack", "failed"):
-        if (page := known.get(state)) is not None:
-            more = "+" if page.get("cursor") else ""
-            counts.append((state, len(page["messages"]), more))
-    level: Level = "warn" if any(state == "failed" and n for state, n, _ in counts) else "ok"
-    text = ", ".join(f"{n}{more} {state.replace('_', ' ')}" for state, n, more in counts)
-    hint = "tamq history --state failed" if level != "ok" else ""
-    yield Line("tamq", "messages", level, text, hint)
+    """Format `tamq endpoints` and pages of `tamq history`. A + means that there are more pages."""
+    yield from map(_format_session, known["sessions"]["endpoints"])
+    states = [state for state in ("pending", "awaiting_ack", "failed") if state in known]
+    counts = {state: len(known[state]["messages"]) for state in states}
+    yield _format_message_counts(counts, [state for state in states if known[state].get("cursor")])
 
 
 def format_jobs(data: Data) -> Iterator[Line]:
-    """Summarise `a2a-bridge jobs list` by state."""
-    counts = Counter(str(one["state"]) for one in data["jobs"])
-    uncertain = sum(counts[state] for state in ("ambiguous", "dead"))
-    text = ", ".join(f"{n} {state}" for state, n in sorted(counts.items())) or "none is open"
-    hint = "a2a-bridge jobs list --state ambiguous --state dead" if uncertain else ""
-    yield Line("a2a-bridge", "jobs", "warn" if uncertain else "ok", text, hint)
+    """Summarise a page of `a2a-bridge jobs list` by state."""
+    yield _format_job_counts(Counter(str(one["state"]) for one in data["jobs"]))
 
 
 def format_checks(service: str, data: Data) -> Iterator[Line]:

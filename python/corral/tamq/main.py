@@ -9,8 +9,9 @@ import click
 from corral import __version__
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 from corral.core.findings import MARKS
+from corral.core.queries import add_query_commands
 from corral.tamq import host_config
-from corral.tamq.cli import agents, messages, screen, sessions
+from corral.tamq.cli import agents, messages, screen, sessions, status
 from corral.tamq.cli.connect import Target, client_command
 
 
@@ -217,6 +218,8 @@ def replay(context: click.Context, output: Output, file: Any, endpoint: str | No
 
 for _command in (*messages.COMMANDS, *sessions.COMMANDS, *agents.COMMANDS, screen.screen):
     cli.add_command(_command)
+cli.add_command(status.status)
+add_query_commands(cli, status.list_requests, "message", "history")
 
 
 if __name__ == "__main__":

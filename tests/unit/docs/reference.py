@@ -73,7 +73,7 @@ def leaves(
     if isinstance(command, click.Group):
         for name, inner in sorted(command.commands.items()):
             yield from leaves((*words, name), inner)
-    else:
+    elif not command.hidden:
         yield words, command
 
 

@@ -72,6 +72,15 @@ def test_tamq_line_counts_waiting_and_failed_messages() -> None:
     assert (messages.level, messages.text) == ("warn", "3+ pending, 0 awaiting ack, 1 failed")
 
 
+def test_status_lines_have_the_services_own_counts():
+    bridge = {"checks": [], "jobs": {"pending": 60, "dead": 1}}
+    (line,) = lines_of("a2a-bridge", [Answer("status", bridge)])
+    assert (line.what, line.level, line.text) == ("jobs", "warn", "1 dead, 60 pending")
+    tamq = {"endpoints": [], "messages": {"pending": 250, "awaiting_ack": 0, "failed": 0}}
+    (line,) = lines_of("tamq", [Answer("status", tamq)])
+    assert (line.level, line.text) == ("ok", "250 pending, 0 awaiting ack, 0 failed")
+
+
 def test_jobs_that_ended_uncertain_are_to_be_looked_at() -> None:
     found = {"jobs": [{"state": "pending"}, {"state": "ambiguous"}, {"state": "pending"}]}
     (line,) = lines_of("a2a-bridge", [Answer("jobs", found)])

@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from corral.bridge.a2a.card_checks import Examination
 from corral.core.errors import CorralError
 from corral.core.findings import Finding, fault, ok, warning
+
+if TYPE_CHECKING:
+    from corral.bridge.a2a.card_checks import Examination
 
 NO_PING: Final = "m_unrecognized"
 CLOCK_OFF_MAX_S: Final = 60.0
@@ -275,7 +277,7 @@ def _check_rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
 # ---- the agents -----------------------------------------------------------------------------
 
 
-def check_agent(found: Examination) -> Iterator[Finding]:
+def check_agent(found: "Examination") -> Iterator[Finding]:
     check = f"agent {found.agent}"
     for finding in found.findings:
         yield Finding(check, finding.level, finding.code, finding.text, finding.hint)

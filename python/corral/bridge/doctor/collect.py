@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from itertools import product
 from typing import Any, Final
 
@@ -12,7 +11,6 @@ from corral.bridge.a2a import card_checks
 from corral.bridge.doctor.checks import (
     COMMIT_TIMEOUT_S,
     NO_PING,
-    WAITING_S,
     HomeserverFacts,
     LedgerFacts,
     check_access,
@@ -21,6 +19,7 @@ from corral.bridge.doctor.checks import (
     check_homeserver,
     check_ledger,
 )
+from corral.bridge.doctor.collect_ledger import SQL, read_facts
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import (
     Target,
@@ -28,7 +27,6 @@ from corral.bridge.ledger.database import (
     check_sessions,
     connection,
     faults_named,
-    find_primaries,
 )
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.sync import News
@@ -37,9 +35,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
 from corral.core.findings import Finding
 from corral.core.ids import new_uuid
-from corral.core.sqlfiles import load_sql
 
-SQL: Final = load_sql("corral.bridge", "sql/doctor.sql")
 ROOMS_MAX: Final = 20
 
 
@@ -80,43 +76,18 @@ async def ledger_facts(target: Target) -> LedgerFacts:
         async with connection(target) as conn:
             await check(conn)
             await check_sessions(target)
-            facts = await _query_ledger(conn, pooled=target.pooled)
-        primaries = [f"{p.address} (timeline {p.timeline})" for p in await find_primaries(target)]
-        return replace(facts, primaries=primaries)
+            facts = await read_facts(conn, target)
+            with faults_named():
+                rooms = await conn.fetch(SQL["rooms"], ROOMS_MAX)
+                return replace(
+                    facts,
+                    rooms=tuple((row["room_id"], row["ghost"]) for row in rooms),
+                    open_by_default=await conn.fetchval(conversations.SQL["open_by_default"]),
+                    admits_bridged=await conn.fetchval(conversations.SQL["admits_bridged"]),
+                    commit_stalled=facts.writable and await _commit_stalls(conn),
+                )
     except CorralError as error:
         return LedgerFacts(error)
-
-
-async def _query_ledger(conn: Any, *, pooled: bool) -> LedgerFacts:
-    with faults_named():
-        before = datetime.now(UTC)
-        now = await conn.fetchrow(SQL["now"])
-        middle = before + (datetime.now(UTC) - before) / 2
-        workers = await conn.fetchrow(SQL["workers"])
-        jobs = await conn.fetchrow(SQL["jobs"], timedelta(seconds=WAITING_S))
-        uncertain = await conn.fetchrow(SQL["uncertain"])
-        wedge = await conn.fetchrow(SQL["wedge"])
-        rooms = await conn.fetch(SQL["rooms"], ROOMS_MAX)
-        open_by_default = await conn.fetchval(conversations.SQL["open_by_default"])
-        admits_bridged = await conn.fetchval(conversations.SQL["admits_bridged"])
-        stalled = now["writable"] and await _commit_stalls(conn)
-    return LedgerFacts(
-        writable=now["writable"],
-        commit_stalled=stalled,
-        clock_off_s=(middle - now["now"]).total_seconds(),
-        workers_alive=workers["alive"],
-        pooled=pooled,
-        open_jobs=jobs["open"],
-        fullest_room=jobs["fullest_room"],
-        oldest_s=jobs["oldest_s"],
-        waiting=jobs["waiting"],
-        ambiguous=uncertain["ambiguous"],
-        dead=uncertain["dead"],
-        wedged_txn=wedge["txn_id"] if wedge else None,
-        rooms=tuple((row["room_id"], row["ghost"]) for row in rooms),
-        open_by_default=open_by_default,
-        admits_bridged=admits_bridged,
-    )
 
 
 async def _commit_stalls(conn: Any) -> bool:

@@ -1,7 +1,11 @@
 """The `cowboy turns` commands: list, show, release, abandon and cancel."""
 
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Any, Final
+
 import click
 
+from corral.core.errors import CorralError
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
@@ -9,10 +13,28 @@ from corral.cowboy.cli.common import (
     agent_argument,
     json_option,
     request_daemon,
+    settings_of_host,
     source_option,
     turn_argument,
     turn_id_of,
 )
+
+if TYPE_CHECKING:
+    from corral.core.listing import Query
+
+LISTING_TIMEOUT_S: Final = 5.0
+
+
+def list_requests(query: "Query") -> dict[str, Any]:
+    """List every agent's turns for `corral messages`. A daemon that fails has an `error`."""
+    ledgers: dict[str, Any] = {}
+    for agent in settings_of_host().agents():
+        try:
+            request = {"op": "requests", "query": asdict(query)}
+            ledgers[f"cowboy {agent}"] = request_daemon(agent, request, LISTING_TIMEOUT_S)
+        except CorralError as error:
+            ledgers[f"cowboy {agent}"] = {"error": str(error)}
+    return {"ledgers": ledgers}
 
 
 @click.group(no_args_is_help=False)

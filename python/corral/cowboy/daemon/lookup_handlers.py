@@ -8,6 +8,7 @@ import importlib
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
+from corral.core import listing
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader, load_sql
 from corral.cowboy.daemon.control_handlers import ControlHandlers, describe_turn
@@ -18,6 +19,7 @@ from corral.cowboy.engine.store import EXTRAS_SQL, turns_from_rows
 from corral.cowboy.turn import Turn
 
 SQL = load_sql("corral.cowboy", "sql/inquiry.sql")
+LISTING: Final = load_sql("corral.cowboy", "sql/listing.sql")
 EPOCHS_MAX: Final = 100  # stream epochs searched for an entry id
 FOUND_MAX: Final = 20  # turns and notes per source in one response
 CANCEL_WAIT_S: Final = 8.0  # for a cancelled turn's run to end
@@ -38,6 +40,7 @@ class LookupHandlers:
     def table(self) -> dict[str, Callable[[Request], Awaitable[Mapping[str, object]]]]:
         return {
             "find": self.find,
+            "requests": self.requests,
             "cancel": self.cancel,
             "integrity": self.integrity,
             "anomalies": self.anomalies,
@@ -102,6 +105,14 @@ class LookupHandlers:
             "turns": [await _with_output(reader, turn) for turn in turns_from_rows(rows)],
             "notes": [dict(note) for note in notes],
         }
+
+    async def requests(self, request: Request) -> dict[str, object]:
+        """Answer a `listing.Query` about this agent's turns."""
+        query, agent = listing.Query.parse(request.get("query")), self._daemon.agent
+        async with await self._open_reader() as reader:
+            return await listing.read_requests(
+                reader, LISTING, query, f"cowboy {agent}", name=agent
+            )
 
     async def integrity(self, _request: Request) -> dict[str, object]:
         """Run SQLite's integrity check. The result is `ok` or the first problem found."""

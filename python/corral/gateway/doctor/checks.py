@@ -55,6 +55,7 @@ class TaskFacts:
     open_tasks: Mapping[str, int] = field(default_factory=dict)
     known: int = 0
     waiting_s: Mapping[str, float] = field(default_factory=dict)
+    by_state: Mapping[str, int] = field(default_factory=dict)
 
 
 def check_tasks(facts: TaskFacts, limits: Limits) -> Iterator[Finding]:

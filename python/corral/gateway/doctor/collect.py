@@ -15,22 +15,19 @@ from redis.exceptions import (
     ResponseError,
 )
 
-from corral.core.clock import wall_ms
-from corral.core.errors import ConfigError, CorralError
+from corral.core.errors import ConfigError
 from corral.core.findings import Finding
-from corral.core.sqlite import SqliteReader
-from corral.core.sqlite.files import examine_database
-from corral.gateway import metrics, store, tokens
+from corral.gateway import tokens
 from corral.gateway.doctor.checks import (
     RedisFacts,
     SecretFacts,
     ServiceFacts,
-    TaskFacts,
     check_redis,
     check_secret,
     check_service,
     check_tasks,
 )
+from corral.gateway.doctor.collect_tasks import collect_tasks
 from corral.gateway.redis_connection import Stream, connect, run_command
 from corral.gateway.relay import ADD, CONSUMER, GROUP
 from corral.gateway.settings import GatewaySettings
@@ -87,31 +84,6 @@ def _stat_secret(check: str, path: Path, problem: str) -> SecretFacts:
     except OSError as error:
         return SecretFacts(check, str(path), trouble=f"{path}: {error.strerror}")
     return SecretFacts(check, str(path), mode, trouble=problem)
-
-
-# ---- tasks ----------------------------------------------------------------------------------
-
-
-async def collect_tasks(settings: GatewaySettings) -> TaskFacts:
-    path = settings.database
-    try:
-        if not await asyncio.to_thread(path.exists):
-            return TaskFacts(there=False)
-        await asyncio.to_thread(examine_database, path, store.SCHEMA)
-        async with SqliteReader(path) as reader:
-            now = await metrics.count_tasks(reader)
-    except OSError as error:
-        return TaskFacts(error=CorralError(f"{path}: {error.strerror}", hint="run it as its user"))
-    except CorralError as error:
-        return TaskFacts(error=error)
-    now_ms = wall_ms()
-    return TaskFacts(
-        open_tasks={client: now.open_of(client) for client in settings.clients},
-        known=now.known,
-        waiting_s={
-            agent: (now_ms - oldest_ms) / 1000 for agent, (_, oldest_ms) in now.deliveries.items()
-        },
-    )
 
 
 # ---- the service ----------------------------------------------------------------------------

@@ -1,20 +1,22 @@
 """Handlers for the protocol's operations."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any, Final
 
+from corral.core import listing
 from corral.core.clock import Clock
 from corral.core.crashpoints import crashpoint
-from corral.core.errors import StorageError
-from corral.core.sqlite import SqliteReader, SqliteWriter
+from corral.core.errors import StorageError, UsageError
+from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql
 from corral.tamq import crashpoints
 from corral.tamq.daemon.send_batcher import SendBatcher
 from corral.tamq.daemon.server import Respond
 from corral.tamq.delivery.deliverer import Deliverer
 from corral.tamq.delivery.endpoint_worker import EndpointWorker
-from corral.tamq.domain import OVERDUE_S
+from corral.tamq.domain import ENDPOINT_GONE, OVERDUE_S
 from corral.tamq.errors import InvalidRequestError, UnavailableTamqError
 from corral.tamq.protocol import frames, requests
 from corral.tamq.protocol.requests import MessageId, Page, Rebind, Register, Retry, Send
@@ -23,6 +25,7 @@ from corral.tamq.storage import admission, endpoints, messages, rows
 from corral.tamq.storage.messages import Peer
 from corral.tamq.storage.rows import Endpoint
 
+LISTING: Final = load_sql("corral.tamq", "sql/listing.sql")
 ANSWER_SPARE_BYTES: Final = 4_096  # reserved in a frame for a page's other fields
 READERS_MAX: Final = 4  # concurrent database connections; each has descriptors and a thread
 
@@ -60,6 +63,8 @@ class Operations:
             "send": self.send,
             "message": self.message,
             "history": self.history,
+            "counts": self.counts,
+            "requests": self.list_requests,
             "ack": self.ack,
             "retry": self.retry,
             "rebind": self.rebind,
@@ -115,15 +120,34 @@ class Operations:
 
     async def history(self, fields: Fields, _: Peer) -> Answer:
         page = Page.parse(fields)
+        async with self._open_reader() as reader:
+            rows_read, cursor = await messages.history(reader, page)
+        shown = [(message.id.row, rows.receipt(message, body=page.bodies)) for message in rows_read]
+        return _fit_page("messages", shown, cursor)
+
+    async def counts(self, _: Fields, __: Peer) -> Answer:
+        async with self._open_reader() as reader:
+            (row,) = await reader.fetch(LISTING["counts"])
+        return {"counts": dict(row)}
+
+    async def list_requests(self, fields: Fields, _: Peer) -> Answer:
+        try:
+            query = listing.Query.parse(fields.get("query"))
+        except UsageError as error:
+            raise InvalidRequestError(error.message, hint=error.hint) from None
+        async with self._open_reader() as reader:
+            more = {"endpoint_gone": ENDPOINT_GONE}
+            return {"found": await listing.read_requests(reader, LISTING, query, "tamq", **more)}
+
+    @asynccontextmanager
+    async def _open_reader(self) -> AsyncIterator[SqliteReader]:
         try:
             async with self._reading, SqliteReader(self._writer.path) as reader:
-                rows_read, cursor = await messages.history(reader, page)
+                yield reader
         except StorageError as error:
             raise UnavailableTamqError(
                 f"the queue cannot be read: {error.message}", hint=error.hint, ids=error.ids
             ) from error
-        shown = [(message.id.row, rows.receipt(message, body=page.bodies)) for message in rows_read]
-        return _fit_page("messages", shown, cursor)
 
     async def ack(self, fields: Fields, _: Peer) -> Answer:
         ident = MessageId.parse(fields.get("message_id"))

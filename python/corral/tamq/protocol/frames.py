@@ -18,6 +18,7 @@ PROTOCOL: Final = "0.1"
 BOUNDED_DELIVERY: Final = "bounded_delivery_ack_v1"
 IDEMPOTENT_SEND: Final = "idempotent_send_v1"
 SEND_PROBE: Final = "send_probe_v1"
+REPORTS: Final = "reports_v1"
 REQUIRED_CAPABILITIES: Final = frozenset({BOUNDED_DELIVERY, IDEMPOTENT_SEND})
 CAPABILITIES: Final = (
     BOUNDED_DELIVERY,
@@ -25,6 +26,7 @@ CAPABILITIES: Final = (
     "endpoint_resolution_v1",
     "operator_rebind_v1",
     SEND_PROBE,
+    REPORTS,
 )
 
 FRAME_MAX_BYTES: Final = 131_072

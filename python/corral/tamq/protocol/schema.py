@@ -49,6 +49,8 @@ _ENDPOINT_ID: Final = _text(frames.ID_MAX_BYTES)
 REQUESTS: Final[dict[str, dict[str, Any]]] = {
     "ping": _request("ping", {}),
     "probe": _request("probe", {}),
+    "counts": _request("counts", {}),
+    "requests": _request("requests", {"query": {"type": "object"}}, "query"),
     "endpoints": _request(
         "endpoints", {"repo": _text(frames.REPO_MAX_BYTES, optional=True), "cursor": _CURSOR}
     ),
@@ -232,6 +234,8 @@ ANSWERS: Final[dict[str, dict[str, Any]]] = {
         "capabilities",
     ),
     "probe": _answer({}),
+    "counts": _answer({"counts": {"type": "object", "additionalProperties": _COUNT}}, "counts"),
+    "requests": _answer({"found": {"type": "object"}}, "found"),
     "endpoints": _page("endpoints", ENDPOINT),
     "register": _answer(
         {**ENDPOINT["properties"], "existing": {"type": "boolean"}},

@@ -1,0 +1,35 @@
+"""Read the ledger's facts for `status` and `doctor`. Writes nothing, and imports nothing slow."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from corral.bridge.doctor.checks import WAITING_S, LedgerFacts
+from corral.bridge.ledger.database import Target, faults_named, find_primaries
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/doctor.sql")
+
+
+async def read_facts(conn: Any, target: Target) -> LedgerFacts:
+    with faults_named():
+        before = datetime.now(UTC)
+        now = await conn.fetchrow(SQL["now"])
+        middle = before + (datetime.now(UTC) - before) / 2
+        workers = await conn.fetchrow(SQL["workers"])
+        jobs = await conn.fetchrow(SQL["jobs"], timedelta(seconds=WAITING_S))
+        uncertain = await conn.fetchrow(SQL["uncertain"])
+        wedge = await conn.fetchrow(SQL["wedge"])
+    return LedgerFacts(
+        writable=now["writable"],
+        clock_off_s=(middle - now["now"]).total_seconds(),
+        workers_alive=workers["alive"],
+        pooled=target.pooled,
+        open_jobs=jobs["open"],
+        fullest_room=jobs["fullest_room"],
+        oldest_s=jobs["oldest_s"],
+        waiting=jobs["waiting"],
+        ambiguous=uncertain["ambiguous"],
+        dead=uncertain["dead"],
+        wedged_txn=wedge["txn_id"] if wedge else None,
+        primaries=[f"{p.address} (timeline {p.timeline})" for p in await find_primaries(target)],
+    )

@@ -1,0 +1,102 @@
+"""`a2a-bridge status`: the doctor's checks that need no write, and the job counts."""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any, Final
+
+from corral.bridge.a2a.card import WELL_KNOWN_PATHS
+from corral.bridge.a2a.target import Address
+from corral.bridge.doctor.checks import HomeserverFacts, LedgerFacts, check_homeserver, check_ledger
+from corral.bridge.doctor.collect_ledger import read_facts
+from corral.bridge.ledger.database import Target, check, connection, faults_named
+from corral.bridge.settings import BridgeSettings
+from corral.core import probe
+from corral.core.errors import CorralError
+from corral.core.findings import Finding, fault, ok, warning
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/operator.sql")
+DOCTOR: Final = "a2a-bridge doctor"
+# A replica that only works on jobs is healthy, although it is not ready for transactions.
+STANDBY: Final = frozenset({"another_replica_takes_transactions", "takes_no_transactions"})
+LOOPBACK_OF: Final = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1"}  # noqa: S104  never bound
+
+
+async def read_status(settings: BridgeSettings) -> tuple[list[Finding], dict[str, Any]]:
+    """Return the findings, and the number of open and unresolved jobs by state."""
+    (facts, counts), ready, homeserver, agents = await asyncio.gather(
+        _read_ledger(settings),
+        asyncio.to_thread(_probe_service, settings),
+        asyncio.to_thread(_check_homeserver, settings),
+        asyncio.gather(*(
+            asyncio.to_thread(_check_agent, name, agent.url)
+            for name, agent in settings.agents.items()
+        )),
+    )  # fmt: skip
+    per_room, total = settings.room_queue_capacity, settings.global_queue_capacity
+    ledger = check_ledger(facts, room_capacity=per_room, capacity=total)
+    return [*_check_service(ready, facts), *ledger, homeserver, *agents], counts
+
+
+async def _read_ledger(settings: BridgeSettings) -> tuple[LedgerFacts, dict[str, Any]]:
+    dsn = settings.database.get_secret_value()
+    target = Target(dsn, settings.database_pooled, "a2a-bridge cli")
+    try:
+        async with connection(target) as conn:
+            await check(conn)
+            facts = await read_facts(conn, target)
+            with faults_named():
+                rows = [*await conn.fetch(SQL["gauges"]), *await conn.fetch(SQL["unresolved"])]
+    except CorralError as error:
+        return LedgerFacts(error), {}
+    return facts, {"jobs": {row["state"]: row["jobs"] for row in rows}}
+
+
+def _probe_service(settings: BridgeSettings) -> probe.Probe:
+    host = LOOPBACK_OF.get(settings.listen_host, settings.listen_host)
+    host = f"[{host}]" if ":" in host else host
+    return probe.fetch(f"http://{host}:{settings.listen_port}/readyz")
+
+
+def _check_service(ready: probe.Probe, facts: LedgerFacts) -> Iterator[Finding]:
+    reason = ready.body.get("reason", f"HTTP {ready.status}")
+    if ready.error and facts.workers_alive:
+        text = f"a worker is running, but not at this host's listen_port ({ready.error})"
+        yield warning("service", "not_serving_here", text, DOCTOR)
+    elif ready.error:
+        hint = "start it: a2a-bridge run; accepted messages are safe"
+        yield fault("service", "not_serving", f"no response: {ready.error}", hint)
+    elif ready.status == 200 or reason in STANDBY:
+        yield ok("service", "ready" if ready.status == 200 else "running as a standby replica")
+    else:
+        yield fault("service", "not_ready", f"not ready: {reason}", DOCTOR)
+    for code in ready.body.get("warnings", ()):
+        yield warning("service", str(code), f"the bridge reports {code}", DOCTOR)
+
+
+def _check_homeserver(settings: BridgeSettings) -> Finding:
+    url, sender = settings.homeserver_url, f"@{settings.sender_localpart}:{settings.server_name}"
+    whoami = f"{url.rstrip('/')}/_matrix/client/v3/account/whoami"
+    response = probe.fetch(whoami, token=settings.as_token.get_secret_value())
+    code = response.error or f"http_{response.status}"
+    if response.status == 200:
+        facts = HomeserverFacts(sender=str(response.body.get("user_id")))
+    elif response.status == 403:
+        facts = HomeserverFacts(sender_missing=True)
+    else:
+        facts = HomeserverFacts(token=code) if response.status == 401 else HomeserverFacts(code)
+    return next(check_homeserver(facts, url=url, sender=sender))
+
+
+def _check_agent(name: str, url: str) -> Finding:
+    """Request the agent's card without credentials. `doctor` checks what it says."""
+    address = Address.parse(url)
+    path = address.path.partition("?")[0]
+    card = address if path.endswith(".json") else address.with_path(
+        path.rstrip("/") + WELL_KNOWN_PATHS[0]
+    )  # fmt: skip
+    response = probe.fetch(card.url, unix_socket=card.socket)
+    if response.error or response.status >= 500:
+        text = f"no response: {response.error or f'HTTP {response.status}'}"
+        return fault(f"agent {name}", "agent_unreachable", text, f"start it; then run {DOCTOR}")
+    return ok(f"agent {name}", "responding")

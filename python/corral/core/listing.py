@@ -1,0 +1,156 @@
+"""The query and the rows with which every service lists its requests. No row holds content.
+
+A service defines the SQL relation `requests`, with the columns of `Row` except `attention`. The
+statements that filter, page and count it are in sql/listing.sql, for SQLite.
+"""
+
+import contextlib
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum
+from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, cast
+
+from corral.core.errors import UsageError
+from corral.core.sqlfiles import load_sql
+
+if TYPE_CHECKING:
+    from corral.core.sqlite import SqliteReader
+
+SQL: Final = load_sql("corral.core", "sql/listing.sql")
+PAGE_MAX: Final = 100
+NAME_MAX_CHARS: Final = 255
+ROW_MAX: Final = 2**63 - 1
+FAILURE_SHOWN_MS: Final = 24 * 3_600_000  # for a failure that no command resolves
+STALLED_MS: Final = 60_000  # without progress in a step that takes a moment
+OVERDUE_MS: Final = 30 * 60_000  # without a reply; the alerts use the same threshold
+
+
+class State(StrEnum):
+    """A request's state, in words that are the same for every service."""
+
+    QUEUED = "queued"
+    RUNNING = "running"
+    QUESTION = "question"
+    STUCK = "stuck"
+    HELD = "held"
+    ANSWERED = "answered"
+    FAILED = "failed"
+    UNKNOWN = "unknown"
+    REFUSED = "refused"
+    CANCELLED = "cancelled"
+    SKIPPED = "skipped"
+
+
+OPEN: Final = frozenset({State.QUEUED, State.RUNNING, State.QUESTION, State.STUCK, State.HELD})
+
+
+class Row(TypedDict):
+    """One request. `position` is its row number, and `reason` the service's own state or code."""
+
+    position: int
+    id: str
+    at_ms: int
+    ended_ms: int | None
+    expires_ms: int | None  # of an open question
+    origin: str
+    sender: str | None
+    room: str | None
+    agent: str
+    state: str
+    reason: str
+    attention: bool
+    event_id: str | None
+    task_id: str | None
+
+
+@dataclass(frozen=True)
+class Query:
+    """Filters, which must all match, and what to return.
+
+    With `bucket_ms` the response has `buckets`: counts by interval and state. Otherwise it has
+    `rows`, newest first, and for `attention` also their `total`.
+    """
+
+    now_ms: int
+    state: str | None = None
+    origin: str | None = None
+    sender: str | None = None
+    room: str | None = None
+    agent: str | None = None
+    attention: bool = False
+    since_ms: int = 0
+    until_ms: int = ROW_MAX
+    limit: int = PAGE_MAX
+    before: Mapping[str, int] = field(default_factory=dict)  # positions, by ledger
+    floor_ms: int = 0  # older rows would not fit on the page; `total` still counts them
+    bucket_ms: int = 0
+    held: Sequence[str] = ()  # tasks whose turn is held
+    # Requests that an earlier service lists: a gateway's clients, or cowboy's AGENT.SOURCE.
+    skip: Sequence[str] = ()
+    skip_clients_of: Sequence[str] = ()  # task ids
+
+    @classmethod
+    def parse(cls, fields: object) -> Self:
+        """Raises `UsageError`."""
+        with contextlib.suppress(TypeError):
+            query = cls(**cast(Mapping[str, Any], fields))
+            if 0 < query.limit <= PAGE_MAX + 1 and query.bucket_ms >= 0:
+                return query
+        raise UsageError("the query is invalid", hint="run the same release of every program")
+
+    @property
+    def only_open(self) -> bool:
+        return self.state in OPEN
+
+
+async def read_requests(
+    reader: "SqliteReader", sql: Mapping[str, str], query: Query, ledger: str, **more: object
+) -> dict[str, Any]:
+    """Answer `query` from a service's statements `requests`, `extent` and `time_of_row`.
+
+    `ledger` names the database in `query.before`, and `more` has the service's own parameters.
+    """
+    ((last, first_open),) = await reader.fetch(sql["extent"])
+    first = await _find_row(reader, sql, query.since_ms, last)
+    if query.only_open or query.attention:
+        failed_ms = ROW_MAX if query.only_open else query.now_ms - FAILURE_SHOWN_MS
+        first_failed = await _find_row(reader, sql, failed_ms, last)
+        first = max(first, min(first_open or first_failed, first_failed))
+    values = asdict(query) | more | {
+        "first": first, "before": ROW_MAX, "held": json.dumps(query.held),
+        "skip": json.dumps(query.skip), "skip_clients_of": json.dumps(query.skip_clients_of),
+        "failed_since_ms": query.now_ms - FAILURE_SHOWN_MS,
+        "stalled_ms": STALLED_MS, "overdue_ms": OVERDUE_MS,
+    }  # fmt: skip
+
+    async def fetch(name: str) -> list[dict[str, Any]]:
+        statement = "\n".join((sql["requests"], SQL["matching"], SQL[name]))
+        return [dict(row) for row in await reader.fetch(statement, values)]
+
+    if query.bucket_ms:
+        return {"buckets": await fetch("buckets")}
+    total = (await fetch("total"))[0] if query.attention else {}
+    values["first"] = max(first, await _find_row(reader, sql, query.floor_ms, last))
+    values["before"] = query.before.get(ledger, ROW_MAX)
+    return {"rows": [_to_json(row) for row in await fetch("page")], **total}
+
+
+async def _find_row(reader: "SqliteReader", sql: Mapping[str, str], at_ms: int, last: int) -> int:
+    """Find the first row from `at_ms` on, by bisection: an index on time would slow every write."""
+    low, high = 0, last + 1 if at_ms else 0
+    while low < high:
+        middle = (low + high) // 2
+        found = await reader.fetch(sql["time_of_row"], (middle,))
+        low, high = (middle + 1, high) if found and found[0][0] < at_ms else (low, middle)
+    return low
+
+
+def _to_json(row: Mapping[str, Any]) -> dict[str, Any]:
+    def convert(value: object) -> object:
+        text = value.decode(errors="replace") if isinstance(value, bytes) else value
+        return text[:NAME_MAX_CHARS] if isinstance(text, str) else text
+
+    return {key: convert(value) for key, value in row.items()} | {
+        "attention": bool(row["attention"])
+    }

@@ -1,0 +1,51 @@
+"""One HTTP GET for the `status` commands. aiohttp takes longer to import than they take to run."""
+
+import http.client
+import json
+import socket
+from collections.abc import Mapping
+from contextlib import closing
+from dataclasses import dataclass, field
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+TIMEOUT_S: Final = 5.0
+BODY_MAX_BYTES: Final = 64 * 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """`error` says why there is no response. `body` is empty unless it is a JSON object."""
+
+    status: int = 0
+    body: Mapping[str, Any] = field(default_factory=dict)
+    error: str = ""
+
+
+def fetch(url: str, *, unix_socket: str | None = None, token: str = "") -> Probe:
+    """GET `url`, without following redirects. Blocks."""
+    try:
+        parts = urlsplit(url)
+        kind = (
+            http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+        )
+        with closing(kind(parts.netloc, timeout=TIMEOUT_S)) as connection:
+            if unix_socket is not None:
+                connection.sock = socket.socket(socket.AF_UNIX)
+                connection.sock.settimeout(TIMEOUT_S)
+                connection.sock.connect(unix_socket)
+            target = f"{parts.path}?{parts.query}" if parts.query else parts.path
+            headers = {"Authorization": f"Bearer {token}"} if token else {}
+            connection.request("GET", target, headers=headers)
+            with connection.getresponse() as response:
+                return Probe(response.status, _parse_object(response.read(BODY_MAX_BYTES)))
+    except (OSError, ValueError, http.client.HTTPException) as error:
+        return Probe(error=getattr(error, "strerror", None) or type(error).__name__)
+
+
+def _parse_object(body: bytes) -> Mapping[str, Any]:
+    try:
+        parsed = json.loads(body)
+    except (ValueError, RecursionError):
+        return {}
+    return parsed if isinstance(parsed, dict) else {}

@@ -1,0 +1,43 @@
+"""Read the gateway's health and list its requests, without writing anything."""
+
+import asyncio
+import json
+from typing import Any, Final
+
+from corral.core import a2a, listing, probe
+from corral.core.errors import UnavailableError
+from corral.core.findings import Finding
+from corral.core.sqlite import SqliteReader, load_sql
+from corral.gateway.doctor.checks import ServiceFacts, check_service, check_tasks
+from corral.gateway.doctor.collect_tasks import collect_tasks
+from corral.gateway.settings import GatewaySettings
+
+SQL: Final = load_sql("corral.gateway", "sql/listing.sql")
+LEDGER: Final = "corral-gateway"
+
+
+async def read_status(settings: GatewaySettings) -> tuple[list[Finding], dict[str, Any]]:
+    """Return the findings, and the number of open tasks by state."""
+    socket = str(settings.socket)
+    tasks, ready = await asyncio.gather(
+        collect_tasks(settings),
+        asyncio.to_thread(probe.fetch, "http://localhost/readyz", unix_socket=socket),
+    )
+    service = ServiceFacts(socket, trouble=ready.error, legs=ready.body.get("trouble", {}))
+    findings = [*check_tasks(tasks, settings.limits), *check_service(service)]
+    return findings, {} if tasks.error else {"tasks": tasks.by_state}
+
+
+async def list_requests(settings: GatewaySettings, query: listing.Query) -> dict[str, Any]:
+    """List tasks. `sources` names the cowboy sources that the gateway publishes to."""
+    path = settings.database
+    if not await asyncio.to_thread(path.exists):
+        raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
+    async with SqliteReader(path) as reader:
+        found = await listing.read_requests(
+            reader, SQL, query, LEDGER,
+            interrupted=json.dumps(a2a.INTERRUPTED_TEXTS),
+            input_timeout_ms=int(settings.limits.input_timeout_s * 1000),
+        )  # fmt: skip
+    sources = [f"{name}.{agent.source}" for name, agent in settings.agents.items()]
+    return {"ledgers": {LEDGER: found}, "sources": sources}
