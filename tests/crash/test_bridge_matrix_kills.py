@@ -112,7 +112,7 @@ async def of_ghost(person: Person, room_id: str, ghost: str) -> list[dict[str, A
 
 
 @pytest.mark.timeout(900)
-async def test_what_people_see_is_whole_and_never_twice(folder: Path) -> None:
+async def test_the_room_shows_each_message_whole_and_once(folder: Path) -> None:
     ready_to_start()
     async with BridgeStack(Options(folder / "stack", settings=SETTINGS)) as stack:
         killed = Killed(stack)

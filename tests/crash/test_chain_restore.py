@@ -151,7 +151,7 @@ async def all_end(chain: ChainStack, count: int) -> list[Mapping[str, Any]]:
 
 
 @pytest.mark.timeout(600)
-async def test_what_was_begun_before_the_backup_is_not_begun_again(
+async def test_a_turn_started_before_the_backup_does_not_start_again(
     chain: ChainStack, tmp_path: Path
 ) -> None:
     user = Path(chain.bridge.postgres.socket_dir).owner()

@@ -32,7 +32,7 @@ def test_an_agent_of_the_sdk_never_starts_twice(to: str, seed: int) -> None:
     assert result.killed_ends[Reason.CALL_UNCERTAIN]
 
 
-def test_what_is_sent_again_without_a_contract_is_caught() -> None:
+def test_the_checker_catches_a_resend_to_a_non_idempotent_agent() -> None:
     result = run_trial(Trial("sdk", 7, sends=1, plant="send-again", only_at=CALLED))
     assert any("was begun 2 times" in one for one in result.violations), str(result)
 

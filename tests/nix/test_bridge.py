@@ -177,14 +177,14 @@ def test_made_tokens_are_those_that_the_bridge_gets() -> None:
     assert "BRIDGE_AS_TOKEN_FILE" not in made["environment"]
 
 
-def test_it_is_started_again_whatever_happens() -> None:
+def test_the_unit_always_restarts() -> None:
     unit = rendered_hosts.rendered(EXAMPLE).units[BRIDGE].splitlines()
     for line in ("Type=notify", "Restart=always", "StartLimitIntervalSec=0", "WatchdogSec=60s"):
         assert line in unit
     assert "TimeoutStopSec=30s" in unit
 
 
-def test_what_is_in_work_gets_its_time_at_a_stop(tmp_path: Path) -> None:
+def test_the_stop_timeout_covers_the_drain(tmp_path: Path) -> None:
     unit = rendered(tmp_path, "settings.shutdown_timeout_s = 90;").units[BRIDGE]
     assert "TimeoutStopSec=95s" in unit.splitlines()
 
@@ -314,7 +314,7 @@ def test_a_registration_that_cannot_be_made_ends_the_start(place: Path) -> None:
     assert not (place / "run" / "registration.yaml").exists()
 
 
-def test_what_a_killed_start_left_behind_is_replaced(place: Path) -> None:
+def test_a_partial_registration_file_is_replaced(place: Path) -> None:
     for left in (place / "state" / "as-token.new", place / "run" / "registration.yaml.new"):
         left.write_text("half")
         left.chmod(0o400)

@@ -76,7 +76,7 @@ def test_members_of_the_namespace_are_those_that_are_published(file: str) -> Non
 
 
 @pytest.mark.parametrize("file", WITH_REDIS)
-def test_who_holds_a_secret_needs_the_unit_that_makes_it(file: str) -> None:
+def test_units_with_secrets_require_the_secrets_unit(file: str) -> None:
     host = example(file)
     given = {line.split()[0]: line.split()[1] for line in _secrets(host)}
     holders = [

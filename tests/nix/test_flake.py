@@ -27,7 +27,7 @@ def checkout(pristine: Path, tmp_path: Path) -> Path:
     return folder
 
 
-def test_it_passes(pristine: Path, tmp_path: Path) -> None:
+def test_the_flake_checks_evaluate(pristine: Path, tmp_path: Path) -> None:
     flake.check(pristine, tmp_path)
 
 

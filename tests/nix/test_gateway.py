@@ -41,7 +41,7 @@ def rendered(folder: Path, text: str) -> render.Rendered:
 # ---- the units ------------------------------------------------------------------------------
 
 
-def test_it_is_a_member_of_the_agents_namespace_and_has_their_passwords() -> None:
+def test_the_gateway_joins_the_namespace_and_gets_the_passwords() -> None:
     unit = lines(GATEWAY)
     assert "NetworkNamespacePath=/run/netns/cowboy-ns" in unit
     loaded = sorted(line.partition("=")[2] for line in unit if line.startswith("LoadCredential="))
@@ -87,7 +87,7 @@ def test_tokens_are_made_where_the_kernels_random_numbers_can_be_read() -> None:
     assert "ProcSubset=pid" in lines(GATEWAY)
 
 
-def test_it_is_started_again_whatever_happens() -> None:
+def test_the_unit_always_restarts() -> None:
     for line in ("Type=notify", "Restart=always", "StartLimitIntervalSec=0", "WatchdogSec=60s"):
         assert line in lines(GATEWAY)
 
@@ -122,7 +122,7 @@ def test_nobody_else_is_listened_to_unless_that_is_wanted() -> None:
     assert "base_url" not in settings(rendered_hosts.rendered(EXAMPLE))
 
 
-def test_what_comes_from_other_hosts_is_passed_on_to_the_socket() -> None:
+def test_the_tcp_proxy_forwards_to_the_socket() -> None:
     host = rendered_hosts.rendered(OTHER_HOST)
     listening = host.units["a2a-gateway-listen.socket"].splitlines()
     assert [line for line in listening if line.startswith("ListenStream")] == [

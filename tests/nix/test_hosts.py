@@ -38,7 +38,7 @@ def test_refused_by_a_type(host: refused_hosts.Host) -> None:
     assert refused.value.message.startswith(host.messages[0])
 
 
-def test_what_the_refused_ones_are_made_of_is_accepted() -> None:
+def test_the_base_of_the_refused_hosts_is_valid() -> None:
     assert hosts.one(f"[ ({hosts.AGENT}) ]", WHOLE) == []
 
 

@@ -52,7 +52,7 @@ def run(
     )
 
 
-def test_it_has_the_settings_and_the_secrets_of_the_service() -> None:
+def test_the_wrapper_has_the_services_settings_and_secrets() -> None:
     text = on_path()
     unit = rendered_hosts.rendered(EXAMPLE).units["a2a-bridge.service"]
     (secrets,) = re.findall(r"^SECRETS=\((.*)\)$", text, re.MULTILINE)
@@ -64,7 +64,7 @@ def test_it_has_the_settings_and_the_secrets_of_the_service() -> None:
     assert f"ExecStart={program} run" in unit
 
 
-def test_it_goes_before_the_program_of_the_package_that_cowboy_brings() -> None:
+def test_the_wrapper_precedes_the_packages_program_on_the_path() -> None:
     """And it reaches what the service reaches: a gateway's socket, by the group."""
     text = on_path(nix.EXAMPLES / "single-host.nix")
     assert "SERVICE_USER=a2a-bridge" in text
@@ -123,7 +123,7 @@ def test_an_id_of_matrix_is_not_taken_for_a_variable(tmp_path: Path) -> None:
 
 
 @only_root
-def test_who_asks_is_passed_on(tmp_path: Path) -> None:
+def test_the_wrapper_passes_on_the_calling_user(tmp_path: Path) -> None:
     assert "--setenv=SUDO_USER=root " in run(tmp_path, "resolve", "j").stdout
     assert "--setenv=SUDO_USER=ann " in run(tmp_path, "resolve", "j", SUDO_USER="ann").stdout
 
@@ -153,12 +153,12 @@ def test_others_and_a_second_bridge_are_refused_with_the_reason(tmp_path: Path) 
 
 
 @pytest.mark.parametrize("words", [(), ("--help",), ("jobs", "list", "-h"), ("--version",)])
-def test_whoever_only_reads_needs_nothing(tmp_path: Path, words: tuple[str, ...]) -> None:
+def test_read_only_commands_need_no_privileges(tmp_path: Path, words: tuple[str, ...]) -> None:
     done = run(tmp_path, *words)
     assert done.stdout.split() == ["program", *words]
 
 
-def test_whoever_has_settings_of_their_own_gets_the_program(tmp_path: Path) -> None:
+def test_own_settings_bypass_the_wrapper(tmp_path: Path) -> None:
     done = run(tmp_path, "run", BRIDGE_CONFIG="bridge.toml")
     assert done.stdout == "program run\n"
     done = run(tmp_path, "run", BRIDGE_CONFIG="/etc/settings.json")

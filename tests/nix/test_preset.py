@@ -104,7 +104,7 @@ def found() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_what_is_refused_names_its_option(name: str, found: dict[str, Any]) -> None:
+def test_a_refusal_names_its_option(name: str, found: dict[str, Any]) -> None:
     assert sorted(found[name]["refused"]) == REFUSED.get(name, [])
 
 
@@ -128,7 +128,7 @@ def test_numbers_that_begin_again_are_expected_of_sqlite_alone(found: dict[str, 
     assert found["postgresql"]["conflict"] == "reject"
 
 
-def test_who_has_sessions_that_are_woken_has_a_tamq(found: dict[str, Any]) -> None:
+def test_users_with_live_sessions_get_tamq(found: dict[str, Any]) -> None:
     assert found["sqlite"]["tamqs"] == []
     assert found["live"]["tamqs"] == found["live, its own way"]["tamqs"] == ["alice"]
 
@@ -141,7 +141,7 @@ def test_to_say_more_of_one_agent_takes_no_other_away(found: dict[str, Any]) -> 
     assert more["mentioned"]["a"]["url"] == URL.format("a")
 
 
-def test_what_is_forced_is_all_there_is(found: dict[str, Any]) -> None:
+def test_forced_options_replace_the_defaults(found: dict[str, Any]) -> None:
     assert set(found["one of two"]["served"]) == set(found["one of two"]["mentioned"]) == {"a"}
     assert found["one of two"]["agents"] == {"a": ["a2a"], "b": ["s"]}
 

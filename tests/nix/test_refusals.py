@@ -41,7 +41,7 @@ def agents_of(topology: str) -> dict[str, Any]:
         pytest.param(topologies.two("{ }", "{ }"), id="two agents"),
     ],
 )
-def test_what_the_refused_ones_are_made_of_is_accepted(topology: str) -> None:
+def test_the_base_of_the_refused_topologies_is_valid(topology: str) -> None:
     assert nix.render(topology)["version"] == 1
 
 

@@ -61,7 +61,7 @@ def test_no_credential_comes_from_the_store(path: Path) -> None:
 
 
 @each
-def test_what_the_daemon_reads_was_checked_by_the_daemon(path: Path) -> None:
+def test_sources_json_passed_check_config(path: Path) -> None:
     """`cowboy check-config` ran while the file was made; the planted fault is below."""
     host = rendered(path)
     files = {name: file for name, file in host.etc.items() if name.endswith("/sources.json")}

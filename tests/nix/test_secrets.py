@@ -163,7 +163,7 @@ def test_the_next_boot_changes_no_secret(place: Place) -> None:
     assert (place.secret("redis-agent-a"), place.secret("redis-operator"), place.acl) == before
 
 
-def test_what_a_killed_start_left_behind_is_replaced(place: Place) -> None:
+def test_partial_secret_files_are_replaced(place: Place) -> None:
     """Half a secret, and files that even their owner may not write."""
     place.file("secrets/.new").mkdir()
     for name in ("secrets/.new/redis-agent-a", "run/redis.acl.new", "run/operator-redis.env.new"):
@@ -281,7 +281,7 @@ def test_a_watch_has_a_deleted_secret_made_again_by_the_unit(place: Place) -> No
     assert place.secret("redis-operator") != before
 
 
-def test_who_ran_before_a_restart_that_failed_runs_after_one_that_does_not(place: Place) -> None:
+def test_units_stopped_by_a_failed_restart_start_with_the_next(place: Place) -> None:
     """A file is away for a moment: the unit fails, and none that needs it is started by systemd."""
     place.listed("redis-agent-a given", "redis-operator made")
     given = place.file("given/redis-agent-a")
@@ -305,7 +305,7 @@ def test_a_watch_that_was_killed_goes_on(place: Place) -> None:
     assert place.restarts == [RESTART, "--no-block start cowboy-a.service"]
 
 
-def test_what_is_replaced_during_a_restart_is_seen(place: Place) -> None:
+def test_a_secret_replaced_during_a_restart_is_applied(place: Place) -> None:
     """systemd does not look at the files while the watch works."""
     place.good()
     place.replaced("redis-agent-a")

@@ -68,5 +68,5 @@ def test_a_planted_fault_is_found(
         "let\n  x = import ./x.nix;\nin\n{\n  inherit (x) y;\n}\n",
     ],
 )
-def test_what_is_in_order_is_left_alone(text: str) -> None:
+def test_well_formed_nix_has_no_findings(text: str) -> None:
     assert [problem for rule in (*style.STYLE, *style.PURE) for problem in rule(text)] == []

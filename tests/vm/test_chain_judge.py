@@ -26,7 +26,7 @@ def test_a_way_on_which_nothing_is_left_has_no_fault() -> None:
         (Leftovers(ledger_faults=["foreign key: 1"]), "foreign key: 1"),
     ],
 )
-def test_what_redis_or_the_ledger_has_is_found(leftovers: Leftovers, found: str) -> None:
+def test_leftovers_in_redis_or_the_ledger_are_found(leftovers: Leftovers, found: str) -> None:
     assert left_over(leftovers) == [found]
 
 
@@ -37,7 +37,7 @@ def test_an_open_task_and_one_too_many_are_found() -> None:
     ]
 
 
-def test_what_another_machine_exports_comes_whole() -> None:
+def test_exported_evidence_survives_a_round_trip() -> None:
     inbound = Evidence(policies={"a2a": Policy("dispatch", "notify")})
     inbound.effects = [Effect(ev="start", turn="scout.a2a.1", run=7, at_ms=1.5)]
     inbound.leftovers = Leftovers(pending={"a2a": 1}, ledger_faults=["foreign key: 1"])

@@ -49,7 +49,9 @@ def test_expectations_that_do_not_hold_are_told(sample: Machine) -> None:
         ("tar -c --directory=/usr/share/doc .", "/usr/share/doc, which does not exist on NixOS"),
     ],
 )
-def test_what_nixos_would_lack_is_refused(sample: Machine, command: str, reason: str) -> None:
+def test_programs_and_paths_that_nixos_lacks_are_refused(
+    sample: Machine, command: str, reason: str
+) -> None:
     sample.succeed("/usr/bin/env /bin/sh -c hello; ls /var/lib /run/current-system/sw/bin")
     with pytest.raises(MachineError, match=reason):
         sample.fail(command)

@@ -12,11 +12,11 @@ ROW = TurnRow(
 )
 
 
-def test_what_was_tried_and_not_noted_is_found_by_its_entry() -> None:
+def test_an_unrecorded_send_is_found_by_its_entry() -> None:
     assert unremembered([TRIED], [], [ROW]) == [SENT]
 
 
-def test_what_was_noted_or_never_added_is_not_made_up() -> None:
+def test_recorded_or_failed_sends_are_not_invented() -> None:
     assert unremembered([TRIED], [SENT], [ROW]) == []
     assert unremembered([TRIED], [], []) == []
     assert unremembered([TRIED], [], [replace(ROW, source="echo")]) == []

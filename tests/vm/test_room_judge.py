@@ -75,7 +75,7 @@ def test_a_placeholder_is_no_answer() -> None:
         (event("$e", GHOST, {"body": "hello"}), "$e answers nobody"),
     ],
 )
-def test_what_is_too_much_is_found(planted: dict[str, Any], found: str) -> None:
+def test_extra_events_are_violations(planted: dict[str, Any], found: str) -> None:
     assert violations([*EVENTS, planted], CALLS) == [found]
 
 

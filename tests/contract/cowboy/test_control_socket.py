@@ -254,7 +254,7 @@ class TestSocketFile:
             finally:
                 os.umask(before)
 
-    def test_it_is_born_with_its_mode(
+    def test_the_socket_has_its_mode_before_it_listens(
         self, path: Path, monkeypatch: pytest.MonkeyPatch, blockbuster: BlockBuster
     ) -> None:
         """Seen before `listen`: nobody could have connected in between."""
@@ -290,7 +290,7 @@ class TestSocketFile:
                 await ControlServer(path, HANDLERS).start()
             assert await asked(path, {"op": "echo"}) == {"echo": None}
 
-    async def test_what_is_no_socket_is_left_alone(self, path: Path) -> None:
+    async def test_a_regular_file_at_the_socket_path_is_kept(self, path: Path) -> None:
         path.write_text("precious")
         with pytest.raises(ConfigError, match=r"^runtime_dir: .* is not a socket"):
             await ControlServer(path, HANDLERS).start()

@@ -68,7 +68,7 @@ async def test_a_healthy_system_has_no_findings_under_load(backend: Backend) -> 
         assert house.deployment.words_in_logs() == []
 
 
-async def test_it_never_writes(one_backend: Backend) -> None:
+async def test_the_doctor_never_writes(one_backend: Backend) -> None:
     async with House(one_backend, only=("a2a",)) as house:
         await house.start()
         entry = await house.send("a2a", "x", channel="c")
@@ -135,7 +135,7 @@ async def test_a_group_at_the_end_has_passed_over_entries(how: str, backend: Bac
         assert passed in (await doctor(house))[1]["group a2a"]["text"]
 
 
-async def test_what_was_passed_over_is_recorded_when_it_is_trimmed(one_backend: Backend) -> None:
+async def test_a_skipped_entry_is_recorded_when_trimmed(one_backend: Backend) -> None:
     """Also when the first that is read lies above it, so that nothing stands still."""
     async with House(one_backend, only=("echo",)) as house:
         await house.start(DAEMON)

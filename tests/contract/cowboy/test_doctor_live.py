@@ -171,7 +171,7 @@ async def test_refused_writes_are_reported(one_backend: Backend) -> None:
         await until_healthy(house)
 
 
-async def test_a_full_disk_is_found_before_it_is_full_and_then(one_backend: Backend) -> None:
+async def test_the_doctor_reports_a_nearly_full_and_a_full_disk(one_backend: Backend) -> None:
     async with House(one_backend, only=("a2a",)) as house:
         on_a_small_disk(house)
         await house.start()
@@ -292,7 +292,7 @@ async def test_files_and_folders_that_others_may_use(one_backend: Backend) -> No
 # ------------------------------------------------------------ it looks, and that is all
 
 
-async def test_it_writes_nothing_while_everything_runs(backend: Backend) -> None:
+async def test_the_doctor_changes_nothing_in_a_running_deployment(backend: Backend) -> None:
     changes = AT_NIGHT | {"echo": AT_NIGHT["a2a"]}  # nor is anything trimmed
     async with House(backend, only=("a2a", "echo"), changes=changes) as house:
         await at_work(house)

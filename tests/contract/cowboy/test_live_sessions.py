@@ -205,7 +205,7 @@ async def test_an_answer_that_came_without_a_runner_withdraws_the_wake(
         assert len(live.shown) == 1
 
 
-async def test_what_tamq_refuses_is_not_waited_for(live: Live, one_backend: Backend) -> None:
+async def test_a_wake_that_tamq_refuses_gets_a_notice(live: Live, one_backend: Backend) -> None:
     async with only(one_backend, live, repo="elsewhere") as house:
         await house.start()
         entry = await house.send("a2a", "hello?")
@@ -217,7 +217,7 @@ async def test_what_tamq_refuses_is_not_waited_for(live: Live, one_backend: Back
         assert notice.outcome == "content_too_large"
 
 
-async def test_what_is_no_answer_is_refused_and_changes_nothing(
+async def test_an_invalid_reply_is_refused_and_changes_nothing(
     live: Live, one_backend: Backend
 ) -> None:
     changes = live.source(reply_max_bytes=10)

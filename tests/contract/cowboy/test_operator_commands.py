@@ -144,7 +144,7 @@ async def test_a_full_server_refuses_and_has_not_added(host: Host) -> None:
     assert host.admin("XLEN", "scout:a2a:inbox") == 0
 
 
-async def test_what_redis_knows_before_anything_was_sent(host: Host) -> None:
+async def test_status_of_an_unused_source(host: Host) -> None:
     (seen,) = await inspect_sources(host.endpoint("operator"), [host.source()])
     assert seen == {
         "source": "a2a",
@@ -306,7 +306,7 @@ class TestLostAnswers:
     def source(self, running: Host) -> SourceConfig:
         return running.source()
 
-    async def test_a_lost_answer_is_said_to_be_uncertain_and_nothing_is_sent_twice(
+    async def test_a_lost_response_is_reported_as_uncertain_and_not_resent(
         self, base: Path, source: SourceConfig
     ) -> None:
         fake = CutOff(base / "r.sock")

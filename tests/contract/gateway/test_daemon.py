@@ -52,7 +52,7 @@ async def ended(given: Mapping[str, str], *words: str) -> tuple[int | None, str]
     return process.returncode, err.decode()
 
 
-async def test_it_serves_once_and_stops_when_asked(tmp_path: Path) -> None:
+async def test_the_daemon_runs_once_and_stops_on_request(tmp_path: Path) -> None:
     """Redis is away all the time: messages are taken, and nothing else is affected."""
     given = environment(tmp_path)
     process = await start(given, "run")

@@ -24,7 +24,7 @@ def lose(house: House) -> None:
     shutil.rmtree(house.lib)
 
 
-def test_what_was_lost_is_there_again_to_the_byte_and_with_its_modes(house: House) -> None:
+def test_restore_brings_back_every_byte_and_mode(house: House) -> None:
     (house.lib / "cowboy/secrets/one").chmod(0o400)
     before = house.state()
     done = house.backup()
@@ -52,7 +52,7 @@ def test_the_parts_are_taken_from_where_messages_come_to_where_they_go(house: Ho
     assert set(order[len(way) :]) == {"bridge-tokens", "gateway-tokens", "secrets"}
 
 
-def test_what_is_written_while_cowboy_is_copied_is_no_part_of_it(house: House) -> None:
+def test_writes_during_the_copy_are_not_in_the_backup(house: House) -> None:
     house.copies("cowboy", "cowboy/scout", "ledger.db", f"printf more >>{house.redis}/{LOG}")
     done = house.backup()
     assert not done.one_moment
@@ -88,7 +88,7 @@ def test_a_folder_that_is_not_empty_is_refused(house: House) -> None:
         house.backup()
 
 
-def test_a_service_that_does_not_answer_ends_the_backup_and_what_is_left_is_none(
+def test_an_unresponsive_service_fails_the_backup_and_leaves_no_valid_one(
     house: House,
 ) -> None:
     house.program("tamq", "#!/bin/sh\nexit 69\n")
@@ -159,7 +159,7 @@ def test_a_file_that_is_missing_or_shorter_is_named(house: House) -> None:
         house.restore()
 
 
-def test_what_runs_is_named_and_nothing_is_changed(house: House) -> None:
+def test_restore_names_running_services_and_changes_nothing(house: House) -> None:
     house.backup()
     lose(house)
     house.program("systemctl", "#!/bin/sh\nprintf 'inactive\\ninactive\\nactivating\\n'; "
@@ -169,7 +169,7 @@ def test_what_runs_is_named_and_nothing_is_changed(house: House) -> None:
     assert not house.lib.exists()
 
 
-def test_what_is_there_is_taken_away_only_when_that_is_wanted(house: House) -> None:
+def test_restore_overwrites_existing_data_only_on_request(house: House) -> None:
     before = house.state()
     house.backup()
     house.put({

@@ -39,7 +39,7 @@ def policy(agent=(), upgraded=False, **settings):
         ({"agent": {"allowed_rooms": ["!other"]}}, [], []),
     ],
 )
-def test_who_may_ask_and_invite(settings, askers, inviters):
+def test_allow_lists_decide_who_may_ask_and_invite(settings, askers, inviters):
     made = policy(**settings)
     read = [user for user in BOTH if not made.unwelcome(user, "!r")]
     assert [user for user in read if not made.access_refusal(user, "!r", "scout")] == askers

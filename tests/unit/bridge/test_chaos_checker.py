@@ -104,7 +104,7 @@ BROKEN: tuple[tuple[str, Callable[[Ended], object]], ...] = (
 )
 
 
-def test_what_ended_as_it_should_breaks_no_rule() -> None:
+def test_a_correct_run_has_no_violations() -> None:
     assert Ended().judged() == []
 
 
@@ -121,7 +121,7 @@ def test_a_call_that_a_kill_interrupted_is_uncertain_and_told() -> None:
     assert ended.judged() == []
 
 
-def test_who_is_cancelled_may_have_been_done_before() -> None:
+def test_a_cancelled_job_may_have_completed_first() -> None:
     ended = Ended()
     ended.rows[1] |= {"reason": "task_canceled", "state": "denied"}
     assert ended.judged() == ["$m1 (task 0 one) ended task_canceled"]

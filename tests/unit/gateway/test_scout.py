@@ -17,5 +17,5 @@ from corral.local.agents.uppercase import SLOW_MAX_S, plan
         ("", (0, "")),
     ],
 )
-def test_it_answers_in_capitals(prompt: str, planned: tuple[float, str]) -> None:
+def test_scout_answers_in_capitals(prompt: str, planned: tuple[float, str]) -> None:
     assert plan(prompt) == planned

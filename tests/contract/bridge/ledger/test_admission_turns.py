@@ -47,7 +47,7 @@ BESIDE = {
 
 
 @pytest.mark.parametrize("events", BESIDE.values(), ids=BESIDE)
-async def test_what_another_admits_meanwhile_is_seen(
+async def test_a_concurrent_admission_is_planned_again(
     admission: LedgerAdmission, sql: Any, events: Sequence[Classified]
 ) -> None:
     """What was decided on an older state of the ledger is not written, but decided anew."""
@@ -61,7 +61,7 @@ async def test_what_another_admits_meanwhile_is_seen(
     assert await sql.fetchval("SELECT admissions FROM bridge_intake") == before + 2
 
 
-async def test_whoever_is_always_outrun_says_so_and_writes_nothing(
+async def test_constant_write_conflicts_fail_without_writing(
     admission: LedgerAdmission, sql: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("corral.bridge.ledger.admission.CONFLICTS_MAX", 1)

@@ -90,7 +90,7 @@ async def test_each_decision_and_effect_has_a_record(one_target: Target, log: Lo
     assert posted >= {one.event_id for one in bridge.world.rooms.events}
 
 
-async def test_what_an_operator_does_has_a_record(one_target: Target, log: Log) -> None:
+async def test_operator_actions_are_audited(one_target: Target, log: Log) -> None:
     """Who, what, before and after; the note stays in the ledger."""
     async with Bridge(one_target) as bridge:
         await bridge.receive(mention("a", text="lost x", room="!a"))

@@ -93,7 +93,7 @@ async def test_jobs_are_done_through_a_pooler_and_no_lock_is_left(
         await until_async(lambda: bridge.pool.fetchval(none), PATIENCE_S, "no lock")
 
 
-async def test_behind_a_pooler_nobody_is_said_to_have_ended(
+async def test_worker_liveness_is_unknown_behind_a_pooler(
     one_target: Target, tmp_path: Path
 ) -> None:
     """No worker has a session there, so that it has none says nothing."""

@@ -65,7 +65,7 @@ def kind(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
-def test_what_a_script_wrote_survives_a_kill_of_the_server(kind: str) -> None:
+def test_script_writes_survive_a_server_kill(kind: str) -> None:
     length, logged, refused = replay(kind, None)
     assert length == 1
     assert logged == []

@@ -360,13 +360,13 @@ async def test_a_late_answer_is_not_the_next_ones(backend: Backend) -> None:
         ("ERR unknown command", "redis_refused"),
     ],
 )
-def test_what_an_error_text_means(text: str, code: str) -> None:
+def test_error_texts_map_to_codes(text: str, code: str) -> None:
     fault = classify_error_text(text)
     assert fault.code == code
     assert isinstance(fault, RedisFault | UnavailableError)
 
 
-async def test_what_the_errors_of_a_real_server_mean(every_backend: Backend) -> None:
+async def test_real_server_errors_map_to_codes(every_backend: Backend) -> None:
     async with House(every_backend, only=("echo",)) as house, house.wire() as wire:
 
         async def fault(*words: object) -> str:

@@ -24,7 +24,7 @@ async def test_each_marker_names_its_own_entry(every_backend: Backend) -> None:
         assert len(added) == 4
 
 
-async def test_what_was_added_beside_a_refusal_keeps_its_deduplication_key(
+async def test_a_dead_letter_is_added_once_while_the_outbox_refuses(
     backend: Backend,
 ) -> None:
     """The dead letter is in, the outbox refuses: the letter must not be added again."""

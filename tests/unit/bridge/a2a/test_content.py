@@ -161,7 +161,7 @@ def test_tool_use_is_not_partial_output():
     )
 
 
-def test_what_does_not_fit_becomes_a_file_with_a_readable_name():
+def test_oversized_text_becomes_a_file_with_a_readable_name():
     longest = "x" * content.INLINE_TEXT_MAX_BYTES
     assert reply(artifacts=[parts(longest)]) == (longest, ())
     picture = {"raw": "aGk=", "mediaType": "image/png"}

@@ -20,7 +20,7 @@ def test_codes_are_documented() -> None:
     assert missing == []
 
 
-def test_what_is_documented_exists() -> None:
+def test_documented_error_codes_exist() -> None:
     source = "".join(path.read_text() for path in SOURCES.glob("*.py"))
     documented = re.findall(r"`(a2a_[a-z_]+[a-z]|card_[a-z_]+)`", PAGE.read_text())
     known = set(errors.known_codes())

@@ -130,7 +130,7 @@ def test_without_m_mentions_a_name_in_the_text_counts(body: str, asked: str) -> 
         "@clerk",
     ],
 )
-def test_what_only_contains_the_name_is_no_mention(body: str) -> None:
+def test_a_word_that_contains_the_name_is_not_a_mention(body: str) -> None:
     assert mentioned(text(body)) == []
 
 
@@ -231,7 +231,7 @@ def test_our_own_users_start_nothing() -> None:
     assert reason(event(asks, sender="@bridge:corral.test")) == "own"
 
 
-def test_what_cannot_be_read_is_ignored_with_a_reason() -> None:
+def test_unreadable_events_are_ignored_with_a_reason() -> None:
     assert reason(event({"ciphertext": "x"}, kind="m.room.encrypted")) == "encrypted"
     assert reason(event({"name": "x"}, kind="m.room.name", state_key="")) == "state"
     assert reason(event({"x": 1}, kind="org.example.unknown")) == "other_type"

@@ -116,7 +116,7 @@ export REDISCLI_AUTH='a "word"'
 COWBOY_REDIS_NETNS=cowboy-ns
 """
 
-    def test_it_completes_the_settings(self, host: Host, tmp_path: Path) -> None:
+    def test_the_namespace_file_completes_the_settings(self, host: Host, tmp_path: Path) -> None:
         file = tmp_path / "operator-redis.env"
         file.write_text(self.TEXT)
         settings = load(CowboySettings, operator_env=file)
@@ -147,7 +147,7 @@ COWBOY_REDIS_NETNS=cowboy-ns
         with pytest.raises(ConfigError, match="does not set REDIS_URL"):
             admin_access.operator_endpoint(load(CowboySettings, operator_env=file))
 
-    def test_who_may_not_read_it_is_told_so(self, host: Host, tmp_path: Path) -> None:
+    def test_an_unreadable_namespace_file_gives_a_hint(self, host: Host, tmp_path: Path) -> None:
         # A folder cannot be read as a file by anybody, root included.
         settings = load(CowboySettings, operator_env=tmp_path)
         assert admin_access.is_set_up(settings)

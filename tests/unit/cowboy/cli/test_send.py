@@ -29,7 +29,7 @@ class TestSend:
             (("--content", "x", "--thread", "\udcff"), b"", "thread is not plain text"),
         ],
     )
-    def test_what_the_agent_would_not_get_is_refused(
+    def test_undeliverable_input_is_refused(
         self, args: tuple[str, ...], stdin: bytes, says: str, run: Run, host: Host,
         monkeypatch: pytest.MonkeyPatch,
     ) -> None:  # fmt: skip

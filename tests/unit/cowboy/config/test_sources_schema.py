@@ -28,7 +28,7 @@ def test_the_published_schema_is_the_models() -> None:
     assert json.loads(PUBLISHED.read_text()) == json_schema()
 
 
-def test_it_is_a_schema() -> None:
+def test_the_schema_is_valid_json_schema() -> None:
     jsonschema.Draft202012Validator.check_schema(json_schema())
 
 

@@ -287,7 +287,7 @@ def test_every_state_and_outcome_is_explained(state: State) -> None:
 
 
 @pytest.mark.parametrize("outcome", ["interrupted", "poisoned", "timeout", "exit_nonzero"])
-def test_what_a_run_may_have_done_is_to_be_looked_at(outcome: str) -> None:
+def test_advice_names_a_runs_possible_side_effects(outcome: str) -> None:
     ran = explain(ENTRY, ABSENT, known("done", outcome), RECLAIM_IDLE_MS)
     assert any("files" in each for each in ran.check)
     assert any("rebuilds" in each for each in ran.check)
@@ -295,7 +295,7 @@ def test_what_a_run_may_have_done_is_to_be_looked_at(outcome: str) -> None:
     assert never.check == ()
 
 
-def test_a_running_turn_is_never_said_to_be_safe_to_repeat() -> None:
+def test_a_running_turn_is_never_advised_for_resubmission() -> None:
     for state in set(State) - TERMINAL:
         told = explain(ENTRY, PRESENT, known(state, "held"), RECLAIM_IDLE_MS)
         assert "resubmit" not in told.todo

@@ -32,7 +32,7 @@ def shown(prompt: bytes, *, resumed: bool) -> str:
 
 
 @given(st.integers(0, 10_000), st.booleans())
-def test_it_parses_a_displayed_wake(number: int, resumed: bool) -> None:
+def test_the_session_parses_a_displayed_wake(number: int, resumed: bool) -> None:
     prompt = prompt_for(b"sesame-5d1f mention %d" % number, work_s=number / 1000)
     line = shown(prompt, resumed=resumed)
     found, turn = MESSAGE.search(line), TURN.search(line)

@@ -34,7 +34,7 @@ def test_answers_and_logs_its_effects(tmp_path: Path) -> None:
     assert times[-1] - times[0] >= 95
 
 
-def test_it_logs_heartbeats(tmp_path: Path) -> None:
+def test_the_agent_logs_heartbeats(tmp_path: Path) -> None:
     log = tmp_path / "log"
     environment = {scripted.EFFECTS: str(log), "CORRAL_TURN_ID": "t.1"}
     with subprocess.Popen(PROGRAM, stdin=subprocess.PIPE, env=environment, process_group=0) as one:

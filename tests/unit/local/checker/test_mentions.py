@@ -240,7 +240,7 @@ def event(number: int, body: str, relation: dict[str, Any], **more: object) -> d
     return {**fields, **more}
 
 
-def test_what_rooms_show_is_read_with_its_edits() -> None:
+def test_replies_are_collected_with_their_edits() -> None:
     reply = {"m.in_reply_to": {"event_id": "$a"}}
     edit = {"rel_type": "m.replace", "event_id": "$g1"}
     edited = event(2, "* done", edit)

@@ -106,7 +106,7 @@ def test_two_deployments_never_share_names(tmp_path: Path) -> None:
         assert all(map(cgroup.try_remove, made))
 
 
-def test_what_is_gone_is_not_populated_and_counts_as_removed(tmp_path: Path) -> None:
+def test_a_missing_cgroup_is_empty_and_counts_as_removed(tmp_path: Path) -> None:
     assert cgroup.is_populated(tmp_path / "gone") is False
     assert cgroup.try_remove(tmp_path / "gone") is True
     cgroup.kill(tmp_path / "gone")

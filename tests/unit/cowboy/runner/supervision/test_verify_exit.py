@@ -71,7 +71,7 @@ def test_a_zombie_leader_is_no_survivor() -> None:
     ],
     ids=["group", "session", "child", "hidden orphan", "same tick"],
 )
-def test_what_belongs_to_a_run(member: Process) -> None:
+def test_processes_that_belong_to_a_run(member: Process) -> None:
     assert of_run(table(leader_zombie, other_leader, member)) == [201]
 
 
@@ -86,7 +86,7 @@ def test_what_belongs_to_a_run(member: Process) -> None:
     ],
     ids=["elsewhere", "child of another run", "group of another run", "dead", "older"],
 )
-def test_what_does_not_belong_to_a_run(stranger: Process) -> None:
+def test_processes_that_do_not_belong_to_a_run(stranger: Process) -> None:
     assert of_run(table(leader_zombie, other_leader, stranger)) == []
 
 
