@@ -31,11 +31,12 @@ A control is `pending` again only once its call is known not to have been sent.
 """
 
 import random
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from corral.bridge.budgets import Account, Budgets, Scope, Spending
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
 NUL_REPLACEMENT: Final = "�"
@@ -187,6 +188,10 @@ class Reason(StrEnum):
     REPLY_UNREADABLE = "reply_unreadable"
     NOBODY_TO_ASK = "nobody_to_ask"
     NOTHING_TO_REPORT = "nothing_to_report"
+    LOOP = "loop"
+    AGENT_BUDGET = "agent_budget_exhausted"
+    UNPROMPTED_BUDGET = "unprompted_budget_exhausted"
+    SENDER_BUDGET = "sender_budget_exhausted"
 
 
 # The terminal state that each reason leads to: `denied`, unless it is listed.
@@ -214,17 +219,27 @@ RETRYABLE: Final = (
     Reason.TASK_INTERRUPTED, Reason.TASK_LOST, Reason.TASK_TIMEOUT, Reason.TASK_UNREACHABLE,
     Reason.CALL_UNCERTAIN,
 )  # fmt: skip
+RATE_LIMITS: Final = (Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED)
+BUDGET_REASON_OF: Final[Mapping[Scope, Reason]] = {
+    Scope.AGENT: Reason.AGENT_BUDGET,
+    Scope.UNPROMPTED: Reason.UNPROMPTED_BUDGET,
+    Scope.SENDER: Reason.SENDER_BUDGET,
+}
+BUDGET_REASONS: Final = tuple(BUDGET_REASON_OF.values())
+# Refusals that get one notice per window: a notice for each would feed an auto-responder.
+ONCE_PER_WINDOW: Final = frozenset({*RATE_LIMITS, Reason.LOOP, *BUDGET_REASONS})
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """Limits on open jobs and on each job's controls."""
+    """Limits on open jobs, on each job's controls, and on each day's work."""
 
     room_queue_capacity: int = 32
     global_queue_capacity: int = 256
     control_capacity_per_job: int = 2_048
     progress_posts_max: int = 3
     agent_queue_capacity: int | None = None
+    budgets: Budgets = field(default_factory=Budgets)
 
     @property
     def agent_jobs_max(self) -> int:
@@ -240,14 +255,20 @@ class Queue:
         rooms: Mapping[str, int],
         total: int,
         agents: Mapping[str, int] | None = None,
+        spending: Spending | None = None,
     ) -> None:
         self._limits = limits
         self._rooms = dict(rooms)
         self._agents = dict(agents or {})
+        self._spending = spending or Spending(limits.budgets)
         self._total = total
 
-    def admit(self, room_id: str, ghost: str = "") -> Reason | None:
-        """Reserve a slot, or return why the queue is full. The room's limit is checked first."""
+    def admit(
+        self, room_id: str, ghost: str = "", accounts: Sequence[Account] = ()
+    ) -> Reason | None:
+        """Reserve a slot and charge a run, or return the first limit that forbids it."""
+        if scope := self._spending.find_exhausted(accounts):
+            return BUDGET_REASON_OF[scope]
         in_room, of_agent = self._rooms.get(room_id, 0), self._agents.get(ghost, 0)
         if in_room >= self._limits.room_queue_capacity:
             return Reason.ROOM_QUEUE_FULL
@@ -257,6 +278,7 @@ class Queue:
             return Reason.GLOBAL_QUEUE_FULL
         self._rooms[room_id], self._agents[ghost] = in_room + 1, of_agent + 1
         self._total += 1
+        self._spending.add_run(accounts)
         return None
 
 

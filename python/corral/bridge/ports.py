@@ -46,6 +46,7 @@ class TaskView:
     status_id: str = field(default="", compare=False)
     status_time: str = field(default="", compare=False)
     notice: str = ""  # the outcome, if `text` is the server's notice and not the agent's words
+    cost: float = 0.0  # so far, if the agent reports it
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,6 +307,7 @@ class Place:
     notify: str | None = None  # the user who gets a notification
     canceled_by: str | None = None  # named in the notice of a cancellation
     header: str = ""  # names the origin of a job that has no event to reply to
+    note: str = ""  # follows the text of a notice
 
 
 class Contents(Protocol):

@@ -21,6 +21,7 @@ from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.catchup import CatchUp
 from corral.bridge.appservice.invites import InviteHandler
 from corral.bridge.appservice.lookups import Lookups
+from corral.bridge.appservice.loops import LoopBreaker
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.room_notices import RoomNotices
 from corral.bridge.errors import LedgerError
@@ -193,7 +194,7 @@ class Bridge:
         self.notifier = notifier or Notifier.from_environment()
         self.target = Target(settings.database.get_secret_value(), settings.database_pooled)
         self.metrics = Metrics("bridge")
-        self.counts = JobMetrics(self.metrics)
+        self.counts = JobMetrics(self.metrics, settings.budgets)
         self.replica = Replica(self.target, self._on_role_change)
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
@@ -321,6 +322,7 @@ class Bridge:
             addressing=Addressing(self._users, policy, settings.room_rules(), store, lookups),
             noticed=notices.wake.set,
             encrypted=self._encryption.queue if self._encryption else None,
+            loops=LoopBreaker(self._users.own, settings.loop_turns, settings.loop_gap_s),
         )
         active = self.replica.active
         timing = settings.catch_up_interval_s, settings.catch_up_age_max_s

@@ -3,19 +3,38 @@
 Names of durations end in their unit. Pass secrets (`as_token`, `hs_token`, `database`) as files.
 """
 
+import re
 from pathlib import Path
 from typing import Literal, Self
+from zoneinfo import ZoneInfoNotFoundError
 
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator, model_validator
 from pydantic_settings import SettingsConfigDict
 
 from corral.bridge import domain
+from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
 from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
 
 NETWORKS = ("discord", "gmessages", "meta", "signal", "slack", "telegram", "whatsapp")
+
+
+class BudgetSettings(BaseModel):
+    """Limits for one day. A limit that is unset does not apply, and 0 allows nothing."""
+
+    model_config = ConfigDict(
+        extra="forbid", frozen=True, hide_input_in_errors=True, allow_inf_nan=False
+    )
+
+    runs: int | None = Field(default=None, ge=0, description="Jobs that reach the agent.")
+    run_time_s: float | None = Field(
+        default=None, ge=0, description="Time that the agent works, without waiting for answers."
+    )
+    cost: float | None = Field(
+        default=None, ge=0, description="Cost that the agent reports, in its currency."
+    )
 
 
 class AgentSettings(BaseModel):
@@ -105,6 +124,12 @@ class AgentSettings(BaseModel):
     )
     oauth_scopes: tuple[str, ...] | None = Field(
         default=None, description="OAuth2 scopes. Unset: those that the card requires."
+    )
+    budget: BudgetSettings | None = Field(
+        default=None, description="Replaces `agent_budget` for this agent."
+    )
+    unprompted_budget: BudgetSettings | None = Field(
+        default=None, description="Replaces the bridge's `unprompted_budget` for this agent."
     )
 
     @model_validator(mode="after")
@@ -247,6 +272,29 @@ class BridgeSettings(ServiceSettings):
     sender_burst: int = Field(default=10, ge=1, le=10_000)
     room_rate_per_min: float = Field(default=60.0, ge=0, description="0: no limit.")
     room_burst: int = Field(default=30, ge=1, le=10_000)
+    loop_turns_max: int | None = Field(
+        default=None,
+        ge=0,
+        description="Quick replies to an agent, in a row, after which it stops answering their "
+        "sender. 0: never. Unset: 20, or 0 if `sender_rate_per_min` is 0.",
+    )
+    loop_gap_s: float = Field(
+        default=20.0, gt=0, le=3_600, description="A reply within this time counts as quick."
+    )
+    time_zone: str = Field(default="UTC", description="IANA time zone of budgets and schedules.")
+    agent_budget: BudgetSettings | None = Field(
+        default=None, description="Daily budget of each agent."
+    )
+    unprompted_budget: BudgetSettings | None = Field(
+        default=None, description="Daily budget of each agent for schedules and webhooks."
+    )
+    sender_budget: BudgetSettings | None = Field(
+        default=None, description="Daily budget of each user and each webhook."
+    )
+    sender_budgets: dict[str, BudgetSettings] = Field(
+        default_factory=dict,
+        description="Replaces `sender_budget` for a user id, or for `webhook:NAME`.",
+    )
     allowed_senders: tuple[str, ...] = Field(
         default=(),
         description="Users who may use agents; `*` is a wildcard. Unset: users of `server_name`. "
@@ -299,6 +347,22 @@ class BridgeSettings(ServiceSettings):
                 "`openssl rand -hex 32` in a file, and set BRIDGE_ENCRYPTION_KEY_FILE"
             )
         return self
+
+    @field_validator("time_zone")
+    @classmethod
+    def _check_time_zone(cls, value: str) -> str:
+        try:
+            load_zone(value)
+        except (ZoneInfoNotFoundError, ValueError, OSError):
+            raise ValueError("must be an IANA time zone, such as Europe/Berlin") from None
+        return value
+
+    @field_validator("sender_budgets")
+    @classmethod
+    def _check_senders(cls, value: dict[str, BudgetSettings]) -> dict[str, BudgetSettings]:
+        if not all(re.fullmatch(r"(@[^:*]+|webhook):[^*]+", name) for name in value):
+            raise ValueError("each key must be a whole user id or webhook:NAME, without wildcards")
+        return value
 
     @field_validator("database")
     @classmethod
@@ -357,7 +421,24 @@ class BridgeSettings(ServiceSettings):
             self.control_capacity_per_job,
             self.max_task_progress_posts,
             self.apply_agent_share(self.global_queue_capacity),
+            self.budgets,
         )
+
+    @property
+    def budgets(self) -> Budgets:
+        given = {(Scope.SENDER, ANY): self.sender_budget}
+        given |= {(Scope.SENDER, name): budget for name, budget in self.sender_budgets.items()}
+        for key, agent in self.agents.items():
+            given[Scope.AGENT, key] = agent.budget or self.agent_budget
+            given[Scope.UNPROMPTED, key] = agent.unprompted_budget or self.unprompted_budget
+        budgets = {account: Budget(**dict(budget)) for account, budget in given.items() if budget}
+        return Budgets(budgets, self.time_zone)
+
+    @property
+    def loop_turns(self) -> int:
+        """An operator who has turned the rate limit off expects programs to write."""
+        default = 20 if self.sender_rate_per_min else 0
+        return default if self.loop_turns_max is None else self.loop_turns_max
 
     def apply_agent_share(self, total: int) -> int | None:
         """Return one agent's part of a limit, or None if it may take all of it."""

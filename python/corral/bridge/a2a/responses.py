@@ -21,6 +21,7 @@ from corral.core.text import has_control, storable, without_control
 ID_MAX_CHARS: Final = 512
 NAME_MAX_CHARS: Final = 255
 URL_MAX_CHARS: Final = 2048
+COST_MAX: Final = 1e12
 
 _REASON: Final = re.compile(r"[A-Za-z0-9_]{1,64}\Z", re.ASCII)
 _MEDIA_TYPE: Final = re.compile(r"[\w.+-]{1,100}/[\w.+-]{1,100}\Z", re.ASCII)
@@ -143,6 +144,7 @@ def parse_task(
         status_id=message.ident,
         status_time=_read_label(status.get("timestamp"), NAME_MAX_CHARS),
         notice=_read_notice(raw),
+        cost=_read_cost(task),
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     if history and message.ident and history[-1] == message:
@@ -163,6 +165,13 @@ def _read_notice(message: object) -> str:
         case {"metadata": {a2a.NOTICE_KEY: {"outcome": outcome}}}:
             return _read_label(outcome, NAME_MAX_CHARS)
     return ""
+
+
+def _read_cost(task: dict[str, Any]) -> float:
+    match task:
+        case {"metadata": {a2a.COST_KEY: {"amount": int() | float() as amount}}} if amount > 0:
+            return float(min(amount, COST_MAX))
+    return 0.0
 
 
 def may_stream_text(task: TaskView) -> bool:

@@ -38,7 +38,7 @@ from corral.bridge.appservice.lookups import Lookups
 from corral.bridge.appservice.prompts import PromptBuilder
 from corral.bridge.appservice.room_changes import RoomChanges
 from corral.bridge.appservice.visibility import Reader
-from corral.bridge.domain import Reason
+from corral.bridge.domain import RATE_LIMITS, Reason
 from corral.bridge.incoming import (
     Cancel,
     Classified,
@@ -70,7 +70,6 @@ DELIVERY_WINDOW_MAX_S: Final = 86_400.0
 CLOCK_MARGIN_S: Final = 3_600.0
 FILE_FOLLOWS_S: Final = 300.0
 LOST_AGE_MAX_S: Final = 3_600.0
-RATE_LIMITS: Final = (Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
 # Commands that the agent runs. It must get them alone: no quote, history or merged message.
 _AGENT_COMMAND: Final = re.compile(

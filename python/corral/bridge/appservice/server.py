@@ -35,6 +35,7 @@ from aiohttp import web
 from corral.bridge.appservice import events, remote_senders
 from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.events import Invite, Users
+from corral.bridge.appservice.loops import LoopBreaker
 from corral.bridge.incoming import (
     REFUSED,
     UNTRUSTED,
@@ -125,7 +126,9 @@ class Intake:
         addressing: Addressing | None = None,
         noticed: Callable[[], None] = lambda: None,
         encrypted: EncryptedEvents | None = None,
+        loops: LoopBreaker | None = None,
     ) -> None:
+        self._loops = loops or LoopBreaker(users.own, 0, 0.0)
         self._encrypted = encrypted
         self._addressing = addressing
         self._noticed = noticed
@@ -185,6 +188,7 @@ class Intake:
         txn_id = _transaction_id(request.match_info["txn_id"])
         async with self._read_body(request) as body, self._at_once:
             received = _parse_events(body)
+            self._loops.observe(received, self._options.clock())
             readable, queued = await self._split(received)
             incoming = await self._classify(txn_id, body, readable)
             if queued:
@@ -222,6 +226,7 @@ class Intake:
             classified = self._policy.judge(classified, now_s)
         else:
             classified = await self._addressing.resolve(classified, received, now_s)
+        classified = self._loops.apply(classified, received, now_s)
         return Incoming(
             txn_id, hashlib.sha256(body).digest(), events.digest_events(received), classified
         )
@@ -238,6 +243,7 @@ class Intake:
     def _record_commit(self, incoming: Incoming, committed: Committed) -> None:
         for answer in committed.answers:
             self._policy.refund(answer, self._options.clock())
+            self._loops.refund(answer)
         if any(isinstance(item, RoomNotice | Cancel | Edit) for item in incoming.classified):
             self._noticed()
         meanings = Counter(

@@ -177,6 +177,8 @@ def _describe_ended_job(row: Row) -> list[str]:
         lines.append(f"The result was posted as {shown_as}.")
     elif row["reason"] == Reason.NOTHING_TO_REPORT:
         lines.append("The agent had nothing to report, so nothing was posted.")
+    elif row["error_code"] == "already_notified":
+        lines.append("Nothing was posted, because an earlier refusal got the same notice.")
     elif row["notice_pending"]:
         lines.append("The result is not posted yet; the bridge will retry.")
     else:

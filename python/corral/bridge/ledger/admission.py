@@ -13,10 +13,11 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
 from corral.bridge import crashpoints, ids
+from corral.bridge.budgets import Scope
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import admission_plan, audit, conversations
+from corral.bridge.ledger import admission_plan, audit, budgets, conversations
 from corral.bridge.ledger.admission_plan import LedgerSnapshot, Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
 from corral.core.crashpoints import crashpoint
@@ -70,6 +71,7 @@ class LedgerAdmission:
     ) -> None:
         self._target = target
         self._limits = limits
+        self._budgeted = limits.budgets.limit(Scope.AGENT, Scope.SENDER)
         self._epochs = epochs
         self._by_power = by_power
         self._denied = denied
@@ -125,7 +127,7 @@ class LedgerAdmission:
 
     async def _admit_without_reading(self, connection: Any, incoming: Incoming) -> Committed | None:
         """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
-        load = self._load
+        load = None if self._budgeted else self._load
         _, marks, _, rooms, needs_jobs = admission_plan.build_query(incoming)
         if not load or needs_jobs or load.total + len(marks) > self._limits.agent_jobs_max:
             return None
@@ -159,6 +161,8 @@ class LedgerAdmission:
             audit.log_conflict(incoming.txn_id, "reject")
             return repeat
         epoch = 0 if known.epoch is None else known.epoch + 1
+        if self._budgeted and any(isinstance(item, Mention) for item in incoming.classified):
+            known.spending = await budgets.read_spending(connection, self._limits.budgets)
         plan = admission_plan.plan(added or incoming, known, self._limits, by_power=self._by_power)
         if added:
             plan.redacted += admission_plan.redacted_since(incoming, known)
@@ -226,6 +230,7 @@ class LedgerAdmission:
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
         await conversations.write(connection, plan)
+        await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)
         return redacted
 
     def _record_commit(

@@ -10,7 +10,10 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.bridge import ids
+from corral.bridge.budgets import Spending, accounts_of
 from corral.bridge.domain import (
+    ONCE_PER_WINDOW,
+    RATE_LIMITS,
     ControlKind,
     Limits,
     Queue,
@@ -32,9 +35,10 @@ from corral.bridge.incoming import (
     RoomNotice,
     pack_attachments,
 )
+from corral.bridge.ledger.budgets import Denial
 
 # Rate limits apply to new jobs, not to answers.
-_MAY_ANSWER: Final = frozenset({None, Reason.SENDER_RATE_LIMITED, Reason.ROOM_RATE_LIMITED})
+_MAY_ANSWER: Final = frozenset({None, *RATE_LIMITS, Reason.LOOP})
 
 
 @dataclass(slots=True)
@@ -103,6 +107,7 @@ class LedgerSnapshot:
     rooms: dict[str, int]
     jobs: list[OpenJob]
     agents: dict[str, int] = field(default_factory=dict)
+    spending: Spending | None = None  # None: no budget applies
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":
@@ -163,12 +168,13 @@ class Plan:
     edited: list[tuple[str, str]] = field(default_factory=list)  # job and edit, once written
     redacted_in: list[str] = field(default_factory=list)  # the room of each redaction
     waiting: set[str] = field(default_factory=set)  # jobs that must still be unclaimed
+    windowed: list[Denial] = field(default_factory=list)  # they may get no notice
 
     @property
     def jobs_alone(self) -> bool:
         """Whether the plan writes only the transaction and its new jobs."""
         older = self.controls or self.answered or self.canceled or self.redacted
-        return not (older or self.edits or self.notices or self.detailed)
+        return not (older or self.edits or self.notices or self.detailed or self.windowed)
 
     def job_columns(self) -> list[list[Any]]:
         """The arrays of the statement `admit`, from the seventh parameter on."""
@@ -276,7 +282,7 @@ class _Planner:
         self._known = known
         self._limits = limits
         self._by_power = by_power
-        self._queue = Queue(limits, known.rooms, known.total, known.agents)
+        self._queue = Queue(limits, known.rooms, known.total, known.agents, known.spending)
         self._taken: set[bytes] = set(known.seen)
         self._plan = Plan()
 
@@ -319,10 +325,15 @@ class _Planner:
             asked = {job.sender for job in self._asking_jobs(mention)}
             foreign = asked and mention.sender not in asked
             refused = Reason.NOT_THE_ASKER if foreign else Reason.ANSWER_NOT_DELIVERED
-        reason = refused or self._queue.admit(mention.room_id, mention.ghost)
+        budgeted = self._known.spending is not None
+        accounts = accounts_of(mention.ghost, mention.sender, unprompted=False) if budgeted else ()
+        reason = refused or self._queue.admit(mention.room_id, mention.ghost, accounts)
         self._plan.denied += reason is not None
         job_id = ids.job(mention.event_id, mention.ghost)
         self._plan.jobs.append(NewJob(job_id, mention, reason))
+        if reason in ONCE_PER_WINDOW:
+            denial = Denial(job_id, reason, mention.room_id, mention.ghost, mention.sender)
+            self._plan.windowed.append(denial)
         flagged = mention.mergeable or mention.plain or mention.retry_of
         if mention.attachments or mention.context_key or flagged:
             self._plan.detailed.append(self._plan.jobs[-1])

@@ -77,6 +77,7 @@ class Job:
     )  # for any other, `event_id` is no event and `sender` may be empty
     origin_name: str | None = None
     quiet: bool = False  # it may end without posting
+    cost: float = 0.0
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

@@ -91,6 +91,11 @@ class LeasedJob:
     async def adopt_task(self, *, task_timeout_s: float) -> None:
         await self.change("adopt_task", timedelta(seconds=task_timeout_s))
 
+    async def record_cost(self, cost: float) -> None:
+        """`cost` is the task's total so far, so recording it again changes nothing."""
+        if cost > self.job.cost:
+            await self.change("spent", cost)
+
     async def record_poll(self) -> None:
         await self.change("polled")
 

@@ -1,8 +1,11 @@
 """Job metrics. No label holds a room, user or id."""
 
+from itertools import product
 from typing import Final
 
+from corral.bridge.budgets import MEASURES, Budgets, Scope
 from corral.bridge.domain import OPEN, Reason, State
+from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.jobs import Job
 from corral.core.metrics import Metrics
@@ -16,7 +19,13 @@ FULL: Final = (Reason.ROOM_QUEUE_FULL, Reason.GLOBAL_QUEUE_FULL)
 class JobMetrics:
     """The ledger's `bridge_…` metrics."""
 
-    def __init__(self, metrics: Metrics) -> None:
+    def __init__(self, metrics: Metrics, budgets: Budgets | None = None) -> None:
+        self._budgets = budgets or Budgets()
+        self._budget_used = metrics.gauge(
+            "budget_used_ratio",
+            "Share of a daily budget that is used; for senders, the highest",
+            ["scope", "agent", "measure"],
+        )
         self._open = metrics.gauge("jobs", "Open jobs, by state", ["state"])
         self._oldest = metrics.gauge(
             "oldest_job_age_seconds", "Age of the oldest open job, by state", ["state"]
@@ -64,3 +73,19 @@ class JobMetrics:
         for state in UNRESOLVED:
             self._unresolved.labels(state.value).set(rows.get(state.value, 0))
         self._conflicts.set(await ledger.fetchval(SQL["conflicts"]))
+        if self._budgets.limit(*Scope):
+            await self._refresh_budgets(ledger)
+
+    async def _refresh_budgets(self, ledger: Ledger) -> None:
+        async with ledger.connection() as connection:
+            accounts = await list_budgets(connection, self._budgets)
+        ratios: dict[tuple[str, str, str], float] = {}
+        for account, measure in product(accounts, MEASURES):
+            if (limit := account["limit"][measure]) is not None:
+                agent = "" if account["scope"] == Scope.SENDER else account["name"]
+                labels = account["scope"], agent, measure
+                ratio = account["used"][measure] / limit if limit else 1.0
+                ratios[labels] = max(ratio, ratios.get(labels, 0.0))
+        self._budget_used.clear()
+        for labels, ratio in ratios.items():
+            self._budget_used.labels(*labels).set(ratio)

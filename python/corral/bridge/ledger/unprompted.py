@@ -9,7 +9,9 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.domain import Limits, Origin, Queue, Reason, storable
+from corral.bridge.budgets import Account, Scope, accounts_of
+from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Queue, Reason, storable
+from corral.bridge.ledger import budgets
 from corral.core import logs
 from corral.core.sqlfiles import load_sql
 
@@ -48,6 +50,14 @@ class UnpromptedJob:
         return ids.job(self.identity, self.ghost)
 
     @property
+    def accounts(self) -> list[Account]:
+        """The budgets that must allow it. Late output is never refused: its work is done."""
+        if self.origin is Origin.LATE:
+            return []
+        payer = f"webhook:{self.name}" if self.origin is Origin.WEBHOOK else self.owner or ""
+        return accounts_of(self.ghost, payer, unprompted=True)
+
+    @property
     def seen_key(self) -> bytes:
         """It omits the agent, so that a changed configuration repeats nothing."""
         return ids.mention_key(self.identity, "")
@@ -77,27 +87,37 @@ async def admit(
     """Admit the jobs in order. Call `log_verdicts` after the commit.
 
     A job that does not fit leaves no trace and can be offered again. With `post_refusals`, it is
-    stored as denied instead, and the room gets a notice.
+    stored as denied instead, and the room gets a notice. A job over budget is always stored.
     """
     if not connection.is_in_transaction():
         raise ValueError("admit needs an open transaction")
     await lock_intake(connection)
     keys = [job.seen_key for job in jobs]
     load = await connection.fetchrow(SQL["read_load"], keys, [job.room_id for job in jobs])
-    queue = Queue(limits, Counter(load["rooms"]), len(load["agents"]), Counter(load["agents"]))
+    spending = None
+    if limits.budgets.limit(*Scope):
+        spending = await budgets.read_spending(connection, limits.budgets)
+    agents = load["agents"]
+    queue = Queue(limits, Counter(load["rooms"]), len(agents), Counter(agents), spending)
     seen = set(load["seen"])
     verdicts = []
     for job, key in zip(jobs, keys, strict=True):
         if key in seen:
             verdicts.append(Verdict(job, stored=False))
             continue
-        refusal = job.denial or queue.admit(job.room_id, job.ghost)
-        stored = refusal is None or job.denial is not None or post_refusals
+        refusal = job.denial or queue.admit(job.room_id, job.ghost, job.accounts)
+        stored = refusal in (None, *BUDGET_REASONS) or job.denial is not None or post_refusals
         if stored:
             seen.add(key)
         verdicts.append(Verdict(job, stored, refusal))
     if rows := [_build_row(verdict) for verdict in verdicts if verdict.stored]:
         await connection.execute(SQL["insert"], *zip(*rows, strict=True))
+    over_budget = [
+        budgets.Denial(job.job_id, refusal, job.room_id, job.ghost, f"{job.origin}:{job.name}")
+        for job, verdict in zip(jobs, verdicts, strict=True)
+        if (refusal := verdict.refusal) is not None and refusal in BUDGET_REASONS
+    ]
+    await budgets.limit_notices(connection, over_budget, limits.budgets, unprompted=True)
     return verdicts
 
 

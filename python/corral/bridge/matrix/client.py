@@ -272,7 +272,7 @@ class MatrixRooms:
         return None if members == Forbidden("m_unrecognized") else members
 
     async def member_events(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
-        response = await self._get(ghost, Path.v3.rooms[room_id].members)
+        response = await self.get(ghost, Path.v3.rooms[room_id].members)
         return _chunk(response) if isinstance(response, dict) else response
 
     # ------------------------------------------------------------ room state
@@ -281,7 +281,7 @@ class MatrixRooms:
         self, ghost: str, room_id: str, kind: str, key: str = ""
     ) -> dict[str, Any] | Problem:
         """Return a state event's content; empty if the room has no such event."""
-        response = await self._get(ghost, Path.v3.rooms[room_id].state[kind][key])
+        response = await self.get(ghost, Path.v3.rooms[room_id].state[kind][key])
         missing = Forbidden("m_not_found"), Forbidden("m_unrecognized")
         if not isinstance(response, dict) or room_state.fits_type(kind, response):
             return {} if response in missing else response
@@ -291,7 +291,7 @@ class MatrixRooms:
         return room_state.find_content(events, kind, key) or {}
 
     async def state_events(self, ghost: str, room_id: str) -> list[dict[str, Any]] | Problem:
-        response = await self._get(ghost, Path.v3.rooms[room_id].state)
+        response = await self.get(ghost, Path.v3.rooms[room_id].state)
         return _chunk(response) if isinstance(response, dict) else response
 
     async def pins(self, ghost: str, room_id: str) -> PinsResult:
@@ -326,7 +326,7 @@ class MatrixRooms:
         # From version 12 a room's id is the id of its create event, and has no server name.
         if ":" not in room_id:
             path = Path.v3.rooms[room_id].state["m.room.create"][""]
-            create = as_dict(await self._get(ghost, path, {"format": "event"}))
+            create = as_dict(await self.get(ghost, path, {"format": "event"}))
             others = as_list(as_dict(create, "content").get("additional_creators"))
             if user in (create.get("sender"), *others):
                 return CREATOR_LEVEL
@@ -336,7 +336,7 @@ class MatrixRooms:
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any] | Problem:
         """Fetch an event of this room, decrypted if possible."""
-        event = await self._get(ghost, Path.v3.rooms[room_id].event[event_id])
+        event = await self.get(ghost, Path.v3.rooms[room_id].event[event_id])
         if not isinstance(event, dict):
             return event
         if not is_event_of(event, room_id) or event["event_id"] != event_id:
@@ -367,7 +367,7 @@ class MatrixRooms:
         """Return an event's latest edits. Without `/relations`, recent events are searched."""
         query = {"dir": "b", "limit": str(self.options.find_page_events)}
         path = Path.v1.rooms[room_id].relations[event_id]["m.replace"]
-        page = await self._get(ghost, path, query)
+        page = await self.get(ghost, path, query)
         if not isinstance(page, dict):
             page = await self._get_timeline(ghost, Path.v3.rooms[room_id].messages, query)
         if not isinstance(page, dict):
@@ -481,7 +481,7 @@ class MatrixRooms:
             # Another process has logged in to the same device.
             self._tokens.pop(ghost, None)
             self._login_at_s.pop(ghost, None)
-        response = await self._get(ghost, path, query)
+        response = await self.get(ghost, path, query)
         if response not in _SERVER_ERRORS or time.monotonic() < self._login_at_s.get(ghost, 0.0):
             return response
         try:
@@ -557,7 +557,7 @@ class MatrixRooms:
             return None
 
         async def request(client: ClientAPI) -> None:
-            profile = as_dict(await self._get(ghost, Path.v3.profile[client.mxid]))
+            profile = as_dict(await self.get(ghost, Path.v3.profile[client.mxid]))
             current, uri = profile.get("avatar_url"), avatar
             if not MXC_URI.fullmatch(avatar):
                 data = await asyncio.to_thread(pathlib.Path(avatar).read_bytes)
@@ -630,7 +630,7 @@ class MatrixRooms:
                 return Unreachable("m_unknown_device")
             return _map_error(error)
 
-    async def _get(
+    async def get(
         self, ghost: str, path: PathBuilder, query: Mapping[str, str] | None = None
     ) -> dict[str, Any] | Problem:
         """Read raw JSON: one malformed event would make mautrix reject the whole response."""

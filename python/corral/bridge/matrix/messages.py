@@ -119,6 +119,15 @@ _TEXTS: Final[Mapping[Reason, str]] = {
         "request was denied and the job was stopped."
     ),
     Reason.NOTHING_TO_REPORT: "Nothing to report.",
+    Reason.LOOP: (
+        "This looks like a loop of automatic replies, so I have stopped answering. If you are a "
+        "person, wait a minute and send your message again."
+    ),
+    Reason.AGENT_BUDGET: "This agent has used up its daily budget, and runs nothing more today.",
+    Reason.UNPROMPTED_BUDGET: (
+        "This agent's daily budget for schedules and webhooks is used up. No more run today."
+    ),
+    Reason.SENDER_BUDGET: "The daily budget of this sender is used up. Nothing more runs today.",
     Reason.UNDECRYPTABLE: (
         "I could not decrypt this message because its key did not arrive. If it is for me and has "
         "no answer, send it again. If that fails too, let your client send to unverified sessions, "
@@ -303,7 +312,7 @@ def _text_of(reason: str, place: Place) -> str:
         return f"{place.header} {CANCELED_BY} {by}.".lstrip()
     texts = NOTICES if place.reply_to else _TEXTS  # only a message can be retried
     text = texts[Reason(reason) if reason in texts else Reason.RETRIES_EXHAUSTED]
-    return f"{place.header} {text}".lstrip()
+    return f"{place.header} {text} {place.note}".strip()
 
 
 # ---- cutting --------------------------------------------------------------------------------

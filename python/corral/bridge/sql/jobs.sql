@@ -122,6 +122,11 @@ UPDATE bridge_delegations
  WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'awaiting_task'
 RETURNING *;
 
+-- name: spent
+UPDATE bridge_delegations SET generation = generation + 1, cost = $4
+ WHERE job_id = $1 AND lease_owner = $2 AND generation = $3
+RETURNING *;
+
 -- name: poll_failed
 UPDATE bridge_delegations
    SET generation = generation + 1, polls = polls + 1, failures = failures + 1, error_code = $4,

@@ -14,10 +14,10 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints, ids, ports
-from corral.bridge.domain import DELIVERY_BUDGET_S, LIMITED_MAX_S, error_code
+from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, LIMITED_MAX_S, error_code
 from corral.bridge.errors import LedgerError
 from corral.bridge.ids import Stage
-from corral.bridge.ledger import audit
+from corral.bridge.ledger import audit, budgets
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
@@ -322,6 +322,9 @@ class Coordinator:
         txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
         source = row["event_id"], row["thread_root"], row["origin"], row["origin_name"]
         where = replace(messages.locate_job(room_id, *source), canceled_by=row["canceled_by"])
+        if row["notice_pending"] in BUDGET_REASONS:
+            reset = self._policy.limits.budgets.describe_reset(row["created_at"])
+            where = replace(where, note=reset)
         content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
         rooms, homeserver = self._clients.rooms, self._homeserver
         room = await homeserver.directory.get(room_id, homeserver.cache_age_s)
@@ -349,6 +352,7 @@ class Coordinator:
             while purged == PURGE_BATCH:
                 purged = len(await self._ledger.fetch(SQL[name], self._retention, PURGE_BATCH))
         await self._ledger.execute(SQL["purge_markers"])
+        await self._ledger.execute(budgets.SQL["purge"])
 
     async def _repeat_every(self, seconds: float, action: Callable[[], Any]) -> None:
         """Run `action` periodically, whatever it raises."""

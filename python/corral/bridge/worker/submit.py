@@ -168,6 +168,7 @@ async def abandon_task(
 
 async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> None:
     """Commit the task's question, with `note` appended, and wait for input."""
+    await run.lease.record_cost(view.cost)
     controls = await run.lease.read_controls()
     # The answer needs a slot too.
     fits = domain.control_fits(ControlKind.QUESTION, len(controls) + 1, run.policy.limits)
@@ -202,6 +203,7 @@ async def finish_if_done(
     reason = END_REASONS.get(view.state)
     if reason is None:
         return False
+    await run.lease.record_cost(view.cost)
     shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
     text, files = content.compose_reply(view.text, view.artifacts) if shown else ("", ())
     if reason is Reason.TASK_FAILED and view.notice in a2a.INTERRUPTED_OUTCOMES:

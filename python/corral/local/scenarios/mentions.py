@@ -101,7 +101,7 @@ class Mentions:
         self.stack = BridgeStack(
             Options(
                 self.base / "rooms",
-                settings={"encryption": True},
+                settings={"encryption": True, "loop_turns_max": 0},
                 agents=self.front.agent_entries(),
             )
         )

@@ -1,0 +1,128 @@
+"""Break reply loops between an agent and an auto-responder or another bot. No I/O.
+
+A turn is a message that arrives within `gap_s` of a ghost's message to its sender. After
+`turns_max` turns in a row, the sender's messages in that room are refused until a gap has passed.
+The state is kept in memory, like the rate limits, so a restart allows one more series.
+"""
+
+from collections import OrderedDict
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final, TypeVar
+
+from corral.bridge.domain import RATE_LIMITS, Reason
+from corral.bridge.incoming import Cancel, Classified, Ignored, Mention, Refusal, RoomNotice
+from corral.bridge.limits import KEYS_MAX
+from corral.bridge.matrix.fields import as_dict, as_id
+from corral.bridge.matrix.messages import SEPARATE
+
+REPEAT_TURNS: Final = 4  # what a repeated text counts as
+REPEAT_MIN_CHARS: Final = 16  # people do repeat "next" and "continue"
+_MESSAGES: Final = ("m.room.message", "m.room.encrypted")
+_NEVER: Final = float("-inf")
+
+Key = TypeVar("Key")
+Value = TypeVar("Value")
+
+
+@dataclass(slots=True)
+class _Series:
+    """One sender's turns in one room. Times are monotonic seconds."""
+
+    wrote_s: float
+    prompted_s: float = _NEVER  # when a ghost last replied to this sender
+    turns: int = 0
+    counted: tuple[str, int] = ("", 0)  # the latest turn's event, and what it counted as
+    text_hash: int = 0
+
+
+class LoopBreaker:
+    """`own` are the bridge's users. With a `turns_max` of 0, it refuses nothing."""
+
+    def __init__(self, own: frozenset[str], turns_max: int, gap_s: float) -> None:
+        self._own, self._turns_max, self._gap_s = own, turns_max, gap_s
+        self._series: OrderedDict[tuple[str, str], _Series] = OrderedDict()
+        # By event: the series that a request, or a ghost's reply to it, belongs to.
+        self._events: OrderedDict[str, _Series | None] = OrderedDict()
+        self._posted_s: OrderedDict[str, float] = OrderedDict()  # by room: messages to everyone
+
+    def observe(self, received: Sequence[Any], now_s: float) -> None:
+        """Note the ghosts' messages in a transaction. Their relations are never encrypted."""
+        for event in map(as_dict, received if self._turns_max else ()):
+            if as_id(event.get("sender")) not in self._own or event.get("type") not in _MESSAGES:
+                continue
+            event_id, room_id = as_id(event.get("event_id")), as_id(event.get("room_id"))
+            if event_id is None or room_id is None or event_id in self._events:
+                continue
+            relation = as_dict(event, "content", "m.relates_to")
+            target = as_id((as_dict(relation, "m.in_reply_to") or relation).get("event_id"))
+            series = self._events.get(target or "")
+            _remember(self._events, event_id, series)
+            if series is not None:
+                series.prompted_s = now_s
+            elif target is None:
+                _remember(self._posted_s, room_id, now_s)
+
+    def apply(
+        self, classified: tuple[Classified, ...], received: Sequence[Any], now_s: float
+    ) -> tuple[Classified, ...]:
+        """Refuse the requests of senders who are in a loop, and drop their other notices."""
+        if not self._turns_max:
+            return classified
+        return tuple(self._check(item, received, now_s) for item in classified)
+
+    def refund(self, answer: Mention) -> None:
+        """An answer to an agent's question is no turn: people approve tools in quick succession."""
+        series = self._series.get((answer.room_id, answer.sender))
+        if series is not None and series.counted[0] == answer.event_id:
+            series.turns -= series.counted[1]
+            series.counted = "", 0
+
+    def _check(self, item: Classified, received: Sequence[Any], now_s: float) -> Classified:
+        request = item.mention if isinstance(item, Refusal) else item
+        if isinstance(request, Mention):
+            if as_dict(received[request.position], "content").get(SEPARATE):
+                return item
+            if not self._is_looping(request, request.event_id, request.text, now_s):
+                return item
+            if isinstance(item, Refusal) and item.reason not in RATE_LIMITS:
+                return Ignored(request.event_id, Reason.LOOP, request.position)
+            return Refusal(request, Reason.LOOP)
+        notice = item.otherwise if isinstance(item, Cancel) else item
+        if not isinstance(notice, RoomNotice) or notice.reply_to is None:
+            return item
+        if not self._is_looping(notice, notice.reply_to, "", now_s):
+            return item
+        if isinstance(item, Cancel):
+            return replace(item, otherwise=None)
+        return Ignored(notice.reply_to, Reason.LOOP, notice.position)
+
+    def _is_looping(
+        self, message: Mention | RoomNotice, event_id: str, text: str, now_s: float
+    ) -> bool:
+        key = message.room_id, message.sender
+        series = self._series.get(key) or _Series(_NEVER)
+        _remember(self._series, key, series)
+        if event_id not in self._events:  # otherwise a retry, or a message to several agents
+            _remember(self._events, event_id, series)
+            prompted_s = max(series.prompted_s, self._posted_s.get(message.room_id, _NEVER))
+            # A responder may still be working through earlier messages, so its own count too.
+            active_s = max(prompted_s, series.wrote_s if self._is_over(series) else _NEVER)
+            if now_s - active_s > self._gap_s:
+                series.turns = 0
+            elif prompted_s > series.wrote_s:
+                repeats = len(text) >= REPEAT_MIN_CHARS and hash(text) == series.text_hash
+                series.counted = event_id, REPEAT_TURNS if repeats else 1
+                series.turns += series.counted[1]
+            series.wrote_s, series.text_hash = now_s, hash(text)
+        return self._is_over(series)
+
+    def _is_over(self, series: _Series) -> bool:
+        return series.turns > self._turns_max
+
+
+def _remember(recent: OrderedDict[Key, Value], key: Key, value: Value) -> None:
+    recent[key] = value
+    recent.move_to_end(key)
+    if len(recent) > KEYS_MAX:
+        recent.popitem(last=False)

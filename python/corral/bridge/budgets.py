@@ -1,0 +1,111 @@
+"""Daily budgets for runs, run time and cost. No I/O: the time and the usage are arguments."""
+
+import functools
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, time, timedelta, tzinfo
+from enum import StrEnum
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+MEASURES: Final = ("runs", "run_time_s", "cost")
+ANY: Final = "*"  # the name of a budget for everybody who has none of their own
+
+
+class Scope(StrEnum):
+    AGENT = "agent"  # all work of one agent
+    UNPROMPTED = "unprompted"  # its work that no message started
+    SENDER = "sender"  # one user's or one webhook's work, with all agents
+
+
+Account = tuple[Scope, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """The limits for one day. None: no limit."""
+
+    runs: int | None = None
+    run_time_s: float | None = None
+    cost: float | None = None
+
+
+@dataclass(slots=True)
+class Usage:
+    runs: int = 0
+    run_time_s: float = 0.0
+    cost: float = 0.0
+
+    def exhausts(self, budget: Budget) -> list[str]:
+        """Return the measures that have reached their limit."""
+        limits = ((name, getattr(budget, name)) for name in MEASURES)
+        return [name for name, most in limits if most is not None and getattr(self, name) >= most]
+
+
+@dataclass(frozen=True, slots=True)
+class Budgets:
+    """All budgets, and the time zone whose midnight resets them."""
+
+    by_account: Mapping[Account, Budget] = field(default_factory=dict, hash=False)
+    time_zone: str = "UTC"
+
+    def get(self, account: Account) -> Budget:
+        return self.by_account.get(account) or self.by_account.get((account[0], ANY), Budget())
+
+    def limit(self, *scopes: Scope) -> bool:
+        """Whether there is any limit in these scopes."""
+        return any(
+            scope in scopes and budget != Budget() for (scope, _), budget in self.by_account.items()
+        )
+
+    def day_of(self, instant: datetime) -> tuple[datetime, datetime]:
+        """Return when the instant's day starts and ends, in UTC."""
+        zone = load_zone(self.time_zone)
+        today = instant.astimezone(zone).date()
+        start, end = (datetime.combine(today + timedelta(days), time(), zone) for days in (0, 1))
+        return start.astimezone(UTC), end.astimezone(UTC)
+
+    def describe_reset(self, instant: datetime) -> str:
+        end = self.day_of(instant)[1].astimezone(load_zone(self.time_zone))
+        return f"It resets on {end:%Y-%m-%d at %H:%M} ({self.time_zone})."
+
+
+@functools.cache  # it reads a file
+def load_zone(name: str) -> tzinfo:
+    """UTC works without a time zone database."""
+    return UTC if name == "UTC" else ZoneInfo(name)
+
+
+def accounts_of(ghost: str, payer: str, *, unprompted: bool) -> list[Account]:
+    """Return the accounts that a job is charged to. `payer` is empty if it has no owner."""
+    return [
+        (Scope.AGENT, ghost),
+        *([(Scope.UNPROMPTED, ghost)] if unprompted else []),
+        *([(Scope.SENDER, payer)] if payer else []),
+    ]
+
+
+class Spending:
+    """The day's usage while jobs are admitted, in order. `rows` come from `read_usage`."""
+
+    def __init__(self, budgets: Budgets, rows: Iterable[Mapping[str, Any]] = ()) -> None:
+        self._budgets = budgets
+        self.usage: defaultdict[Account, Usage] = defaultdict(Usage)
+        for row in rows:
+            for account in accounts_of(row["ghost"], row["payer"], unprompted=row["unprompted"]):
+                usage = self.usage[account]
+                usage.runs += row["runs"]
+                usage.run_time_s += row["run_time_s"]
+                usage.cost = round(usage.cost + row["cost"], 6)
+
+    def find_exhausted(self, accounts: Iterable[Account]) -> Scope | None:
+        """Return the scope of the first account that cannot pay for another run."""
+        for account in accounts:
+            if self.usage[account].exhausts(self._budgets.get(account)):
+                return account[0]
+        return None
+
+    def add_run(self, accounts: Iterable[Account]) -> None:
+        for account in accounts:
+            self.usage[account].runs += 1

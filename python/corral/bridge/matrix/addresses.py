@@ -1,0 +1,60 @@
+"""Find the room that an operator has named: `!id`, `#alias`, or `@user` for a direct chat."""
+
+from typing import Final
+
+from mautrix.api import Path
+
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.fields import as_id, as_list
+from corral.bridge.ports import Forbidden, Problem
+
+UPGRADES_MAX: Final = 20
+
+
+async def resolve_room(
+    client: MatrixRooms, directory: RoomDirectory, ghost: str, address: str, known: str = ""
+) -> str | Problem:
+    """Return the id of a room that the ghost has joined, after any upgrades of that room.
+
+    `known` is an earlier result, which is preferred among several direct chats.
+    """
+    room_id = address
+    if address.startswith("@"):
+        return await _find_direct_chat(client, directory, ghost, address, known)
+    if address.startswith("#"):
+        entry = await client.get(ghost, Path.v3.directory.room[address])
+        if not isinstance(entry, dict):
+            return entry
+        room_id = as_id(entry.get("room_id")) or ""
+    joined: str | Problem = Forbidden("not_in_room")
+    for _ in range(UPGRADES_MAX):
+        room = await directory.get(room_id)
+        if not isinstance(room, Room | Forbidden):
+            return room
+        if isinstance(room, Forbidden) or (room.known and ghost not in room.ghosts):
+            break
+        joined = room_id
+        if room.successor is None:
+            break
+        room_id = room.successor
+    return joined
+
+
+async def _find_direct_chat(
+    client: MatrixRooms, directory: RoomDirectory, ghost: str, user: str, known: str
+) -> str | Problem:
+    joined = await client.get(ghost, Path.v3.joined_rooms)
+    if not isinstance(joined, dict):
+        return joined
+    room_ids = filter(None, map(as_id, as_list(joined.get("joined_rooms"))))
+    for room_id in sorted(room_ids, key=lambda room_id: (room_id != known, room_id)):
+        room = await directory.get(room_id)
+        if not isinstance(room, Room | Forbidden):
+            return room
+        # Only a room that never had a third member: a former one may be able to return.
+        if isinstance(room, Room) and room.direct_since_ms == 0 and room.successor is None:
+            members = await client.joined_members(ghost, room_id)
+            if isinstance(members, frozenset) and user in members:
+                return room_id
+    return Forbidden("no_direct_chat")

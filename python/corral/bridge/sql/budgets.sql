@@ -1,0 +1,34 @@
+-- Daily usage, and the windows that limit repeated notices.
+
+-- name: read_usage
+-- Usage since $1. An open job counts as a run already; one that never reaches its agent is not
+-- counted once it has ended. Late output is no run.
+SELECT ghost, payer, unprompted, sum(runs)::bigint AS runs, sum(run_time_s) AS run_time_s,
+       sum(cost) AS cost
+  FROM (SELECT ghost, payer, unprompted, runs, run_time_s, cost FROM bridge_usage WHERE starts_at >= $1
+        UNION ALL
+        SELECT ghost, bridge_payer(d), origin <> 'message', (origin <> 'late')::integer,
+               bridge_running_s(d), 0
+          FROM bridge_delegations AS d WHERE terminal_at IS NULL AND state <> 'reply_pending') AS used
+ GROUP BY ghost, payer, unprompted;
+
+-- name: limit_notices
+-- Of the newly denied jobs $1, only the first of each subject $2 keeps its notice, and only if no
+-- window is open. It opens one for $3. A window that ends too late is from before a clock change.
+WITH given AS (
+    SELECT * FROM unnest($1::text[], $2::bytea[], $3::interval[])
+        WITH ORDINALITY AS g (job_id, subject, duration, ord)
+), opened AS (
+    INSERT INTO bridge_notice_windows AS w
+    SELECT DISTINCT ON (subject) subject, job_id, statement_timestamp() + duration
+      FROM given ORDER BY subject, ord
+    ON CONFLICT (subject) DO UPDATE SET job_id = excluded.job_id, ends_at = excluded.ends_at
+     WHERE w.ends_at NOT BETWEEN statement_timestamp() AND excluded.ends_at + interval '1 minute'
+    RETURNING job_id
+)
+UPDATE bridge_delegations SET notice_pending = NULL, error_code = 'already_notified'
+ WHERE job_id = ANY ($1::text[]) AND job_id NOT IN (SELECT job_id FROM opened);
+
+-- name: purge
+WITH windows AS (DELETE FROM bridge_notice_windows WHERE ends_at < statement_timestamp())
+DELETE FROM bridge_usage WHERE starts_at < statement_timestamp() - interval '35 days';
