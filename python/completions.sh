@@ -5,13 +5,15 @@ completions() {
     local words="$commands --help --version" after
     # One list of words a command; both shells choose by the same case.
     after="test) candidates='$stages --full --quick -k' ;;
-        bench) candidates='inbound tamq bridge end-to-end acp replication --quick --check --json' ;;
+        bench) candidates='inbound tamq bridge end-to-end acp replication console --quick --check --json' ;;
         chaos) candidates='inbound tamq bridge --seeds --seed' ;;
         completions) candidates='bash zsh' ;;
         docs) candidates='--dir --serve' ;;
         demo) candidates='--seed --messages --json --server --keep --report --no-rooms' ;;
         status) candidates='--dir --watch --json' ;;
         doctor) candidates='--dir --all --json' ;;
+        messages) candidates='--attention --state --origin --agent --sender --room --since --until --limit --cursor --dir --json' ;;
+        console) candidates='--dir --port' ;;
         setup) candidates='--test' ;;
         up) candidates='redis runner daemon --bridge --acp --preset --allow-always --allow-mode --mcp-config --a2a --model-url --model --env --env-file --dir --print-dir --agent --server' ;;
         vm) candidates='list image run prove debug host --seed --container --driver --side-by-side' ;;"

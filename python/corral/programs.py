@@ -141,26 +141,43 @@ async def query(
     )
 
 
+async def start(
+    program: Program,
+    words: Sequence[str],
+    variables: Mapping[str, str],
+    stdin: int = asyncio.subprocess.DEVNULL,
+) -> asyncio.subprocess.Process:
+    """Start a subcommand with `--json`. Raises `OSError`."""
+    argv = await asyncio.to_thread(program.argv, variables.get("PATH"))
+    return await asyncio.create_subprocess_exec(
+        *argv, *words, "--json",
+        stdin=stdin, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL,
+        env={**variables, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)},
+        limit=ANSWER_MAX_BYTES,
+    )  # fmt: skip
+
+
+def cannot_run(program: Program, question: Question, error: Exception) -> Answer:
+    reason = getattr(error, "strerror", None) or type(error).__name__
+    return Answer(question.key, trouble=f"{program.name} cannot be run: {reason}")
+
+
+def timed_out(question: Question, within_s: float) -> Answer:
+    return Answer(question.key, trouble=f"no response within {within_s:g} s (see --timeout)")
+
+
 async def _run_question(
     program: Program, question: Question, variables: Mapping[str, str], within_s: float
 ) -> Answer:
-    argv = await asyncio.to_thread(program.argv, variables.get("PATH"))
     try:
-        process = await asyncio.create_subprocess_exec(
-            *argv, *question.words, "--json",
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
-            env={**variables, "PYTHONPATH": os.pathsep.join(path for path in sys.path if path)},
-            limit=ANSWER_MAX_BYTES,
-        )  # fmt: skip
+        process = await start(program, question.words, variables)
     except OSError as error:
-        return Answer(question.key, trouble=f"{program.name} cannot be run: {error.strerror}")
+        return cannot_run(program, question, error)
     try:
         async with asyncio.timeout(within_s):
             printed, _ = await process.communicate()
     except TimeoutError:
-        return Answer(question.key, trouble=f"no response within {within_s:g} s (see --timeout)")
+        return timed_out(question, within_s)
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):

@@ -8,6 +8,7 @@ import click
 from corral import __version__
 from corral.bridge.cli import card, encryption, jobs, users
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
+from corral.core.queries import add_query_commands
 
 if TYPE_CHECKING:
     from corral.bridge.settings import BridgeSettings
@@ -148,6 +149,7 @@ for _command in (
     users.create_users,
 ):
     cli.add_command(_command)
+add_query_commands(cli, jobs.list_requests, "jobs show", "jobs explain")
 
 
 if __name__ == "__main__":

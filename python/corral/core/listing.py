@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, cast
+from typing import TYPE_CHECKING, Any, Final, NotRequired, Self, TypedDict, cast
 
 from corral.core.errors import UsageError
 from corral.core.sqlfiles import load_sql
@@ -17,7 +17,6 @@ from corral.core.sqlfiles import load_sql
 if TYPE_CHECKING:
     from corral.core.sqlite import SqliteReader
 
-SQL: Final = load_sql("corral.core", "sql/listing.sql")
 PAGE_MAX: Final = 100
 NAME_MAX_CHARS: Final = 255
 ROW_MAX: Final = 2**63 - 1
@@ -54,6 +53,7 @@ class Row(TypedDict):
     ended_ms: int | None
     expires_ms: int | None  # of an open question
     origin: str
+    origin_name: NotRequired[str | None]  # of a schedule or webhook
     sender: str | None
     room: str | None
     agent: str
@@ -89,6 +89,7 @@ class Query:
     # Requests that an earlier service lists: a gateway's clients, or cowboy's AGENT.SOURCE.
     skip: Sequence[str] = ()
     skip_clients_of: Sequence[str] = ()  # task ids
+    without: Sequence[str] = ()  # ledgers that are not to be asked
 
     @classmethod
     def parse(cls, fields: object) -> Self:
@@ -111,6 +112,7 @@ async def read_requests(
 
     `ledger` names the database in `query.before`, and `more` has the service's own parameters.
     """
+    shared = load_sql("corral.core", "sql/listing.sql")
     ((last, first_open),) = await reader.fetch(sql["extent"])
     first = await _find_row(reader, sql, query.since_ms, last)
     if query.only_open or query.attention:
@@ -125,7 +127,7 @@ async def read_requests(
     }  # fmt: skip
 
     async def fetch(name: str) -> list[dict[str, Any]]:
-        statement = "\n".join((sql["requests"], SQL["matching"], SQL[name]))
+        statement = "\n".join((sql["requests"], shared["matching"], shared[name]))
         return [dict(row) for row in await reader.fetch(statement, values)]
 
     if query.bucket_ms:

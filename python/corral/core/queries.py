@@ -38,6 +38,7 @@ def add_query_commands(cli: click.Group, list_requests: Lister, *read_only: str)
         output.show(response, json.dumps(response))
 
     @cli.command(hidden=True)
+    @json_option
     def query() -> None:
         for line in sys.stdin:
             click.echo(_run_command(cli, allowed, _parse_json(line)))

@@ -36,7 +36,7 @@ async def list_requests(settings: GatewaySettings, query: listing.Query) -> dict
     async with SqliteReader(path) as reader:
         found = await listing.read_requests(
             reader, SQL, query, LEDGER,
-            interrupted=json.dumps(a2a.INTERRUPTED_TEXTS),
+            interrupted=json.dumps(a2a.INTERRUPTED_OUTCOMES),
             input_timeout_ms=int(settings.limits.input_timeout_s * 1000),
         )  # fmt: skip
     sources = [f"{name}.{agent.source}" for name, agent in settings.agents.items()]

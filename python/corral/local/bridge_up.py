@@ -8,7 +8,7 @@ import asyncio
 import json
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from corral.local import hints, up_options
@@ -24,6 +24,7 @@ from corral.local.stack.bridge import (
     BridgeStack,
     Options,
 )
+from corral.local.stack.console import run_console
 from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
 
@@ -62,14 +63,18 @@ def _default_agent(options: Options) -> str:
 
 async def up(options: Options) -> None:
     """Run all services until cancelled."""
-    async with BridgeStack(options) as stack:
+    async with BridgeStack(options) as stack, run_console(options.directory) as describe_console:
         if options.own:
             own_agent.save(options.own, options.directory)
         supervisors = [stack.supervisor, *([stack.side.supervisor] if stack.side else [])]
-        await run_watched(_serve(stack, supervisors), *supervisors)
+        await run_watched(_serve(stack, supervisors, describe_console), *supervisors)
 
 
-async def _serve(stack: BridgeStack, supervisors: Sequence[Supervisor]) -> None:
+async def _serve(
+    stack: BridgeStack,
+    supervisors: Sequence[Supervisor],
+    describe_console: Callable[[], Awaitable[str]],
+) -> None:
     if stack.side is not None:
         print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
         await stack.side.start(START_TIMEOUT_S)
@@ -79,15 +84,16 @@ async def _serve(stack: BridgeStack, supervisors: Sequence[Supervisor]) -> None:
     person = await stack.person()
     async with person:
         await stack.room(person)
+    console = await describe_console()
     announce(stack.base, _default_agent(stack.options))
-    print_usage(stack)
+    print_usage(stack, console)
     await asyncio.gather(
         *(print_events(supervisor) for supervisor in supervisors),
         *(supervisor.failure() for supervisor in supervisors),
     )
 
 
-def print_usage(stack: BridgeStack) -> None:
+def print_usage(stack: BridgeStack, console: str = "") -> None:
     """Print how to talk to the agent, with a Matrix client and without one."""
     print(
         f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n"
@@ -97,7 +103,7 @@ def print_usage(stack: BridgeStack) -> None:
         f"  in the room 'Try the bridge', write: @{_default_agent(stack.options)} hello\n"
         f"  agents: {', '.join(stack.ghosts)}\n"
         "Or, in another shell:\n"
-        f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello",
+        f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello\n{console}".rstrip(),
         flush=True,
     )
 

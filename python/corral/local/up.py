@@ -8,6 +8,7 @@ import asyncio
 import shlex
 import sys
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from corral.core.errors import CorralError
 from corral.local import hints, up_options
 from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
+from corral.local.stack.console import run_console
 from corral.local.stack.cowboy import REDIS, Deployment, Options
 from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
@@ -68,13 +70,15 @@ async def up(settings: Settings) -> None:
 
 
 async def _serve(settings: Settings, deployment: Deployment) -> None:
-    async with deployment:
+    async with deployment, AsyncExitStack() as closing:
         environment = write_environment(deployment)
+        describe_console = await closing.enter_async_context(run_console(settings.directory))
         rest = [name for name in settings.processes if name != REDIS]
         if rest:
             await deployment.start(*rest)
+        console = await describe_console()
         announce(settings.directory, settings.agent)
-        _print_usage(settings, deployment, environment)
+        _print_usage(settings, deployment, environment, console)
         readers = [deployment.reader(source, on_seen=show) for source in deployment.sources]
         try:
             await asyncio.gather(
@@ -88,12 +92,15 @@ async def _serve(settings: Settings, deployment: Deployment) -> None:
             await deployment.stop()
 
 
-def _print_usage(settings: Settings, deployment: Deployment, environment: Path) -> None:
+def _print_usage(
+    settings: Settings, deployment: Deployment, environment: Path, console: str
+) -> None:
     agent, sources = settings.agent, " ".join(deployment.sources)
     quick = "echo" if "echo" in deployment.sources else next(iter(deployment.sources))
     print(
         f"up: {' '.join(settings.processes)} ({deployment.server_kind}), agent {agent}, "
         f"sources {sources}; logs in {deployment.supervisor.logs}; Ctrl-C ends it\n"
+        f"{console}\n"
         "in another shell:\n"
         f"  {hints.program()} say --dir {shlex.quote(str(settings.directory))} hello\n"
         f"  source {shlex.quote(str(environment))}\n"

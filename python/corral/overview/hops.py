@@ -85,9 +85,7 @@ def _gateway_hops(records: Records) -> Iterator[Hop]:
             for one in task["messages"]:
                 if one["role"] == "user":
                     yield Hop("message", GATEWAY, one["message_id"])
-        yield Hop(
-            "task", GATEWAY, task["task_id"], task["state"], _format_ms(task["created_at_ms"])
-        )
+        yield Hop("task", GATEWAY, task["task_id"], task["state"], format_ms(task["created_at_ms"]))
 
 
 def _cowboy_hops(records: Records) -> Iterator[Hop]:
@@ -97,7 +95,7 @@ def _cowboy_hops(records: Records) -> Iterator[Hop]:
         yield Hop("entry", COWBOY, entry, there[redis["in_stream"]])
         if turn is not None:
             state = turn["state"] + (f" ({turn['outcome']})" if turn["outcome"] else "")
-            yield Hop("turn", COWBOY, turn["turn_id"], state, _format_ms(turn["received_at_ms"]))
+            yield Hop("turn", COWBOY, turn["turn_id"], state, format_ms(turn["received_at_ms"]))
         yield from _wake_hops(records, entry)
         queued = {
             one["outbox_id"]: f"{one['outcome']}, {one['delivery']}" for one in redis["outbox"]
@@ -131,7 +129,7 @@ def _reply_hops(records: Records) -> Iterator[Hop]:
         yield Hop("reply", BRIDGE, shown, job["state"], _format_time(job.get("terminal_at")))
 
 
-def _format_ms(at_ms: int) -> str:
+def format_ms(at_ms: int) -> str:
     return datetime.fromtimestamp(at_ms / 1000, UTC).isoformat(timespec="milliseconds")
 
 

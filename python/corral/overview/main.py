@@ -16,7 +16,9 @@ import click
 from corral import __version__
 from corral.backup import cli as copies
 from corral.core.cli import EXIT_INTERRUPTED, EXIT_UNHEALTHY, Output, ProgramGroup, json_option
+from corral.core.listing import PAGE_MAX, State
 from corral.overview import ANSWER_S
+from corral.overview.filters import ORIGINS, PAGE_DEFAULT, parse_filters
 
 WATCH_S: Final = 2.0
 UP: Final = (Path(".corral") / "up", Path(".corral") / "bridge")  # where 0.1 and 0.2 kept them
@@ -64,9 +66,9 @@ timeout_option = click.option(
 def cli() -> None:
     """Carry messages to AI agents and replies back.
 
-    status, doctor and trace inspect the services named by COWBOY_CONFIG_DIR, TAMQ_SOCKET,
-    BRIDGE_CONFIG or GATEWAY_CONFIG. Without these they use a `corral up` in the current directory,
-    or else the NixOS host's services (as root).
+    status, doctor, messages, trace and console inspect the services named by COWBOY_CONFIG_DIR,
+    TAMQ_SOCKET, BRIDGE_CONFIG or GATEWAY_CONFIG. Without these they use a `corral up` in the
+    current directory, or else the NixOS host's services (as root).
     """
 
 
@@ -139,6 +141,81 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
     records = asyncio.run(tracing.collect_records(any_id, here, variables, within_s))
     traced = chain.build_chain(records)
     output.show(traced.as_dict(any_id), "\n".join(traced.lines()))
+
+
+@cli.command()
+@click.option("--attention", is_flag=True, help="Only the unknown, failed, stuck and held.")
+@click.option("--state", type=click.Choice([state.value for state in State]))
+@click.option("--origin", type=click.Choice(ORIGINS))
+@click.option("--agent", metavar="NAME")
+@click.option("--sender", metavar="ID")
+@click.option("--room", metavar="ID", help="A Matrix room, an A2A context or a channel.")
+@click.option("--since", metavar="TIME", help="An age such as 12h, or an ISO 8601 time.")
+@click.option("--until", metavar="TIME", help="Like --since.")
+@click.option("--limit", metavar="N", help=f"Page size, up to {PAGE_MAX}. Default: {PAGE_DEFAULT}.")
+@click.option("--cursor", help="Continue after the page that printed this cursor.")
+@dir_option
+@timeout_option
+@json_option
+@click.pass_obj
+def messages(
+    output: Output, /, chosen: tuple[Path, ...], within_s: float, attention: bool, **given: str
+) -> int:
+    """List recent requests, the newest first.
+
+    Message content is never shown. A service that is unavailable is reported, and the others are
+    still listed. Exits with status 1 if none responds.
+
+    \b
+    Examples:
+      corral messages --attention
+      corral messages --agent scout --since 12h --json
+    """
+    import asyncio
+
+    from corral.core.clock import wall_ms
+    from corral.core.text import printable
+    from corral.overview.messages import Messages, format_page
+    from corral.overview.readers import Readers
+
+    filters = {name: value for name, value in given.items() if value}
+    query = parse_filters(filters | {"attention": str(int(attention))}, wall_ms())
+    here, variables, _ = _find_services(chosen)
+
+    async def list_page() -> dict[str, Any]:
+        async with Readers(here, variables, within_s) as readers:
+            return await Messages(readers).list_page(query)
+
+    page = asyncio.run(list_page())
+    for name, error in () if output.as_json else page["unavailable"].items():
+        click.echo(printable(f"corral: {name} is unavailable: {error}"), err=True)
+    output.show(page, "\n".join(format_page(page)))
+    return 0 if page["read"] else EXIT_UNHEALTHY
+
+
+@cli.command()
+@dir_option
+@click.option(
+    "--port", type=click.IntRange(0, 65_535), default=0, help="Default: any free port.", metavar="N"
+)
+@timeout_option
+def console(chosen: tuple[Path, ...], port: int, within_s: float) -> None:
+    """Show health and messages in a web page.
+
+    Listens on 127.0.0.1 until Ctrl-C, and prints a link with a new token. The page is read-only
+    and shows no message content.
+
+    \b
+    Example:
+      corral console --port 8470
+    """
+    import asyncio
+
+    from corral.overview.console import serve
+    from corral.overview.readers import Readers
+
+    here, variables, _ = _find_services(chosen)
+    asyncio.run(serve(Readers(here, variables, within_s), port, click.echo))
 
 
 def _find_services(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:

@@ -8,7 +8,7 @@ new id appears.
 import asyncio
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +31,7 @@ UNKNOWN_HINT: Final = (
 )
 
 Data = Mapping[str, Any]
+Ask = Callable[[str, Question], Awaitable[Answer]]  # takes a service's name
 
 
 @dataclass
@@ -50,6 +51,7 @@ class Records:
     wakers: frozenset[str] = frozenset()  # sources that wake a session, as AGENT.SOURCE
     troubles: dict[str, str] = field(default_factory=dict)
     several: list[str] = field(default_factory=list)  # the matches, if the id is ambiguous
+    job_notice: str = ""  # the notice for the reason that the job ended
 
     @property
     def anything(self) -> bool:
@@ -66,13 +68,21 @@ async def collect_records(
     here: Sequence[Program],
     variables: Mapping[str, str],
     within_s: float = ANSWER_S,
+    ask: Ask | None = None,
 ) -> Records:
     """Collect all records of the message with this id.
 
+    By default each query starts a program; `ask` replaces that.
+
     Raises `UsageError` if no service knows the id, or if it matches several messages.
     """
+    programs = {program.name: program for program in here}
+
+    async def run_program(name: str, question: Question) -> Answer:
+        return (await query(programs[name], [question], variables, within_s))[0]
+
     agents = await asyncio.to_thread(_read_agents, here, variables)
-    tracer = _Tracer(here, variables, agents, within_s)
+    tracer = _Tracer(frozenset(programs), agents, ask or run_program)
     await tracer.look_up_id(any_id)
     if tracer.records.several:
         raise UsageError(
@@ -94,21 +104,13 @@ async def collect_records(
 
 
 class _Tracer:
-    def __init__(
-        self,
-        here: Sequence[Program],
-        variables: Mapping[str, str],
-        agents: Mapping[str, Sequence[str]],
-        within_s: float,
-    ) -> None:
+    def __init__(self, here: frozenset[str], agents: Mapping[str, Sequence[str]], ask: Ask) -> None:
         self.encrypted = ""
-        self._within_s = within_s
-        self._programs = {program.name: program for program in here}
-        self._variables = variables
+        self._ask = ask
         self._asked: set[tuple[str, ...]] = set()
         self._agents = list(agents)
         wakers = (f"{agent}.{name}" for agent, names in agents.items() for name in names)
-        self.records = Records(here=frozenset(self._programs), wakers=frozenset(wakers))
+        self.records = Records(here=here, wakers=frozenset(wakers))
 
     async def look_up_id(self, any_id: str) -> None:
         turn = TURN.fullmatch(any_id)
@@ -158,12 +160,10 @@ class _Tracer:
 
         An error is recorded under `part`, or by default under the service's name.
         """
-        program = self._programs.get(name)
-        if program is None or (name, *words) in self._asked:
+        if name not in self.records.here or (name, *words) in self._asked:
             return None
         self._asked.add((name, *words))
-        questions = [Question("it", words)]
-        answer: Answer = (await query(program, questions, self._variables, self._within_s))[0]
+        answer = await self._ask(name, Question("it", words))
         if answer.code == SEVERAL:
             self.records.several.append(answer.trouble)
         elif answer.code == ENCRYPTED:
@@ -179,6 +179,7 @@ class _Tracer:
         response = await self._query(BRIDGE, "jobs", "explain", str(job["job_id"]))
         self.records.job = job
         self.records.job_lines = tuple(response["lines"]) if response else ()
+        self.records.job_notice = (response or {}).get("notice") or ""
 
     async def _load_tasks(self, any_id: str) -> None:
         response = await self._query(GATEWAY, "tasks", any_id)

@@ -1,13 +1,16 @@
 """The commands `jobs list`, `jobs show`, `jobs explain`, `resolve` and `cancel`."""
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from corral.bridge.domain import State
+from corral.bridge.domain import Reason, State
 from corral.bridge.errors import NoSuchJobError
 from corral.core.cli import Output, json_option
+
+if TYPE_CHECKING:
+    from corral.core.listing import Query
 
 LIST_MAX: Final = 1_000
 SHORT: Final = ("job_id", "state", "reason", "ghost", "room_id")
@@ -112,10 +115,20 @@ def explain(output: Output, any_id: str) -> None:
       a2a-bridge jobs explain 0f3c…
     """
     from corral.bridge.ledger import admin
+    from corral.bridge.matrix.messages import HOW_TO_RETRY, NOTICES
 
     row = _load_job(any_id)
     lines = admin.explain_job(row)
-    output.show({"job_id": row["job_id"], "state": row["state"], "lines": lines}, "\n".join(lines))
+    notice = "" if row["reason"] == Reason.ANSWERED else NOTICES.get(row["reason"], "")
+    notice = notice.removesuffix(f" {HOW_TO_RETRY}")
+    fields = {"job_id": row["job_id"], "state": row["state"], "lines": lines, "notice": notice}
+    output.show(fields, "\n".join(lines))
+
+
+def list_requests(query: "Query") -> dict[str, Any]:
+    from corral.bridge.ledger import listing
+
+    return with_ledger(lambda ledger: listing.list_requests(ledger, query))
 
 
 def _load_job(any_id: str) -> dict[str, Any]:

@@ -28,12 +28,13 @@ LISTING_TIMEOUT_S: Final = 5.0
 def list_requests(query: "Query") -> dict[str, Any]:
     """List every agent's turns for `corral messages`. A daemon that fails has an `error`."""
     ledgers: dict[str, Any] = {}
+    request = {"op": "requests", "query": asdict(query)}
     for agent in settings_of_host().agents():
-        try:
-            request = {"op": "requests", "query": asdict(query)}
-            ledgers[f"cowboy {agent}"] = request_daemon(agent, request, LISTING_TIMEOUT_S)
-        except CorralError as error:
-            ledgers[f"cowboy {agent}"] = {"error": str(error)}
+        if (name := f"cowboy {agent}") not in query.without:
+            try:
+                ledgers[name] = request_daemon(agent, request, LISTING_TIMEOUT_S)
+            except CorralError as error:
+                ledgers[name] = {"error": str(error)}
     return {"ledgers": ledgers}
 
 

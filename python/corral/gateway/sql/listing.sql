@@ -15,14 +15,14 @@ WITH requests AS (
            WHEN state = 'canceled' THEN 'cancelled'
            WHEN state = 'rejected' THEN 'refused'
            WHEN state = 'failed'
-             THEN iif(text IN (SELECT value FROM json_each(:interrupted)), 'unknown', 'failed')
+             THEN iif(notice IN (SELECT value FROM json_each(:interrupted)), 'unknown', 'failed')
            WHEN task_id IN (SELECT value FROM json_each(:held)) THEN 'held'
            WHEN state = 'input-required' THEN 'question'
            WHEN state = 'submitted'
              THEN iif(changed_at_ms < :now_ms - :stalled_ms, 'stuck', 'queued')
            ELSE iif(changed_at_ms < :now_ms - :overdue_ms, 'stuck', 'running')
          END AS state,
-         state AS reason, NULL AS event_id, task_id
+         coalesce(nullif(notice, ''), state) AS reason, NULL AS event_id, task_id
   FROM tasks
   WHERE client NOT IN (
     SELECT value FROM json_each(:skip)

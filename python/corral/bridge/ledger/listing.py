@@ -1,0 +1,38 @@
+"""List jobs as requests, for `corral messages`."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from corral.bridge.ledger.database import Ledger
+from corral.core.listing import FAILURE_SHOWN_MS, OVERDUE_MS, ROW_MAX, STALLED_MS, Query
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/listing.sql")
+LEDGER: Final = "a2a-bridge"
+EPOCH: Final = datetime.fromtimestamp(0, UTC)
+MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+async def list_requests(ledger: Ledger, query: Query) -> dict[str, Any]:
+    """Answer `query`. `task_ids` has each agent's newest task, by which a gateway knows us."""
+    since = EPOCH + query.since_ms * MILLISECOND
+    until = datetime.max.replace(tzinfo=UTC)
+    if query.until_ms != ROW_MAX:
+        until = EPOCH + (query.until_ms + 1) * MILLISECOND
+    values = (
+        query.state, query.origin, query.sender, query.room, query.agent, query.attention,
+        query.only_open, since, until, query.held,
+        *(ms * MILLISECOND for ms in (FAILURE_SHOWN_MS, STALLED_MS, OVERDUE_MS)),
+    )  # fmt: skip
+
+    async def fetch(name: str, *more: object) -> list[dict[str, Any]]:
+        statement = "\n".join((SQL["matching"], SQL[name]))
+        return [dict(row) for row in await ledger.fetch(statement, *values, *more)]
+
+    found: dict[str, Any] = (await fetch("total"))[0] if query.attention else {}
+    if query.bucket_ms:
+        found["buckets"] = await fetch("buckets", query.bucket_ms * MILLISECOND)
+    else:
+        found["rows"] = await fetch("page", query.before.get(LEDGER, ROW_MAX), query.limit)
+    task_ids = [row["task_id"] for row in await ledger.fetch(SQL["newest_tasks"])]
+    return {"ledgers": {LEDGER: found}, "task_ids": task_ids}

@@ -1,0 +1,87 @@
+-- Jobs as rows of `corral messages`. A query is `matching`, then one of the other statements.
+-- See corral.core.listing.
+
+-- name: matching
+-- $1 state, $2 origin, $3 sender, $4 room, $5 agent, $6 attention, $7 only open jobs, $8 since,
+-- $9 until, $10 held tasks, $11 how long a failure is shown, $12 stalled after, $13 overdue after
+WITH requests AS (
+    SELECT seq AS position, job_id AS id, created_at, terminal_at, input_deadline_at,
+           CASE origin WHEN 'message' THEN 'matrix' ELSE origin END AS origin, origin_name,
+           nullif(sender, '') AS sender, room_id AS room, ghost AS agent,
+           CASE
+               WHEN terminal_at IS NOT NULL THEN CASE
+                   WHEN reason IN ('answered', 'nothing_to_report') THEN 'answered'
+                   WHEN state = 'ambiguous' OR reason = 'task_unreachable' THEN 'unknown'
+                   WHEN state <> 'denied' OR reason IN (
+                       'agent_refused', 'auth_required', 'attachment_unavailable', 'undecryptable',
+                       'message_too_old', 'nobody_to_ask', 'queue_room_capacity_rejected',
+                       'queue_global_capacity_rejected') THEN 'failed'
+                   WHEN reason IN ('canceled', 'task_canceled', 'redacted', 'call_abandoned',
+                                   'input_timeout') THEN 'cancelled'
+                   WHEN reason = 'merged' THEN 'skipped'
+                   ELSE 'refused' END
+               WHEN coalesce(next_task_id, task_id) = ANY ($10::text[]) THEN 'held'
+               WHEN state = 'awaiting_input' THEN 'question'
+               -- It keeps failing, or its worker is gone, or it has no reply for too long.
+               WHEN greatest(failures, poll_failures) > 0 AND created_at < now() - $12::interval
+                 OR state <> 'pending' AND greatest(due_at, lease_expires_at) < now() - $12::interval
+                 OR greatest(created_at, (SELECT max(c.created_at) FROM bridge_delegation_controls AS c
+                                           WHERE c.job_id = d.job_id AND c.kind = 'continuation'))
+                    < now() - $13::interval THEN 'stuck'
+               WHEN state <> 'pending' THEN 'running'
+               WHEN greatest(due_at, lease_expires_at) < now() - $12::interval
+                AND NOT EXISTS (SELECT FROM bridge_delegations AS older
+                                 WHERE older.terminal_at IS NULL AND older.room_id = d.room_id
+                                   AND older.seq < d.seq) THEN 'stuck'
+               ELSE 'queued'
+           END AS state,
+           coalesce(reason, error_code, state) AS reason,
+           CASE WHEN state IN ('ambiguous', 'dead') THEN resolved_at IS NULL END AS unresolved,
+           CASE origin WHEN 'message' THEN event_id END AS event_id, task_id
+      FROM bridge_delegations AS d
+     WHERE created_at BETWEEN $8 AND $9
+       -- Three partial indexes find these, however many jobs were answered.
+       AND (NOT ($6::boolean OR $7::boolean) OR seq = ANY (ARRAY(
+           SELECT seq FROM bridge_delegations WHERE terminal_at IS NULL
+            UNION ALL
+           SELECT seq FROM bridge_delegations
+            WHERE NOT $7 AND state IN ('ambiguous', 'dead') AND resolved_at IS NULL
+            UNION ALL
+           SELECT seq FROM bridge_delegations
+            WHERE NOT $7 AND reason NOT IN ('answered', 'nothing_to_report')
+              AND created_at >= now() - $11::interval)))
+), flagged AS (
+    SELECT *, coalesce(unresolved, state IN ('stuck', 'held')
+                       OR state = 'failed' AND created_at >= now() - $11::interval) AS attention
+      FROM requests
+), matching AS (
+    SELECT * FROM flagged
+     WHERE (attention OR NOT $6) AND ($1::text IS NULL OR state = $1)
+       AND ($2::text IS NULL OR origin = $2) AND ($3::text IS NULL OR sender = $3)
+       AND ($4::text IS NULL OR room = $4) AND ($5::text IS NULL OR agent = $5)
+)
+
+-- name: page
+-- $14 the position to start before, $15 limit
+SELECT position, id, origin, origin_name, sender, room, agent, state, reason, attention, event_id,
+       task_id, floor(extract(epoch FROM created_at) * 1000)::bigint AS at_ms,
+       floor(extract(epoch FROM terminal_at) * 1000)::bigint AS ended_ms,
+       floor(extract(epoch FROM input_deadline_at) * 1000)::bigint AS expires_ms
+  FROM matching WHERE position < $14 ORDER BY position DESC LIMIT $15;
+
+-- name: total
+SELECT count(*) AS total FROM matching;
+
+-- name: buckets
+-- $14 the length of a bucket
+SELECT (extract(epoch FROM start) * 1000)::bigint AS start_ms, state, requests,
+       coalesce(extract(epoch FROM total) * 1000, 0)::bigint AS sum_ms,
+       coalesce(extract(epoch FROM longest) * 1000, 0)::bigint AS max_ms
+  FROM (SELECT date_bin($14::interval, created_at, 'epoch') AS start, state, count(*) AS requests,
+               sum(terminal_at - created_at) AS total, max(terminal_at - created_at) AS longest
+          FROM matching GROUP BY 1, 2) AS buckets;
+
+-- name: newest_tasks
+SELECT DISTINCT ON (ghost) task_id
+  FROM (SELECT ghost, task_id, seq FROM bridge_delegations ORDER BY seq DESC LIMIT 500) AS newest
+ WHERE task_id IS NOT NULL ORDER BY ghost, seq DESC;

@@ -1,0 +1,179 @@
+"""The web server of `corral console`: one page, and the JSON that it shows. It only reads.
+
+The token is required for every request. The Host check keeps a web page that resolves its own name
+to 127.0.0.1 from reaching the server at all.
+"""
+
+import asyncio
+import hmac
+import os
+import re
+import secrets
+import signal
+import time
+from collections.abc import Awaitable, Callable
+from importlib import resources
+from typing import Any, Final
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from corral.core.clock import wall_ms
+from corral.core.errors import UnavailableError, UsageError
+from corral.core.httpserver import HttpLimits, LimitedRunner
+from corral.overview import tracing
+from corral.overview.filters import parse_filters
+from corral.overview.lines import lines_of
+from corral.overview.messages import Messages
+from corral.overview.readers import Readers
+from corral.overview.timeline import build_timeline, identify_request
+
+LOOPBACK: Final = "127.0.0.1"
+HOST: Final = re.compile(
+    r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?"
+)  # any port: SSH forwards
+FILES: Final = {
+    "/": ("index.html", "text/html"),
+    "/console.css": ("console.css", "text/css"),
+    "/console.js": ("console.js", "text/javascript"),
+}
+HEADERS: Final = {
+    "Cache-Control": "no-store",
+    "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
+    "connect-src 'self'; img-src data:; base-uri 'none'; form-action 'none'; "
+    "frame-ancestors 'none'",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+}
+# The length of a bucket in milliseconds, and their number.
+SPANS: Final = {"1h": (120_000, 30), "24h": (3_600_000, 24)}
+# A result is reused for this many times as long as it took, up to the limit.
+KEPT_FACTOR: Final = 20
+KEPT_MAX_S: Final = 15.0
+ID_MAX_CHARS: Final = 512
+CONNECTIONS_MAX: Final = 64
+
+Json = dict[str, Any]
+
+
+class Console:
+    """The routes. `token` must be safe in a URL."""
+
+    def __init__(self, readers: Readers, token: str) -> None:
+        self._readers = readers
+        self._messages = Messages(readers)
+        self._token = token
+        self._kept: dict[str, tuple[float, Json]] = {}
+        folder = resources.files("corral.overview").joinpath("static")
+        self._files = {
+            path: folder.joinpath(name).read_text(encoding="utf-8").replace("{token}", token)
+            for path, (name, _) in FILES.items()
+        }
+
+    def build_app(self) -> web.Application:
+        app = web.Application(middlewares=[self._guard])
+        for path in FILES:
+            app.router.add_get(path, self._get_file)
+        app.router.add_get("/api/messages", self._get_messages)
+        app.router.add_get("/api/status", self._get_status)
+        app.router.add_get("/api/activity", self._get_activity)
+        app.router.add_get("/api/timeline", self._get_timeline)
+        return app
+
+    @web.middleware
+    async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        response: web.StreamResponse
+        if not HOST.fullmatch(request.headers.get("Host", "").lower()):
+            response = web.Response(status=403, text="The Host header is not a loopback name.\n")
+        elif not self._has_token(request):
+            text = "Open the link that corral console printed: it has the token.\n"
+            response = web.Response(status=401, text=text, headers={"WWW-Authenticate": "Bearer"})
+        else:
+            try:
+                response = await handler(request)
+            except UsageError as error:
+                response = web.json_response({"ok": False, "error": error.as_dict()}, status=400)
+        response.headers.update(HEADERS)
+        return response
+
+    def _has_token(self, request: web.Request) -> bool:
+        """A browser cannot send a header for the page's own files, so their URLs may have it."""
+        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+        if scheme.lower() != "bearer":
+            given = request.query.get("token", "") if request.path in FILES else ""
+        return hmac.compare_digest(given.strip().encode(errors="replace"), self._token.encode())
+
+    async def _get_file(self, request: web.Request) -> web.Response:
+        return web.Response(text=self._files[request.path], content_type=FILES[request.path][1])
+
+    async def _get_messages(self, request: web.Request) -> web.Response:
+        query = parse_filters(request.query, wall_ms())
+        return web.json_response(await self._messages.list_page(query))
+
+    async def _get_status(self, _request: web.Request) -> web.Response:
+        return await self._reuse("status", self._read_status)
+
+    async def _read_status(self) -> Json:
+        here = self._readers.here
+        answers = await asyncio.gather(*(self._readers.ask(p.name, p.status[0]) for p in here))
+        lines = [
+            line.as_dict()
+            for program, answer in zip(here, answers, strict=True)
+            for line in lines_of(program.name, [answer])
+        ]
+        return {"healthy": all(line["level"] != "bad" for line in lines), "lines": lines}
+
+    async def _get_activity(self, request: web.Request) -> web.Response:
+        span = request.query.get("span", "24h")
+        if span not in SPANS:
+            raise UsageError(f"span must be one of {', '.join(SPANS)}")
+        return await self._reuse(
+            span, lambda: self._messages.count_activity(wall_ms(), *SPANS[span])
+        )
+
+    async def _reuse(self, key: str, read: Callable[[], Awaitable[Json]]) -> web.Response:
+        """Keep a result for a while, so that open pages put little load on a large ledger."""
+        started_s = time.monotonic()
+        until_s, result = self._kept.get(key, (0.0, {}))
+        if started_s >= until_s:
+            result, ended_s = await read(), time.monotonic()
+            self._kept[key] = ended_s + min(KEPT_FACTOR * (ended_s - started_s), KEPT_MAX_S), result
+        return web.json_response(result)
+
+    async def _get_timeline(self, request: web.Request) -> web.Response:
+        any_id = request.query.get("id", "")
+        if not 0 < len(any_id) <= ID_MAX_CHARS or any_id[0] == "-" or not any_id.isprintable():
+            raise UsageError("that is not the id of a message")
+        readers = self._readers
+        await readers.start()
+        records = await tracing.collect_records(
+            any_id, readers.here, readers.variables, ask=readers.ask
+        )
+        message = await self._messages.find(*identify_request(records), wall_ms())
+        return web.json_response({"message": message, **build_timeline(any_id, records)})
+
+
+async def serve(readers: Readers, port: int, announce: Callable[[str], None]) -> None:
+    """Serve until SIGTERM or SIGINT. `announce` gets the link. Raises `UnavailableError`."""
+    token, stop = secrets.token_urlsafe(24), asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    limits = HttpLimits(connections_max=CONNECTIONS_MAX)
+    app = Console(readers, token).build_app()
+    runner = LimitedRunner(app, limits, logger="console.http", shutdown_timeout=1.0)
+    await runner.setup()
+    async with readers:
+        retiring = asyncio.create_task(readers.stop_old())
+        try:
+            try:
+                await web.TCPSite(runner, LOOPBACK, port).start()
+            except OSError as error:
+                raise UnavailableError(
+                    f"cannot listen on {LOOPBACK}:{port}: {os.strerror(error.errno or 0)}",
+                    hint="choose another --port",
+                ) from None
+            announce(f"http://{LOOPBACK}:{runner.addresses[0][1]}/?token={token}")
+            await stop.wait()
+        finally:
+            retiring.cancel()
+            await runner.cleanup()

@@ -1,0 +1,187 @@
+"""List and count requests across the services, each request once.
+
+A mention is a job, a task and a turn. The service nearest to the sender lists it, and the next one
+skips it. If that service is unavailable, the next one lists it instead.
+"""
+
+import asyncio
+import heapq
+import json
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime
+from typing import Any, Final
+
+from corral.core.listing import PAGE_MAX, Query, Row, State
+from corral.core.text import printable
+from corral.overview.filters import make_cursor
+from corral.overview.hops import format_ms
+from corral.overview.readers import Readers
+from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data
+from corral.programs import Question
+
+BRIDGE_CLIENT: Final = "bridge"  # its name at the gateway, on NixOS and in `corral up`
+# A ledger that took this long to fail is left out for a while, or it would delay every list.
+SLOW_FAILURE_S: Final = 3.0
+LEFT_OUT_S: Final = 20.0
+COLUMNS: Final = ("TIME", "ORIGIN", "SENDER", "ROOM", "AGENT", "STATE", "DURATION", "ID")
+
+
+@dataclass
+class _Responses:
+    """By ledger: a service's name, or `cowboy AGENT`."""
+
+    found: dict[str, Data] = field(default_factory=dict)
+    errors: dict[str, str] = field(default_factory=dict)
+
+    def merge_rows(self) -> list[tuple[str, Row]]:
+        """Newest first. Each ledger's rows keep their order, which its cursor relies on."""
+        ledgers = ([(name, row) for row in one.get("rows", ())] for name, one in self.found.items())
+        return list(heapq.merge(*ledgers, key=lambda pair: -pair[1]["at_ms"]))
+
+
+class Messages:
+    """The requests of all configured services."""
+
+    def __init__(self, readers: Readers) -> None:
+        self._readers = readers
+        self._lock = asyncio.Lock()
+        self._left_out: dict[str, tuple[float, str]] = {}  # until when, and the error
+
+    async def list_page(self, query: Query) -> dict[str, Any]:
+        """Return the JSON of `corral messages`."""
+        responses = await self._ask_all(replace(query, limit=query.limit + 1))
+        rows = responses.merge_rows()
+        page = rows[: query.limit]
+        before = {**query.before, **{ledger: row["position"] for ledger, row in page}}
+        total = sum(one.get("total", 0) for one in responses.found.values())
+        return {
+            "messages": [_describe_row(ledger, row, query.now_ms) for ledger, row in page],
+            "cursor": make_cursor(query, before) if len(rows) > len(page) else None,
+            "total": total if query.attention else None,
+            "read": list(responses.found),
+            "unavailable": responses.errors,
+        }
+
+    async def find(self, request_id: str, at_ms: int, now_ms: int) -> dict[str, Any] | None:
+        """Return the request with this id and time, as `list_page` describes it."""
+        page = await self.list_page(Query(now_ms, since_ms=at_ms - 1, until_ms=at_ms + 1))
+        return next((one for one in page["messages"] if one["id"] == request_id), None)
+
+    async def count_activity(self, now_ms: int, bucket_ms: int, buckets: int) -> dict[str, Any]:
+        """Count the requests of the last `buckets` intervals by state, with their reply times."""
+        since_ms = (now_ms // bucket_ms - buckets + 1) * bucket_ms
+        responses = await self._ask_all(Query(now_ms, since_ms=since_ms, bucket_ms=bucket_ms))
+        rows = [row for one in responses.found.values() for row in one["buckets"]]
+        starts = range(since_ms, now_ms + 1, bucket_ms)
+        return {
+            "bucket_s": bucket_ms / 1000,
+            "buckets": [
+                {"time": format_ms(start)} | _sum_up([r for r in rows if r["start_ms"] == start])
+                for start in starts
+            ],
+            "total": _sum_up(rows),
+            "unavailable": responses.errors,
+        }
+
+    async def _ask_all(self, query: Query) -> _Responses:
+        async with self._lock:
+            await self._readers.start()
+            # Only cowboy knows that a turn is held: its job and its task look as if it ran.
+            held = _Responses()
+            await self._ask(COWBOY, Query(query.now_ms, State.HELD, limit=PAGE_MAX), held)
+            tasks = [row["task_id"] for _, row in held.merge_rows() if row["task_id"]]
+            query, responses = replace(query, held=tasks), _Responses()
+
+            bridge = await self._ask(BRIDGE, query, responses)
+            skip, task_ids = ([BRIDGE_CLIENT], bridge["task_ids"]) if bridge else ([], [])
+            of_others = replace(query, skip=skip, skip_clients_of=task_ids)
+            gateway = await self._ask(GATEWAY, of_others, responses)
+            sources = gateway["sources"] if gateway else []
+            cowboy = await self._ask(COWBOY, replace(query, skip=sources), responses)
+            await self._ask(TAMQ, replace(query, skip=[COWBOY] if cowboy else []), responses)
+            return responses
+
+    async def _ask(self, service: str, query: Query, responses: _Responses) -> Data | None:
+        """Add a service's ledgers to `responses`. Return its whole response, if it gave one."""
+        if service not in self._readers:
+            return None
+        started_s = time.monotonic()
+        left_out = {name: why for name, (end, why) in self._left_out.items() if end > started_s}
+        responses.errors |= left_out
+        if service in left_out:
+            return None
+        rows = responses.merge_rows()
+        floor_ms = rows[query.limit - 1][1]["at_ms"] if len(rows) >= query.limit else 0
+        text = json.dumps(asdict(replace(query, floor_ms=floor_ms, without=list(left_out))))
+        answer = await self._readers.ask(service, Question("requests", ("requests", text)))
+        ledgers = answer.data["ledgers"] if answer.data else {service: {"error": answer.trouble}}
+        ended_s = time.monotonic()
+        for name, found in ledgers.items():
+            if "error" not in found:
+                responses.found[name] = found
+                continue
+            responses.errors[name] = found["error"]
+            if ended_s - started_s > SLOW_FAILURE_S:
+                self._left_out[name] = (ended_s + LEFT_OUT_S, found["error"])
+        return answer.data
+
+
+def _describe_row(ledger: str, row: Row, now_ms: int) -> dict[str, Any]:
+    ended_ms, expires_ms = row["ended_ms"], row["expires_ms"]
+    return {
+        "id": row["id"], "service": ledger.split(maxsplit=1)[0], "time": format_ms(row["at_ms"]),
+        "origin": row["origin"], "origin_name": row.get("origin_name"), "sender": row["sender"],
+        "room": row["room"], "agent": row["agent"], "state": row["state"], "reason": row["reason"],
+        "attention": row["attention"], "open": ended_ms is None,
+        "duration_s": max((ended_ms or now_ms) - row["at_ms"], 0) / 1000,
+        "expires": format_ms(expires_ms) if expires_ms else None,
+        "event_id": row["event_id"], "task_id": row["task_id"],
+    }  # fmt: skip
+
+
+def _sum_up(rows: list[Data]) -> dict[str, Any]:
+    states = Counter[str]()
+    for row in rows:
+        states[row["state"]] += row["requests"]
+    replies, count = [r for r in rows if r["state"] == State.ANSWERED], states[State.ANSWERED]
+    return {
+        "states": dict(states),
+        "reply_mean_s": sum(row["sum_ms"] for row in replies) / count / 1000 if count else None,
+        "reply_max_s": max(row["max_ms"] for row in replies) / 1000 if count else None,
+    }
+
+
+def format_page(page: Mapping[str, Any]) -> Iterator[str]:
+    """Format the JSON of a page as a table, in local time."""
+    rows = [COLUMNS, *map(_format_cells, page["messages"])]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    if page["messages"]:
+        yield from ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    elif page["unavailable"]:
+        yield "no matching request in the services that responded"
+    else:
+        yield "no matching request" if page["total"] is None else "nothing needs attention"
+    if page["cursor"]:
+        of = "" if page["total"] is None else f"{page['total']} in all; "
+        yield f"{of}for the next page, add: --cursor {page['cursor']}"
+
+
+def _format_cells(message: Data) -> tuple[str, ...]:
+    at = datetime.fromisoformat(message["time"]).astimezone()
+    origin = " ".join(filter(None, (message["origin"], message["origin_name"])))
+    state = message["state"] + (f" ({message['reason']})" if message["attention"] else "")
+    cells = (
+        f"{at:%Y-%m-%d %H:%M:%S}", origin, message["sender"], message["room"], message["agent"],
+        state, _format_duration(message["duration_s"]), message["id"],
+    )  # fmt: skip
+    return tuple(map(printable, cells))
+
+
+def _format_duration(seconds: float) -> str:
+    for unit, length_s in (("d", 86_400), ("h", 3_600), ("min", 60)):
+        if seconds >= 2 * length_s:
+            return f"{seconds / length_s:.0f} {unit}"
+    return f"{seconds:.1f} s"

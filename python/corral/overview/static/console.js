@@ -1,0 +1,315 @@
+// The console's page. Every value from the server enters the page as a text node, through `h`.
+const REFRESH_MS = 5000;
+const ATTENTION_SHOWN = 5;
+const TONES = {
+  queued: "open", running: "open", question: "open", stuck: "warn", held: "warn", answered: "ok",
+  failed: "bad", unknown: "unknown", refused: "plain", cancelled: "plain", skipped: "plain",
+};
+const ORIGINS = ["matrix", "schedule", "webhook", "late", "a2a", "redis", "tamq"];
+const SERIES = {
+  ok: "Answered", plain: "Refused or cancelled", open: "In progress", warn: "Stuck or held",
+  unknown: "Outcome unknown", bad: "Failed",
+};
+const SERVICES = { "a2a-bridge": "Bridge", "corral-gateway": "Gateway", cowboy: "cowboy", tamq: "TAMQ" };
+const STEPS = {
+  event: "Request", job: "Job", message: "Call to the agent", task: "Task", entry: "Inbox entry",
+  turn: "Turn", run: "Run started", end: "Run ended", wake: "Wake", answer: "Outbox entry",
+  reply: "Posted to the room",
+};
+const token = new URLSearchParams(location.search).get("token");
+const $ = (selector) => document.querySelector(selector);
+
+// ---- elements
+
+// Control and direction characters in a name could disguise it, so they are spelled out.
+const visible = (text) =>
+  String(text).replace(/[\p{Cc}\p{Bidi_Control}]/gu, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
+
+function h(name, attributes, ...children) {
+  const [tag, ...classes] = name.split(".");
+  const element = document.createElement(tag);
+  element.classList.add(...classes);
+  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, visible(value));
+  const shown = children.flat(Infinity).filter((child) => child || child === 0);
+  element.append(...shown.map((child) => (child instanceof Node ? child : visible(child))));
+  return element;
+}
+
+// Replace a part only if it changed, and keep the selection, the focus and what is unfolded.
+function show(id, ...children) {
+  const part = document.getElementById(id), next = h("div", {}, children);
+  const selection = getSelection();
+  if (!selection.isCollapsed && part.contains(selection.anchorNode)) return;
+  const twin = (old) => next.querySelector(`[data-key="${CSS.escape(old.dataset.key)}"]`);
+  for (const old of part.querySelectorAll("summary")) {
+    twin(old)?.parentNode.toggleAttribute("open", old.parentNode.open);
+  }
+  if (part.innerHTML === next.innerHTML) return;
+  const focused = part.contains(document.activeElement) && twin(document.activeElement);
+  part.replaceChildren(...next.childNodes);
+  if (focused) focused.focus({ preventScroll: true });
+}
+
+const link = (view, params, text) => {
+  const href = `#${view}?${new URLSearchParams(params)}`;
+  return h("a", { href, "data-key": href }, text);
+};
+const empty = (text) => h("div.card.soft", {}, text);
+const figures = (pairs) =>
+  h("dl.figures", {}, pairs.map(([name, value]) => value != null && h("div", {}, h("dt", {}, name), h("dd", {}, value))));
+const badge = (state) => h(`span.state.${TONES[state]}`, {}, state === "unknown" ? "outcome unknown" : state);
+const unavailable = (data) =>
+  Object.entries(data.unavailable).map(([name, error]) => h("p.note.warn", {}, `${name} is unavailable: ${error}`));
+const count = (n, noun) => `${n.toLocaleString()} ${noun}${n === 1 ? "" : "s"}`;
+
+function table(kind, columns, rows) {
+  const cells = (row) => Object.entries(columns).map(([label, cell]) => h("td", { "data-label": label }, cell(row) ?? "–"));
+  return h("div.card", {}, h(kind, {},
+    h("thead", {}, h("tr", {}, Object.keys(columns).map((label) => h("th", { scope: "col" }, label)))),
+    h("tbody", {}, rows.map((row) => h("tr", {}, cells(row))))));
+}
+
+function formatDuration(seconds) {
+  for (const [unit, length] of [["d", 86400], ["h", 3600], ["min", 60]]) {
+    if (seconds >= 2 * length) return `${Math.round(seconds / length)} ${unit}`;
+  }
+  return seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${seconds.toFixed(seconds < 10 ? 1 : 0)} s`;
+}
+
+function formatTime(time, precision = { second: "2-digit" }) {
+  const date = new Date(time), today = date.toDateString() === new Date().toDateString();
+  const day = today ? {} : { month: "short", day: "numeric" };
+  return date.toLocaleString([], { ...day, hour: "2-digit", minute: "2-digit", hourCycle: "h23", ...precision });
+}
+
+// ---- lists of requests
+
+const describeOrigin = (m) => [m.origin, m.origin_name].filter(Boolean).join(" ");
+const describeReason = (m) => m.state !== "answered" && m.reason !== m.state && h("small", {}, m.reason);
+
+function requestTable(messages, last = { Duration: (m) => formatDuration(m.duration_s) }) {
+  return table("table.requests", {
+    State: (m) => [link("message", { id: m.id }, badge(m.state)), describeReason(m)],
+    Time: (m) => formatTime(m.time),
+    Agent: (m) => m.agent,
+    Origin: describeOrigin,
+    Sender: (m) => m.sender,
+    Room: (m) => m.room,
+    ...last,
+  }, messages);
+}
+
+// ---- overview
+
+function healthCard(service, lines) {
+  const problems = lines.filter((line) => line.level !== "ok");
+  const level = ["bad", "warn", "ok"].find((one) => lines.some((line) => line.level === one));
+  const word = { ok: "healthy", warn: count(problems.length, "warning"), bad: "unhealthy" }[level];
+  const item = (line) => h(`li.${line.level === "ok" ? "plain" : line.level}`, {},
+    h("b", {}, line.what), " ", line.text, line.level !== "ok" && line.hint && h("small", {}, line.hint));
+  // The key has the level, so that a card unfolds when its service becomes unhealthy.
+  return h("details.card", level === "bad" ? { open: "" } : {},
+    h("summary", { "data-key": service + (level === "bad") }, h("b", {}, SERVICES[service]), h(`span.state.${level}`, {}, word)),
+    h("ul", {}, problems.map(item), lines.filter((line) => line.level === "ok").map(item)));
+}
+
+function bars(kind, buckets, label, parts, describe) {
+  const sum = (bucket) => parts(bucket).reduce((total, [, value]) => total + value, 0);
+  const peak = Math.max(...buckets.map(sum));
+  const column = (bucket) => h("div", { title: `${formatTime(bucket.time, {})}: ${describe(bucket)}` },
+    parts(bucket).filter(([, value]) => value).map(([tone, value]) => {
+      const bar = h(`i.${tone}`, {});
+      bar.style.height = `${(100 * value) / peak}%`;
+      return bar;
+    }));
+  return [
+    h("div.caption", {}, label(peak).map((text) => h("span", {}, text))),
+    h(kind, { role: "img", "aria-label": label(peak).join(", ") }, buckets.map(column)),
+  ];
+}
+
+function chart({ buckets, bucket_s, total }) {
+  const byTone = ({ states }) => Object.keys(SERIES).map((tone) =>
+    [tone, Object.keys(states).reduce((n, state) => n + (TONES[state] === tone ? states[state] : 0), 0)]);
+  const tones = byTone(total).filter(([, n]) => n), requests = tones.reduce((sum, [, n]) => sum + n, 0);
+  if (!requests) return empty("No requests in this period.");
+  const duration = (seconds) => (seconds == null ? "–" : formatDuration(seconds));
+  const interval = bucket_s === 3600 ? "hour" : formatDuration(bucket_s);
+  return h("div.card", {},
+    figures([
+      ["Requests", requests.toLocaleString()],
+      ["Answered", `${Math.floor((100 * (total.states.answered ?? 0)) / requests)}%`],
+      ["Mean reply", duration(total.reply_mean_s)],
+      ["Slowest", duration(total.reply_max_s)],
+    ]),
+    bars("div.bars", buckets, (peak) => [`Requests per ${interval}`, `peak ${peak.toLocaleString()}`], byTone,
+      ({ states }) => Object.entries(states).map(([state, n]) => `${n} ${state}`).join(", ") || "no requests"),
+    bars("div.bars.low", buckets, (peak) => ["Mean reply time", `peak ${duration(peak || null)}`],
+      (bucket) => [["plain", bucket.reply_mean_s ?? 0]], (bucket) => duration(bucket.reply_mean_s)),
+    h("div.caption.axis", {}, [buckets[0], buckets[buckets.length / 2]].map(({ time }) => h("span", {}, formatTime(time, {}))),
+      h("span", {}, "now")),
+    h("div.caption.legend", {}, tones.map(([tone, n]) => h(`span.key.${tone}`, {}, `${SERIES[tone]} ${n.toLocaleString()}`))));
+}
+
+function describeVerdict(status, attention) {
+  const failing = new Set(status.lines.filter((line) => line.level === "bad").map((line) => line.service));
+  const parts = [
+    failing.size && `${count(failing.size, "service")} ${failing.size === 1 ? "is" : "are"} unhealthy`,
+    attention.total && `${count(attention.total, "request")} ${attention.total === 1 ? "needs" : "need"} attention`,
+  ];
+  const calm = status.lines.every((line) => line.level === "ok") && !Object.keys(attention.unavailable).length;
+  return parts.filter(Boolean).join(", and ") || (calm ? "All is well" : "Running, with warnings");
+}
+
+async function overview(params, load) {
+  const span = params.get("span") ?? "24h";
+  markCurrent("#overview nav a", `#overview?span=${span}`);
+  const [attention, status] = await Promise.all([
+    load("attention", "messages", { attention: 1, limit: ATTENTION_SHOWN }, (data) => [
+      unavailable(data),
+      data.total ? requestTable(data.messages) : empty(`Nothing is unknown, failed, stuck or held${
+        Object.keys(data.unavailable).length ? " in the services that responded" : ""}.`),
+      data.cursor && h("p.more", {}, link("messages", { attention: 1 }, `Show all ${data.total.toLocaleString()}`)),
+    ]),
+    load("health", "status", {}, ({ lines }) => Object.keys(SERVICES).map((service) => {
+      const own = lines.filter((line) => line.service === service);
+      return own.length > 0 && healthCard(service, own);
+    })),
+  ]);
+  if (!attention || !status) return;
+  show("verdict", describeVerdict(status, attention));
+  document.title = attention.total || !status.healthy ? `(${attention.total || "!"}) Corral` : "Corral";
+  await load("activity", "activity", { span }, (data) => [
+    chart(data),
+    Object.keys(data.unavailable).length > 0 && h("p.soft", {}, `Not counted: ${Object.keys(data.unavailable).join(", ")}.`),
+  ]);
+  await load("questions", "messages", { state: "question", limit: 10 }, (data) => [
+    data.messages.length ? requestTable(data.messages, { Expires: (m) => m.expires && formatTime(m.expires, {}) })
+      : empty("No agent is waiting for an answer."),
+    data.cursor && h("p.more", {}, link("messages", { state: "question" }, "Show all")),
+  ]);
+}
+
+// ---- messages
+
+function messages(params, load) {
+  const { cursor, ...filters } = Object.fromEntries(params);
+  return load("list", "messages", params, (data) => [
+    unavailable(data),
+    data.messages.length ? requestTable(data.messages) : empty(params.size ? "No request matches." : "No requests yet."),
+    h("p.more", {},
+      cursor && link("messages", filters, "Newest"),
+      data.cursor && link("messages", { ...filters, cursor: data.cursor }, "Older"),
+      Object.keys(filters).length > 0 && link("messages", {}, "Clear the filters")),
+  ]);
+}
+
+// ---- one message
+
+function command(text) {
+  const button = h("button", { "data-key": text, "aria-label": `Copy: ${text}` }, "Copy");
+  button.onclick = () => navigator.clipboard.writeText(text).then(() => (button.textContent = "Copied"));
+  return h("div.command", {}, h("code", {}, text), button);
+}
+
+function step(hop, tone) {
+  const precision = { second: "2-digit", fractionalSecondDigits: 3 };
+  return h(`li.${tone}`, {},
+    h("div", {}, h("b", {}, STEPS[hop.kind] ?? hop.kind), h("small", {}, SERVICES[hop.service] ?? hop.service),
+      hop.at && h("time", {}, formatTime(hop.at, precision))),
+    hop.state && h("span", {}, hop.state), h("code", { title: hop.id }, hop.id));
+}
+
+function message(params, load) {
+  return load("timeline", "timeline", params, ({ message: m, steps, gap, causes, next, facts, ...data }) => {
+    const tone = TONES[m?.state] ?? "plain";
+    const card = (title, ...children) => h("section.card", {}, h("h2", {}, title), children);
+    return [
+      unavailable(data),
+      m && h("div.card", {}, figures([
+        ["State", badge(m.state)], ["Agent", m.agent], ["Origin", describeOrigin(m)], ["Sender", m.sender],
+        ["Room", m.room], ["Received", formatTime(m.time)], [m.open ? "Open for" : "Took", formatDuration(m.duration_s)],
+      ])),
+      h("div.columns", {},
+        h("div", {},
+          causes.length > 0 && card("Why", causes.map((text) => h("p", {}, text))),
+          card("Next step", h("p", {}, next.text), next.commands.map(command),
+            next.page && h("p.soft", {}, "In the manual: ", h("code", {}, next.page))),
+          h("details.card", {}, h("summary", { "data-key": "facts" }, "What each service recorded"),
+            facts.map((fact) => h("p", {}, h("small", {}, SERVICES[fact.service]), " ", fact.text)))),
+        card("Timeline", h("ol.steps", {},
+          steps.map((hop) => step(hop, hop.kind === "end" && tone !== "open" ? tone : "plain")),
+          gap && h(`li.gap.${tone}`, {}, h("span", {}, gap))))),
+    ];
+  });
+}
+
+// ---- routing and refreshing
+
+const VIEWS = { overview, messages, message };
+let visit = 0, timer;
+
+function markCurrent(selector, href) {
+  for (const a of document.querySelectorAll(selector)) a.ariaCurrent = a.hash === href ? "true" : null;
+}
+
+function parseRoute() {
+  const [, name, query] = location.hash.match(/^#?([^?]*)\??(.*)/);
+  return [Object.hasOwn(VIEWS, name) ? name : "overview", new URLSearchParams(query)];
+}
+
+async function refresh() {
+  clearTimeout(timer);
+  if (document.hidden) return;
+  const [name, params] = parseRoute(), current = ++visit;
+  // Fetch one part and show it, unless the operator has moved on.
+  async function load(id, path, query, render) {
+    const headers = { Authorization: `Bearer ${token}` };
+    const response = await fetch(`api/${path}?${new URLSearchParams(query)}`, { headers });
+    if (response.status === 401) throw new Error("The console was restarted. Open the new link that it printed.");
+    const data = await response.json().catch(() => ({ error: { message: `HTTP ${response.status}` } }));
+    if (current !== visit) return null;
+    show(id, response.ok ? render(data) : h("p.note.bad", { role: "alert" }, data.error.message, " ", h("small", {}, data.error.hint)));
+    return response.ok ? data : null;
+  }
+  let problem = "";
+  try {
+    await VIEWS[name](params, load);
+  } catch (error) {
+    problem = error instanceof TypeError ? "The console is not responding. Retrying…" : error.message;
+    console.error(error);
+  }
+  if (current !== visit) return;
+  show("offline", problem);
+  $("#offline").hidden = !problem;
+  if (!problem) show("updated", h("span", {}, "Updated "), formatTime(Date.now()));
+  timer = setTimeout(refresh, REFRESH_MS);
+}
+
+function navigate(event) {
+  const [name, params] = parseRoute(), entered = $(`#${name}`).hidden;
+  for (const view of Object.keys(VIEWS)) $(`#${view}`).hidden = view !== name;
+  markCurrent("header a", `#${name}`);
+  for (const field of name === "messages" ? $("#filters").querySelectorAll("[name]") : []) {
+    if (field.type === "checkbox") field.checked = params.has(field.name);
+    else field.value = params.get(field.name) ?? "";
+  }
+  if (name === "message") $("#timeline").replaceChildren(empty("Loading…"));
+  if (event && (entered || $("#list").contains(document.activeElement))) {
+    $(`#${name} h1`).focus();
+    scrollTo(0, 0);
+  }
+  refresh();
+}
+
+const filters = $("#filters");
+filters.state.append(...Object.keys(TONES).map((state) => h("option", {}, state)));
+filters.origin.append(...ORIGINS.map((origin) => h("option", {}, origin)));
+filters.onsubmit = filters.onchange = (event) => {
+  event.preventDefault();
+  const given = [...new FormData(filters)].map(([name, value]) => [name, value.trim()]);
+  location.hash = `messages?${new URLSearchParams(given.filter(([, value]) => value))}`;
+};
+addEventListener("hashchange", navigate);
+document.addEventListener("visibilitychange", refresh);
+navigate();

@@ -1,0 +1,173 @@
+"""Turn a message's records into the console's timeline, with its cause and next step. No I/O.
+
+Every field is chosen here, so that nothing that an agent printed reaches the page.
+"""
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from typing import Any, Final
+
+from corral.overview.chain import Chain, build_chain
+from corral.overview.hops import AS_SAID, Hop, format_ms
+from corral.overview.tracing import COWBOY, Data, Records
+
+RUNBOOKS: Final = "docs/runbooks"
+NOTICES_PAGE: Final = "docs/reference/bridge-notices.md"
+REPLIES: Final = frozenset({"completed", "input_required"})
+
+
+@dataclass(frozen=True)
+class Advice:
+    """`page` is a path in the manual."""
+
+    text: str
+    commands: tuple[str, ...] = ()
+    page: str = ""
+
+
+def build_timeline(any_id: str, records: Records) -> dict[str, Any]:
+    chain = build_chain(records)
+    gap = None if _is_own_wake(records) else chain.gap
+    return {
+        "id": any_id,
+        "steps": [hop.as_dict() for hop in _list_steps(records, chain)],
+        "gap": gap,
+        "causes": list(_list_causes(records, gap)),
+        "next": asdict(_advise(any_id, records, chain)),
+        "facts": [
+            {"service": fact.service, "text": fact.text}
+            for fact in chain.facts
+            if not fact.is_output
+        ],
+        "unavailable": records.troubles,
+    }
+
+
+def identify_request(records: Records) -> tuple[str, int]:
+    """Return the id and the time under which `corral messages` lists the message."""
+    if records.job is not None:
+        return records.job["job_id"], _parse_ms(records.job["created_at"])
+    for task in records.tasks.values():
+        return task["task_id"], task["created_at_ms"]
+    for _, turn in _list_turns(records):
+        return turn["turn_id"], turn["received_at_ms"]
+    for wake in records.wakes.values():
+        return wake["message_id"], _parse_ms(wake["admitted_at"])
+    return "", 1
+
+
+def _parse_ms(time: str) -> int:
+    return int(datetime.fromisoformat(time).timestamp() * 1000)
+
+
+def _is_own_wake(records: Records) -> bool:
+    """Whether this is a TAMQ message that cowboy did not send, and that so has no turn."""
+    return bool(records.wakes) and all(w["client_id"] != COWBOY for w in records.wakes.values())
+
+
+def _list_turns(records: Records) -> list[tuple[Data, Data]]:
+    return [(case, case["turn"]) for _, case in sorted(records.turns.items()) if case["turn"]]
+
+
+def _list_steps(records: Records, chain: Chain) -> Iterator[Hop]:
+    """The trace's hops, and the agent's run between each turn and what follows it."""
+    turns = {turn["turn_id"]: (case, turn) for case, turn in _list_turns(records)}
+    for hop in chain.hops:
+        if hop.kind != "transaction":
+            yield hop
+        if hop.kind != "turn":
+            continue
+        case, turn = turns[hop.id]
+        if turn["started_at_ms"]:
+            yield Hop("run", AS_SAID, case["agent"], "", format_ms(turn["started_at_ms"]))
+        if turn["starts"] and turn["terminal_at_ms"]:
+            outcome = turn["outcome"] + (f" ({turn['detail']})" if turn["detail"] else "")
+            yield Hop("end", AS_SAID, case["agent"], outcome, format_ms(turn["terminal_at_ms"]))
+
+
+def _list_causes(records: Records, gap: str | None) -> Iterator[str]:
+    """Say why the message is in its state, starting with what its sender was told."""
+    job = records.job or {}
+    if records.job_notice:
+        yield records.job_notice
+    if job.get("error_code") and job.get("reason") != "answered":
+        yield f"The bridge recorded the error {job['error_code']}."
+    for case, turn in _list_turns(records)[-1:]:
+        if turn["state"] == "held" or turn["outcome"] not in {None, *REPLIES}:
+            detail = f" ({turn['detail']})" if turn["detail"] else ""
+            yield f"cowboy recorded the outcome {turn['outcome']}{detail} for {case['agent']}."
+            if not records.job_notice:
+                yield _to_sentence(case["certain"].partition("; the outbox ")[0])
+            return
+    if _is_own_wake(records):
+        for wake in records.wakes.values():
+            reason = wake["waiting_reason"] or wake["last_failure_reason"]
+            yield f"TAMQ's state is {wake['state']}" + (f": {reason}." if reason else ".")
+    if gap:
+        yield _to_sentence(gap)
+
+
+def _to_sentence(text: str) -> str:
+    proper = text.startswith((COWBOY, "a2a-", "corral", "tamq"))
+    return f"{text if proper else text[0].upper() + text[1:]}."
+
+
+def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
+    job, turns = records.job or {}, _list_turns(records)
+    trace = shlex.join(("corral", "trace", any_id))
+    for case, turn in turns:
+        if turn["state"] == "held" and not turn["released"]:
+            words = f"{case['agent']} {turn['turn_id']}"
+            return Advice(
+                "Check what the interrupted run did. Then run it again, or end it.",
+                (f"cowboy turns release {words}", f"cowboy turns abandon {words}"),
+                f"{RUNBOOKS}/held-turn.md",
+            )
+    if job.get("resolved_at"):
+        return Advice("Nothing: an operator has resolved it.")
+    if job.get("state") in {"ambiguous", "dead"}:
+        return Advice(
+            "Check what the agent did, and tell the sender. Then record what you found.",
+            (trace, f"a2a-bridge resolve {job['job_id']} --note 'what you found'"),
+            f"{RUNBOOKS}/bridge-job-unresolved.md",
+        )
+    if _is_own_wake(records):
+        return _advise_on_wake(any_id, records.wakes[any_id])
+    if job.get("state") == "awaiting_input":
+        return Advice("Wait for the sender's answer, or cancel it.", (_cancel(job),))
+    if chain.gap and not (turns and turns[-1][1]["terminal_at_ms"] and not records.tasks):
+        text = "If it does not move, find out why. Do not resend it: the agent could run twice."
+        return Advice(text, (trace, *([_cancel(job)] if job and not job["terminal_at"] else ())),
+                      f"{RUNBOOKS}/missing-reply.md")  # fmt: skip
+    return _advise_on_end(trace, records)
+
+
+def _cancel(job: Data) -> str:
+    return f"a2a-bridge cancel {job['job_id']}"
+
+
+def _advise_on_end(trace: str, records: Records) -> Advice:
+    for case, turn in _list_turns(records)[-1:]:
+        if turn["outcome"] not in {*REPLIES, "cancelled"}:
+            text = "Read what the agent printed. " if turn.get("output") else ""
+            text += "Check for side effects before it is sent again." if case["check"] else ""
+            return Advice(
+                text or _to_sentence(case["do"]), (trace,), f"{RUNBOOKS}/missing-reply.md"
+            )
+    if records.job_notice:
+        reason = (records.job or {})["reason"]
+        return Advice(f"The manual lists the action for {reason}.", (trace,), NOTICES_PAGE)
+    if any(task["state"] == "failed" for task in records.tasks.values()):
+        return Advice("Read the agent's log.", (trace,), f"{RUNBOOKS}/missing-reply.md")
+    return Advice("Nothing: the request has ended.")
+
+
+def _advise_on_wake(message_id: str, wake: Data) -> Advice:
+    page = "docs/how-to/tamq-sessions.md"
+    if wake["state"] == "failed":
+        return Advice("Fix the session, then queue it again.", (f"tamq retry {message_id}",), page)
+    if not wake["terminal"]:
+        return Advice("If it does not move, check its session.", ("tamq doctor",), page)
+    return Advice("Nothing: it was delivered.")
