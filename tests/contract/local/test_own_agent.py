@@ -1,6 +1,7 @@
 """`corral up -- COMMAND` and `corral say` with the user's own agent."""
 
 import asyncio
+import json
 import shlex
 import subprocess
 import sys
@@ -8,9 +9,10 @@ import sys
 import pytest
 
 from corral.core.errors import ConfigError
-from corral.local import say, up
+from corral.local import bridge_up, say, up
 from corral.local.servers.ports import free_port
 from corral.local.stack import lifecycle
+from corral.local.stack.bridge import BridgeStack
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
@@ -114,6 +116,19 @@ def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
         assert "ran build" in shell.say("run build", "--answer", "yes")
         assert shell.say("picture") == "image.png"
     assert (reachable / "ran").read_text().split() == ["build"]
+
+
+def test_the_bridge_learns_the_prompt_limit_of_a_live_session(reachable):
+    def read_limit():
+        stack = BridgeStack(bridge_up.parse(["--dir", str(reachable / "up")]))
+        return stack.settings.agents["scout"].prompt_max_bytes
+
+    assert read_limit() is None
+    file = reachable / "up/agents/config/scout/sources.json"
+    config = json.loads(file.read_text())
+    config["sources"]["a2a"]["runner"] = {"kind": "tamq", "repo": "shop", "socket": "/tamq.sock"}
+    file.write_text(json.dumps(config))
+    assert read_limit() == 7168
 
 
 def test_an_existing_a2a_server_answers_in_the_room(reachable):

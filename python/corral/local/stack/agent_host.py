@@ -3,10 +3,12 @@
 They share one persistent directory. The gateway uses the agent's source `a2a`.
 """
 
+import json
 import sys
 from pathlib import Path
 from typing import Any, Final
 
+from corral.cowboy.config import parse_sources
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER, Deployment, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
 from corral.local.stack.operator_env import leave_only, operator_variables
@@ -37,6 +39,11 @@ class GatewaySide:
         It has no secrets.
         """
         return {**self.front.variables(), **operator_variables(self.deployment)}
+
+    def read_prompt_limit(self) -> int:
+        """Return the size of the largest message that the agent accepts, in bytes."""
+        sources = parse_sources(json.dumps(self.deployment.topology.sources[AGENT_NAME])).sources
+        return sources[SOURCE].content_limit_bytes
 
     async def start(self, timeout_s: float) -> None:
         """Start the services in order, each once the previous one is ready."""

@@ -20,6 +20,7 @@ from urllib.parse import quote
 import asyncpg
 
 from corral.bridge.appservice import registration
+from corral.bridge.appservice.prompts import PROMPT_DEFAULT_BYTES
 from corral.bridge.settings import BridgeSettings
 from corral.core import files
 from corral.core.errors import ConfigError
@@ -135,6 +136,8 @@ class BridgeStack:
         if self.side is not None:
             for name, entry in self.side.front.agent_entries().items():
                 agents[name] = entry | {"task_timeout_s": TURN_TIMEOUT_S + 60}
+                if (limit := self.side.read_prompt_limit()) < PROMPT_DEFAULT_BYTES:
+                    agents[name]["prompt_max_bytes"] = limit
         if self.options.a2a:
             agents[A2A_NAME] = self.options.a2a
         epoch = "epoch" if self.options.synapse_database == "sqlite" else "reject"
