@@ -7,11 +7,14 @@ a space, as a model's tokens do. No piece is dropped.
 """
 
 import itertools
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from corral.bridge.ports import Artifact
+
+_REPORT = re.compile(r"[^\W\d_]{3}|\d ?[%/]")  # a word, a percentage or a count such as 1/3
 
 
 class Joining(StrEnum):
@@ -58,6 +61,19 @@ def join_texts(texts: Sequence[str], joining: Joining, separator: str = "\n\n") 
         return "".join(texts)
     seams = itertools.pairwise(texts)
     return texts[0] + "".join(separator * _needs_separator(*seam) + seam[1] for seam in seams)
+
+
+def complete_stream(texts: Sequence[str], final: str) -> str:
+    """Return the reply, given the messages that end with the `final` status.
+
+    The earlier ones are left out only if the status repeats them, or if each could report progress.
+    """
+    *earlier, last = [text for text in texts if text]
+    repeats = sum(1 for text in earlier if text.strip()) > 1 and "".join(earlier).strip() == final
+    if repeats or earlier == [final]:
+        return final
+    is_tail = are_chunks(texts) or last.startswith("\n") or not all(map(_REPORT.search, earlier))
+    return join_texts(texts, Joining.AUTO) if is_tail else last
 
 
 def _needs_separator(left: str, right: str) -> bool:

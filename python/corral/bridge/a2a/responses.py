@@ -222,10 +222,7 @@ def _complete_status(status: Piece, history: list[Piece], joining: Joining) -> s
     if joining is not Joining.AUTO:
         return status.text
     stream = chunks.group_streams([*history, status])[-1]
-    texts = [piece.text for piece in stream]
-    if len(texts) > 2 and "".join(texts[:-1]).strip() == status.text:
-        return status.text
-    return "".join(texts) if chunks.are_chunks(texts) else texts[-1]
+    return chunks.complete_stream([piece.text for piece in stream], status.text)
 
 
 def _without_tool_use(artifacts: list[dict[str, Any]], *, concluded: bool) -> list[dict[str, Any]]:
