@@ -411,7 +411,7 @@ class _Batch:
             and not request.reply_to
         ):
             await prompt.add_thread_root(request.thread_root, await self._get_links(room_id))
-        if allowed and request.may_answer and keywords.is_decision(request.text):
+        if allowed and request.may_answer and answers.may_be_answer(request):
             links = await self._get_links(room_id)
             request.answer_only = await answers.is_answer_only(reader, self._store, links)
         request.mergeable = self._rules.merge_messages and not (content.get(SEPARATE) or for_agent)

@@ -1,4 +1,4 @@
-"""Recognise a yes or no that can only be meant for a question, so that it starts no turn.
+"""Recognise a yes, no or choice that can only be meant for a question, so that it starts no turn.
 
 An agent that gets such a message as a prompt may take it as approval of its last proposal.
 """
@@ -8,15 +8,21 @@ from collections.abc import Sequence
 from corral.bridge.appservice import keywords
 from corral.bridge.appservice.visibility import Reader
 from corral.bridge.domain import Reason
+from corral.bridge.incoming import Mention
 from corral.bridge.ledger.conversations import Conversations, Link
 
 _QUESTION_MARKS = "?\N{FULLWIDTH QUESTION MARK}\N{ARABIC QUESTION MARK}"
 
 
+def may_be_answer(request: Mention) -> bool:
+    chooses = request.quotes_question and keywords.names_option(request.text, request.quote)
+    return chooses or keywords.is_decision(request.text)
+
+
 async def is_answer_only(reader: Reader, store: Conversations, links: Sequence[Link]) -> bool:
     """A yes to a question in the agent's final reply is an ordinary message."""
     request = reader.request
-    if request.attachments or not keywords.is_decision(request.text):
+    if request.attachments or not may_be_answer(request):
         return False
     anchor = request.thread_root or request.quoted_thread or request.reply_to
     asking = any(link.asking and link.ghost == request.ghost for link in links)

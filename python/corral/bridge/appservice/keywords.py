@@ -6,6 +6,8 @@ from typing import Final
 from corral.core.decisions import ALWAYS, NO, YES, split_words
 
 _CANCEL: Final = re.compile(r"!(?:cancel|stop)(?![\w-])", re.IGNORECASE)
+_NUMBER: Final = re.compile(r"[1-9]\d?\.?")
+_OPTION: Final = re.compile(r"^> (?:\d+\.|-) ([^:\n]+)", re.MULTILINE)
 _FILLERS: Final = frozenset({"now", "it", "that"})
 _REACTIONS: Final = {"\N{THUMBS UP SIGN}": "yes", "\N{THUMBS DOWN SIGN}": "no"}
 # These are also what people say to a finished answer.
@@ -28,7 +30,14 @@ def is_stop(text: str, *, asking: bool = False) -> bool:
 
 
 def is_decision(text: str) -> bool:
-    return _consists_of(text, _DECISIONS, _ENCOURAGEMENTS)
+    """A yes, a no, or the number of an option."""
+    return bool(_NUMBER.fullmatch(text)) or _consists_of(text, _DECISIONS, _ENCOURAGEMENTS)
+
+
+def names_option(text: str, quote: str) -> bool:
+    """Whether the text is an item of a list in the quoted question."""
+    words = split_words(text)
+    return bool(words) and words in map(split_words, _OPTION.findall(quote))
 
 
 def is_acknowledgement(text: str) -> bool:

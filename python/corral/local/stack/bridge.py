@@ -137,7 +137,7 @@ class BridgeStack:
             for name, entry in self.side.front.agent_entries().items():
                 agents[name] = entry | {"task_timeout_s": TURN_TIMEOUT_S + 60}
                 if (limit := self.side.read_prompt_limit()) < PROMPT_DEFAULT_BYTES:
-                    agents[name]["prompt_max_bytes"] = limit
+                    agents[name] = {**agents[name], "prompt_max_bytes": limit}
         if self.options.a2a:
             agents[A2A_NAME] = self.options.a2a
         epoch = "epoch" if self.options.synapse_database == "sqlite" else "reject"

@@ -114,6 +114,18 @@ async def test_only_the_askers_mention_or_thumb_answers_and_only_once(bridge, al
     assert len({message.task for message in bridge.received}) == 1
 
 
+async def test_a_foreign_or_late_choice_is_no_prompt(bridge, alice, bob, group):
+    bridge.script["deploy"] = "TASK_STATE_INPUT_REQUIRED", "Where?\n\n1. Staging: safe\n2. Live"
+    await alice.say(group, "@echo deploy")
+    question = (await alice.sees(group, ECHO, "Where?"))["event_id"]
+    await bob.say(group, "@echo 2")
+    await bob.sees(group, ECHO, NOTICES["not_the_asker"])
+    for text in ("1", "2", "staging", "Always"):
+        await bridge.settled(await alice.say(group, text, reply_to=question))
+    await bridge.settled(await alice.say(group, "@echo 3"))
+    assert bridge.prompts() == ["deploy", "1", "3"]
+
+
 async def test_yes_to_a_question_in_a_final_reply_is_a_prompt(bridge, alice, direct):
     await alice.say(direct, "ask Which?")
     await alice.sees(direct, ECHO, "Which?")

@@ -47,9 +47,7 @@ class Permission:
         """Return the question as Markdown, after the agent's explanation."""
         replies = ["**yes**"] * bool(self.only("allow_once"))
         replies += ["**always**"] * bool(self.only("allow_always"))
-        if listed := self._listed:
-            replies.append("an option's number or name")
-        text, attached = format_question(self.tool_call, left_s, listed, ", ".join(replies))
+        text, attached = format_question(self.tool_call, left_s, self._listed, ", ".join(replies))
         if plan := _find_plan(self.tool_call).strip():  # Codex also writes it as a message
             explanation = "" if explanation in plan else close_fence(explanation.replace(plan, ""))
         return f"{explanation.rstrip()}\n\n{text}".lstrip("\n"), attached
@@ -158,7 +156,9 @@ def format_question(
         attached.append(Attachment("base64", details.encode(), "request.txt", "text/plain"))
     left = format_duration(left_s)
     paragraphs.append(format_choices(options))
-    paragraphs.append(f"Reply {replies} or **no**. No answer within {left} means no.")
+    words = " or ".join(filter(None, [replies, "**no**"]))
+    choices = ", or with an option's number or name" * bool(options)
+    paragraphs.append(f"Reply {words}{choices}. No answer within {left} means no.")
     return "\n\n".join(filter(None, paragraphs)), attached
 
 
