@@ -66,7 +66,7 @@ class Console:
         self._kept: dict[str, tuple[float, Json]] = {}
         folder = resources.files("corral.overview").joinpath("static")
         self._files = {
-            path: folder.joinpath(name).read_text(encoding="utf-8").replace("{token}", token)
+            path: folder.joinpath(name).read_text(encoding="utf-8").replace("=TOKEN", f"={token}")
             for path, (name, _) in FILES.items()
         }
 
