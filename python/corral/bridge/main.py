@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 import click
 
 from corral import __version__
-from corral.bridge.cli import card, encryption, jobs, users
+from corral.bridge.cli import budgets, card, encryption, jobs, users, webhooks
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 from corral.core.queries import add_query_commands
 
@@ -147,6 +147,8 @@ for _command in (
     encryption.reset_encryption,
     encryption.trust_identity,
     users.create_users,
+    budgets.budgets,
+    webhooks.webhooks,
 ):
     cli.add_command(_command)
 add_query_commands(cli, jobs.list_requests, "jobs show", "jobs explain")

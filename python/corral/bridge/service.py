@@ -46,6 +46,9 @@ from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
 from corral.bridge.settings import AgentSettings, BridgeSettings
+from corral.bridge.webhooks.deliveries import load_hook
+from corral.bridge.webhooks.rooms import HookRooms
+from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.homeserver import Homeserver
@@ -201,6 +204,7 @@ class Bridge:
         self._coordinator: Coordinator | None = None
         self._open_by_default = self._admits_bridged = False
         self._users = users(settings)
+        self._hooks = {name: load_hook(name, hook) for name, hook in settings.webhooks.items()}
         self._directory: RoomDirectory | None = None
         self._rejected_ghosts: set[str] = set()
 
@@ -261,8 +265,9 @@ class Bridge:
                     counts=self.counts,
                 )
                 intake, loops = self._build_intake(admission, ledger, rooms, directory)
-                with contextlib.closing(activity):
-                    await self._run_loops(stop, self._coordinator, intake, loops)
+                async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
+                    with contextlib.closing(activity):
+                        await self._run_loops(stop, self._coordinator, intake, loops + upkeep)
         finally:
             await agents.close()
             await admission.close()
@@ -283,6 +288,19 @@ class Bridge:
             await self._encryption.check_key()
             async with EncryptingRooms(rooms_options(settings), self._encryption) as rooms:
                 yield rooms
+
+    @contextlib.asynccontextmanager
+    async def _serve_webhooks(
+        self, ledger: Ledger, rooms: MatrixRooms, directory: RoomDirectory
+    ) -> AsyncIterator[list[Loop]]:
+        """Listen if there are webhooks, and yield their background loops."""
+        if not self._hooks:
+            yield []
+            return
+        hook_rooms = HookRooms(self.settings.webhooks, ledger, rooms, directory)
+        webhooks = WebhookServer(self.settings, self._hooks, ledger, hook_rooms, self.metrics)
+        async with webhooks.listen():
+            yield [webhooks.run]
 
     def _build_intake(
         self,

@@ -15,6 +15,7 @@ from corral.bridge import domain
 from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
+from corral.bridge.webhooks.settings import HookName, HookSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
 
@@ -317,6 +318,16 @@ class BridgeSettings(ServiceSettings):
         "that a room's `m.bridge` state reveals.",
     )
 
+    webhooks: dict[HookName, HookSettings] = Field(
+        default_factory=dict,
+        max_length=1_000,
+        description="[Webhooks](webhooks.md), by name. Without one, their listener is off.",
+    )
+    webhook_host: str = Field(default="127.0.0.1", description="Address of the webhook listener.")
+    webhook_port: int = Field(
+        default=29_332, ge=1, le=65_535, description="Its port, unless systemd passes a socket."
+    )
+
     encryption: bool = Field(default=False, description="Read and reply in encrypted rooms.")
     encryption_key: SecretStr | None = Field(
         default=None,
@@ -393,6 +404,11 @@ class BridgeSettings(ServiceSettings):
             raise ValueError("room_queue_capacity must not be above global_queue_capacity")
         if self.retry_initial_s > self.retry_max_s:
             raise ValueError("retry_initial_s must not be above retry_max_s")
+        for name, hook in self.webhooks.items():
+            if hook.agent not in self.agents:
+                raise ValueError(f"webhooks.{name}.agent: must be one of {sorted(self.agents)}")
+        if self.webhooks and self.webhook_port == self.listen_port:
+            raise ValueError("webhook_port must differ from listen_port")
         localparts = [self.localpart(key) for key in self.agents]
         if len({*localparts, self.sender_localpart}) <= len(localparts):
             raise ValueError("agents: each needs a localpart of its own, not sender_localpart")

@@ -38,9 +38,14 @@ class BodyError(CorralError):
 @dataclass(eq=False, slots=True)
 class _Upload:
     deadline: asyncio.Timeout
+    max_bytes: int
     chunks: list[bytes] = field(default_factory=list)
     size: int = 0
     evicted: bool = False
+
+    def check_size(self, size: int) -> None:
+        if size > self.max_bytes:
+            raise BodyError(413, f"request body is larger than {self.max_bytes} bytes")
 
 
 class BodyReader:
@@ -53,10 +58,12 @@ class BodyReader:
         self._incomplete: dict[_Upload, None] = {}  # longest silence first
 
     @contextlib.asynccontextmanager
-    async def read(self, request: web.BaseRequest) -> AsyncIterator[bytes]:
+    async def read(
+        self, request: web.BaseRequest, max_bytes: int | None = None
+    ) -> AsyncIterator[bytes]:
         """Yield the body, which counts against the limit inside the block. Raises `BodyError`."""
-        self._check_size(request.content_length or 0)
-        upload = _Upload(asyncio.timeout(self._timeout_s))
+        upload = _Upload(asyncio.timeout(self._timeout_s), max_bytes or self._max_bytes)
+        upload.check_size(request.content_length or 0)
         try:
             yield await self._receive(request, upload)
         finally:
@@ -86,7 +93,7 @@ class BodyReader:
         return body
 
     def _store(self, upload: _Upload, chunk: bytes) -> None:
-        self._check_size(upload.size + len(chunk))
+        upload.check_size(upload.size + len(chunk))
         self._incomplete.pop(upload, None)
         while len(chunk) > self._free_bytes:
             if not self._incomplete:
@@ -106,10 +113,6 @@ class BodyReader:
         self._free_bytes += upload.size
         upload.size = 0
         upload.chunks.clear()
-
-    def _check_size(self, size: int) -> None:
-        if size > self._max_bytes:
-            raise BodyError(413, f"request body is larger than {self._max_bytes} bytes")
 
 
 def _no_memory() -> BodyError:

@@ -18,6 +18,7 @@ from corral.core.errors import ConfigError, UnavailableError
 
 PATH_MAX_BYTES: Final = 107  # the kernel keeps 108, a NUL included
 LOCK_PAUSE_S: Final = 0.01
+FIRST_PASSED_FD: Final = 3
 
 _CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
@@ -117,6 +118,14 @@ def listen(
             ) from error
         raise
     return listener, inode
+
+
+def take_activated() -> socket.socket | None:
+    """Return the listener that systemd has passed to this process (socket activation), once."""
+    if os.environ.get("LISTEN_PID") != str(os.getpid()) or not os.environ.pop("LISTEN_FDS", ""):
+        return None
+    os.set_inheritable(FIRST_PASSED_FD, False)
+    return socket.socket(fileno=FIRST_PASSED_FD)
 
 
 def unlink_own(path: Path, inode: int) -> None:

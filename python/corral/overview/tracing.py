@@ -23,7 +23,7 @@ TURN: Final = re.compile(r"(?P<agent>[a-z][a-z0-9-]*)\.[a-z][a-z0-9-]*\.\d+\.\d+
 WAKE: Final = re.compile(r"\d+-[0-9a-f]{32}")
 # The error codes for an unknown id, and for an id that matches several jobs.
 UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usage"})
-ENCRYPTED: Final = "encrypted_event"  # the bridge has the event, but no job for it
+JOBLESS: Final = ("encrypted_event", "delivery_skipped")  # the bridge has the id, but no job
 SEVERAL: Final = "invalid_state"
 UNKNOWN_HINT: Final = (
     "check that the id is complete and has not expired. If the homeserver has not "
@@ -93,8 +93,8 @@ async def collect_records(
             break
     records = tracer.records
     if not records.anything:
-        if tracer.encrypted:
-            raise UsageError(tracer.encrypted)
+        if tracer.jobless:
+            raise UsageError(tracer.jobless)
         silent = [f"{name}: {error}" for name, error in records.troubles.items()]
         raise UsageError(
             f"no reachable service has the id {any_id!r}",
@@ -105,7 +105,7 @@ async def collect_records(
 
 class _Tracer:
     def __init__(self, here: frozenset[str], agents: Mapping[str, Sequence[str]], ask: Ask) -> None:
-        self.encrypted = ""
+        self.jobless = ""
         self._ask = ask
         self._asked: set[tuple[str, ...]] = set()
         self._agents = list(agents)
@@ -166,8 +166,8 @@ class _Tracer:
         answer = await self._ask(name, Question("it", words))
         if answer.code == SEVERAL:
             self.records.several.append(answer.trouble)
-        elif answer.code == ENCRYPTED:
-            self.encrypted = answer.trouble
+        elif answer.code in JOBLESS:
+            self.jobless = answer.trouble
         elif answer.data is None and answer.code not in UNKNOWN:
             self.records.troubles[part or name] = answer.trouble
         return answer.data

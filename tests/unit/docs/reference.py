@@ -15,6 +15,7 @@ import corral.core
 import corral.cowboy
 from corral.bridge.main import cli as bridge_cli
 from corral.bridge.settings import AgentSettings, BridgeSettings
+from corral.bridge.webhooks.settings import HookSettings
 from corral.core.errors import CorralError
 from corral.cowboy.config import json_schema
 from corral.cowboy.daemon import metrics as gauges
@@ -268,6 +269,7 @@ def render_tamq_errors() -> str:
 
 PARTS = {
     "bridge-agents": lambda: render_settings(AgentSettings),
+    "webhooks": lambda: render_settings(HookSettings),
     "bridge-commands": lambda: render_commands("a2a-bridge"),
     "bridge-settings": lambda: render_settings(BridgeSettings, "BRIDGE"),
     "commands": lambda: render_commands("cowboy"),

@@ -134,12 +134,14 @@ def list_requests(query: "Query") -> dict[str, Any]:
 def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
     from corral.bridge.ledger import admin
+    from corral.bridge.ledger.webhooks import explain_delivery
 
     async def fetch_job(ledger: Any) -> dict[str, Any]:
         try:
             return await admin.read_job(ledger, await admin.find_job(ledger, any_id))
         except NoSuchJobError as error:
-            raise await explain_event(ledger, any_id) or error from None
+            known = await explain_event(ledger, any_id) or await explain_delivery(ledger, any_id)
+            raise known or error from None
 
     return with_ledger(fetch_job)
 

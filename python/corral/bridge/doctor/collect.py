@@ -20,6 +20,7 @@ from corral.bridge.doctor.checks import (
     check_ledger,
 )
 from corral.bridge.doctor.collect_ledger import SQL, read_facts
+from corral.bridge.doctor.unattended import check_unattended
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.database import (
     Target,
@@ -55,6 +56,8 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
             findings += check_bridged_access(ledger, chosen=chosen)
     sender = f"@{settings.sender_localpart}:{settings.server_name}"
     findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
+    if ledger.error is None:
+        findings += await check_unattended(settings, target)
     if settings.encryption and ledger.error is None:
         from corral.bridge.encryption import doctor
 

@@ -50,6 +50,13 @@ class UnpromptedJob:
         return ids.job(self.identity, self.ghost)
 
     @property
+    def stored_context_key(self) -> str | None:
+        """An existing task must not bring back a context that `!new` has ended."""
+        if self.isolated or self.task_id:
+            return f"{self.context_key or self.room_id}\n{self.job_id}"
+        return self.context_key
+
+    @property
     def accounts(self) -> list[Account]:
         """The budgets that must allow it. Late output is never refused: its work is done."""
         if self.origin is Origin.LATE:
@@ -122,11 +129,8 @@ async def admit(
 
 
 def _build_row(verdict: Verdict) -> tuple[Any, ...]:
-    job, context_key = verdict.job, verdict.job.context_key
-    job_id = job.job_id
-    # An existing task may belong to a context that `!new` has ended. It must not bring that back.
-    if job.isolated or job.task_id:
-        context_key = f"{context_key or job.room_id}\n{job_id}"
+    job = verdict.job
+    job_id, context_key = job.job_id, job.stored_context_key
     return (
         job.seen_key, job_id, job.identity, job.origin.value, job.name, job.room_id, job.ghost,
         job.owner or "", job.thread_root, storable(job.prompt), ids.message(job_id), context_key,

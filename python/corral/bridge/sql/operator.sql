@@ -20,6 +20,7 @@ SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
               notice_event_id)
     OR $1 = ANY (part_event_ids)
     OR transaction_id IN (SELECT id FROM bridge_appservice_transactions WHERE txn_id = $1)
+    OR job_id IN (SELECT job_id FROM bridge_webhook_deliveries WHERE delivery_id = $1)
     OR EXISTS (SELECT FROM bridge_delegation_controls AS c
                 WHERE c.job_id = d.job_id AND $1 IN (c.control_id, c.source_event, c.event_id)
                   -- An undelivered answer has a job of its own.

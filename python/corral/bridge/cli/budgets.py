@@ -1,0 +1,37 @@
+"""The command `budgets`."""
+
+from typing import Any
+
+import click
+
+from corral.bridge.cli.jobs import with_ledger
+from corral.core.cli import Output, json_option
+
+
+@click.command()
+@json_option
+@click.pass_obj
+def budgets(output: Output) -> None:
+    """Show today's usage and its limits.
+
+    \b
+    Example:
+      a2a-bridge budgets
+    """
+    from corral.bridge.ledger.budgets import list_budgets
+    from corral.bridge.settings import BridgeSettings
+    from corral.core.settings import load
+
+    limits = load(BridgeSettings).budgets
+    rows = with_ledger(lambda ledger: list_budgets(ledger, limits))
+    reset = [f"resets at {row['resets_at']}" for row in rows[:1]]
+    output.show({"budgets": rows}, "\n".join([*map(_format_row, rows), *reset]) or "no usage today")
+
+
+def _format_row(row: dict[str, Any]) -> str:
+    figures = [
+        f"{name} {round(row['used'][name], 2):g}" + ("" if limit is None else f" of {limit:g}")
+        for name, limit in row["limit"].items()
+    ]
+    used_up = "; used up" if row["exhausted"] else ""
+    return f"{row['scope']} {row['name']}: {', '.join(figures)}{used_up}"

@@ -1,0 +1,74 @@
+"""The doctor's checks of webhooks and budgets."""
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from corral.bridge import service
+from corral.bridge.ledger.budgets import list_budgets
+from corral.bridge.ledger.database import Target, connection, faults_named
+from corral.bridge.ledger.webhooks import list_hooks
+from corral.bridge.matrix.addresses import resolve_room
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.ports import Forbidden
+from corral.bridge.settings import BridgeSettings
+from corral.bridge.webhooks.deliveries import Result, load_hook
+from corral.core.errors import ConfigError
+from corral.core.findings import Finding, fault, ok, warning
+
+RECENT_S: Final = 86_400.0
+_SIGNATURE_HINT: Final = "check the sender's secret, and that `auth` matches the sender"
+_HINTS: Final[Mapping[str, str]] = {
+    Result.SIGNATURE_MISSING: _SIGNATURE_HINT,
+    Result.SIGNATURE_WRONG: _SIGNATURE_HINT,
+    Result.TIMESTAMP_STALE: "synchronise the clocks of this host and the sender",
+    Result.TOO_LARGE: "raise body_max_bytes, or the agent's prompt_max_bytes",
+    Result.RATE_LIMITED: "raise rate_per_min and burst, then redeliver what the sender gave up",
+}
+
+
+async def check_unattended(settings: BridgeSettings, target: Target) -> list[Finding]:
+    async with connection(target) as database:
+        with faults_named():
+            hooks = await list_hooks(database, settings.webhooks)
+            budgets = await list_budgets(database, settings.budgets)
+    findings = list(_check_budgets(budgets))
+    if hooks:
+        async with MatrixRooms(service.rooms_options(settings)) as client:
+            findings += [await _check_hook(settings, client, row) for row in hooks]
+    return findings
+
+
+def _check_budgets(accounts: Sequence[Mapping[str, Any]]) -> Iterator[Finding]:
+    for account in accounts:
+        if measures := ", ".join(account["exhausted"]):
+            text = f"the {account['scope']} budget of {account['name']} is used up: {measures}"
+            hint = f"raise it, or wait until {account['resets_at']}; see a2a-bridge budgets"
+            yield warning("budgets", "budget_exhausted", text, hint)
+
+
+async def _check_hook(
+    settings: BridgeSettings, client: MatrixRooms, row: Mapping[str, Any]
+) -> Finding:
+    name = row["name"]
+    check, hook = f"webhook {name}", settings.webhooks[name]
+    try:
+        await asyncio.to_thread(load_hook, name, hook)
+    except ConfigError as error:
+        return fault(check, "webhook_secret", error.message, error.hint)
+    room = await resolve_room(client, RoomDirectory(client), hook.agent, hook.room)
+    if isinstance(room, Forbidden):
+        text = f"{hook.agent} cannot post to {hook.room} ({room.code}), so deliveries are refused"
+        return fault(check, "webhook_room", text, f"invite {client.user_id(hook.agent)}")
+    if hook.approver and isinstance(room, str):
+        members = await client.joined_members(hook.agent, room)
+        absent = isinstance(members, frozenset) and hook.approver not in members
+        if absent or settings.intake_policy().access_refusal(hook.approver, room, hook.agent):
+            text = f"the approver {hook.approver} is not in the room, or may not use the agent"
+            return warning(check, "webhook_approver", text, "invite and allow that user")
+    if row["refusal"] and row["refused_age_s"] < RECENT_S:
+        text = f"a request was refused {row['refused_age_s']:.0f} s ago: {row['refusal']}"
+        hint = _HINTS.get(row["refusal"], "redeliver it, unless the sender has retried")
+        return warning(check, "webhook_refused", text, hint)
+    return ok(check, f"{row['accepted']} deliveries accepted in the last 24 hours")

@@ -1,0 +1,1 @@
+"""Webhooks: an HTTP POST becomes a job whose reply goes to a room."""

@@ -1,0 +1,46 @@
+"""Keep each webhook's room resolved, so that a homeserver outage refuses no delivery."""
+
+from collections.abc import Mapping
+
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.webhooks import SQL
+from corral.bridge.matrix.addresses import resolve_room
+from corral.bridge.matrix.client import MatrixRooms
+from corral.bridge.matrix.directory import RoomDirectory
+from corral.bridge.ports import Forbidden
+from corral.bridge.webhooks.settings import HookSettings
+
+
+class HookRooms:
+    """`known` maps a hook's name to its room id, or to None if its agent cannot post there."""
+
+    def __init__(
+        self,
+        hooks: Mapping[str, HookSettings],
+        ledger: Ledger,
+        client: MatrixRooms,
+        directory: RoomDirectory,
+    ) -> None:
+        self._hooks, self._ledger, self._client, self._directory = hooks, ledger, client, directory
+        self.known: dict[str, str | None] = {
+            name: hook.room for name, hook in hooks.items() if hook.room.startswith("!")
+        }
+
+    async def load(self) -> None:
+        """Read the rooms that an earlier process resolved from the same settings."""
+        for name, ghost, address, room_id in await self._ledger.fetch(SQL["read_rooms"]):
+            hook = self._hooks.get(name)
+            if hook is not None and (hook.agent, hook.room) == (ghost, address):
+                self.known[name] = room_id
+
+    async def refresh(self, name: str) -> str | None:
+        """Ask the homeserver. While it is unavailable, the known room stays."""
+        hook, known = self._hooks[name], self.known.get(name)
+        found = await resolve_room(
+            self._client, self._directory, hook.agent, hook.room, known or ""
+        )
+        room_id = found if isinstance(found, str) else None
+        if isinstance(found, str | Forbidden) and room_id != known:
+            await self._ledger.execute(SQL["store_room"], name, hook.agent, hook.room, room_id)
+            self.known[name] = room_id
+        return self.known.get(name)

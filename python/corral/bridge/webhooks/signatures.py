@@ -1,0 +1,84 @@
+"""Authenticate a delivery from its headers and raw body, in constant time. No I/O."""
+
+import base64
+import hashlib
+import hmac
+from collections.abc import Mapping
+from typing import Final, Literal
+
+Scheme = Literal["standard", "github", "gitea", "bearer"]
+
+TOLERANCE_S: Final = 300  # between a signed timestamp and our clock, in either direction
+SECRET_MIN_CHARS: Final = 16
+# Why a delivery is not authentic.
+MISSING: Final = "signature_missing"
+WRONG: Final = "signature_wrong"
+STALE: Final = "timestamp_stale"
+
+
+def derive_key(scheme: Scheme, secret: str) -> bytes:
+    """Return the key in a secret. Raises `ValueError` with a message that omits the secret."""
+    if len(secret) < SECRET_MIN_CHARS:
+        raise ValueError(f"is shorter than {SECRET_MIN_CHARS} characters")
+    if scheme != "standard":
+        return secret.encode()
+    try:
+        encoded = secret.removeprefix("whsec_").rstrip("=")
+        return base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True)
+    except ValueError:
+        raise ValueError("must be whsec_ followed by base64") from None
+
+
+def verify(
+    scheme: Scheme, key: bytes, headers: Mapping[str, str], body: bytes, now_s: float
+) -> str | None:
+    """Return why the delivery is not authentic, or None. `headers` must ignore case."""
+    if scheme == "standard":
+        return _verify_standard(key, headers, body, now_s)
+    if scheme == "bearer":
+        return _verify_token(key, headers)
+    expected = hmac.digest(key, body, "sha256").hex()
+    if scheme == "github":
+        given, expected = headers.get("X-Hub-Signature-256"), f"sha256={expected}"
+    else:
+        given = headers.get("X-Gitea-Signature") or headers.get("X-Forgejo-Signature")
+    if not given:
+        return MISSING
+    return None if _is_equal(given.lower(), expected.encode()) else WRONG
+
+
+def _verify_token(key: bytes, headers: Mapping[str, str]) -> str | None:
+    """GitLab sends the token in a header of its own."""
+    kind, _, token = headers.get("Authorization", "").partition(" ")
+    given = token.strip() if kind.lower() == "bearer" else headers.get("X-Gitlab-Token")
+    if not given:
+        return MISSING
+    return None if _is_equal(given, key) else WRONG
+
+
+def _verify_standard(
+    key: bytes, headers: Mapping[str, str], body: bytes, now_s: float
+) -> str | None:
+    delivery_id, timestamp, signatures = (
+        headers.get(f"webhook-{name}", "") for name in ("id", "timestamp", "signature")
+    )
+    if not (delivery_id and timestamp and signatures):
+        return MISSING
+    signed = _to_bytes(f"{delivery_id}.{timestamp}.") + body
+    expected = b"v1," + base64.b64encode(hmac.digest(key, signed, "sha256"))
+    # A sender that is rotating its secret signs with both.
+    if not any(_is_equal(signature, expected) for signature in signatures.split()):
+        return WRONG
+    is_number = timestamp.isascii() and timestamp.isdigit() and len(timestamp) < 20
+    return None if is_number and abs(int(timestamp) - now_s) <= TOLERANCE_S else STALE
+
+
+def _is_equal(given: str, expected: bytes) -> bool:
+    """Compare digests, so that the timing does not reveal a token's length."""
+    return hmac.compare_digest(
+        hashlib.sha256(_to_bytes(given)).digest(), hashlib.sha256(expected).digest()
+    )
+
+
+def _to_bytes(header: str) -> bytes:
+    return header.encode("utf-8", "surrogateescape")
