@@ -63,6 +63,17 @@ class Chat:
         assert question.outcome == "input_required", question
         return await self.say(text, corral_approval=question.fields[b"corral_approval"], **fields)
 
+    async def late(self, count=0):
+        """Wait for at least `count` late entries in the channel, and return them all."""
+
+        async def found():
+            entries = await self.house.outbox(self.source)
+            channel = self.channel.encode()
+            late = [e for e in entries if e.slot == "late" and e.fields[b"channel"] == channel]
+            return [late] if len(late) >= count else None
+
+        return (await self.house.until_async(found, f"{count} late entries", PATIENCE_S))[0]
+
     async def output(self, answer):
         """The output tails that the operator sees for an outbox entry's turn."""
         found = await self.house.ask("find", id=answer.turn_id)

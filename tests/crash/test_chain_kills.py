@@ -48,7 +48,7 @@ from tests.harness.chain.checker import (
     wait_until_idle,
 )
 from tests.harness.chain.stack import PATIENCE_S, ChainStack
-from tests.harness.inbound.boundaries import ACP
+from tests.harness.inbound.boundaries import ACP, LATE
 
 
 @dataclass(frozen=True)
@@ -160,6 +160,8 @@ KILLS = (
 # What one mention does not pass, and where it is killed at instead.
 ELSEWHERE = {
     **dict.fromkeys(ACP, "of an ACP agent: test_acp_kills.py"),
+    **dict.fromkeys(LATE, "of late output: test_late_kills.py"),
+    "gateway.late.committed": "of late output: test_gateway_kills.py",
     bridge.DENIED: "of a full queue: test_bridge_kills.py",
     bridge.NOTICE_SENT: "of a full queue: test_bridge_kills.py",
     bridge.PROGRESS_SENT: "an exec agent reports no progress: test_bridge_matrix_kills.py",

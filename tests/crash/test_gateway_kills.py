@@ -4,6 +4,7 @@ The client retries with the same message id, as the idempotency extension allows
 one task, one reply and one agent start.
 """
 
+import asyncio
 import contextlib
 import sqlite3
 from collections.abc import AsyncIterator, Iterator
@@ -13,7 +14,9 @@ import pytest
 from corral.bridge.a2a.agents import HttpAgents
 from corral.bridge.ports import Canceled, Submission, Task, TaskState, TaskView
 from corral.core import crashpoints
+from corral.cowboy.control_socket import ask
 from corral.gateway import crashpoints as points
+from corral.gateway.domain import late_task_id
 from corral.local.servers.wait import until_async
 from tests.contract.kit import AGENT, CAT, PAIRS, House
 from tests.harness.gateway_process import SOURCE, GatewayProcess
@@ -38,7 +41,7 @@ def gateway(house: House) -> GatewayProcess:
 
 @pytest.fixture
 async def house() -> AsyncIterator[House]:
-    changes = {SOURCE: {"runner": dict(CAT)}}
+    changes = {SOURCE: {"runner": dict(CAT), "late_output": True}}
     async with House(PAIRS[1], only=(SOURCE,), changes=changes) as found:
         await found.start()
         yield found
@@ -145,6 +148,26 @@ async def test_killed_after_requeueing_a_lost_entry(house: House, gateway: Gatew
     assert starts(house) == 1
 
 
+async def test_killed_when_late_output_is_a_task(house: House, gateway: GatewayProcess) -> None:
+    async with gateway.client() as agents:
+        with running(gateway, points.LATE):
+            view = (await task_of(agents, message("hello"))).view
+            await until_async(lambda: is_in(agents, view, TaskState.COMPLETED), WAIT_S, "the reply")
+            [(turn_id,)] = house.ledger_rows("SELECT turn_id FROM turns")
+            socket = house.topology.runtime_dir / AGENT / "reply.sock"
+            post = {"op": "post", "turn_id": turn_id, "key": "k", "body": "bW9yZQ=="}
+            late_id = (await asyncio.to_thread(ask, socket, post))["turn_id"]
+            await gateway.died()
+        with running(gateway):
+
+            async def is_read() -> bool:
+                return not await house.outbox(SOURCE)
+
+            await until_async(is_read, WAIT_S, "the entry to be read again")
+            late = (await agents.get(AGENT, late_task_id(AGENT, late_id))).view
+            assert (late.context_id, late.state, late.text) == ("c-1", TaskState.COMPLETED, "more")
+
+
 async def is_in(agents: HttpAgents, view: TaskView, state: TaskState) -> bool:
     answer = await agents.get(AGENT, view.task_id)
     return isinstance(answer, Task) and answer.view.state is state
@@ -152,4 +175,4 @@ async def is_in(agents: HttpAgents, view: TaskView, state: TaskState) -> bool:
 
 def test_every_point_is_killed_at() -> None:
     registered = {name for name in crashpoints.registered() if name.startswith("gateway.")}
-    assert registered == {*POINTS, points.CANCELED, points.SWEPT, points.REQUEUED}
+    assert registered == {*POINTS, points.CANCELED, points.SWEPT, points.REQUEUED, points.LATE}

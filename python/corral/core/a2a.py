@@ -19,6 +19,7 @@ IDEMPOTENT_URI: Final = "urn:corral:a2a:idempotent-message:1"
 RETENTION_PARAMETER: Final = "retentionSeconds"
 TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
 TURN_TIMEOUT_PARAMETER: Final = "turnTimeoutSeconds"
+LATE_OUTPUT_URI: Final = "urn:corral:a2a:late-output:1"  # also a key in ListTasks and in its tasks
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metadata
 # In a failed task's status message, `{"outcome": …}`: its text is the server's, not the agent's.
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"

@@ -212,6 +212,18 @@ class AcpRunner(_Model):
     idle_timeout_s: int = Field(
         default=600, ge=1, le=86_400, description="An idle agent process is stopped after this."
     )
+    background_timeout_s: int = Field(
+        default=14_400,
+        ge=1,
+        le=604_800,
+        description="With `late_output`: background work is stopped this long after the last turn.",
+    )
+    background_max: int = Field(
+        default=2,
+        ge=0,
+        le=256,
+        description="With `late_output`: processes with background work, beyond `processes_max`.",
+    )
     mode: Text | None = Field(
         default=None, description="ACP session mode to select; null keeps the agent's default."
     )
@@ -350,6 +362,13 @@ class SourceConfig(_Model):
     )
     progress: bool = Field(
         default=False, description="Add an `acp` runner's progress to the outbox."
+    )
+    late_output: bool = Field(
+        default=False,
+        description="Add posts, and an `acp` agent's output between turns, to the outbox.",
+    )
+    late_per_hour_max: int = Field(
+        default=60, ge=1, le=100_000, description="Posts, and late messages, per channel and hour."
     )
 
     @property

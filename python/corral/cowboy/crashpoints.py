@@ -15,6 +15,9 @@ GO = register("cowboy.go.sent", "go is sent: the agent runs")
 RESULT = register("cowboy.result.received", "the result is received, but not committed")
 ANSWER = register("cowboy.answer.received", "a session's reply is received, but not committed")
 ANSWERED = register("cowboy.answer.committed", "the reply is committed; no response is sent")
+LATE_RECEIVED = register("cowboy.late.received", "late output is received, but not committed")
+POST_RECEIVED = register("cowboy.post.received", "a post is received, but not committed")
+LATE_COMMITTED = register("cowboy.late.committed", "late output is committed, but not confirmed")
 REPLYING = register(
     "cowboy.replying.committed", "replies or notices are committed, but not in Redis"
 )
@@ -32,4 +35,6 @@ CANCEL = register("cowboy.cancel.kill_sent", "kill is sent for a cancelled run")
 FORGET = register("cowboy.forget.sent", "forget is sent for a committed result")
 
 # In the order in which they are reached after a tick's commit.
-COMMITTED = (RECEIVED, ANSWERED, INTERRUPTED, DISPATCHED, STARTED, HELD, SETTLED, REPLYING)
+COMMITTED = (
+    RECEIVED, ANSWERED, LATE_COMMITTED, INTERRUPTED, DISPATCHED, STARTED, HELD, SETTLED, REPLYING,
+)  # fmt: skip

@@ -117,6 +117,7 @@ class Outcome(StrEnum):
     AGENT_ERROR = "agent_error"
     APPROVAL_EXPIRED = "approval_expired"
     ATTACHMENTS_INVALID = "attachments_invalid"
+    BACKGROUND_STOPPED = "background_stopped"
 
 
 REPLY_OUTCOMES = frozenset({Outcome.COMPLETED, Outcome.INPUT_REQUIRED, Outcome.FAILED})
@@ -148,6 +149,8 @@ NOTICES: Mapping[Outcome, str] = {
     Outcome.APPROVAL_EXPIRED: "This answer was not applied: the agent has stopped, or the request "
     "timed out or was already answered. Send a new message to continue.",
     Outcome.ATTACHMENTS_INVALID: "The attachments are malformed, or this agent accepts none.",
+    Outcome.BACKGROUND_STOPPED: "The agent's background work was stopped, so it will not report on "
+    "it. Ask it to check what was done.",
 }
 
 # ---------------------------------------------------------------- entries

@@ -32,6 +32,7 @@ from corral.cowboy.cli.common import (
 )
 from corral.cowboy.cli.doctor import doctor
 from corral.cowboy.cli.explain import explain, resubmit
+from corral.cowboy.cli.post import post
 from corral.cowboy.cli.reply import reply
 from corral.cowboy.cli.turns import list_requests, turns
 
@@ -101,11 +102,12 @@ def runner(agent: str, log_level: str) -> int:
     from corral.cowboy.runner.environment import for_runs
 
     settings = settings_of_host()
+    sources = settings.load_sources(agent)
     inherited = for_runs(os.environ) if settings.runs_inherit else {}
     return service.main(
         service.RunnerOptions(
             agent=agent,
-            plans=build_plans(settings.load_sources(agent), inherited),
+            plans=build_plans(sources, inherited, settings.reply_socket(agent).absolute()),
             socket=settings.runner_socket(agent),
             runs=settings.runs_path(agent),
             daemon_uid=settings.daemon_uid(),
@@ -292,7 +294,7 @@ def schema() -> None:
     click.echo(schema_text(), nl=False)
 
 
-for _command in (turns, doctor, explain, resubmit, reply):
+for _command in (turns, doctor, explain, resubmit, reply, post):
     cli.add_command(_command)
 add_query_commands(cli, list_requests, "explain")
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from corral.core.errors import CorralError
+from corral.cowboy import late
 from corral.cowboy.domain import TERMINAL, TRANSITIONS, Ack, Kind, Outcome, Slot, State
 
 # Precomputed: formatting an enum member costs more than the rest of the key.
@@ -77,6 +78,11 @@ class Turn:
         """The size of the reply that waits for the outbox."""
         fields = sum(map(len, self.reply_fields.values())) if self.reply_fields else 0
         return fields + len(self.body or b"")
+
+    @property
+    def late(self) -> bool:
+        """Whether it is late output, which has no inbox entry."""
+        return self.incarnation == late.EPOCH
 
     @property
     def terminal(self) -> bool:

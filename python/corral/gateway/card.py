@@ -36,6 +36,8 @@ def build_card(
     extensions = [
         _build_extension(a2a.IDEMPOTENT_URI, about, {a2a.RETENTION_PARAMETER: retention_s})
     ]
+    about = "ListTasks can wait for tasks that the agent has started in the client's contexts."
+    extensions.append(_build_extension(a2a.LATE_OUTPUT_URI, about, {}))
     if (limit := profile.turn_timeout_s) is not None:
         about = "The longest time that the agent may work on one message."
         extensions.append(

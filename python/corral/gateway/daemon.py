@@ -143,6 +143,7 @@ class Daemon:
                     wal_bytes=self._gateway.wal_bytes(),
                     now_ms=self._gateway.clock.wall_ms(),
                 )
+                self._figures.update_late(self._gateway.late_results)
                 if folder is not None:
                     path = folder / METRICS_FILE
                     await asyncio.to_thread(self._figures.metrics.write_textfile, path)

@@ -156,6 +156,28 @@ class Answer:
     expires_at_ms: int | None = None  # of the approval request
     notice: str = ""  # the outcome, if a failure is cowboy's notice
     cost_micros: int = 0
+    late: bool = False  # then `entry_key` is its turn id, and `task_id` the task that it follows
+    user: str = ""  # whom late output is for
+
+
+@dataclass(frozen=True, slots=True)
+class LateTask:
+    """A listed task, without its content. `after_reply`: the followed task had ended before it."""
+
+    sequence: int
+    task_id: str
+    context_id: str
+    state: State
+    changed_at_ms: int
+    follows_task: str
+    follows_message: str
+    after_reply: bool
+    user: str
+
+
+def late_task_id(agent: str, turn_id: str) -> str:
+    """Derive the id of the task that late output starts."""
+    return hex_id("corral.gateway.late-task/1", agent, turn_id)
 
 
 def task_id(client: str, message_id: str) -> str:

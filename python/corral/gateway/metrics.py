@@ -5,13 +5,13 @@ task, a user or a message.
 """
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from corral.core.metrics import Metrics
 from corral.core.sqlite import SqliteReader
-from corral.gateway import expiry
+from corral.gateway import expiry, late
 from corral.gateway.domain import Limits, State
 from corral.gateway.wire import Method
 
@@ -26,6 +26,10 @@ GAUGES: Final = {
     "deliveries": (("agent",), "Messages and cancellations not yet published."),
     "oldest_delivery_seconds": (("agent",), "Age of the oldest unpublished delivery."),
     "leg_works": (("agent", "leg"), "1 while the publisher (`publish`) or reader (`read`) works."),
+    "late_outputs": (
+        ("agent", "result"),
+        "Late outbox entries since the start: `created`, `repeated` or `skipped`.",
+    ),
     "wal_bytes": ((), "Size of the SQLite write-ahead log."),
     "written_timestamp_seconds": ((), "Unix time at which this file was written."),
 }
@@ -109,6 +113,12 @@ class GatewayMetrics:
         self._counters["overdue"].inc(len(done.ended))
         self._counters["cleared"].inc(done.cleared)
         self._counters["forgotten"].inc(done.forgotten)
+
+    def update_late(self, results: Mapping[tuple[str, late.Result], int]) -> None:
+        for agent in self._agents:
+            for result in late.Result:
+                count = results.get((agent, result), 0)
+                self._gauges["late_outputs"].labels(agent, result.value).set(count)
 
     def update(
         self, now: TaskCounts, carriers: Sequence[RelayStatus], *, wal_bytes: int, now_ms: int

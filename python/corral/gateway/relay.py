@@ -309,6 +309,8 @@ def parse_outbox_entry(
         text=text(b"content"),
         cost_micros=number(b"corral_cost_micros") or 0,
     )
+    if text(b"slot") == "late" or fields.get(b"in_reply_to") == b"":
+        answer = replace(answer, late=True, user=text(b"sender"))
     if state is State.WORKING:
         answer = replace(answer, approval=text(b"corral_withdrawn"))
         return replace(answer, text=text(b"corral_activity"), partial=answer.text)

@@ -85,7 +85,11 @@ class Server:
         app.router.add_get("/healthz", _healthy)
         app.router.add_get("/readyz", self._readiness)
         app.router.add_post("/probe", self._probe)
+        app.on_shutdown.append(self._end_waits)
         return app
+
+    async def _end_waits(self, _app: web.Application) -> None:
+        self._gateway.end_late_waits()
 
     async def _probe(self, request: web.Request) -> web.StreamResponse:
         """Test the database for `doctor`. It writes to disk, so it needs a client's token."""
@@ -223,6 +227,9 @@ class Server:
         )
 
     async def _list(self, caller: Caller, listing: wire.Listing) -> dict[str, Any]:
+        if (after := listing.late_after) is not None:
+            tasks = await self._gateway.list_late(caller, after, listing.count, listing.wait_s)
+            return wire.build_late_page(tasks, listing)
         filters = TaskFilter(
             count=listing.count,
             before=int(listing.token or 0),

@@ -3,23 +3,27 @@
 import asyncio
 import contextlib
 import sqlite3
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncGenerator, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import Self, TypeVar
 
+from corral.core import logs
 from corral.core.clock import Clock, SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import StorageError
 from corral.core.sqlite import SqliteReader
-from corral.gateway import crashpoints, domain, expiry, store
+from corral.gateway import crashpoints, domain, expiry, late, store
 from corral.gateway.domain import Answer, Delivery, Limits, Send, State, Task
 from corral.gateway.metrics import TaskCounts, count_tasks
 from corral.gateway.store import Caller, Page, TaskFilter
 
 T = TypeVar("T")
+_LATE = ""  # in place of a task id: the followers of all late output
+
+_log = logs.get(__name__)
 
 
 def _set_event() -> asyncio.Event:
@@ -40,6 +44,7 @@ class Gateway:
     ) -> None:
         self.limits = limits or Limits()
         self.clock = clock or SystemClock()
+        self.late_results: Counter[tuple[str, late.Result]] = Counter()  # by agent
         self._writer = store.open_writer(path)
         self._reader = SqliteReader(path)
         self._watchers: defaultdict[str, set[asyncio.Event]] = defaultdict(set)
@@ -92,6 +97,24 @@ class Gateway:
 
     async def page(self, caller: Caller, wanted: TaskFilter) -> Page:
         return await store.list_tasks(self._reader, caller, wanted)
+
+    async def list_late(
+        self, caller: Caller, after: int, count: int, wait_s: float
+    ) -> list[domain.LateTask]:
+        """List late tasks past a sequence number. Without any, wait up to `wait_s` for one."""
+        changed = asyncio.Event()
+        self._watchers[_LATE].add(changed)
+        try:
+            if tasks := await late.list_tasks(self._reader, caller, after, count):
+                return tasks
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(changed.wait(), min(wait_s, self.limits.wait_max_s))
+            return await late.list_tasks(self._reader, caller, after, count)
+        finally:
+            self._watchers[_LATE].discard(changed)
+
+    def end_late_waits(self) -> None:
+        self._notify_change(_LATE)
 
     async def wait_until_resting(self, caller: Caller, task_id: str) -> Task:
         """Wait until the task finishes or asks a question, for at most `wait_max_s`."""
@@ -181,11 +204,24 @@ class Gateway:
         clean = replace(
             answer, text=domain.storable(answer.text), partial=domain.storable(answer.partial)
         )
+        if answer.late:
+            return await self._apply_late(clean, now_ms)
         return await self._commit(
             lambda conn: store.apply_answer(conn, clean, now_ms),
             crashpoints.SETTLED,
             answer.task_id,
         )
+
+    async def _apply_late(self, answer: Answer, now_ms: int) -> bool:
+        task_id = domain.late_task_id(answer.agent, answer.entry_key)
+        result = await self._commit(
+            lambda conn: late.apply_answer(conn, answer, now_ms), crashpoints.LATE, task_id
+        )
+        self.late_results[answer.agent, result] += 1
+        if result is late.Result.SKIPPED:
+            _log.warning("late output follows no stored task; skipped", turn_id=answer.entry_key)
+        self.end_late_waits()
+        return result is late.Result.CREATED
 
     # ---- expiry and metrics --------------------------------------------------------------
 

@@ -32,7 +32,7 @@ _SQL: Final = load_sql("corral.gateway", "sql/tasks.sql")
 MIGRATIONS: Final = migrations("corral.gateway")
 SCHEMA: Final = Schema(APPLICATION_ID, tuple(MIGRATIONS))
 _BATCH_BYTES: Final = 1024 * 1024  # a batch of deliveries ends once it has this size
-_NO_FINGERPRINT: Final = bytes(32)  # for the agent's messages
+_NO_FINGERPRINT: Final = bytes(32)  # for the agent's messages, and a late task's hidden one
 HISTORY_ATTACHMENTS_MAX_BYTES: Final = 64 * 1024  # larger ones are left out of a task's history
 SMALL_MESSAGE_MAX_BYTES: Final = 32 * 1024  # these do not count against `inbox_max_bytes`
 # cowboy deduplicates for at least 24 hours. An older message could start the agent again.
@@ -134,6 +134,22 @@ def _create_task(
     values["channel"] = named if unscoped else domain.channel(caller.client, named)
     conn.execute(_SQL["insert_task"], values)
     return task_row(conn, task_id)
+
+
+def create_late_task(
+    conn: sqlite3.Connection, task_id: str, followed: sqlite3.Row, answer: Answer, now_ms: int
+) -> sqlite3.Row:
+    """Create a task beside `followed`. No limit applies: refusing it would block the outbox."""
+    values = {name: followed[name] for name in ("agent", "client", "context_id", "channel")}
+    conn.execute(_SQL["insert_task"], values | {"task_id": task_id, "now_ms": now_ms})
+    row = task_row(conn, task_id)
+    hidden = {
+        "task": row["id"], "client": "", "role": "user", "message_id": answer.entry_key,
+        "fingerprint": _NO_FINGERPRINT, "text": "", "user": answer.user, "traceparent": "",
+        "approval": "", "now_ms": now_ms,
+    }  # fmt: skip
+    _insert_message(conn, hidden, b"")
+    return row
 
 
 def _answer_question(
@@ -238,7 +254,7 @@ def _sortable(entry_id: str) -> str:
 def _load_delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
     owner = task_row(conn, row["task_id"])
     task = _task_from_rows(owner, _fetch_all(conn, "messages", _history_query(owner)))
-    newest = domain.entry_key(task.client, _newest_message(conn, owner)["message_id"])
+    newest = entry_key_of(_newest_message(conn, owner))
     own = row["message_id"]
     attached = _fetch_one(
         conn, "attachments", {"task": owner["id"], "role": "user", "message_id": own}
@@ -266,6 +282,12 @@ def unrecorded_keys(conn: sqlite3.Connection, agent: str) -> frozenset[str]:
         else domain.cancel_key(row["task_id"])
         for row in rows
     )
+
+
+def entry_key_of(message: Mapping[str, Any] | sqlite3.Row) -> str:
+    """Return cowboy's name for a user's message. A late task's hidden one has no client."""
+    client, message_id = message["client"], str(message["message_id"])
+    return domain.entry_key(client, message_id) if client else message_id
 
 
 def _newest_message(conn: sqlite3.Connection, row: sqlite3.Row) -> sqlite3.Row:
@@ -304,7 +326,7 @@ def apply_answer(conn: sqlite3.Connection, answer: Answer, now_ms: int) -> bool:
         row["client"], _newest_message(conn, row)["message_id"]
     ):
         return False
-    return _apply(conn, row, answer, now_ms)
+    return apply_to_task(conn, row, answer, now_ms)
 
 
 async def probe(writer: SqliteWriter, reader: SqliteReader) -> None:
@@ -322,10 +344,11 @@ async def probe(writer: SqliteWriter, reader: SqliteReader) -> None:
 def settle(conn: sqlite3.Connection, task_id: str, state: State, text: str, now_ms: int) -> bool:
     """Apply the agent's result. Return False if it came too late and was only recorded."""
     row = task_row(conn, task_id)
-    return _apply(conn, row, Answer(row["agent"], "", "", task_id, state, text), now_ms)
+    return apply_to_task(conn, row, Answer(row["agent"], "", "", task_id, state, text), now_ms)
 
 
-def _apply(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:
+def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, now_ms: int) -> bool:
+    """Apply a reply, a notice or progress. Return whether it changed the task."""
     progress = answer.state is State.WORKING
     if progress and answer.approval:
         return _close_withdrawn_question(conn, row, answer.approval, now_ms)

@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from corral.core.errors import UsageError
 from corral.core.sqlite import SqliteReader
-from corral.gateway import domain
 from corral.gateway.domain import ENDED, State
 from corral.gateway.expiry import SQL
+from corral.gateway.store import entry_key_of
 
 FOUND_MAX: Final = 50
 
@@ -45,7 +45,8 @@ async def _task_details(reader: SqliteReader, row: sqlite3.Row, now_ms: int) -> 
     messages = [dict(message) for message in await reader.fetch(SQL["shown_messages"], key)]
     for message in messages:
         if message["role"] == "user":
-            message["entry_key"] = domain.entry_key(row["client"], message["message_id"])
+            message["entry_key"] = entry_key_of(message)
+        del message["client"]
     return {
         **_task_summary(row, now_ms),
         "messages": messages,
@@ -81,7 +82,9 @@ def explain_task(row: Row) -> list[str]:
         f"It is in the context {row['context_id']}, and {row['age_s']:.0f} s old.",
     ]
     lines += [
-        f"Its message {message['message_id']} is the entry {message['entry_key']}."
+        f"No message started it: it is the agent's late output {message['entry_key']}."
+        if message["entry_key"] == message["message_id"]
+        else f"Its message {message['message_id']} is the entry {message['entry_key']}."
         for message in row["messages"]
         if "entry_key" in message
     ]

@@ -13,7 +13,7 @@ from corral.core import a2a
 from corral.core.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
 from corral.core.text import has_control, is_storable
 from corral.gateway import attachments, domain
-from corral.gateway.domain import Limits, Message, Send, State, Task
+from corral.gateway.domain import LateTask, Limits, Message, Send, State, Task
 from corral.gateway.errors import (
     ExtendedCardError,
     GatewayError,
@@ -32,6 +32,7 @@ REPLY_ARTIFACT: Final = "reply"
 
 _VERSION: Final = re.compile(r"(1\.0|0\.3)(\.[0-9]+)?|1")
 _PROTO_INTEGER: Final = re.compile(r"([0-9]{1,10})(\.0)?")  # ProtoJSON allows "2" and 2.0
+_CURSOR: Final = re.compile("[0-9]{1,18}")
 _PAGE_TOKEN: Final = re.compile("(1[0-9]{27})?")
 # In the order of the protobuf enum, whose numbers ProtoJSON accepts too.
 _STATE_NAMES: Final = (
@@ -90,6 +91,8 @@ class Listing:
     history: int
     artifacts: bool = False
     impossible: bool = False  # the filter names a state that gateway tasks never have
+    late_after: int | None = None  # list only late tasks past this cursor, without other filters
+    wait_s: int = 0  # for such a task
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +233,14 @@ def _parse_listing(params: dict[str, Any], limits: Limits) -> Listing:
     status = params.get("status") or 0
     # The JavaScript SDK sends this word when its caller sets no filter.
     state = _parse_state_name(0 if status == "UNRECOGNIZED" else status)
+    late = params.get(a2a.LATE_OUTPUT_URI)
+    if late is not None and not (
+        isinstance(late, dict) and _CURSOR.fullmatch(str(late.get("after")))
+    ):
+        raise InvalidParamsError(f"{a2a.LATE_OUTPUT_URI} needs `after`: 0, or a task's cursor")
     return Listing(
+        late_after=int(late["after"]) if late else None,
+        wait_s=_read_count(late or {}, "waitSeconds", 0),
         count=min(_read_count(params, "pageSize", 50) or 50, limits.page_max),
         token=token,
         context_id=_read_id(params, "contextId", limits) if params.get("contextId") else None,
@@ -320,6 +330,33 @@ def build_task(task: Task, *, old: bool, history: int, artifacts: bool = True) -
             _build_message(task, message, old=old) for message in task.messages[-history:]
         ]
     return result | ({"kind": "task"} if old else {})
+
+
+def build_late_page(tasks: list[LateTask], listing: Listing) -> dict[str, Any]:
+    """Build a ListTasks result without content. The client continues from the last cursor."""
+    listed = [
+        {
+            "id": task.task_id,
+            "contextId": task.context_id,
+            "status": {
+                "state": f"TASK_STATE_{task.state.name}",
+                "timestamp": _format_timestamp(task.changed_at_ms),
+            },
+            "metadata": {
+                a2a.LATE_OUTPUT_URI: {
+                    "cursor": str(task.sequence), "user": task.user, "afterReply": task.after_reply,
+                    "followsTaskId": task.follows_task, "followsMessageId": task.follows_message,
+                }
+            },
+        }
+        for task in tasks
+    ]  # fmt: skip
+    return {
+        "tasks": listed,
+        "nextPageToken": "",
+        "pageSize": listing.count,
+        "totalSize": len(tasks),
+    }
 
 
 def build_events(

@@ -214,6 +214,13 @@ async def test_choices_and_usage_survive_a_restart_and_clear_starts_afresh(house
     assert (await chat.say("history")).content == b"config | crash"
 
 
+async def test_each_reply_or_notice_carries_its_own_cost(house):
+    chat = Chat(house)
+    texts = "one", "two", "!usage", "crash", "after the restart", "crash", "again"
+    costs = [(await chat.say(text)).fields.get(b"corral_cost_micros") for text in texts]
+    assert costs == [None if text == "!usage" else b"250000" for text in texts]
+
+
 @pytest.mark.quick
 async def test_a_withdrawn_question_is_reported_and_its_reply_collected(chat, state):
     question = await chat.say("withdraw later")

@@ -98,6 +98,17 @@ ACP = (
     "runner.acp.chosen",
 )
 
+# The points of late output and posts; see tests/crash/test_late_kills.py.
+LATE = (
+    "runner.late.reserved",
+    "runner.late.stored",
+    "runner.late.sent",
+    "runner.late.forgotten",
+    "cowboy.late.received",
+    "cowboy.late.committed",
+    "cowboy.post.received",
+)
+
 
 def owner(point: str) -> str:
     """The process that passes a point."""

@@ -66,16 +66,16 @@ def reply(
         raise UsageError(f"{turn_id!r} is not a turn id", hint="AGENT.SOURCE.N.ENTRY-ID") from None
     secrets = Secrets(os.environ)  # only this process has the session's environment
     secrets.reload()
-    body = base64.b64encode(secrets.redact(_read_body(text, file))).decode()
+    body = base64.b64encode(secrets.redact(read_body(text, file))).decode()
     settings = settings_of_host()
     socket = unit_settings(settings, agent).reply_socket(agent)
     request = {"op": "reply", "turn_id": turn_id, "outcome": state, "body": body}
-    answer = _request_with_retry(socket, request, time.monotonic() + wait_s)
+    answer = request_with_retry(socket, request, time.monotonic() + wait_s)
     again = " already" if answer.get("repeated") else ""
     output.show(answer, f"taken{again}: {turn_id}")
 
 
-def _read_body(text: tuple[str, ...], file: Path | None) -> bytes:
+def read_body(text: tuple[str, ...], file: Path | None) -> bytes:
     if bool(text) == (file is not None):
         raise UsageError("give the reply as TEXT or with --file", hint='"--file -" reads it')
     if file is None:
@@ -90,7 +90,7 @@ def _read_body(text: tuple[str, ...], file: Path | None) -> bytes:
         raise UsageError(f"{file} cannot be read: {error.strerror}") from error
 
 
-def _request_with_retry(socket: Path, request: dict[str, Any], until_s: float) -> dict[str, Any]:
+def request_with_retry(socket: Path, request: dict[str, Any], until_s: float) -> dict[str, Any]:
     from corral.cowboy.control_socket import PeerDeniedError, RemoteError, ask
 
     while True:

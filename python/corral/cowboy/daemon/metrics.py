@@ -32,6 +32,8 @@ STATES: Final = tuple(state for state in State if state not in TERMINAL)
 KINDS: Final = {
     "entries": "entries that became turns",
     "starts": "starts of runs",
+    "late": "late messages and posts that became turns",
+    "late_skipped": "late messages dropped because `late_output` was turned off",
     "done": "turns that ended with a reply or a notice",
     "dead": "turns that were dead-lettered",
     "cancelled": "turns that were cancelled",

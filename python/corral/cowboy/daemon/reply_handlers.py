@@ -49,7 +49,7 @@ class ReplyHandlers:
                 f"turns of {engine.name} are answered by their own program",
                 hint='this command needs a source whose runner is "tamq"',
             )
-        outcome, body = _parse_reply(request, runner.reply_max_bytes)
+        outcome, body = parse_reply(request, runner.reply_max_bytes)
         mark = f"reply {hex_id('cowboy/reply/1', turn_id, outcome, body, length=MARK_HEX)}"
         machine = engine.machine
         stored = await engine.find_turn(turn_id)
@@ -68,7 +68,7 @@ class ReplyHandlers:
         return {"turn_id": turn_id, "repeated": False, "state": State.REPLYING}
 
 
-def _parse_reply(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]:
+def parse_reply(request: Mapping[str, Any], max_bytes: int) -> tuple[Outcome, bytes]:
     outcome = request.get("outcome", Outcome.COMPLETED)
     if outcome not in REPLY_OUTCOMES:
         raise UsageError(f"outcome is one of {', '.join(sorted(REPLY_OUTCOMES))}")

@@ -19,6 +19,7 @@ from corral.cowboy import crashpoints
 from corral.cowboy.control_socket import ControlServer
 from corral.cowboy.daemon.control_handlers import ControlHandlers
 from corral.cowboy.daemon.lookup_handlers import LookupHandlers
+from corral.cowboy.daemon.post_handlers import PostHandlers
 from corral.cowboy.daemon.reply_handlers import ReplyHandlers
 from corral.cowboy.daemon.runner_client import RunnerClient
 from corral.cowboy.domain import session_id, unpack_id
@@ -110,11 +111,12 @@ class Daemon:
             await self._run_until_stopped(operations, stop)
 
     def _make_reply_server(self, operations: ControlHandlers) -> ControlServer | None:
-        """Return the server for live sessions' replies, if any source needs it."""
-        if not any(engine.machine.wakes_session for engine in self.engines.values()):
+        """Return the server for posts and live sessions' replies, if any source needs it."""
+        engines = self.engines.values()
+        if not any(engine.machine.wakes_session or engine.config.late_output for engine in engines):
             return None
-        socket = self.settings.reply_socket(self.agent)
-        return ControlServer(socket, ReplyHandlers(self, operations).table(), also=self.runner_uid)
+        handlers = ReplyHandlers(self, operations).table() | PostHandlers(self, operations).table()
+        return ControlServer(self.settings.reply_socket(self.agent), handlers, also=self.runner_uid)
 
     async def _run_until_stopped(self, operations: ControlHandlers, stop: asyncio.Event) -> None:
         async with asyncio.TaskGroup() as group:
@@ -211,6 +213,7 @@ class Daemon:
             0 if started_ms is None else max(self.clock.wall_ms() - started_ms, 1),
             turn.attachments,
             turn.approval,
+            turn.thread,
         )
 
 

@@ -18,6 +18,7 @@ from corral.core.errors import CorralError, StorageError, UnavailableError, Usag
 from corral.cowboy import crashpoints
 from corral.cowboy.config import EchoRunner, SourceConfig
 from corral.cowboy.domain import ZERO_ID, State, next_id, parse_turn_id, previous_id
+from corral.cowboy.engine import late_turns
 from corral.cowboy.engine.intake import Intake
 from corral.cowboy.engine.machine import TurnMachine
 from corral.cowboy.engine.outgoing import Outgoing
@@ -25,6 +26,7 @@ from corral.cowboy.engine.store import Note, Position, SourceLedger
 from corral.cowboy.engine.tick import Command, Event, Shared, Tick
 from corral.cowboy.runner.protocol import (
     Finished,
+    Late,
     Prepared,
     Progress,
     Refused,
@@ -160,6 +162,9 @@ class Engine:
                 self.post(lambda: self._report_withdrawal(turn, approval))
             case Progress(turn, attempt, text, activity) if self.verified:
                 self.post(lambda: self.machine.on_progress(turn, attempt, text, activity))
+            case Late() if self.verified:  # the runner repeats it
+                crashpoint(crashpoints.LATE_RECEIVED)
+                self.post(lambda: late_turns.accept_from_runner(self.machine, self.ledger, event))
             case RunState(turn, attempt, phase, outcome):
                 self.post(lambda: self.machine.on_run_state(turn, attempt, phase, outcome))
 

@@ -387,7 +387,7 @@ class Intake:
             return (current_epoch, pack_id(cancels)) if kind == "entry" else None
         agent, source, epoch, entry = parse_turn_id(text)
         same_source = (agent, source) == (self.machine.agent, self.machine.source)
-        return (epoch, entry) if same_source and 0 < epoch <= self.stream_epoch else None
+        return (epoch, entry) if same_source and 0 <= epoch <= self.stream_epoch else None
 
     def describe_position(self) -> dict[str, str]:
         """Return the position for `status`, with ids in Redis' text format."""

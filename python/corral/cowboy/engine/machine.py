@@ -220,10 +220,11 @@ class TurnMachine:
             self.turns.orders.kill.append((turn_id, attempt))
             self.finish_cancellation(turn)
             return
-        self._record_result(turn, result)
+        self.record_result(turn, result)
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)
 
-    def _record_result(self, turn: Turn, result: RunResult) -> None:
+    def record_result(self, turn: Turn, result: RunResult) -> None:
+        """Queue the result as the turn's reply or notice."""
         outcome = Outcome.REPLY_BLANK if result.blank else Outcome(result.outcome)
         body = result.reply if outcome in REPLY_OUTCOMES else result.reply or None
         self.queue_reply(turn, State.DONE, outcome, body=body, detail=result.detail[:200] or None)

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from corral.core import logs
-from corral.cowboy import attachments
+from corral.cowboy import attachments, late
 from corral.cowboy.domain import (
     COST_FIELD,
     METADATA_FIELDS,
@@ -82,10 +82,10 @@ def outbox_fields(turn: Turn) -> list[bytes | str]:
             content = f"{content}\n\nIts text so far:\n\n".encode() + turn.body
     strings: list[bytes | str] = [
         "content", content,
-        "in_reply_to", turn.entry_text,
+        "in_reply_to", "" if turn.late else turn.entry_text,
         "turn_id", turn.id,
         "outcome", str(turn.outcome),
-        "slot", str(turn.slot),
+        "slot", late.SLOT if turn.late else str(turn.slot),
         *routing_fields(turn),
     ]  # fmt: skip
     if turn.reply_fields:
@@ -102,7 +102,7 @@ def progress_fields(
     return [
         "content", text,
         "corral_activity", activity,
-        "in_reply_to", turn.entry_text,
+        "in_reply_to", "" if turn.late else turn.entry_text,
         "turn_id", turn.id,
         "outcome", "progress",
         "slot", "progress",

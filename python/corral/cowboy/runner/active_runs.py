@@ -235,6 +235,7 @@ class RunTable:
     def _forget(self, turn: str, attempt: int) -> None:
         entry = self._find(turn, attempt)
         if entry is None:
+            self._starter.forget_late_output(turn)
             if self._never_went.get(turn) == attempt:
                 del self._never_went[turn]
         elif entry.finished:

@@ -1,22 +1,29 @@
 """Convert `sources.json` into the runner's plans."""
 
 from collections.abc import Mapping
+from pathlib import Path
 
 from corral.core.errors import ConfigError
 from corral.cowboy.config import AcpRunner, EchoRunner, SourceConfig, SourcesFile, TamqRunner
+from corral.cowboy.late import POST_SOCKET_VARIABLE
 from corral.cowboy.runner.plan import AcpPlan, EchoPlan, ExecPlan, OutputRules, Plan, TamqPlan
 from corral.cowboy.runner.protocol import REPLY_MAX_BYTES_LIMIT
 
 
 def build_plans(
-    sources: SourcesFile, inherited: Mapping[str, str] | None = None
-) -> dict[str, Plan]:
+    sources: SourcesFile, inherited: Mapping[str, str] | None = None,
+    post_socket: Path | None = None,
+) -> dict[str, Plan]:  # fmt: skip
     """Return each source's plan by name. ``inherited`` is added to the runs' environment.
 
     Raises `ConfigError` naming the key.
     """
-    given = inherited or {}
-    return {name: _build_plan(name, source, given) for name, source in sources.sources.items()}
+    given = dict(inherited or {})
+    posting = given | ({POST_SOCKET_VARIABLE: str(post_socket)} if post_socket else {})
+    return {
+        name: _build_plan(name, source, posting if source.late_output else given)
+        for name, source in sources.sources.items()
+    }
 
 
 def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -> Plan:
@@ -37,6 +44,8 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
             environment={**inherited, **runner.environment},
             output=OutputRules(False, runner.reply_max_bytes, source.attachments_max_bytes),
             progress=source.progress,
+            late_output=source.late_output,
+            late_per_hour_max=source.late_per_hour_max,
         )
     return ExecPlan(
         command=runner.command,

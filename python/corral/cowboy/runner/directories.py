@@ -123,6 +123,12 @@ def write_attachments(directory: Path, attachments: Iterable[Attachment]) -> lis
     return paths
 
 
+def write_durably(path: Path, data: bytes) -> None:
+    """Create or replace a file atomically, and flush it to disk. Raises `OSError`."""
+    _make_private(path.parent)
+    _replace(path, data, flush=True)
+
+
 def remove_tree(directory: Path) -> None:
     try:
         directory.rmdir()

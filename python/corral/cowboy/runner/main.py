@@ -97,6 +97,7 @@ class _Runner:
         loop.add_signal_handler(signal.SIGCHLD, self._reap_soon, runs)
         gc.freeze()  # so that a forked child copies fewer pages
         await server.start(runs.handle)
+        starter.send_late_output(server.send)
         self._notifier.ready(f"serves {self._options.agent}")
         _log.info("runner_ready", agent=self._options.agent, runner=server.welcome.runner)
         self._ping_watchdog(loop)

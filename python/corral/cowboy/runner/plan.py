@@ -86,6 +86,10 @@ class AcpPlan:
     modes: tuple[str, ...] = ()
     linked_files: str = "send"
     mcp_servers: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    late_output: bool = False
+    late_per_hour_max: int = 60
+    background_timeout_s: float = 14_400
+    background_max: int = 2
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan

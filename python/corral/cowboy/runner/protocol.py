@@ -35,6 +35,7 @@ QUERY_MAX_TURNS = 1_000
 AGENT_BUSY, CHANNEL_BUSY = "agent_busy", "channel_busy"
 
 _TURN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._~-]*\Z")
+_LATE_TURN = re.compile(r"([a-z0-9-]{1,31}\.){2}0\.[0-9]{1,18}-[0-9]{1,18}\Z")
 
 
 class RunPhase(StrEnum):
@@ -61,6 +62,7 @@ class RunOutcome(StrEnum):
     LIMIT_EXCEEDED = "limit_exceeded"
     AGENT_ERROR = "agent_error"
     APPROVAL_EXPIRED = "approval_expired"
+    BACKGROUND_STOPPED = "background_stopped"
 
 
 REPLY_OUTCOMES = frozenset({RunOutcome.COMPLETED, RunOutcome.INPUT_REQUIRED, RunOutcome.FAILED})
@@ -135,6 +137,7 @@ class PrepareRequest:
     waited_ms: int = 0
     attachments: bytes | None = None
     approval: bytes | None = None
+    thread: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,7 +234,23 @@ class Progress:
     withdrawn: bytes = b""
 
 
-RunnerEvent = Prepared | Refused | RunState | Finished | Progress
+@dataclass(frozen=True, slots=True)
+class Late:
+    """Output between turns, repeated until the daemon sends ``forget`` for ``turn``, attempt 1.
+
+    The runner chooses ``turn``. The other fields describe the run that the output follows.
+    """
+
+    turn: str
+    result: RunResult
+    after: str
+    after_attempt: int
+    sender: bytes | None
+    channel: bytes | None
+    thread: bytes | None
+
+
+RunnerEvent = Prepared | Refused | RunState | Finished | Progress | Late
 Event = RunnerEvent | Welcome | Rejected
 
 # --- frames -----------------------------------------------------------------------------------
@@ -287,6 +306,8 @@ def decode_event(line: bytes) -> Event:
         case "progress":
             report = frame.octets("text"), frame.octets("activity")
             return Progress(*_decode_run(frame), *report, frame.octets_or_none("withdrawn") or b"")
+        case "late":
+            return _decode_late(frame)
     raise frames.FrameError("ev: not an event of this protocol")
 
 
@@ -306,6 +327,7 @@ _EVENTS: Mapping[type[Event], str] = {
     RunState: "state",
     Finished: "finished",
     Progress: "progress",
+    Late: "late",
 }
 _OMITTED_IF_EMPTY = frozenset(
     {
@@ -317,6 +339,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "stderr_tail",
         "result",
         "withdrawn",
+        "thread",
     }
 )
 
@@ -351,7 +374,17 @@ def _decode_prepare(frame: Fields) -> PrepareRequest:
         waited_ms=frame.number("waited_ms"),
         attachments=frame.octets_or_none("attachments"),
         approval=frame.octets_or_none("approval"),
+        thread=frame.octets_or_none("thread"),
     )
+
+
+def _decode_late(frame: Fields) -> Late:
+    turn = frame.text("turn")
+    if not _LATE_TURN.match(turn):
+        raise frames.FrameError("turn: expected a turn id of stream epoch 0")
+    after = frame.text("after"), frame.number("after_attempt")
+    route = map(frame.octets_or_none, ("sender", "channel", "thread"))
+    return Late(turn, _decode_result(frame.inner("result")), *after, *route)
 
 
 def _decode_result(frame: Fields) -> RunResult:

@@ -22,7 +22,7 @@ from corral.cowboy.runner.plan import (
     agent_environment,
     run_environment,
 )
-from corral.cowboy.runner.protocol import PrepareRequest, Progress
+from corral.cowboy.runner.protocol import PrepareRequest, Progress, RunnerEvent
 from corral.cowboy.runner.run import EchoRun, ExecRun
 from corral.cowboy.runner.supervision.cgroup import CgroupRoot
 from corral.cowboy.runner.supervision.launcher import Launcher
@@ -75,7 +75,7 @@ class Starter:
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
         self._pools = {
-            source: Pool(agent, plan, channels, self._launcher)
+            source: Pool(agent, plan, channels, self._launcher, source)
             for source, plan in plans.items()
             if isinstance(plan, AcpPlan) and channels is not None
         }
@@ -96,6 +96,15 @@ class Starter:
         """Deny the permission request that was this turn's reply, if it is still open."""
         if pool := self._pools.get(source_of(turn)):
             pool.withdraw(turn)
+
+    def send_late_output(self, send: Callable[[RunnerEvent], None]) -> None:
+        """Start sending the ACP agents' output between turns."""
+        for pool in self._pools.values():
+            pool.spool.start(send)
+
+    def forget_late_output(self, turn: str) -> None:
+        if pool := self._pools.get(source_of(turn)):
+            pool.spool.forget(turn)
 
     async def close(self) -> None:
         """Stop the warm ACP agents."""

@@ -12,6 +12,13 @@ WHERE s.name = ? AND t.identity >= ? AND t.identity <= ? ORDER BY t.id DESC LIMI
 SELECT t.* FROM turns t JOIN sources s ON s.id = t.source_id
 WHERE s.name = ? AND t.outbox_id = ? ORDER BY t.id DESC LIMIT ?;
 
+-- The unary plus makes SQLite walk back from the newest row instead of sorting the source's turns.
+-- name: newest_route
+SELECT sender, channel, thread FROM turns
+WHERE +source_id = (SELECT id FROM sources WHERE name = ?) AND coalesce(channel, x'') = ?
+  AND kind = 'message'
+ORDER BY id DESC LIMIT 1;
+
 -- name: notes_of_entry
 SELECT n.at_ms, n.kind, n.detail FROM notes n JOIN sources s ON s.id = n.source_id
 WHERE s.name = ? AND n.entry = ? ORDER BY n.id DESC LIMIT ?;

@@ -66,8 +66,10 @@ UPDATE turns SET
   effect_attempts = ?, outbox_id = ?, dead_id = ?, terminal_at_ms = ?, body = NULL, content = NULL
 WHERE id = ? AND state = 'replying' AND generation = ?;
 
+-- Late output, of epoch 0, comes after the replies that it may follow.
 -- name: open_turns
-SELECT * FROM turns WHERE source_id = ? AND closed = 0 AND parked = 0 ORDER BY incarnation, entry;
+SELECT * FROM turns WHERE source_id = ? AND closed = 0 AND parked = 0
+ORDER BY incarnation = 0, incarnation, entry;
 
 -- name: parked_counts
 SELECT coalesce(channel, x''), count(*) FROM turns

@@ -16,13 +16,13 @@ END AS full;
 -- name: task
 SELECT * FROM tasks WHERE task_id = :task_id;
 
--- `attachments` is NULL where they exceed :inline_max_bytes.
+-- A late task's hidden message has no client. `attachments` is NULL where they exceed :inline_max_bytes.
 -- name: messages
 SELECT m.message_id, m.role, m.text, m.at_ms,
        CASE WHEN a.message IS NULL THEN x''
             WHEN length(a.items) <= :inline_max_bytes THEN a.items END AS attachments
 FROM messages m LEFT JOIN attachments a ON a.message = m.id
-WHERE m.task = :task ORDER BY m.id;
+WHERE m.task = :task AND m.client <> '' ORDER BY m.id;
 
 -- name: attachments
 SELECT a.items FROM messages m JOIN attachments a ON a.message = m.id
@@ -108,7 +108,7 @@ FROM deliveries d JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.id = d
 WHERE t.agent = :agent AND d.taken = 1;
 
 -- name: newest_message
-SELECT message_id, user FROM messages
+SELECT client, message_id, user FROM messages
 WHERE task = :task AND role = 'user' ORDER BY id DESC LIMIT 1;
 
 -- name: insert_answer

@@ -72,7 +72,7 @@ FROM tasks t LEFT JOIN messages m ON m.task = t.id
 WHERE t.task_id = :any_id OR m.message_id = :any_id OR t.context_id = :any_id LIMIT :count;
 
 -- name: shown_messages
-SELECT role, message_id, at_ms FROM messages WHERE task = :task ORDER BY id;
+SELECT role, client, message_id, at_ms FROM messages WHERE task = :task ORDER BY id;
 
 -- name: shown_deliveries
 SELECT kind, taken FROM deliveries WHERE task = :task ORDER BY id;

@@ -20,6 +20,9 @@ The first word of a prompt selects the behaviour:
     leak NAME     write a variable's value into text, a title and a question, in pieces
     escalate      switch to the mode `yolo`
     config        reply with the model, the mode and the MCP servers
+    later FILE …  leave a command running until STATE_DIR/FILE exists, then do … without a prompt
+    marked …      do …, and mark the end as Claude's adapter does after work of its own
+    overlap TEXT  finish such work with a report, then echo TEXT
     crash         exit with status 3
 
 Any other prompt is echoed, with the name and size of each attachment.
@@ -30,6 +33,7 @@ import json
 import os
 import sys
 import uuid
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, cast
 from urllib.parse import unquote
@@ -65,6 +69,7 @@ class ScriptedAgent:
         self._config = {"model": "small", "mode": "default"}
         self._servers: list[Any] = []
         self._cost = 0.0
+        self._background: set[asyncio.Task[None]] = set()
 
     def on_connect(self, client: acp.Client) -> None:
         self._client = client
@@ -122,6 +127,10 @@ class ScriptedAgent:
         await self._update(
             "usage_update", used=500, size=2000, cost={"amount": self._cost, "currency": "USD"}
         )
+        await self._behave(text, prompt)
+        return schema.PromptResponse(stop_reason="cancelled" if self._cancelled else "end_turn")
+
+    async def _behave(self, text: str, prompt: Sequence[Any] = ()) -> None:
         match text.split():
             case ["run", *names]:
                 for name in names:
@@ -148,7 +157,27 @@ class ScriptedAgent:
             case _:
                 links = [block for block in prompt if block.type == "resource_link"]
                 await self._say(f"echo: {text}" + "".join(map(_describe, links)))
-        return schema.PromptResponse(stop_reason="cancelled" if self._cancelled else "end_turn")
+
+    async def _do_later(self, name: str, *words: str) -> None:
+        script = 'until [ -e "$0" ]; do sleep 0.05; done'
+        command = await asyncio.create_subprocess_exec("sh", "-c", script, self._state / name)
+        self._append("commands", str(command.pid))
+
+        async def report() -> None:
+            await command.wait()
+            await self._behave(" ".join(words))
+
+        self._background.add(asyncio.create_task(report()))
+        await self._say("I will report.")
+
+    async def _do_marked(self, *words: str) -> None:
+        await self._behave(" ".join(words))
+        origin = {"_claude/origin": {"kind": "task-notification"}}
+        await self._update("usage_update", used=500, size=2000, _meta=origin)
+
+    async def _do_overlap(self, *words: str) -> None:
+        await self._do_marked("report")
+        await self._behave(" ".join(words))
 
     async def _run_tool(self, name: str) -> None:
         call = uuid.uuid4().hex

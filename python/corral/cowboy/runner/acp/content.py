@@ -103,6 +103,17 @@ class Transcript:
         """Whether the reply shows only the end of the text."""
         return len(self.text) > self._rules.reply_max_bytes or self._dropped_bytes > 0
 
+    @property
+    def may_end_in_secret(self) -> bool:
+        return self._secrets.safe_length(self.text) < len(self.text)
+
+    def reload_secrets(self) -> None:
+        self._secrets.reload()
+
+    def adopt_tool_calls(self, earlier: "Transcript") -> None:
+        """Take over the open tool calls, because a permission request may only name one."""
+        self._tool_calls = earlier._tool_calls | self._tool_calls
+
     def progress(self) -> tuple[bytes, bytes]:
         """Return the end of the text and plan so far, and the title of the newest running tool."""
         newest = next(reversed(self._tool_calls.values()), {})

@@ -8,14 +8,23 @@ import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.redaction import Secrets
-from corral.cowboy.runner.acp import approvals, crashpoints, errors, mcp, session, workspace
+from corral.cowboy.runner.acp import (
+    approvals,
+    crashpoints,
+    errors,
+    late_output,
+    mcp,
+    session,
+    workspace,
+)
 from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.approvals import as_object
+from corral.cowboy.runner.acp.background import Background
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
@@ -27,8 +36,9 @@ from corral.cowboy.runner.directories import Channel, remove_tree
 from corral.cowboy.runner.outcome import End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
 from corral.cowboy.runner.protocol import PrepareRequest, RunOutcome
+from corral.cowboy.runner.spool import Spool
 from corral.cowboy.runner.supervision.launcher import Launcher
-from corral.cowboy.runner.supervision.store import RecordPhase
+from corral.cowboy.runner.supervision.store import RecordPhase, RunRecord
 from corral.cowboy.runner.tasks import report_errors
 
 # The SDK is slow to import and slows every fork, so only runners that need it load it.
@@ -77,17 +87,21 @@ class Question:
     expires_at_s: float  # monotonic
     expires_at_ms: int
     explanation: str = ""
+    late: bool = False  # no prompt waits for the answer
+    reporter: asyncio.Task[None] | None = None
 
 
 class Conversation:
     """A prompt outlives the turn that sent it while a question is open.
 
-    `changed` is set whenever the prompt may need its turn's attention.
+    `changed` is set whenever the prompt may need its turn's attention. `on_exit` is called when
+    the agent exits, and `on_activity` when it writes or asks without a prompt.
     """
 
     def __init__(
         self, agent: str, plan: AcpPlan, channel: Channel, launcher: Launcher,
-        on_exit: Callable[["Conversation"], None],
+        on_exit: Callable[["Conversation"], None], spool: Spool | None = None,
+        on_activity: Callable[["Conversation"], None] = lambda _: None,
     ) -> None:  # fmt: skip
         self.secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
         self.transcript = Transcript(plan.output, self.secrets)
@@ -102,7 +116,7 @@ class Conversation:
         self.exit = End()
         self.closing: asyncio.Task[None] | None = None
         self._agent, self._plan, self._channel, self._launcher = agent, plan, channel, launcher
-        self._on_exit = on_exit
+        self._on_exit, self._on_activity = on_exit, on_activity
         self._cwd = Path(plan.working_directory or channel.directory)
         self._attachments = channel.directory / "corral-attachments"
         self._connection: Connection | None = None
@@ -119,12 +133,19 @@ class Conversation:
         self._mcp_servers: list[dict[str, object]] = []
         self._settings = SessionSettings(plan, channel, self._call_in_session)
         self._workspace: workspace.Workspace | None = None
+        self._record: RunRecord | None = None
+        self._own_cycle: Literal["possible", "ended", "none"] = "none"  # see `_note_cycle_end`
+        spool = spool or Spool(agent, "", channel.directory.parent)
+        self.late = late_output.LateOutput(plan, spool, self._new_transcript, self.take_cost_micros)
+
+    def take_cost_micros(self) -> int:
+        return self._settings.take_cost_micros()
 
     def prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
         """Send a prompt in the background. A new process starts only after `room` returns."""
         earlier = self.transcript.read_end(self._plan.output.reply_max_bytes // 2 + 1)
         self.secrets.reload()
-        self.transcript = Transcript(self._plan.output, self.secrets, self._find_workspace())
+        self.transcript = self._new_transcript()
         if self.undelivered and earlier:
             self.transcript.note("The agent finished the previous request with this text.")
             self.transcript.add_paragraph(f"{earlier}\n\n---")
@@ -144,7 +165,8 @@ class Conversation:
     async def cancel(self) -> bool:
         """Cancel the prompt. Return whether the agent has stopped in time and can be used again."""
         self.question, self._follow_up, self._cancelled = None, None, True
-        if self._task is not None and self._prompting:
+        self.late.flush()  # a prompt may be waiting for that
+        if self._task is not None and (self._prompting or self.late.enabled):
             with contextlib.suppress(OSError):  # includes the timeout
                 async with asyncio.timeout(CANCEL_GRACE_S):
                     await self._send_cancel()
@@ -152,12 +174,21 @@ class Conversation:
                     await asyncio.wait([self._task])
         return isinstance(self.result, str)
 
-    def close(self) -> asyncio.Task[None]:
-        """Cancel the prompt and stop the agent. The task ends when its processes are gone."""
+    def close(self, stopped_because: str = "") -> asyncio.Task[None]:
+        """Cancel the prompt and stop the agent. The task ends when its processes are gone.
+
+        The channel gets a notice if there is a reason, or if this interrupts background work.
+        """
         if self.closing is None:
+            exited = self.process is not None and self.process.exited.is_set()
+            if not stopped_because and self.late.would_interrupt(exited=exited):
+                stopped_because = "the agent exited" if exited else "the agent was shut down"
             self.question = None
-            self.closing = report_errors(asyncio.create_task(self._close()))
+            self.closing = report_errors(asyncio.create_task(self._close(stopped_because)))
         return self.closing
+
+    def _new_transcript(self) -> Transcript:
+        return Transcript(self._plan.output, self.secrets, self._find_workspace())
 
     def _find_workspace(self) -> workspace.Workspace | None:
         """Resolve it once, and not through the channel's directory, which the agent can replace."""
@@ -169,7 +200,7 @@ class Conversation:
             self._workspace = workspace.Workspace(root, channels)
         return self._workspace
 
-    async def _close(self) -> None:
+    async def _close(self, stopped_because: str) -> None:
         if self._task is not None:
             if not self._cancelled:
                 await self.cancel()
@@ -180,6 +211,7 @@ class Conversation:
         if self._connection is not None:
             with contextlib.suppress(OSError):
                 await self._connection.close()
+        self.late.close(stopped_because)
         remove_tree(self._attachments)
         self._channel.remove_if_empty()
 
@@ -195,9 +227,27 @@ class Conversation:
         except OSError as error:
             self.result = AgentError(RunOutcome.START_FAILED, error.strerror or "", str(error))
         finally:
-            self._prompting = False
-            self._cancel_pending()
+            self._end_prompt()
             self.changed.set()
+
+    def _end_prompt(self) -> None:
+        """With late output, open requests stay open: they may come from background work.
+
+        Only Claude does that with a request that was already shown. Others have abandoned it.
+        """
+        prompted, self._prompting, question = self._prompting, False, self.question
+        if prompted and self.closing is None:
+            self.late.end_prompt(self.transcript)
+        keeps = self.late.enabled and isinstance(self.result, str) and not self._cancelled
+        if keeps and question is not None:
+            keeps = (
+                self._agent_name == late_output.CLAUDE and not question.permission.allowed.done()
+            )
+        if not keeps:
+            self._cancel_pending()
+        elif question is not None:
+            question.late = True
+            self.late.post_transcript(self.transcript)
 
     async def _serve(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> str:
         """Run a command or a prompt, and return the stop reason."""
@@ -220,6 +270,12 @@ class Conversation:
         if command:
             self.transcript.add_paragraph(await self._settings.run_command(command, argument))
             return "end_turn"
+        if self._plan.late_output and self._record is not None and not self.late.enabled:
+            self.late.start(Background(self._record), self._agent_name, request)
+        await self.late.wait_until_silent()
+        if self._cancelled and self.late.enabled:
+            return "cancelled"
+        self.late.flush()
         stop_reason = await self._send_prompt(replace(request, prompt=text))
         while (follow_up := self._follow_up) is not None:
             self._follow_up, self.denied = None, False
@@ -234,6 +290,7 @@ class Conversation:
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
             self._instructed = True
         self._prompting, self._last_chunk = True, {}
+        self._own_cycle = "possible" if self.late.enabled else "none"
         try:
             response = await self._call_in_session("session/prompt", prompt=blocks)
             session.add_usage(self._settings.usage, as_object(response.get("usage")))
@@ -276,6 +333,7 @@ class Conversation:
         environment[b"PWD"] = bytes(self._cwd)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
         launched = self._launcher.launch(record, self._plan.command, environment, self._cwd)
+        self._record = launched.record
         self.process = AgentProcess(launched, self._launcher.store, lambda: self._on_exit(self))
         writer, reader = await self.process.start()
         self._connection = Connection(self._handle, writer, reader, observers=[self._observe])
@@ -409,11 +467,33 @@ class Conversation:
                     self._settings.selectors.apply(update)
                 elif ours and kind == "usage_update":
                     session.add_usage(self._settings.usage, update)
+                    self._note_cycle_end(update)
                 elif ours and self._prompting:
-                    self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
-                    self.transcript.update(update)
+                    self._apply_to_prompt(kind, update)
+                elif ours and self.late.enabled and late_output.is_output(update):
+                    self.late.update(update)
+                    self._on_activity(self)
                 elif kind.endswith(("_chunk", "tool_call")):
                     self._updates_ignored += 1
+
+    def _note_cycle_end(self, usage: dict[str, Any]) -> None:
+        """Claude may finish a cycle of its own before it starts on the prompt that we have sent."""
+        if not late_output.ends_own_cycle(usage):
+            if "cost" in usage and self.transcript.has_answer:  # the prompt's own cycle has ended
+                self._own_cycle = "none"
+        elif not self._prompting:
+            self.late.end_message()
+            self._on_activity(self)
+        elif self._own_cycle == "possible":
+            self._own_cycle = "ended"
+
+    def _apply_to_prompt(self, kind: str, update: dict[str, Any]) -> None:
+        # Split only once more text follows: that cycle may have answered the prompt too.
+        if self._own_cycle == "ended" and kind in ("agent_message_chunk", "tool_call"):
+            self.late.post_transcript(self.transcript)
+            self.transcript, self._own_cycle = self._new_transcript(), "possible"
+        self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
+        self.transcript.update(update)
 
     async def _handle(self, method: str, params: object, is_notification: bool) -> object:
         from acp import RequestError
@@ -435,7 +515,9 @@ class Conversation:
         return form.response
 
     async def _request_permission(self, request: dict[str, Any]) -> object:
-        tool_call = self.transcript.tool_call(as_object(request.get("toolCall")))
+        is_late = self.late.enabled and not self._prompting
+        transcript = self.late.transcript if is_late else self.transcript
+        tool_call = transcript.tool_call(as_object(request.get("toolCall")))
         modes = {choice.value for choice in self._settings.selectors[MODE].choices}
 
         def is_offered(option: Choice) -> bool:
@@ -452,27 +534,32 @@ class Conversation:
         if not self._can_ask:
             permission.select(None)
         elif not any(option.kind.startswith("allow") for option in options):
-            self.transcript.note("A request was denied because it could not be allowed just once.")
+            transcript.note("A request was denied because it could not be allowed just once.")
+            if is_late:
+                self.late.touch()
             permission.select(None)
         elif self._plan.permissions == "allow" and (option := permission.only("allow_once")):
             permission.select(option)
         else:
             await self._ask(permission)
-        self.denied |= not permission.allowed.result()
+        self.denied |= not (is_late or permission.allowed.result())
         return permission.response
 
     @property
     def _is_interrupted(self) -> bool:
-        return self._cancelled or self._follow_up is not None or self.closing is not None
+        cancelled = self._cancelled and (self._prompting or not self.late.enabled)
+        return cancelled or self._follow_up is not None or self.closing is not None
 
     @property
     def _can_ask(self) -> bool:
         has_room = len(self.permissions) < PERMISSIONS_PENDING_MAX
-        return self._prompting and has_room and self._plan.permissions != "deny"
+        has_asker = self._prompting or self.late.enabled
+        return has_asker and has_room and self._plan.permissions != "deny"
 
     async def _ask(self, request: Permission | Form) -> None:
         self.permissions.append(request)
         self.changed.set()
+        self._on_activity(self)
         try:
             await request.allowed
         finally:

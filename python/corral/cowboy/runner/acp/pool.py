@@ -6,24 +6,30 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.clock import mono_s
-from corral.cowboy.runner.acp import approvals, session
+from corral.cowboy.runner.acp import approvals, questions, session
 from corral.cowboy.runner.acp.conversation import Conversation
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest
+from corral.cowboy.runner.spool import Spool
 from corral.cowboy.runner.supervision.launcher import Launcher
 from corral.cowboy.runner.tasks import report_errors
+
+BACKGROUND_SCAN_S = 2.0
 
 _log = logs.get("cowboy.runner")
 
 
 class Pool:
-    """A conversation is claimed by a turn, or waits for an answer, or is idle."""
+    """A conversation is claimed by a turn, waits for an answer, has background work, or is idle."""
 
-    def __init__(self, agent: str, plan: AcpPlan, channels: Path, launcher: Launcher) -> None:
+    def __init__(
+        self, agent: str, plan: AcpPlan, channels: Path, launcher: Launcher, source: str = ""
+    ) -> None:
         importlib.import_module("acp")  # now, so that it does not block the first turn
         self.plan = plan
         self.limits = launcher.limits
+        self.spool = Spool(agent, source, channels)
         self.agent, self._channels, self._launcher = agent, channels, launcher
         self._open: dict[str, Conversation] = {}  # by session
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
@@ -45,8 +51,8 @@ class Pool:
             return None
         conversation = self._open.get(request.session)
         if conversation is None:
-            full = len(self._open) >= self.plan.processes_max and self._oldest_idle() is None
-            return AGENT_BUSY if full else None
+            busy = len(self._open) - len(self._list_stoppable())
+            return AGENT_BUSY if busy >= self.plan.processes_max else None
         if conversation not in self._unclaimed:
             return CHANNEL_BUSY
         if conversation.question is None or request.approval is not None:
@@ -66,23 +72,22 @@ class Pool:
                 self._unclaimed.pop(warm).cancel()
                 return warm
             self.retire(warm)
-        if len(self._open) >= self.plan.processes_max and (oldest := self._oldest_idle()):
-            self.retire(oldest)
+        self._make_room()
         channel = Channel(self._channels, request.session)
-        created = Conversation(self.agent, self.plan, channel, self._launcher, self._on_exit)
+        created = Conversation(
+            self.agent, self.plan, channel, self._launcher, self._on_exit, self.spool,
+            self._on_activity,
+        )  # fmt: skip
         self._open[request.session] = created
         return created
 
     def release(self, conversation: Conversation) -> None:
         """End a claim and start the approval timeout or the idle timeout."""
-        process, question = conversation.process, conversation.question
+        process = conversation.process
         if conversation.closing or process is None or process.exited.is_set():
             self.retire(conversation)
-            return
-        delay_s = question.expires_at_s - mono_s() if question else self.plan.idle_timeout_s
-        expire = self.cancel if question else self.retire
-        timer = asyncio.get_running_loop().call_later(delay_s, expire, conversation)
-        self._unclaimed[conversation] = timer
+        else:
+            self._schedule(conversation)
 
     def cancel(self, conversation: Conversation) -> None:
         """Close the open question and cancel its prompt. An agent that stops in time stays warm."""
@@ -93,17 +98,21 @@ class Pool:
             else:
                 self.retire(conversation)
 
-        if conversation.question is not None:
-            _log.info("approval_closed", approval=conversation.question.id)
-        conversation.question = None
-        conversation.undelivered = isinstance(conversation.result, str)
+        question, conversation.question = conversation.question, None
+        if question is not None:
+            _log.info("approval_closed", approval=question.id)
+        uncollected = isinstance(conversation.result, str) and not (question and question.late)
+        if uncollected and conversation.late.enabled:
+            conversation.late.post_transcript(conversation.transcript)
+        else:
+            conversation.undelivered = uncollected
         if timer := self._unclaimed.pop(conversation, None):
             timer.cancel()
         task = report_errors(asyncio.create_task(cancel_and_release()))
         self._cancelling.add(task)
         task.add_done_callback(self._cancelling.discard)
 
-    def retire(self, conversation: Conversation) -> None:
+    def retire(self, conversation: Conversation, stopped_because: str = "") -> None:
         """Close a conversation, denying its open question. The session id stays on disk."""
         if conversation.question is not None:
             _log.info("approval_closed", approval=conversation.question.id)
@@ -111,7 +120,8 @@ class Pool:
         if timer := self._unclaimed.pop(conversation, None):
             timer.cancel()
         self._closing.add(conversation)
-        conversation.close().add_done_callback(lambda _: self._closing.discard(conversation))
+        closing = conversation.close(stopped_because)
+        closing.add_done_callback(lambda _: self._closing.discard(conversation))
 
     async def stop(self, conversation: Conversation) -> None:
         """Retire a conversation and wait until its processes are gone."""
@@ -144,8 +154,74 @@ class Pool:
         )
         return request.approval not in (None, open_id)
 
-    def _oldest_idle(self) -> Conversation | None:
-        return next((idle for idle in self._unclaimed if idle.question is None), None)
+    def _list_stoppable(self) -> list[Conversation]:
+        return [conversation for conversation in self._unclaimed if conversation.question is None]
+
+    def _make_room(self) -> None:
+        """Stop idle agents first, then those with background work beyond `background_max`."""
+        while stoppable := self._list_stoppable():
+            idle = [conversation for conversation in stoppable if not conversation.late.working]
+            spared = min(len(stoppable) - len(idle), self.plan.background_max)
+            if len(self._open) - spared < self.plan.processes_max:
+                return
+            reason = "" if idle else "other conversations needed its place; see background_max"
+            self.retire((idle or stoppable)[0], reason)
+
+    def _schedule(self, conversation: Conversation) -> None:
+        """Ask a question that no turn will ask, and set the conversation's one timer."""
+        if conversation.question is None and conversation.late.enabled:
+            self._ask_late(conversation)
+        if timer := self._unclaimed.get(conversation):
+            timer.cancel()
+        late, plan, now_s = conversation.late, self.plan, mono_s()
+        if question := conversation.question:
+            delay_s = question.expires_at_s - now_s
+        elif late.working:
+            delay_s = min(late.turn_ended_s + plan.background_timeout_s - now_s, BACKGROUND_SCAN_S)
+        else:
+            delay_s = plan.idle_timeout_s
+        expire = (
+            self.cancel if question else self._check_background if late.working else self._expire
+        )
+        timer = asyncio.get_running_loop().call_later(delay_s, expire, conversation)
+        self._unclaimed[conversation] = timer
+
+    def _ask_late(self, conversation: Conversation) -> None:
+        late = conversation.late
+        while conversation.question is None and (
+            request := questions.next_permission(conversation)
+        ):
+            late.flush()  # the agent's explanation comes first, and outlives the question
+            turn = self.spool.new_id()
+            question = questions.open_question(
+                self.plan, conversation, request, turn, self.spool.send, late=True
+            )
+            result = questions.show_question(self.plan, question)
+            if not result.approval:
+                conversation.question = None
+                request.allowed.set_result(False)
+            late.post(turn, result)
+
+    def _expire(self, conversation: Conversation) -> None:
+        """End an idle agent, unless it has started a command without saying so."""
+        conversation.late.review()
+        if conversation.late.working:
+            self._schedule(conversation)
+        else:
+            self.retire(conversation)
+
+    def _check_background(self, conversation: Conversation) -> None:
+        late, limit_s = conversation.late, self.plan.background_timeout_s
+        late.review()
+        if late.working and mono_s() >= late.turn_ended_s + limit_s:
+            after = approvals.format_duration(limit_s)
+            self.retire(conversation, f"its limit is {after}; see background_timeout_s")
+        else:
+            self._schedule(conversation)
+
+    def _on_activity(self, conversation: Conversation) -> None:
+        if conversation in self._unclaimed:
+            self._schedule(conversation)
 
     def _on_exit(self, conversation: Conversation) -> None:
         conversation.changed.set()

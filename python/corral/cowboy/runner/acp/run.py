@@ -12,10 +12,16 @@ from dataclasses import replace
 from pathlib import PurePath
 
 from corral.core import logs
-from corral.core.clock import mono_s, wall_ms
+from corral.core.clock import mono_s
 from corral.core.crashpoints import crashpoint
-from corral.cowboy.runner.acp import crashpoints
-from corral.cowboy.runner.acp.conversation import AgentError, Conversation, Permission, Question
+from corral.cowboy.runner.acp import crashpoints, questions
+from corral.cowboy.runner.acp.conversation import (
+    DENIAL_SETTLE_S,
+    AgentError,
+    Conversation,
+    Permission,
+    Question,
+)
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.pool import Pool
 from corral.cowboy.runner.acp.process import MESSAGE_MAX_BYTES
@@ -39,7 +45,7 @@ from corral.cowboy.runner.tasks import report_errors
 PROGRESS_INTERVAL_S = 1.0
 PROGRESS_SLOWDOWN = 1.06  # per report: the last one comes after about 90 minutes
 PROGRESS_REPORTS_MAX = 100
-WITHDRAWAL_REPEAT_MAX_S = 30.0
+WITHDRAWAL_REPEAT_MAX_S = questions.WITHDRAWAL_REPEAT_MAX_S
 
 _STOP_NOTES = {
     "max_tokens": "The agent stopped at its token limit.",
@@ -48,7 +54,6 @@ _STOP_NOTES = {
     "cancelled": "The agent stopped before it finished.",
 }
 _KEEP_TEXT = (RunOutcome.AGENT_ERROR, RunOutcome.EXIT_NONZERO, RunOutcome.TIMEOUT)
-_WITHDRAWN = "The agent withdrew its request before your answer."
 
 _log = logs.get("cowboy.runner")
 
@@ -66,7 +71,6 @@ class AcpRun(BaseRun):
         self._conversation = pool.claim(request)
         self._answers = self._conversation is None or self._conversation.question is not None
         self._task: asyncio.Task[None] | None = None
-        self._reporter: asyncio.Task[None] | None = None
 
     def go(self) -> None:
         self.phase = RunPhase.RUNNING
@@ -88,6 +92,8 @@ class AcpRun(BaseRun):
 
     def _finish(self, result: RunResult | None) -> None:
         if self._conversation is not None:
+            if self.phase is RunPhase.RUNNING:
+                self._conversation.late.follow(self._request)
             self._pool.release(self._conversation)
         super()._finish(result)
 
@@ -111,6 +117,8 @@ class AcpRun(BaseRun):
             self.stderr_bytes = process.stderr_bytes
         if isinstance(conversation.result, AgentError):
             stderr += conversation.result.diagnosis.encode(errors="replace")
+        if not cancelled:  # nobody reads a cancelled turn's result, so the next one carries it
+            result = replace(result, cost_micros=conversation.take_cost_micros())
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
 
     async def _begin(self, conversation: Conversation) -> RunResult | None:
@@ -128,7 +136,7 @@ class AcpRun(BaseRun):
             return self._show(question, "Only the person who made the request can answer.\n\n")
         if pending.allowed.done():
             conversation.question = None
-            return None
+            return _build_reply(questions.WITHDRAWN) if question.late else None
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
         if problem := pending.answer(request.prompt, self._pool.agent):
@@ -137,8 +145,24 @@ class AcpRun(BaseRun):
         crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
         if pending.allowed.done():
             _log.info("approval_decided", approval=question.id, allowed=pending.allowed.result())
+        if question.late:
+            return await self._confirm_late_answer(conversation, pending)
         if isinstance(pending, Permission) and pending.has_advice:
             await conversation.redirect(request)
+        return None
+
+    async def _confirm_late_answer(
+        self, conversation: Conversation, pending: Permission | Form
+    ) -> RunResult | None:
+        """No prompt will end, so reply at once. What the agent does next is late output again."""
+        if not pending.allowed.done():
+            return self._ask(conversation, pending, late=True)  # the form's next field
+        if isinstance(pending, Form):
+            return _build_reply("The agent has your answer.")
+        if not pending.has_advice:
+            return _build_reply("Approved." if pending.allowed.result() else "Denied.")
+        await asyncio.sleep(DENIAL_SETTLE_S)
+        conversation.prompt(self._request, self._pool.wait_for_closing)
         return None
 
     async def _follow(self, conversation: Conversation) -> RunResult:
@@ -161,7 +185,7 @@ class AcpRun(BaseRun):
             return notice(conversation.result.outcome, conversation.result.detail)
         if _has_exited(conversation):
             return notice(RunOutcome.EXIT_NONZERO)
-        if permission := _next_permission(conversation):
+        if permission := questions.next_permission(conversation):
             return self._ask(conversation, permission)
         return notice(RunOutcome.TIMEOUT, f"after {self._plan.turn_timeout_s:g} s")
 
@@ -170,7 +194,7 @@ class AcpRun(BaseRun):
             self.ending
             or conversation.result is not None
             or _has_exited(conversation)
-            or _next_permission(conversation) is not None
+            or questions.next_permission(conversation) is not None
         )
 
     async def _report_progress(self, conversation: Conversation) -> None:
@@ -182,44 +206,18 @@ class AcpRun(BaseRun):
                 reports, last = reports + 1, current
                 self._on_progress(Progress(self._request.turn, self._request.attempt, *current))
 
-    def _ask(self, conversation: Conversation, permission: Permission | Form) -> RunResult:
-        turn, timeout_s = self._request.turn, self._plan.approval_timeout_s
-        deadlines = mono_s() + timeout_s, wall_ms() + round(timeout_s * 1000)
-        explanation = conversation.transcript.take_explanation()
-        question = conversation.question = Question(turn, turn, permission, *deadlines, explanation)
-
-        def on_done(_: object) -> None:
-            if conversation.question is question:  # nobody answered or cancelled it
-                conversation.transcript.note(_WITHDRAWN)
-                report = self._report_withdrawal(conversation, question)
-                self._reporter = report_errors(asyncio.create_task(report))
-
-        permission.allowed.add_done_callback(on_done)
+    def _ask(
+        self, conversation: Conversation, permission: Permission | Form, *, late: bool = False
+    ) -> RunResult:
+        question = questions.open_question(
+            self._plan, conversation, permission, self._request.turn, self._on_progress, late=late
+        )
         crashpoint(crashpoints.ASKED)
         return self._show(question)
 
-    async def _report_withdrawal(self, conversation: Conversation, question: Question) -> None:
-        """Ask the producer for a turn that collects the reply. Progress can be lost, so repeat."""
-        delay_s = PROGRESS_INTERVAL_S
-        while self._plan.progress and conversation.question is question:
-            self._on_progress(Progress(question.turn, 1, b"", b"", question.id.encode()))
-            await asyncio.sleep(delay_s)
-            delay_s = min(delay_s * 2, WITHDRAWAL_REPEAT_MAX_S)
-
     def _show(self, question: Question, preface: str = "") -> RunResult:
         question.turn = self._request.turn
-        left_s = question.expires_at_s - mono_s()
-        text, attached = question.permission.describe(
-            left_s, "" if preface else question.explanation
-        )
-        result = RunResult(
-            RunOutcome.INPUT_REQUIRED, (preface + text).encode(errors="replace"), "", went=True
-        )
-        result = replace(result, approval=question.id, expires_at_ms=question.expires_at_ms)
-        result = with_attachments(self._plan.output, result, attached)
-        if result.approval:
-            return result
-        return replace(result, detail="a permission request exceeded attachments_max_bytes")
+        return questions.show_question(self._plan, question, preface)
 
     def _reply(self, conversation: Conversation) -> RunResult:
         transcript, rules = conversation.transcript, self._plan.output
@@ -249,12 +247,9 @@ class AcpRun(BaseRun):
         return notice(RunOutcome.EXIT_NONZERO, how)
 
 
+def _build_reply(text: str) -> RunResult:
+    return RunResult(RunOutcome.COMPLETED, text.encode(), "", went=True)
+
+
 def _has_exited(conversation: Conversation) -> bool:
     return conversation.process is not None and conversation.process.exited.is_set()
-
-
-def _next_permission(conversation: Conversation) -> Permission | Form | None:
-    return next(
-        (permission for permission in conversation.permissions if not permission.allowed.done()),
-        None,
-    )

@@ -1,0 +1,43 @@
+"""Late output: a message from the agent that replies to no inbox entry. No I/O.
+
+It is stored as a turn of stream epoch 0, which no inbox has. Such a turn starts in `replying` and
+needs no acknowledgement, so it reaches the outbox once, as a reply does.
+"""
+
+from collections import deque
+from typing import Final, NamedTuple
+
+EPOCH: Final = 0
+SLOT: Final = "late"  # of its outbox entry
+POST_SOCKET_VARIABLE: Final = "CORRAL_POST_SOCKET"
+WINDOW_S: Final = 3600.0
+
+
+class Route(NamedTuple):
+    """The routing fields of the message that the output follows."""
+
+    sender: bytes | None = None
+    channel: bytes | None = None
+    thread: bytes | None = None
+
+
+def turn_id(agent: str, source: str, at_ms: int, number: int) -> str:
+    return f"{agent}.{source}.{EPOCH}.{at_ms}-{number}"
+
+
+class RateLimit:
+    """At most `count_max` messages in any hour. Times are monotonic seconds."""
+
+    def __init__(self, count_max: int) -> None:
+        self._times: deque[float] = deque(maxlen=count_max)
+
+    def record(self, now_s: float) -> None:
+        self._times.append(now_s)
+
+    def delay_s(self, now_s: float) -> float:
+        """Return how long the next message must wait."""
+        full = len(self._times) == self._times.maxlen
+        return max(self._times[0] + WINDOW_S - now_s, 0.0) if full else 0.0
+
+    def is_expired(self, now_s: float) -> bool:
+        return bool(self._times) and self._times[-1] + WINDOW_S <= now_s

@@ -1,0 +1,70 @@
+"""Find the commands that an ACP agent has left running. ACP itself does not report them."""
+
+import contextlib
+import os
+from collections.abc import Mapping
+
+from corral.cowboy.runner.supervision import processes
+from corral.cowboy.runner.supervision.processes import Process
+from corral.cowboy.runner.supervision.recovery import find_leftovers
+from corral.cowboy.runner.supervision.store import RunRecord
+
+ProcessKey = tuple[int, int]  # pid and start time
+
+
+class Background:
+    """Create it before the first prompt: what runs then is part of the agent itself."""
+
+    def __init__(self, record: RunRecord) -> None:
+        self._record = record
+        self._own = {_key(process) for process in self._list_processes().values()}
+        self._commands: set[ProcessKey] = set()
+
+    def is_running(self) -> bool:
+        """Whether a command from the last `scan` is still alive."""
+        found = (processes.read(pid) for pid, _ in self._commands)
+        return any(one and one.alive and _key(one) in self._commands for one in found)
+
+    def scan(self) -> bool:
+        """Return whether commands are running. Between turns, they are all in the background."""
+        with contextlib.suppress(OSError):
+            table = self._list_processes()
+            self._commands = {
+                _key(process)
+                for process in table.values()
+                if _key(process) not in self._own and not self._is_in_server(process, table)
+            }
+        return bool(self._commands)
+
+    def _list_processes(self) -> dict[int, Process]:
+        table = processes.read_table()
+        own = find_leftovers(table, [self._record], os.getpid(), processes.read_tokens)
+        return {process.pid: process for process in own}
+
+    def _is_in_server(self, process: Process, table: Mapping[int, Process]) -> bool:
+        """Agents start MCP and language servers on demand, and talk to them over two pipes.
+
+        Their shell tools give a command a session of its own, or no input.
+        """
+        for _ in table:  # the table is no atomic snapshot, so it may contain a cycle
+            parent = table.get(process.ppid)
+            if parent is None:
+                return False
+            if _key(parent) in self._own:
+                stdin, stdout = _read_stdio(process.pid)
+                piped = all(name.startswith(("pipe:", "socket:")) for name in (stdin, stdout))
+                inherited = stdin == _read_stdio(parent.pid)[0]
+                return piped and not inherited and process.session == parent.session
+            process = parent
+        return False
+
+
+def _key(process: Process) -> ProcessKey:
+    return process.pid, process.start_ticks
+
+
+def _read_stdio(pid: int) -> tuple[str, str]:
+    try:
+        return os.readlink(f"/proc/{pid}/fd/0"), os.readlink(f"/proc/{pid}/fd/1")  # noqa: PTH115
+    except OSError:
+        return "", ""

@@ -1,0 +1,220 @@
+"""Collect what an ACP agent does between turns, and post it as messages of their own.
+
+ACP does not mark the end of such output, so a message ends when the agent falls silent. Claude's
+adapter does mark it, with the origin of a `usage_update`.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from corral.core.clock import mono_s
+from corral.cowboy.late import RateLimit, Route
+from corral.cowboy.runner.acp.approvals import as_object
+from corral.cowboy.runner.acp.background import Background
+from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.outcome import notice, with_attachments
+from corral.cowboy.runner.plan import AcpPlan
+from corral.cowboy.runner.protocol import Late, PrepareRequest, RunOutcome, RunResult
+from corral.cowboy.runner.spool import Spool
+
+QUIET_S = 3.0
+LONG_QUIET_S = 15.0  # if the end will be marked, or the text may have stopped inside a secret
+MESSAGE_MAX_S = 300.0
+PROMPT_DELAY_MAX_S = 15.0  # for a message in progress to end
+REPORT_GRACE_S = 30.0  # after its last command has ended, for the agent to react
+CLAUDE = "@agentclientprotocol/claude-agent-acp"
+
+_CLAUDE_OWN_ORIGINS = ("task-notification", "peer", "coordinator", "observer", "observer-activity")
+_OUTPUT_KINDS = ("agent_message_chunk", "agent_thought_chunk", "tool_call", "tool_call_update")
+
+
+def ends_own_cycle(update: Mapping[str, Any]) -> bool:
+    """Whether a `usage_update` ends work that Claude started without a prompt."""
+    origin = as_object(as_object(update.get("_meta")).get("_claude/origin"))
+    return origin.get("kind") in _CLAUDE_OWN_ORIGINS
+
+
+def is_from_subagent(update: Mapping[str, Any]) -> bool:
+    return bool(as_object(as_object(update.get("_meta")).get("claudeCode")).get("parentToolUseId"))
+
+
+def is_output(update: Mapping[str, Any]) -> bool:
+    """Gemini CLI announces a change of mode as if it were text."""
+    text = str(as_object(update.get("content")).get("text"))
+    return update.get("sessionUpdate") in _OUTPUT_KINDS and not text.startswith("[MODE_UPDATE]")
+
+
+class LateOutput:
+    """One agent process's work outside its turns. It does nothing until `start` is called.
+
+    While there is such work, the spool has a reserved notice that it was stopped. Times are on
+    the monotonic clock.
+    """
+
+    def __init__(
+        self, plan: AcpPlan, spool: Spool, new_transcript: Callable[[], Transcript],
+        take_cost_micros: Callable[[], int],
+    ) -> None:  # fmt: skip
+        self._take_cost_micros = take_cost_micros
+        self._plan, self._spool, self._new_transcript = plan, spool, new_transcript
+        self.transcript = new_transcript()
+        self.turn_ended_s = 0.0
+        self._background: Background | None = None
+        self._marks_end = False
+        self._route, self._after = Route(), ("", 0)
+        self._rate = RateLimit(plan.late_per_hour_max)
+        self._reserved: Path | None = None
+        self._began_s: float | None = None  # of the message in progress
+        self._commands_until_s = 0.0
+        self._open_tools: set[str] = set()
+        self._timer: asyncio.TimerHandle | None = None
+        self._silent = asyncio.Event()
+        self._silent.set()
+
+    @property
+    def enabled(self) -> bool:
+        return self._background is not None
+
+    @property
+    def working(self) -> bool:
+        """Whether the agent is writing, or has tools or commands running, as of the last scan."""
+        waits = bool(self._open_tools) or mono_s() < self._commands_until_s
+        return self.enabled and (waits or self._began_s is not None)
+
+    def start(self, background: Background, agent_name: str, request: PrepareRequest) -> None:
+        """Call it before the first prompt. Earlier output is the replay of a loaded session."""
+        self._background, self._marks_end = background, agent_name == CLAUDE
+        self.follow(request)
+
+    def follow(self, request: PrepareRequest) -> None:
+        """Address further output to the sender of this turn."""
+        self._route = Route(request.sender, request.channel, request.thread)
+        self._after = request.turn, request.attempt
+        self.turn_ended_s = mono_s()
+
+    def end_prompt(self, transcript: Transcript) -> None:
+        """Take over from a prompt. The agent has had the chance to report on earlier work."""
+        self.transcript.adopt_tool_calls(transcript)
+        self._open_tools.clear()
+        self._scan(0.0)
+        self._update_reservation()
+
+    def review(self) -> None:
+        """Look for background commands. Call it only between turns."""
+        self._scan(REPORT_GRACE_S)
+        self._update_reservation()
+
+    def update(self, update: dict[str, Any]) -> None:
+        """Apply a `session/update` that belongs to no prompt."""
+        self.transcript.update(update)
+        kind, tool = update.get("sessionUpdate"), str(update.get("toolCallId"))
+        if update.get("status") in ("completed", "failed"):
+            self._open_tools.discard(tool)
+        elif kind == "tool_call":
+            self._open_tools.add(tool)
+        if kind != "tool_call_update" and not is_from_subagent(update):
+            self._silent.clear()
+        self.touch()
+
+    def touch(self) -> None:
+        """Note activity, and schedule the end of the message."""
+        now_s = mono_s()
+        self._began_s = self._began_s or now_s
+        self._update_reservation()
+        patient = self._marks_end or self.transcript.may_end_in_secret
+        quiet_s = LONG_QUIET_S if patient else QUIET_S
+        self._end_after(min(quiet_s, self._began_s + MESSAGE_MAX_S - now_s))
+
+    def end_message(self) -> None:
+        """Above the rate limit, the message's text waits and joins the next one."""
+        self._silent.set()
+        if delay_s := self._rate.delay_s(mono_s()):
+            self._end_after(delay_s)
+        else:
+            self.flush()
+
+    def flush(self) -> None:
+        """Post the text and files so far."""
+        if self._timer is not None:
+            self._timer.cancel()
+        self._silent.set()
+        if self._began_s is None:
+            return
+        finished, self.transcript, self._began_s = self.transcript, self._new_transcript(), None
+        self.transcript.adopt_tool_calls(finished)
+        self._scan(0.0 if finished.has_answer else REPORT_GRACE_S)
+        self.post_transcript(finished)
+        self._update_reservation()
+
+    async def wait_until_silent(self) -> None:
+        """Let a message in progress end, so that it does not become part of the next reply."""
+        if not self._silent.is_set():
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._silent.wait(), PROMPT_DELAY_MAX_S)
+
+    def post_transcript(self, transcript: Transcript) -> None:
+        transcript.reload_secrets()
+        text, files = transcript.build_reply()
+        result = RunResult(RunOutcome.COMPLETED, text.strip(), "", went=True)
+        if not (result := with_attachments(self._plan.output, result, files)).blank:
+            self.post(self._spool.new_id(), result)
+
+    def post(self, turn: str, result: RunResult) -> None:
+        """The last output of the work replaces the reserved notice."""
+        self._rate.record(mono_s())
+        result, replaced = replace(result, cost_micros=self._take_cost_micros()), None
+        if not self.working:
+            replaced, self._reserved = self._reserved, None
+        self._spool.add(self._build_event(turn, result), replaced)
+
+    def would_interrupt(self, *, exited: bool) -> bool:
+        """Whether the agent's end loses work. If it has exited, its commands were killed too."""
+        if self._background is None or not self.working:
+            return False
+        if self._open_tools or (self._marks_end and not self._silent.is_set()):
+            return True
+        if mono_s() >= self._commands_until_s:
+            return False
+        return exited or self._background.is_running() or not self.transcript.has_answer
+
+    def close(self, stopped_because: str = "") -> None:
+        """Post what is left and, given a reason, the notice that work was stopped."""
+        if not self.enabled:
+            return
+        self._background, reserved = None, None
+        if stopped_because:
+            reserved, self._reserved = self._reserved, None
+        self.flush()
+        self._update_reservation()
+        if stopped_because:
+            self._spool.add(self._build_notice(stopped_because), reserved)
+
+    def _scan(self, grace_s: float) -> None:
+        if self._background is not None and self._background.scan():
+            self._commands_until_s = math.inf
+        else:
+            self._commands_until_s = min(self._commands_until_s, mono_s() + grace_s)
+
+    def _update_reservation(self) -> None:
+        if self.working and self._reserved is None:
+            self._reserved = self._spool.reserve(self._build_notice("the runner was restarted"))
+        elif self._reserved is not None and not self.working:
+            self._spool.discard(self._reserved)
+            self._reserved = None
+
+    def _end_after(self, delay_s: float) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self.end_message)
+
+    def _build_notice(self, reason: str) -> Late:
+        result = notice(RunOutcome.BACKGROUND_STOPPED, reason)
+        return self._build_event(self._spool.new_id(), result)
+
+    def _build_event(self, turn: str, result: RunResult) -> Late:
+        return Late(turn, result, *self._after, *self._route)
