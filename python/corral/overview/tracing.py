@@ -23,7 +23,8 @@ TURN: Final = re.compile(r"(?P<agent>[a-z][a-z0-9-]*)\.[a-z][a-z0-9-]*\.\d+\.\d+
 WAKE: Final = re.compile(r"\d+-[0-9a-f]{32}")
 # The error codes for an unknown id, and for an id that matches several jobs.
 UNKNOWN: Final = frozenset({"not_found", "no_such_task", "invalid_request", "usage"})
-JOBLESS: Final = ("encrypted_event", "delivery_skipped")  # the bridge has the id, but no job
+ENCRYPTED: Final = "encrypted_event"
+JOBLESS: Final = (ENCRYPTED, "delivery_skipped")  # the bridge has the id, but no job
 SEVERAL: Final = "invalid_state"
 UNKNOWN_HINT: Final = (
     "check that the id is complete and has not expired. If the homeserver has not "

@@ -2,6 +2,6 @@
 
 from corral.core.crashpoints import register
 
-VERIFIED = register("webhook.verified", "a delivery is authentic; nothing is stored")
-WRITTEN = register("webhook.written", "a delivery and its job are written, but not committed")
-COMMITTED = register("webhook.committed", "a delivery is committed; no response is sent")
+VERIFIED = register("webhook.delivery.verified", "a delivery is authentic; nothing is stored")
+WRITTEN = register("webhook.delivery.written", "a delivery is written, but not committed")
+COMMITTED = register("webhook.delivery.committed", "a delivery is committed; no response is sent")
