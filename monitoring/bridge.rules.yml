@@ -47,3 +47,17 @@ groups:
         annotations:
           summary: The bridge cannot receive room keys; encrypted messages go unanswered.
           runbook: docs/runbooks/bridge-encryption-down.md
+
+      - alert: BridgeWebhookRefused
+        expr: increase(bridge_webhook_deliveries_total{result!~"accepted|over_budget|duplicate|skipped"}[15m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The webhook {{ $labels.hook }} refuses requests ({{ $labels.result }}).
+          runbook: docs/runbooks/bridge-webhook-refused.md
+
+      - alert: BridgeBudgetExhausted
+        expr: bridge_budget_used_ratio >= 1
+        labels: { severity: warning }
+        annotations:
+          summary: A daily {{ $labels.scope }} budget is used up ({{ $labels.measure }}).
+          runbook: docs/runbooks/bridge-budget-exhausted.md

@@ -65,6 +65,7 @@ let
     encryption_key = secret "encryption.keyFile";
     homeserver_url = elsewhere "homeserver.url";
     server_name = elsewhere "homeserver.domain";
+    webhooks = elsewhere "webhooks";
   };
   foreignSettings = map (name: problem "${at "settings.${name}"}: ${settingsOfOurs.${name}}") (
     lib.attrNames (builtins.intersectAttrs cfg.settings settingsOfOurs)

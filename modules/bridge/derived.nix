@@ -68,16 +68,38 @@ rec {
     lib.mapAttrs' (key: lib.nameValuePair (credentialName agent key)) (agentSecrets options)
   ) agents;
 
+  hookCredentials = lib.mapAttrs' (
+    name: hook: lib.nameValuePair "webhook-${name}" hook.secretFile
+  ) cfg.webhooks;
+  hookSettings =
+    name: hook:
+    withoutNulls (
+      removeAttrs hook [
+        "_module"
+        "secretFile"
+      ]
+    )
+    // {
+      secret_file = "/run/credentials/${unit}.service/webhook-${name}";
+    };
+  webhookAddress =
+    let
+      given = withoutNulls cfg.settings;
+      host = given.webhook_host or "127.0.0.1";
+    in
+    "${if lib.hasInfix ":" host then "[${host}]" else host}:${toString (given.webhook_port or 29332)}";
+
   credentials =
     lib.genAttrs (lib.attrNames tokens) tokenFile
     // lib.optionalAttrs (cfg.database.urlFile != null) { database = cfg.database.urlFile; }
-    // agentCredentials;
+    // agentCredentials
+    // hookCredentials;
 
   # The encryption key is not watched: stored keys cannot be read with another one.
   watched = {
     ${registrationUnit} = lib.attrValues (removeAttrs given [ "encryption-key" ]);
     ${unit} = lib.filter (file: file != null && !lib.hasPrefix "${gateway.tokens}/" file) (
-      [ cfg.database.urlFile ] ++ lib.attrValues agentCredentials
+      [ cfg.database.urlFile ] ++ lib.attrValues (agentCredentials // hookCredentials)
     );
   };
 
@@ -107,6 +129,7 @@ rec {
         server_name = cfg.homeserver.domain;
         agents = lib.mapAttrs agentSettings agents;
       }
+      // lib.optionalAttrs (cfg.webhooks != { }) { webhooks = lib.mapAttrs hookSettings cfg.webhooks; }
       // lib.optionalAttrs cfg.encryption.enable { encryption = true; }
       // lib.optionalAttrs cfg.database.createLocally { database = postgresql.url user user; }
     )

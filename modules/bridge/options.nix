@@ -31,6 +31,20 @@ let
       inherit example description;
     };
 
+  limits = types.submodule {
+    options = {
+      runs = setting types.ints.unsigned 100 "Jobs that reach the agent. Unset: no limit.";
+      run_time_s = time 7200 "Time that the agent works. Unset: no limit.";
+      cost = time 10 "Cost that the agent reports, in its currency. Unset: no limit.";
+    };
+  };
+  budget =
+    description:
+    setting limits { runs = 100; } "${description} It has `runs`, `run_time_s` and `cost`."
+    // {
+      visible = "shallow";
+    };
+
   agent =
     { name, ... }:
     {
@@ -108,6 +122,8 @@ let
       Largest prompt that the agent accepts. Quotes, history and merged messages are cut to fit.
       Unset: 7168 for a live session behind the local gateway.
     '';
+    budget = budget "Replaces `settings.agent_budget` for this agent.";
+    unprompted_budget = budget "Replaces `settings.unprompted_budget` for this agent.";
     subscribe = setting types.bool false "Whether to subscribe to tasks. Unset: only with A2A 1.0.";
     answer_max_bytes = count 16777216 "Maximum size of one response from this agent.";
     reconcile = flag "After a lost call, look for the task in the agent's list.";
@@ -203,6 +219,25 @@ let
       sender_burst = count 6 "Burst size of the corresponding rate limit.";
       room_rate_per_min = time 60 "Rate limit per room. 0: no limit.";
       room_burst = count 20 "Burst size of the corresponding rate limit.";
+      loop_turns_max = setting types.ints.unsigned 10 ''
+        Quick replies to an agent, in a row, after which it stops answering their sender. 0: never.
+      '';
+      loop_gap_s = time 60 "A reply to an agent within this time counts as quick.";
+      time_zone = setting types.str "Europe/Berlin" ''
+        IANA time zone of budgets and schedules. Unset: UTC.
+      '';
+      agent_budget = budget "Daily budget of each agent.";
+      unprompted_budget = budget "Daily budget of each agent for schedules and webhooks.";
+      sender_budget = budget "Daily budget of each user and each webhook.";
+      sender_budgets =
+        setting (types.attrsOf limits) { "@alice:example.org".runs = 500; } ''
+          Replaces `sender_budget` for a user id, or for `webhook:NAME`.
+        ''
+        // {
+          visible = "shallow";
+        };
+      webhook_host = setting types.str "192.0.2.7" "Listen address for webhooks. Unset: loopback.";
+      webhook_port = setting types.port 29332 "Listen port for webhooks.";
       allowed_senders = list [ "@*:example.org" ] ''
         Users who may address agents. `*` is a wildcard, and an empty list allows everyone. Unset:
         users of this homeserver, or everyone if the ledger predates this default.

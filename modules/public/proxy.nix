@@ -10,6 +10,7 @@ let
   inherit (config.services.matrix-synapse) settings;
   cfg = config.services.corral.public;
   synapse = import ../common/synapse.nix { inherit lib config; };
+  bridge = config.services.a2a-bridge;
 
   tls = {
     enableACME = lib.mkDefault true;
@@ -49,6 +50,15 @@ let
   homeserver.locations =
     lib.genAttrs prefixes forward
     // {
+      # The bridge applies each hook's own size limit, and counts what it refuses.
+      "/hooks/" = lib.mkIf (bridge.enable && bridge.webhooks != { }) {
+        proxyPass = "http://${(import ../bridge/derived.nix { inherit lib config; }).webhookAddress}";
+        recommendedProxySettings = false;
+        extraConfig = ''
+          proxy_http_version 1.1;
+          client_max_body_size 25m;
+        '';
+      };
       "= /" = lib.mkIf cfg.webClient.enable {
         return = lib.mkDefault "302 https://${cfg.webClient.domain}/";
       };

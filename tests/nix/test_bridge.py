@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from corral.bridge.settings import AgentSettings, BridgeSettings
+from corral.bridge.webhooks.settings import HookSettings
 from tests.nix import hosts, nix, options_page, refused_bridge, render, rendered_hosts, verify
 from tests.nix.render.outputs import BuildError
 
@@ -215,12 +216,25 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     names = [option["name"].removeprefix(prefix) for option in options_page.options()]
     typed = {name.removeprefix("settings.") for name in names if name.startswith("settings.")}
     ours = {"homeserver_url", "server_name", "as_token", "hs_token", "database", "agents"}
-    ours |= {"encryption", "encryption_key"}
+    ours |= {"encryption", "encryption_key", "webhooks"}
     assert typed | ours == set(BridgeSettings.model_fields)
     assert not typed & ours
-    agent = {one.removeprefix("agents.<name>.") for one in names if one.startswith("agents.<name>")}
-    snake_case = {re.sub(r"[A-Z]", r"_\g<0>", name).lower() for name in agent}
-    assert snake_case == set(AgentSettings.model_fields)
+    for start, model in (("agents.<name>.", AgentSettings), ("webhooks.<name>.", HookSettings)):
+        inner = {name.removeprefix(start) for name in names if name.startswith(start)}
+        snake_case = {re.sub(r"[A-Z]", r"_\g<0>", name).lower() for name in inner}
+        assert snake_case == set(model.model_fields)
+
+
+def test_a_webhook_gets_a_socket_and_a_credential(tmp_path: Path) -> None:
+    hook = """webhooks.ci = { agent = "scout"; room = "#ops:example.org"; prompt = "Look.";
+      auth = "gitea"; secretFile = "/run/secrets/ci"; };
+      settings = { webhook_host = "::1"; sender_budgets."webhook:ci".runs = 5; };"""
+    host = rendered(tmp_path, hook)
+    assert "ListenStream=[::1]:29332" in host.units["a2a-bridge.socket"]
+    assert "LoadCredential=webhook-ci:/run/secrets/ci" in host.units[BRIDGE]
+    assert settings(host)["webhooks"]["ci"]["secret_file"].endswith(f"{BRIDGE}/webhook-ci")
+    with pytest.raises(BuildError, match=r"webhooks\.ci\.agent"):
+        rendered(tmp_path, hook.replace("scout", "nobody"))
 
 
 def test_settings_that_the_program_refuses_fail_the_build(tmp_path: Path) -> None:

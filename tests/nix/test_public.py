@@ -41,6 +41,12 @@ def listener(options):
 
 HOSTS = {
     "default": host(ALICE),
+    "hooked": host(
+        more="""services.a2a-bridge.webhooks.ci = {
+          agent = "scout"; room = "@alice:m.test"; prompt = "Look."; auth = "bearer";
+          secretFile = "/run/secrets/ci";
+        };"""
+    ),
     "open": host("federation.enable = true; registration.enable = true; webClient.enable = true;"),
     "moved": host(
         more=f"""services.postgresql.settings = {{
@@ -98,6 +104,11 @@ def test_federation_registration_and_the_web_client_can_be_enabled(evaluated):
     settings = json.loads(web["locations"]["= /config.json"])
     assert web["tls"]
     assert settings["default_server_config"]["m.homeserver"]["base_url"] == f"https://{DOMAIN}/"
+
+
+def test_the_proxy_forwards_webhooks_only_if_there_are_any(evaluated):
+    forwarded = (evaluated[name]["sites"][DOMAIN]["forwarded"] for name in ("default", "hooked"))
+    assert ["/hooks/" in paths for paths in forwarded] == [False, True]
 
 
 def test_ports_and_paths_follow_the_options_of_other_modules(evaluated):

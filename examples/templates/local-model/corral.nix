@@ -16,6 +16,12 @@
     # One sender's waiting messages become one turn, and a busy agent holds up no other.
     merge_messages = true;
     order = "conversation";
+    # The most that schedules and webhooks may use of each agent in a day.
+    unprompted_budget = {
+      runs = 100;
+      run_time_s = 7200;
+      cost = 10;
+    };
     agent_share = 0.75;
   };
 

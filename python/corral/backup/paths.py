@@ -134,6 +134,8 @@ class Host:
             units += [f"cowboy-runner-{agent}", f"cowboy-{agent}"]
         units += [f"tamq-{user}" for user in self.tamq_users]
         units += ["a2a-gateway"] if self.has_gateway else []
+        if self.has_bridge and "webhooks" in _read_settings(self.etc / "a2a-bridge/settings.json"):
+            units.append("a2a-bridge.socket")  # a delivery would start the bridge
         return units + (["a2a-bridge"] if self.has_bridge else [])
 
 

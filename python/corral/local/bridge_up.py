@@ -10,6 +10,7 @@ import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
+from typing import Any
 
 from corral.local import hints, up_options
 from corral.local.servers.supervisor import Supervisor
@@ -20,9 +21,11 @@ from corral.local.stack.bridge import (
     BRIDGE,
     PERSON,
     PROCESSES,
+    SERVER_NAME,
     START_TIMEOUT_S,
     BridgeStack,
     Options,
+    room_alias,
 )
 from corral.local.stack.console import run_console
 from corral.local.stack.crash_loops import run_watched
@@ -40,15 +43,34 @@ def options_from(given: argparse.Namespace) -> Options:
     for name, _, value in (setting.partition("=") for setting in given.a2a_setting):
         text = str(Path(value).absolute()) if name.endswith("_file") else value
         a2a[name] = text.split() if name == "oauth_scopes" else text
-    settings = {
+    settings: dict[str, Any] = {
         "order": "conversation",
         "agent_share": 0.75,
         "encryption": True,
         "merge_messages": _merges(given.dir),
+        "unprompted_budget": {"runs": 100, "run_time_s": 7_200, "cost": 10},
     }
-    return Options(
+    options = Options(
         given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a
     )
+    hook = {"agent": _default_agent(options), "room": room_alias(PERSON), "auth": "bearer"}
+    for name, _, prompt in (pair.partition("=") for pair in getattr(given, "webhook", ())):
+        hooks = settings.setdefault("webhooks", {})
+        hooks[name] = hook | {"prompt": prompt, "approver": f"@{PERSON}:{SERVER_NAME}"}
+    for name, _, value in (pair.partition("=") for pair in getattr(given, "bridge_setting", ())):
+        _set_nested(settings, name.split("."), value)
+    return options
+
+
+def _set_nested(settings: dict[str, Any], path: Sequence[str], text: str) -> None:
+    for key in path[:-1]:
+        if not isinstance(settings.get(key), dict):
+            settings[key] = {}
+        settings = settings[key]
+    try:
+        settings[path[-1]] = json.loads(text)
+    except ValueError:
+        settings[path[-1]] = str(Path(text).absolute()) if path[-1].endswith("_file") else text
 
 
 def _merges(directory: Path) -> bool:
@@ -106,6 +128,12 @@ def print_usage(stack: BridgeStack, console: str = "") -> None:
         f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello\n{console}".rstrip(),
         flush=True,
     )
+    for name, hook in stack.settings.webhooks.items():
+        url, secret = stack.webhook_url(name), shlex.quote(str(hook.secret_file))
+        how = f"{url}, signed for {hook.auth} with the secret in {secret}"
+        if hook.auth == "bearer":
+            how = f'curl {url} -H "Authorization: Bearer $(cat {secret})" -d hello'
+        print(f"Webhook {name}:\n  {how}", flush=True)
 
 
 def main(argv: Sequence[str]) -> int:

@@ -34,6 +34,8 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
         parser.error("--a2a-token-file needs --a2a")
     if not all(given.a2a and "=" in setting for setting in given.a2a_setting):
         parser.error("--a2a-setting needs --a2a, and the form NAME=VALUE")
+    if not all(given.bridge and "=" in pair for pair in (*given.webhook, *given.bridge_setting)):
+        parser.error("--webhook and --bridge-setting need --bridge, and the form NAME=VALUE")
     kind = location.BRIDGE if given.bridge else location.UP
     given.dir = (given.dir or location.default_directory(kind)).resolve()
     if given.print_dir:
@@ -68,6 +70,21 @@ def _parser() -> argparse.ArgumentParser:
         default=[],
         metavar="NAME=VALUE",
         help="an agent setting for --a2a, such as api_key_file=FILE",
+    )
+    add(
+        "--webhook",
+        action="append",
+        default=[],
+        metavar="NAME=PROMPT",
+        help="send each POST to /hooks/NAME to the agent with this prompt, and post its reply",
+    )
+    add(
+        "--bridge-setting",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="a bridge setting as JSON or text, such as unprompted_budget.runs=500 or "
+        "webhooks.NAME.auth=gitea",
     )
     add(
         "--synapse-database",

@@ -9,6 +9,7 @@ from corral.bridge.appservice import server
 from corral.bridge.encryption import metrics as encryption
 from corral.bridge.ledger import metrics as counts
 from corral.bridge.main import cli as bridge_cli
+from corral.bridge.webhooks.server import make_counter
 from corral.core.metrics import Metrics
 from corral.gateway import metrics as figures
 from corral.gateway.main import cli as gateway_cli
@@ -99,6 +100,8 @@ GATEWAY = Rules(
 LAST = series("bridge_last_transaction_age_seconds", {})
 TRANSACTIONS = series("bridge_transactions_total", REFUSED)
 QUEUE = series("bridge_queue_full_total", DENIED)
+FULL_HOOK = {"hook": "ci", "result": "full"}
+BUDGET = {"scope": "agent", "agent": "scout", "measure": "cost"}
 DEVICES_DOWN = series("bridge_encryption_devices_down", {})
 
 
@@ -151,6 +154,14 @@ BRIDGE = Rules(
             "The bridge cannot receive room keys; encrypted messages go unanswered.",
             "bridge-encryption-down",
         ),
+        "BridgeWebhookRefused": Case(
+            series("bridge_webhook_deliveries_total", FULL_HOOK), "0x120 1x120", "warning",
+            "The webhook ci refuses requests (full).", "bridge-webhook-refused", FULL_HOOK,
+        ),
+        "BridgeBudgetExhausted": Case(
+            series("bridge_budget_used_ratio", BUDGET), "0.99x120 1x120", "warning",
+            "A daily agent budget is used up (cost).", "bridge-budget-exhausted", BUDGET,
+        ),
     },
 )  # fmt: skip
 
@@ -183,6 +194,7 @@ def bridge_metrics() -> Metrics:
     metrics = Metrics("bridge")
     counts.JobMetrics(metrics)
     server.Counts(metrics)
+    make_counter(metrics, ["ci"])
     encryption.EncryptionMetrics(metrics)
     return metrics
 

@@ -7,8 +7,9 @@ is 2xx only after the commit. Whatever a retry can fix is 503, because senders d
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Mapping
-from typing import Final
+from collections.abc import AsyncIterator, Iterable, Mapping
+from itertools import product
+from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
@@ -26,6 +27,9 @@ from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError
 from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.core.metrics import Metrics
+
+if TYPE_CHECKING:
+    from prometheus_client import Counter
 
 HTTP_LIMITS: Final = HttpLimits(body_timeout_s=10.0, connections_max=256)
 STORE_TIMEOUT_S: Final = 8.0  # GitHub waits for 10 s
@@ -51,6 +55,15 @@ _BODY_ERRORS: Final = {400: Result.BAD_BODY, 408: Result.UPLOAD_STALLED, 413: Re
 _log = logs.get("bridge.webhooks")
 
 
+def make_counter(metrics: Metrics, hooks: Iterable[str]) -> "Counter":
+    counter = metrics.counter(
+        "webhook_deliveries", "Webhook requests by result", ["hook", "result"]
+    )
+    for name, result in product(hooks, Result):
+        counter.labels(name, result.value)  # Prometheus would miss the first increase otherwise
+    return counter
+
+
 class WebhookServer:
     """Serves the configured hooks while `listen` is entered. `run` does their upkeep."""
 
@@ -71,12 +84,7 @@ class WebhookServer:
         }
         self._storing = asyncio.Lock()  # admissions take turns anyway; this spares the pool
         self._refusals: dict[str, Result] = {}  # the latest of each hook, until it is reported
-        self._counter = metrics.counter(
-            "webhook_deliveries", "Webhook requests by result", ["hook", "result"]
-        )
-        for name in hooks:  # export zeros, or Prometheus would miss the first increase
-            for result in Result:
-                self._counter.labels(name, result.value)
+        self._counter = make_counter(metrics, hooks)
 
     @contextlib.asynccontextmanager
     async def listen(self) -> AsyncIterator[None]:

@@ -150,6 +150,9 @@ class BridgeStack:
             **TRIAL_SETTINGS,
             **self.options.settings,
         }
+        if isinstance(config.get("webhooks"), Mapping):
+            config = {"webhook_port": self._webhook_port()} | config
+            config["webhooks"] = self._add_secrets(config["webhooks"])
         if config.get("encryption") and not self.key_file.exists():
             write_private(self.key_file, secrets.token_hex(32))
         config_files.write(self.config_file, config)
@@ -158,6 +161,26 @@ class BridgeStack:
         write_private(self.base / "database", self.postgres.dsn("bridge"))
         exported = self.environment() | (self.side.variables() if self.side is not None else {})
         write_exports(self.base / "env", exported)
+
+    def _webhook_port(self) -> int:
+        """Senders keep the URL, so the port is kept too."""
+        if "webhook_port" not in self.facts:
+            self.facts["webhook_port"] = free_port()
+            write_private(self.base / "facts.json", json.dumps(self.facts, indent=1))
+        return int(self.facts["webhook_port"])
+
+    def _add_secrets(self, hooks: Mapping[str, Any]) -> dict[str, Any]:
+        """Hooks without a secret share a generated one, which is valid for every scheme."""
+        file = self.base / "webhook_secret"
+        if not file.exists():
+            write_private(file, f"whsec_{secrets.token_hex(24)}")
+        return {
+            name: {"secret_file": str(file), **hook} if isinstance(hook, Mapping) else hook
+            for name, hook in hooks.items()
+        }
+
+    def webhook_url(self, name: str) -> str:
+        return f"http://{LOOPBACK}:{self.settings.webhook_port}/hooks/{name}"
 
     def environment(self) -> dict[str, str]:
         """Return the environment for `a2a-bridge` with this stack's settings."""
@@ -296,7 +319,7 @@ class BridgeStack:
 
         Wait for the ghosts to join, because the bridge does not receive earlier messages.
         """
-        alias = f"#{AGENT_NAME}-{person.localpart}:{SERVER_NAME}"
+        alias = room_alias(person.localpart)
         try:
             entry = await person.call("GET", f"/directory/room/{quote(alias)}")
             room_id = str(entry["room_id"])
@@ -320,6 +343,11 @@ class BridgeStack:
             START_TIMEOUT_S,
             f"{' and '.join(wanted)} to join",
         )
+
+
+def room_alias(localpart: str) -> str:
+    """Return the alias of a person's room with the ghosts."""
+    return f"#{AGENT_NAME}-{localpart}:{SERVER_NAME}"
 
 
 def ghost_of(agent: str) -> str:
