@@ -33,7 +33,7 @@ let
     acp =
       " command environment turn_timeout_s permissions approval_timeout_s"
       + " processes_max idle_timeout_s mode working_directory"
-      + " allow_always modes linked_files mcp_servers";
+      + " background_timeout_s background_max allow_always modes linked_files mcp_servers";
   };
 
   codexFor = import ../egress/codex.nix { inherit lib; };
@@ -191,6 +191,9 @@ rec {
   # Whether live sessions of the agent's user answer.
   wakes =
     agent: lib.any (source: (runnerOf agent source).kind == "tamq") (lib.attrValues agent.sources);
+
+  # Whether programs of the agent's user may call `cowboy post`.
+  posts = agent: lib.any (source: source.late_output == true) (lib.attrValues agent.sources);
 
   serviceName = lib.removeSuffix ".service";
 

@@ -53,6 +53,12 @@ let
       approval_timeout_s = limit "For `acp`: a request is denied after this time." 300;
       processes_max = limit "For `acp`: maximum warm agent processes, one per channel." 8;
       idle_timeout_s = limit "For `acp`: an idle agent process stops after this time." 1800;
+      background_timeout_s = limit ''
+        For `acp` with `late_output`: background work stops this long after the last turn.
+      '' 28800;
+      background_max = setting types.ints.unsigned 4 ''
+        For `acp` with `late_output`: processes with background work, beyond `processes_max`.
+      '';
       mode = setting types.str "plan" "For `acp`: the session mode.";
       modes = setting (types.listOf types.str) [ "plan" ] ''
         For `acp`: modes that a sender may choose with `!mode`. Unset: `plan` and `read-only`.
@@ -186,6 +192,11 @@ in
           Whether `acp` runners write progress entries to the outbox. It is enabled for the
           gateway's source.
         '';
+        late_output = setting types.bool true ''
+          Whether posts, and what `acp` runners send between turns, are written to the outbox. It
+          is enabled for the gateway's source.
+        '';
+        late_per_hour_max = limit "Limit on posts, and on late messages, per channel and hour." 120;
         attachments_max_bytes = setting (types.ints.between 0 8388608) 1048576 ''
           Maximum size of an entry's encoded attachments.
         '';

@@ -55,6 +55,8 @@ let
       sources = lib.mapAttrs (_: source: {
         inherit (source) runner;
         progress = source.progress or null;
+        late_output = source.late_output or null;
+        late_per_hour_max = source.late_per_hour_max or null;
         attachments_max_bytes = source.attachments_max_bytes or null;
       }) derived.topology.agents.${agent}.sources;
       settings = lib.filterAttrs (name: _: !lib.hasPrefix "redis_" name && name != "metrics_dir") (
@@ -124,8 +126,10 @@ let
             COWBOY_CONFIG = "/etc/cowboy/${agent}/settings.json";
           }
           // redisClient.variables (redisClient.settings (names.daemonUnit agent))
-          # Its sessions answer by `cowboy reply`, and have this user.
-          // lib.optionalAttrs (derived.wakes options) { COWBOY_RUNNER_USER = options.user; };
+          # This user may call `cowboy reply` and `cowboy post`.
+          // lib.optionalAttrs (derived.wakes options || derived.posts options) {
+            COWBOY_RUNNER_USER = options.user;
+          };
           serviceConfig = hardening.daemon // redisClient.network // {
             ExecStart = "${cowboy} run ${agent}";
             User = user;
@@ -155,7 +159,7 @@ let
         (runDefaults options)
         {
           description = "cowboy, the runner of agent ${agent}";
-          path = options.path ++ [ pkgs.bash ];
+          path = options.path ++ [ pkgs.bash ] ++ lib.optional (derived.posts options) cfg.package;
           restartTriggers = [ (runnerTrigger agent options) ];
           environment = {
             COWBOY_CONFIG = "/etc/cowboy/${agent}/settings.json";

@@ -57,6 +57,7 @@ let
         ${derived.agents.${name}.source} = {
           client.units = [ "${derived.unit}.service" ];
           progress = lib.mkDefault true;
+          late_output = lib.mkDefault true;
         };
       };
     };

@@ -113,9 +113,11 @@ let
           "deny"
           "allow"
         ];
+        background_max = types.unsigned;
       }
       // wholeNumbers [
         "approval_timeout_s"
+        "background_timeout_s"
         "idle_timeout_s"
         "processes_max"
         "reply_max_bytes"
@@ -205,12 +207,14 @@ in
         optional =
           limits
           // wholeNumbers [
+            "late_per_hour_max"
             "read_count"
             "reclaim_idle_ms"
           ]
           // {
             inherit client;
             progress = types.bool;
+            late_output = types.bool;
             attachments_max_bytes = types.unsigned;
             ack = types.oneOf [
               "dispatch"

@@ -5,7 +5,17 @@ from tests.nix.topologies import ECHO, LIMITS, Refusal, agent, agents, exec_with
 NAME = "must be a name of a-z, 0-9 and '-' that begins with a letter, not"
 SOURCE_OPTIONS = ", ".join(
     sorted(
-        (*LIMITS, "ack", "attachments_max_bytes", "client", "on_interrupt", "progress", "runner")
+        (
+            *LIMITS,
+            "ack",
+            "attachments_max_bytes",
+            "client",
+            "on_interrupt",
+            "progress",
+            "runner",
+            "late_output",
+            "late_per_hour_max",
+        )
     )
 )
 

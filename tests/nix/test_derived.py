@@ -105,6 +105,7 @@ def test_a_preset_expands_and_can_be_extended(name):
     expected = preset | {"permissions": "deny", "environment": environment}
     assert source.runner.model_dump(mode="json", exclude_unset=True) == expected
     assert source.progress
+    assert source.late_output
 
 
 @pytest.mark.parametrize(

@@ -125,6 +125,7 @@ FULL = """{
         };
         client = { user = "gateway"; units = [ "a2a-gateway.service" ]; };
         ack = "reply"; on_interrupt = "hold"; progress = true; attachments_max_bytes = 0;
+        late_output = true; late_per_hour_max = 6;
         %s
       };
       f.runner = { kind = "echo"; reply_max_bytes = 5; };
@@ -132,6 +133,7 @@ FULL = """{
         kind = "acp"; command = [ "x" ]; environment.K = "v"; permissions = "deny"; mode = "plan";
         turn_timeout_s = 1; reply_max_bytes = 2; approval_timeout_s = 3; processes_max = 4;
         idle_timeout_s = 5; working_directory = "/srv"; allow_always = true; modes = [ "ask" ];
+        background_timeout_s = 7; background_max = 0;
         linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
       g.runner = {

@@ -26,6 +26,7 @@ OUTBOX_GROUP = "source"  # the outbox reader's group; not configurable
 SOURCES_MAX = 64
 # A prompt or a reply travels base64-encoded in one runner frame of at most 16 MiB.
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
+BACKGROUND_TIMEOUT_MAX_S = 604_800
 ENVIRONMENT_MAX = 128
 ARGUMENTS_MAX = 256
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
@@ -215,7 +216,7 @@ class AcpRunner(_Model):
     background_timeout_s: int = Field(
         default=14_400,
         ge=1,
-        le=604_800,
+        le=BACKGROUND_TIMEOUT_MAX_S,
         description="With `late_output`: background work is stopped this long after the last turn.",
     )
     background_max: int = Field(

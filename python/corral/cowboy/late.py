@@ -25,6 +25,11 @@ def turn_id(agent: str, source: str, at_ms: int, number: int) -> str:
     return f"{agent}.{source}.{EPOCH}.{at_ms}-{number}"
 
 
+def is_turn_id(text: str) -> bool:
+    """Whether a turn id is that of late output."""
+    return text.split(".")[2:3] == [str(EPOCH)]
+
+
 class RateLimit:
     """At most `count_max` messages in any hour. Times are monotonic seconds."""
 

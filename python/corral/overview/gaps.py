@@ -100,6 +100,8 @@ def _describe_question(job: Data) -> str:
 
 def _agent_side_gap(records: Records, last: Hop) -> Gap | None:
     job = records.job
+    if last.kind == "job" and job is not None and job.get("origin") == "late":
+        return None
     if last.kind in {"event", "transaction", "job"} and job is not None:
         reason = "the agent was not called yet: nothing was executed"
         return reason, f"{_explain_job(job)}; a2a-bridge doctor"

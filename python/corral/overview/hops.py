@@ -14,14 +14,15 @@
 | `reply` | bridge | the Matrix event of the answer |
 
 A trace starts at the first hop on this host. A message added directly to an inbox has no task.
+Late output starts at its turn, and reaches its task and job after that.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records
+from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, is_late
 
 AS_SAID: Final = "agent"  # shown as the service of a task that no local gateway has
 
@@ -45,12 +46,29 @@ class Hop:
 
 def list_hops(records: Records) -> tuple[Hop, ...]:
     """List the hops. `records` must hold at least one record."""
+    late = {entry: case for entry, case in records.turns.items() if _is_late_case(case)}
+    if late or (records.job or {}).get("origin") == "late":
+        answers = {entry: case for entry, case in records.turns.items() if entry not in late}
+        hops = (
+            *_cowboy_hops(replace(records, turns=late)),
+            *_gateway_hops(records),
+            *_bridge_hops(records),
+        )
+        return (
+            *(hop for hop in hops if hop.kind not in ("entry", "message", "event")),
+            *_cowboy_hops(replace(records, turns=answers)),
+            *_reply_hops(records),
+        )
     return (
         *_bridge_hops(records),
         *_gateway_hops(records),
         *_cowboy_hops(records),
         *_reply_hops(records),
     )
+
+
+def _is_late_case(case: Data) -> bool:
+    return case["turn"] is not None and is_late(case["turn"]["turn_id"])
 
 
 def _bridge_hops(records: Records) -> Iterator[Hop]:

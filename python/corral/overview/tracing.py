@@ -59,6 +59,11 @@ class Records:
         return bool(self.job or self.tasks or self.turns or self.wakes)
 
 
+def is_late(turn_id: str) -> bool:
+    """Whether the id is that of late output: a turn of stream epoch 0, which has no entry."""
+    return bool(TURN.fullmatch(turn_id)) and turn_id.split(".")[2] == "0"
+
+
 def daemon_key(agent: str) -> str:
     """Return the key of an agent's cowboy daemon in `Found.troubles`."""
     return f"{COWBOY} {agent}"
@@ -143,7 +148,9 @@ class _Tracer:
             asking += [self._load_turns(task["agent"], key) for key in keys]
         for case in list(records.turns.values()):
             turn = case["turn"]
-            if turn and turn.get("thread"):
+            if turn and is_late(turn["turn_id"]):  # its thread is the task that it follows
+                asking.append(self._load_tasks(turn["turn_id"]))
+            elif turn and turn.get("thread"):
                 asking.append(self._load_tasks(turn["thread"]))
                 if records.job is None:  # the gateway may have purged the task
                     asking.append(self._load_job(turn["thread"]))

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Final
 
 from corral.core.errors import UsageError
 from corral.core.ids import hex_id
-from corral.cowboy import attachments
+from corral.cowboy import attachments, late
 from corral.cowboy.explain.facts import Evidence, Known
 
 RECONCILED_MAX_BYTES: Final = 1_000
@@ -107,6 +107,8 @@ def refusal_reason(known: Known, evidence: Evidence) -> tuple[str, str]:
     show = f"'cowboy explain' {turn['turn_id']} has details"
     if turn["kind"] == "cancel":
         return "it is a request to cancel", "use 'cowboy turns cancel'"
+    if late.is_turn_id(turn["turn_id"]):
+        return "it is the agent's late output, not a message", show
     if state == "held":
         if turn.get("released"):
             return "it was released and will run again", show

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from corral.cowboy import late
 from corral.cowboy.domain import pack_id
 from corral.cowboy.explain.facts import Delivery, Known, Pending, Queued, Seen
 
@@ -187,6 +188,7 @@ _WORDS: Final[Mapping[str, str]] = {
     "limit_exceeded": "the agent exceeded its memory or task limit; the sender was notified",
     "agent_error": "the agent reported an error; the sender was notified",
     "approval_expired": "it answered a permission request that was closed, so nothing ran",
+    "background_stopped": "it is a notice that the agent's background work was stopped",
     "start_failed": "its program could not be started, so nothing ran; the sender was notified",
     "poisoned": "every run was interrupted, so it was dead-lettered; the sender was notified",
     "abandoned": "an operator ended it; the sender was notified",
@@ -205,9 +207,10 @@ def _explain_ended(turn: Mapping[str, Any], seen: Seen) -> Explanation:
     queued = _newest_reply(turn, seen)
     description = _describe_reply(queued, turn)
     if outcome in _ANSWERED:
+        did = "sent this outside a turn" if late.is_turn_id(turn["turn_id"]) else "replied"
         return Explanation(
             "answered",
-            f"the agent replied ({outcome}){description}",
+            f"the agent {did} ({outcome}){description}",
             "whether it reached the sender" if queued is None
             or queued.delivery is not Delivery.UNREAD else "when it will be read",
             _follow_up_hint(queued),
@@ -237,6 +240,7 @@ _AFTERWARDS: Final = {
     "outbox_refused": "fix the outbox, then forward the dead letter's reply to its sender",
     "start_failed": "fix the agent's command, then run 'cowboy resubmit'",
     "approval_expired": "ask its sender to repeat the original request",
+    "background_stopped": "if that was too early, raise background_timeout_s or background_max",
     "payload_lost": "ask its sender to send it again",
     "empty": "ask its sender what it meant, if it matters",
     "cancel_applied": "run 'cowboy explain' on the cancelled message",

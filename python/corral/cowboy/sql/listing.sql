@@ -1,15 +1,18 @@
 -- Turns as rows of `corral messages`. See corral.core.listing.
 
 -- name: requests
--- The gateway gives an entry 32 hex digits as its thread and as its message id.
+-- The gateway gives an entry 32 hex digits as its thread and as its message id. Late output, of
+-- stream epoch 0, has only the thread.
 WITH marked AS (
-  SELECT *, coalesce(length(thread) = 32 AND length(message_id) = 32
-                     AND CAST(thread AS TEXT) || CAST(message_id AS TEXT) NOT GLOB '*[^0-9a-f]*',
+  SELECT *, coalesce(length(thread) = 32 AND CAST(thread AS TEXT) NOT GLOB '*[^0-9a-f]*'
+                     AND (incarnation = 0 OR length(message_id) = 32
+                          AND CAST(message_id AS TEXT) NOT GLOB '*[^0-9a-f]*'),
                      0) AS of_task
   FROM turns WHERE kind = 'message'
 ), requests AS (
   SELECT id AS position, turn_id AS id, received_at_ms AS at_ms, terminal_at_ms AS ended_ms,
-         NULL AS expires_ms, iif(of_task, 'a2a', 'redis') AS origin, sender, channel AS room,
+         NULL AS expires_ms, iif(incarnation = 0, 'late', iif(of_task, 'a2a', 'redis')) AS origin,
+         sender, channel AS room,
          :name AS agent,
          CASE
            WHEN state = 'held' THEN 'held'
@@ -27,7 +30,8 @@ WITH marked AS (
            WHEN outcome = 'empty' THEN 'skipped'
            ELSE 'failed'
          END AS state,
-         coalesce(outcome, state) AS reason, NULL AS event_id, iif(of_task, thread, NULL) AS task_id
+         coalesce(outcome, state) AS reason, NULL AS event_id,
+         iif(of_task AND incarnation > 0, thread, NULL) AS task_id
   FROM marked
   WHERE NOT (of_task AND source_id IN (
     SELECT id FROM sources WHERE :name || '.' || name IN (SELECT value FROM json_each(:skip))))

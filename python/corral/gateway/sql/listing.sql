@@ -6,7 +6,7 @@ WITH requests AS (
          iif(state IN ('submitted', 'working', 'input-required'), NULL, changed_at_ms) AS ended_ms,
          iif(state = 'input-required',
              coalesce(expires_at_ms, changed_at_ms + :input_timeout_ms), NULL) AS expires_ms,
-         'a2a' AS origin,
+         iif(EXISTS (SELECT 1 FROM late_tasks WHERE task = tasks.id), 'late', 'a2a') AS origin,
          coalesce((SELECT nullif(user, '') FROM messages WHERE task = tasks.id ORDER BY id LIMIT 1),
                   client) AS sender,
          context_id AS room, agent,

@@ -23,7 +23,7 @@ class GatewaySide:
 
     def __init__(self, base: Path, own: OwnAgent | None = None) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
-        edit = _report_progress if own else _use_uppercase_agent
+        edit = _serve_rooms if own else _use_uppercase_agent
         options = Options(agent=AGENT_NAME, base=base, sweep=False, edit=edit, own=own)
         self.deployment = Deployment(options)
         self.deployment.keep = True
@@ -56,8 +56,8 @@ class GatewaySide:
         await self.deployment.__aexit__(None, None, None)
 
 
-def _report_progress(sources: dict[str, Any]) -> None:
-    sources["sources"][SOURCE]["progress"] = True
+def _serve_rooms(sources: dict[str, Any]) -> None:
+    sources["sources"][SOURCE] |= {"progress": True, "late_output": True}
 
 
 def _use_uppercase_agent(sources: dict[str, Any]) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import shlex
 import signal
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -135,13 +136,20 @@ class Deployment:
         """
         code = (
             f"import sys; sys.path.insert(0, {str(IMPORT_ROOT)!r}); "
-            "from corral.cowboy.main import cli; cli()"
+            "from corral.cowboy.main import cli; cli(prog_name='cowboy')"
         )
+        cowboy = [sys.executable, "-I", "-c", code]
+        program = self.base / "agent-bin" / "cowboy"  # for `cowboy post`
+        program.parent.mkdir(mode=0o700, exist_ok=True)
+        write_private(program, f'#!/bin/sh\nexec {shlex.join(cowboy)} "$@"\n')
+        program.chmod(0o700)
         ours = {
             key: value for key, value in runner.environment.items() if key.startswith("COWBOY_")
         }
-        runner.command = lambda _: [sys.executable, "-I", "-c", code, "runner", self.agent]
-        runner.environment = own.environment() | ours | {"COWBOY_RUNS_INHERIT": "true"}
+        runner.command = lambda _: [*cowboy, "runner", self.agent]
+        variables = own.environment()
+        ours["PATH"] = f"{variables.get('PATH', os.defpath)}:{program.parent.absolute()}"
+        runner.environment = variables | ours | {"COWBOY_RUNS_INHERIT": "true"}
         runner.directory = Path(own.directory)
 
     def cowboy(self, agent: str, launch: Launch, prefix: str = "") -> list[Service]:

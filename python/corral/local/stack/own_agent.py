@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from corral.core import files
 from corral.core.errors import ConfigError, UsageError
 from corral.cowboy import presets, strictjson
-from corral.cowboy.config import AcpRunner, McpServer
+from corral.cowboy.config import BACKGROUND_TIMEOUT_MAX_S, AcpRunner, McpServer
 from corral.cowboy.doctor.commands import interpreter_problem
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
@@ -37,6 +37,7 @@ class OwnAgent:
     directory: str
     env: Sequence[str] = ()
     env_files: Sequence[str] = ()
+    late_output: bool = False  # on every source; the gateway's always has it
 
     def environment(self) -> dict[str, str]:
         """Read the variables that the user passed on. `--env` overrides `--env-file`."""
@@ -57,6 +58,8 @@ class OwnAgent:
             if source["runner"]["kind"] == "exec":
                 source["runner"] = {**self.runner, "turn_timeout_s": TURN_TIMEOUT_S}
                 source["on_interrupt"] = "notify"  # an unknown program is never started twice
+                if self.late_output:
+                    source["late_output"] = True
                 if any(word.endswith("local/agents/chat.py") for word in self.runner["command"]):
                     # The built-in chat agent has no side effects.
                     source |= {"on_interrupt": "resume", "dispatch_attempts_max": 10}
@@ -120,6 +123,8 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--allow-always", action="store_true", help='let a sender answer "always" to a tool call')
     add("--allow-mode", action="append", metavar="ID", help="permit this `!mode`; repeatable")
     add("--mcp-config", type=Path, metavar="FILE", help="MCP servers, as in an .mcp.json")
+    add("--background-timeout", type=int, metavar="S", help="stop ACP background work after this")
+    add("--late-output", action="store_true", help="also without --bridge, let it post unasked")
     add("--model-url", type=http_url, metavar="URL", help="chat with an OpenAI-compatible server")
     add("--model", metavar="NAME", help="the model for --model-url")
     add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
@@ -140,9 +145,15 @@ def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent 
             raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
         env_files = [str(Path(file).absolute()) for file in given.env_file]
         agent = replace(agent, env=given.env, env_files=env_files)
+    if given.late_output:
+        if agent is None:
+            raise UsageError("--late-output needs an agent", hint="add: -- COMMAND")
+        agent = replace(agent, late_output=True)
     if settings := _read_acp_settings(given):
         if agent is None or agent.runner["kind"] != "acp":
-            flags = "--permissions, --allow-always, --allow-mode and --mcp-config"
+            flags = (
+                "--permissions, --allow-always, --allow-mode, --background-timeout and --mcp-config"
+            )
             raise UsageError(f"each of {flags} needs --acp or --preset")
         agent.runner.update(settings)
     if agent is not None:
@@ -155,6 +166,10 @@ def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
     if given.allow_mode:
         settings["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
     settings = {key: value for key, value in settings.items() if value}
+    if (timeout_s := given.background_timeout) is not None:
+        if not 1 <= timeout_s <= BACKGROUND_TIMEOUT_MAX_S:
+            raise UsageError(f"--background-timeout takes 1 to {BACKGROUND_TIMEOUT_MAX_S} seconds")
+        settings["background_timeout_s"] = timeout_s
     if given.mcp_config:
         config = files.read_config(given.mcp_config)
         servers = config.get("mcpServers", config)

@@ -1,0 +1,83 @@
+"""`cowboy post`, from an agent's program and from outside."""
+
+import shlex
+import sys
+
+import pytest
+import pytest_asyncio
+
+from corral.cowboy.cli.post import POST_MAX_BYTES
+from tests.contract.agents import Chat, files_of
+from tests.contract.kit import PAIRS, House
+from tests.lint.repository import ROOT
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+KEY = "sk-live_0123456789abcdef"
+POST = f"{shlex.quote(sys.executable)} -m corral.cowboy.main post"
+SHELL = {
+    "kind": "exec",
+    "command": ["/bin/sh", "-c", 'cd "$CORRAL_CHANNEL_DIR"; eval "$(cat)" 2>&1; echo "status $?"'],
+    "environment": {"API_KEY": KEY, "PYTHONPATH": str(ROOT / "python")},
+}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def house():
+    changes = {
+        "a2a": {"runner": SHELL, "late_output": True, "late_per_hour_max": 2},
+        "chat": {"runner": SHELL},
+    }
+    async with House(PAIRS[0], only=tuple(changes), changes=changes) as started:
+        await started.start()
+        yield started
+
+
+async def test_a_program_posts_without_its_secrets(house):
+    chat = Chat(house)
+    script = f'echo "$API_KEY" > log.txt; {POST} --attach log.txt "half done: $API_KEY"'
+    assert (await chat.say(script, thread="t-1")).content.endswith(b"status 0\n")
+    (post,) = await chat.late(1)
+    assert (post.content, post.fields[b"thread"]) == (b"half done: [redacted]", b"t-1")
+    assert files_of(post) == {"log.txt": b"[redacted]\n"}
+
+
+async def test_without_a_turn_id_it_posts_to_its_channel(house):
+    chat, other = Chat(house), Chat(house)
+    await chat.say(f"unset CORRAL_TURN_ID; {POST} here")
+    assert [post.content for post in await chat.late(1)] == [b"here"]
+    refused = await chat.say(f"unset CORRAL_TURN_ID; CORRAL_CHANNEL={other.channel} {POST} there")
+    assert b"has no turn in that channel" in refused.content
+
+
+async def test_a_key_posts_once_and_the_rate_limit_refuses(house):
+    chat = Chat(house)
+    turn = (await chat.say("true")).turn_id
+    results = [
+        await house.cowboy("post", "--turn", turn, "--key", key, "--file", "-", stdin=key.encode())
+        for key in ("a", "a", "b", "c", "b")
+    ]
+    assert [result.status for result in results] == [0, 0, 0, 64, 0]
+    assert "limit of 2 posts an hour" in results[3].err
+    first, second = await chat.late(2)
+    assert (first.content, second.content) == (b"a", b"b")
+    explained = await house.cowboy("explain", "scout", first.turn_id, identity="operator")
+    assert "outside a turn" in explained.out
+
+
+@pytest.mark.parametrize(
+    ("source", "words", "error"),
+    [
+        ("chat", "hello", "does not accept posts"),
+        ("a2a", "' '", "the post is empty"),
+        ("a2a", "--turn nonsense hello", "is not a turn id"),
+        ("a2a", "--attach missing hello", "cannot be read"),
+        ("a2a", "--attach /dev/zero hello", f"limit of {POST_MAX_BYTES} bytes"),
+        ("a2a", '"$(printf "\\377")"', "UTF-8"),
+    ],
+)
+async def test_a_bad_post_is_refused(house, source, words, error):
+    chat = Chat(house, source)
+    output = (await chat.say(f"{POST} {words}")).content.decode()
+    assert error in output
+    assert output.endswith("status 64\n")
+    assert await chat.late() == []
