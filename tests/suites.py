@@ -1,8 +1,9 @@
 """Assign tests to suites. Plain `pytest` runs every test that it is given.
 
 The quick suite has the tests that match QUICK and not SLOW. The markers `quick` and `full` override
-both lists. The full suite has every test, and runs those that match OLDEST a second time with the
-oldest supported dependencies. A pattern is a regular expression for the start of a test id.
+both lists, but not REPEATS. The full suite has every test, and runs those that match OLDEST a
+second time with the oldest dependencies. A pattern is a regular expression for the start of a
+test id.
 """
 
 import os
@@ -39,6 +40,8 @@ SLOW = (
     r"crash/test_bridge_kills.py::.*\[(.*-(slow|quiz|show|direct)|claim.woken-.*|finish.c.*)\]",
     r"crash/test_bridge_kills.py::.*\[(un)?pin.sent|.*\[(placeholder|part|question).committed",
 )
+# Tests that are imported from a quick module to run again, and so carry its marker.
+REPEATS = ("contract/bridge/encryption/test_conversations.py::test_(?!a_newcomer|a_reaction)",)
 # Stores, protocols and command lines: the places where a library's version matters.
 OLDEST = (
     "unit/(backup|bridge|core|gateway|overview)/",
@@ -62,8 +65,10 @@ def cores() -> int:
 def includes(suite: str, test_id: str, markers: Collection[str] = ()) -> bool:
     if suite == "oldest":
         return _matches(OLDEST, test_id)
-    if suite != "quick" or "quick" in markers:
+    if suite != "quick":
         return True
+    if "quick" in markers:
+        return not _matches(REPEATS, test_id)
     return "full" not in markers and _matches(QUICK, test_id) and not _matches(SLOW, test_id)
 
 
