@@ -64,6 +64,7 @@ let
     encryption = elsewhere "encryption.enable";
     encryption_key = secret "encryption.keyFile";
     homeserver_url = elsewhere "homeserver.url";
+    schedules = elsewhere "schedules";
     server_name = elsewhere "homeserver.domain";
     webhooks = elsewhere "webhooks";
   };

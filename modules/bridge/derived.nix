@@ -130,6 +130,9 @@ rec {
         agents = lib.mapAttrs agentSettings agents;
       }
       // lib.optionalAttrs (cfg.webhooks != { }) { webhooks = lib.mapAttrs hookSettings cfg.webhooks; }
+      // lib.optionalAttrs (cfg.schedules != { }) {
+        schedules = lib.mapAttrs (_: given: withoutNulls (removeAttrs given [ "_module" ])) cfg.schedules;
+      }
       // lib.optionalAttrs cfg.encryption.enable { encryption = true; }
       // lib.optionalAttrs cfg.database.createLocally { database = postgresql.url user user; }
     )

@@ -226,6 +226,12 @@ let
       time_zone = setting types.str "Europe/Berlin" ''
         IANA time zone of budgets and schedules. Unset: UTC.
       '';
+      schedules_per_user_max = setting types.ints.unsigned 5 ''
+        Schedules that one user may make in rooms. 0: none.
+      '';
+      schedule_interval_min_s = time 900 "Shortest time between runs of a schedule made in a room.";
+      schedule_catch_up_s = time 21600 "A run that cannot start within this time is skipped.";
+      schedule_failures_max = count 3 "Consecutive failed runs that pause a schedule.";
       agent_budget = budget "Daily budget of each agent.";
       unprompted_budget = budget "Daily budget of each agent for schedules and webhooks.";
       sender_budget = budget "Daily budget of each user and each webhook.";

@@ -18,7 +18,7 @@ from corral.local.servers.postgres import PostgresServer, find_postgres
 
 TABLES = (
     "bridge_links, bridge_room_notices, bridge_usage, bridge_notice_windows, "
-    "bridge_webhooks, bridge_webhook_deliveries, "
+    "bridge_webhooks, bridge_webhook_deliveries, bridge_schedules, bridge_schedule_skips, "
     "bridge_delegation_controls, bridge_delegations, bridge_appservice_transactions, bridge_seen, "
     "bridge_processed_events, bridge_contexts, bridge_workers, bridge_transaction_conflicts"
 )

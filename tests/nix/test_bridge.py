@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhooks.settings import HookSettings
 from tests.nix import hosts, nix, options_page, refused_bridge, render, rendered_hosts, verify
@@ -216,10 +217,12 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     names = [option["name"].removeprefix(prefix) for option in options_page.options()]
     typed = {name.removeprefix("settings.") for name in names if name.startswith("settings.")}
     ours = {"homeserver_url", "server_name", "as_token", "hs_token", "database", "agents"}
-    ours |= {"encryption", "encryption_key", "webhooks"}
+    ours |= {"encryption", "encryption_key", "schedules", "webhooks"}
     assert typed | ours == set(BridgeSettings.model_fields)
     assert not typed & ours
-    for start, model in (("agents.<name>.", AgentSettings), ("webhooks.<name>.", HookSettings)):
+    models = {"agents": AgentSettings, "webhooks": HookSettings, "schedules": ScheduleSettings}
+    for key, model in models.items():
+        start = f"{key}.<name>."
         inner = {name.removeprefix(start) for name in names if name.startswith(start)}
         snake_case = {re.sub(r"[A-Z]", r"_\g<0>", name).lower() for name in inner}
         assert snake_case == set(model.model_fields)

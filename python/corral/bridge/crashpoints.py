@@ -38,3 +38,6 @@ DOWNLOADED = register(
     "rooms.attachment.downloaded", "files are downloaded; the agent is not called"
 )
 PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial output")
+SCHEDULE_DUE = register("schedules.run.due", "an instant is due; nothing is written")
+SCHEDULE_WRITTEN = register("schedules.run.written", "a run or skip is written, but not committed")
+SCHEDULE_COMMITTED = register("schedules.run.committed", "a run or skip is committed")

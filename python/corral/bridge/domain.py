@@ -187,6 +187,7 @@ class Reason(StrEnum):
     IDENTITY_CHANGED = "identity_changed"
     REPLY_UNREADABLE = "reply_unreadable"
     NOBODY_TO_ASK = "nobody_to_ask"
+    OWNER_WITHOUT_ACCESS = "owner_without_access"
     NOTHING_TO_REPORT = "nothing_to_report"
     LOOP = "loop"
     AGENT_BUDGET = "agent_budget_exhausted"
@@ -231,6 +232,17 @@ ONCE_PER_WINDOW: Final = frozenset({*RATE_LIMITS, Reason.LOOP, *BUDGET_REASONS})
 
 
 @dataclass(frozen=True, slots=True)
+class ScheduleLimits:
+    """The settings `time_zone` and `schedule_…`."""
+
+    time_zone: str = "UTC"
+    per_user_max: int = 20
+    interval_min_s: float = 60.0
+    catch_up_s: float = 3_600.0
+    failures_max: int = 5
+
+
+@dataclass(frozen=True, slots=True)
 class Limits:
     """Limits on open jobs, on each job's controls, and on each day's work."""
 
@@ -240,6 +252,7 @@ class Limits:
     progress_posts_max: int = 3
     agent_queue_capacity: int | None = None
     budgets: Budgets = field(default_factory=Budgets)
+    schedules: ScheduleLimits = ScheduleLimits()
 
     @property
     def agent_jobs_max(self) -> int:

@@ -165,6 +165,7 @@ class NoticeKind(StrEnum):
     NOTHING_TO_CANCEL = "nothing_to_cancel"
     EDIT_TOO_LATE = "edit_too_late"
     REACTION_UNENCRYPTED = "reaction_unencrypted"
+    SCHEDULE = "schedule"  # its text is stored with it
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,6 +181,7 @@ class RoomNotice:
     thread_root: str | None = None
     context_key: str | None = None  # the context that NEW resets or MOVED carries over
     position: int = 0
+    command: Mention | None = field(default=None, repr=False)  # that SCHEDULE applies
 
 
 Classified = Mention | Refusal | Cancel | Continuation | Redaction | Ignored | RoomNotice | Edit

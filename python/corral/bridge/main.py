@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, ClassVar
 import click
 
 from corral import __version__
-from corral.bridge.cli import budgets, card, encryption, jobs, users, webhooks
+from corral.bridge.cli import budgets, card, encryption, jobs, schedules, users, webhooks
 from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
 from corral.core.queries import add_query_commands
 
@@ -146,6 +146,7 @@ for _command in (
     card.card,
     encryption.reset_encryption,
     encryption.trust_identity,
+    schedules.schedules,
     users.create_users,
     budgets.budgets,
     webhooks.webhooks,

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import functools
 import gc
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
@@ -38,13 +39,17 @@ from corral.bridge.ledger.database import (
 from corral.bridge.ledger.leader_lock import Replica
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import Session
+from corral.bridge.limits import Policy as AccessPolicy
 from corral.bridge.matrix.activity import Activity
+from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
 from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
+from corral.bridge.schedules.declared import DeclaredSchedules
+from corral.bridge.schedules.scheduler import Scheduler
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhooks.deliveries import load_hook
 from corral.bridge.webhooks.rooms import HookRooms
@@ -251,8 +256,9 @@ class Bridge:
                 self._ledger = ledger
                 directory, activity = RoomDirectory(rooms), Activity(rooms)
                 self._directory = directory
+                rules, access = settings.room_rules(), self._build_policy()
                 homeserver = Homeserver(
-                    rooms, directory, activity, settings.room_rules(), self.replica.active.is_set
+                    rooms, directory, activity, rules, self.replica.active.is_set, access
                 )
                 self._coordinator = Coordinator(
                     ledger,
@@ -302,6 +308,19 @@ class Bridge:
         async with webhooks.listen():
             yield [webhooks.run]
 
+    def _build_policy(self) -> AccessPolicy:
+        return self.settings.intake_policy(
+            open_by_default=self._open_by_default, admits_bridged=self._admits_bridged
+        )
+
+    def _build_scheduler(self, notices: RoomNotices) -> list[Loop]:
+        """Schedules run in the process that accepts transactions."""
+        settings, ledger, active = self.settings, notices.ledger, self.replica.active
+        resolve = functools.partial(resolve_room, notices.client, notices.directory)
+        declared = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
+        scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set)
+        return [lambda: declared.run(active), lambda: scheduler.run(active, declared.current)]
+
     def _build_intake(
         self,
         admission: LedgerAdmission,
@@ -311,9 +330,7 @@ class Bridge:
     ) -> tuple[server.Intake, list[Loop]]:
         """Build the intake and the background loops that belong to it."""
         settings, store = self.settings, conversations.Conversations(ledger)
-        policy = settings.intake_policy(
-            open_by_default=self._open_by_default, admits_bridged=self._admits_bridged
-        )
+        policy = self._build_policy()
         profiles = {
             key: AgentProfile(rooms.user_id(key), agent.display_name or key, agent.description)
             for key, agent in settings.agents.items()
@@ -355,6 +372,7 @@ class Bridge:
         ]
         loops: list[Loop] = [joining.run, catch_up.run, lambda: notices.run(active)]
         loops += [lambda: self._ping(rooms), lambda: self._prepare_ghosts(rooms)]
+        loops += self._build_scheduler(notices)
         if encryption := self._encryption:
             loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
         return intake, loops

@@ -15,6 +15,7 @@ from corral.bridge import domain
 from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
+from corral.bridge.schedules.settings import ScheduleName, ScheduleSettings
 from corral.bridge.webhooks.settings import HookName, HookSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
@@ -328,6 +329,22 @@ class BridgeSettings(ServiceSettings):
         default=29_332, ge=1, le=65_535, description="Its port, unless systemd passes a socket."
     )
 
+    schedules: dict[ScheduleName, ScheduleSettings] = Field(
+        default_factory=dict, description="Declared [schedules](schedules.md), by name."
+    )
+    schedules_per_user_max: int = Field(
+        default=20, ge=0, description="Schedules that one user may make in rooms. 0: none."
+    )
+    schedule_interval_min_s: float = Field(
+        default=60.0, ge=1, description="Shortest time between runs of a schedule made in a room."
+    )
+    schedule_catch_up_s: float = Field(
+        default=3_600.0, ge=5, description="A run that cannot start within this time is skipped."
+    )
+    schedule_failures_max: int = Field(
+        default=5, ge=1, description="Consecutive failed runs that pause a schedule."
+    )
+
     encryption: bool = Field(default=False, description="Read and reply in encrypted rooms.")
     encryption_key: SecretStr | None = Field(
         default=None,
@@ -409,6 +426,9 @@ class BridgeSettings(ServiceSettings):
                 raise ValueError(f"webhooks.{name}.agent: must be one of {sorted(self.agents)}")
         if self.webhooks and self.webhook_port == self.listen_port:
             raise ValueError("webhook_port must differ from listen_port")
+        for name, schedule in self.schedules.items():
+            if schedule.agent not in self.agents:
+                raise ValueError(f"schedules.{name}.agent: must be one of {sorted(self.agents)}")
         localparts = [self.localpart(key) for key in self.agents]
         if len({*localparts, self.sender_localpart}) <= len(localparts):
             raise ValueError("agents: each needs a localpart of its own, not sender_localpart")
@@ -438,6 +458,13 @@ class BridgeSettings(ServiceSettings):
             self.max_task_progress_posts,
             self.apply_agent_share(self.global_queue_capacity),
             self.budgets,
+            domain.ScheduleLimits(
+                self.time_zone,
+                self.schedules_per_user_max,
+                self.schedule_interval_min_s,
+                self.schedule_catch_up_s,
+                self.schedule_failures_max,
+            ),
         )
 
     @property

@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from corral.core.errors import CorralError
-from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms
+from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms, schedules
 from tests.bench.bridge.stand import BridgeStand
 from tests.bench.figures import disk
 from tests.bench.inbound.main import Progress
@@ -31,13 +31,14 @@ def options(arguments: Sequence[str] | None = None) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--kills", type=int, default=10)
     parser.add_argument("--jobs", type=int, default=1_000_000, help="that have ended, in the large")
+    parser.add_argument("--schedules", type=int, default=10_000)
     parser.add_argument("--alone", type=int, default=20, help="mentions one at a time")
     parser.add_argument("--quick", action="store_true", help="measure only throughput")
     parser.add_argument("--no-synapse", action="store_true", help="without the load in rooms")
     parser.add_argument("--check", action="store_true", help="exit 1 if a figure is past its limit")
     parser.add_argument("--json", action="store_true")
     found = parser.parse_args(arguments)
-    least = {"transactions": 100, "rounds": 1, "kills": 1, "jobs": 100, "alone": 2}
+    least = {"transactions": 100, "rounds": 1, "kills": 1, "jobs": 100, "alone": 2, "schedules": 50}
     for name, bound in least.items():
         if getattr(found, name) < bound:
             parser.error(f"--{name} is too small")
@@ -62,6 +63,8 @@ async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, An
         figures["after_a_kill_s"] = await jobs.after_a_kill(asked.kills)
         progress(f"a ledger of {asked.jobs:,} jobs beside one of {growth.SMALL:,}")
         figures["growth"] = await growth.compare(asked.jobs, 200, progress)
+        progress(f"an idle minute with {asked.schedules:,} schedules and with none")
+        figures["schedules"] = await schedules.measure(asked.schedules)
         if not asked.no_synapse:
             progress("rooms of a real Synapse")
             figures["rooms"] = await rooms.measure(asked.alone, progress)

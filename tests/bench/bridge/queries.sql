@@ -92,3 +92,26 @@ UPDATE bridge_delegations
 
 -- name: size
 SELECT pg_database_size(current_database());
+
+-- name: add_schedules
+-- $1 daily schedules of agent $2, none of which is due within an hour.
+INSERT INTO bridge_schedules
+       (schedule_id, source, room_id, ghost, rule, time_zone, prompt, next_at, wake_at)
+SELECT n::text, 'command', '!room' || n % 1000 || ':corral.test', $2, 'cron 0 9 * * *',
+       'Europe/Berlin', 'Summarise the night.', at, at
+  FROM generate_series(1, $1) AS n,
+       LATERAL (SELECT date_trunc('second', now()) + make_interval(secs => 3600 + n) AS at) AS due;
+
+-- name: make_due
+-- Make $1 schedules due, ten in each second.
+UPDATE bridge_schedules SET next_at = at, wake_at = at
+  FROM generate_series(1, $1) AS n,
+       LATERAL (SELECT date_trunc('second', now()) + make_interval(secs => 2 + n / 10) AS at) AS due
+ WHERE schedule_id = n::text;
+
+-- name: schedule_delays
+SELECT ARRAY(SELECT extract(epoch FROM d.created_at - s.last_run_at)::float8
+               FROM bridge_delegations AS d JOIN bridge_schedules AS s ON schedule_id = origin_name);
+
+-- name: bridge_sessions
+SELECT ARRAY(SELECT pid FROM pg_stat_activity WHERE application_name = 'a2a-bridge');

@@ -14,6 +14,8 @@ BOUNDS: Bounds = {
     "… to all that were held, s": (("after_a_kill_s", "all_taken_max"), 1.0, 2.0, False),
     "claim, in a large ledger": (("growth", "claim_ratio"), 1.3, 1.3, False),
     "admission, likewise": (("growth", "admission_ratio"), 1.3, None, False),
+    "idle CPU, of no schedules": (("schedules", "idle_ratio"), 1.2, 1.2, False),
+    "due instant to admission, s": (("schedules", "delay_max_s"), 1.0, 1.0, False),
     "10 x 10 mentions, s": (("rooms", "load_s"), 25.0, 39.0, False),
     "reply time, of a bare bot": (("rooms", "of_bare_bot"), 1.3, 1.8, False),
     "60 s task, of an instant one": (("rooms", "long_of_instant"), 1.5, 3.0, False),
@@ -63,6 +65,8 @@ def _show_rest(figures: Mapping[str, Any]) -> None:
         print(f"SIGKILL to next job, s: {listed(figures['after_a_kill_s'])}")
     if "growth" in figures:
         print(f"cost of many ended jobs: {listed(figures['growth'])}")
+    if "schedules" in figures:
+        print(f"schedules: {listed(figures['schedules'])}")
     if "encryption" in figures:
         print(f"mention to answer with encryption on: {listed(figures['encryption'])}")
     if "rooms" in figures:

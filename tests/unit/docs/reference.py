@@ -14,6 +14,7 @@ import click
 import corral.core
 import corral.cowboy
 from corral.bridge.main import cli as bridge_cli
+from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhooks.settings import HookSettings
 from corral.core.errors import CorralError
@@ -269,6 +270,7 @@ def render_tamq_errors() -> str:
 
 PARTS = {
     "bridge-agents": lambda: render_settings(AgentSettings),
+    "schedules": lambda: render_settings(ScheduleSettings),
     "webhooks": lambda: render_settings(HookSettings),
     "bridge-commands": lambda: render_commands("a2a-bridge"),
     "bridge-settings": lambda: render_settings(BridgeSettings, "BRIDGE"),

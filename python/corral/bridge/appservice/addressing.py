@@ -40,6 +40,7 @@ from corral.bridge.appservice.room_changes import RoomChanges
 from corral.bridge.appservice.visibility import Reader
 from corral.bridge.domain import RATE_LIMITS, Reason
 from corral.bridge.incoming import (
+    REFUSED,
     Cancel,
     Classified,
     Continuation,
@@ -55,6 +56,7 @@ from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.directory import Room
 from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id, as_int
 from corral.bridge.matrix.messages import SEPARATE
+from corral.bridge.schedules.commands import COMMAND as SCHEDULE_COMMAND
 from corral.core.text import storable
 
 UNDECRYPTABLE: Final = "corral.undecryptable"  # set on an event whose key never arrived
@@ -426,6 +428,8 @@ class _Batch:
             related = request.thread_root or request.reply_to
             links = await self._get_links(room_id) if related else []
             request.context_key = await prompt.choose_context(links)
+        if command is NoticeKind.SCHEDULE and event.get(REFUSED):
+            return Refusal(request, event[REFUSED])
         if command is not None:
             return await self._resolve_command(request, command)
         if (
@@ -536,7 +540,8 @@ class _Batch:
         room = await self._get_room(request.room_id)
         if room.known and request.ghost not in room.ghosts:
             return request  # the worker reports that the agent is not a member
-        return _make_notice(kind, request)
+        command = request if kind is NoticeKind.SCHEDULE else None
+        return replace(_make_notice(kind, request), command=command)
 
     # ------------------------------------------------------------ lookups
 
@@ -569,6 +574,8 @@ class _Batch:
 
 
 def _find_command(text: str) -> NoticeKind | None:
+    if SCHEDULE_COMMAND.match(text):
+        return NoticeKind.SCHEDULE
     return COMMANDS.get(CANCEL_WORD if keywords.is_cancel_command(text) else text.lower())
 
 

@@ -118,7 +118,7 @@ class RoomNotices:
 
     async def _post(self, row: Any, text: str) -> Sent | Problem:
         room_id, root = row["room_id"], row["thread_root"]
-        place = Place(room_id, row["reply_to"], root) if row["reply_to"] else None
+        place = Place(room_id, row["reply_to"] or "", root)
         content = messages.room_notice(text, place, our_id=row["notice_id"])
         room = await self.directory.get(room_id)
         if not isinstance(room, Room | Forbidden):
@@ -135,6 +135,8 @@ class RoomNotices:
 
     async def _compose_text(self, row: Any) -> str | Problem | None:
         room_id = row["room_id"]
+        if row["body"] is not None:
+            return str(row["body"])
         if row["kind"] == NoticeKind.STATUS:
             return command_replies.format_status(
                 await self.ledger.fetch(SQL["room_status"], room_id)

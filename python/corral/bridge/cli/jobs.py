@@ -40,7 +40,7 @@ def with_ledger(work: Callable[[Any], Awaitable[T]]) -> T:
     return asyncio.run(run())
 
 
-def _change_ledger(work: Callable[[Any, str], Awaitable[T]]) -> T:
+def change_ledger(work: Callable[[Any, str], Awaitable[T]]) -> T:
     """Like `with_ledger`, but pass the operator's name and audit to the system log."""
     from corral.bridge.ledger import admin
     from corral.core import logs
@@ -160,7 +160,7 @@ def resolve(output: Output, job_id: str, note: str) -> None:
     """
     from corral.bridge.ledger import admin
 
-    _change_ledger(lambda ledger, by: admin.resolve(ledger, job_id, note, by=by))
+    change_ledger(lambda ledger, by: admin.resolve(ledger, job_id, note, by=by))
     output.show({"ok": True, "job_id": job_id}, f"job {job_id} is resolved")
 
 
@@ -177,7 +177,7 @@ def cancel(output: Output, job_id: str) -> None:
     """
     from corral.bridge.ledger import admin
 
-    outcome = _change_ledger(lambda ledger, by: admin.cancel(ledger, job_id, by=by))
+    outcome = change_ledger(lambda ledger, by: admin.cancel(ledger, job_id, by=by))
     text = "is cancelled" if outcome == "ended" else "will be cancelled by its worker"
     output.show({"ok": True, "job_id": job_id, "cancel": outcome}, f"job {job_id} {text}")
 

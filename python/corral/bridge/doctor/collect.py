@@ -32,6 +32,7 @@ from corral.bridge.ledger.database import (
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Limited, Problem
+from corral.bridge.schedules.doctor import diagnose_schedules
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
 from corral.core.findings import Finding
@@ -50,6 +51,7 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
     findings = list(check_ledger(ledger, room_capacity=per_room, capacity=total))
     if ledger.error is None:
         findings += check_access(ledger, settings.unset_access, settings.server_name)
+        findings += await diagnose_schedules(target, settings.schedules)
         senders = settings.allowed_senders or ("*",)
         if any(pattern.startswith(("*", "@*")) for pattern in senders):
             chosen = settings.exclude_bridged_users is not None

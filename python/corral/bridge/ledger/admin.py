@@ -23,7 +23,7 @@ Row = dict[str, Any]
 
 async def list_jobs(ledger: Ledger, states: list[str] | None, most: int) -> list[Row]:
     """List jobs, newest first. By default: open, ambiguous and dead ones."""
-    return [_to_json(row) for row in await ledger.fetch(SQL["list"], states, most)]
+    return [to_json(row) for row in await ledger.fetch(SQL["list"], states, most)]
 
 
 async def find_job(ledger: Ledger, any_id: str) -> str:
@@ -53,9 +53,9 @@ async def read_job(ledger: Ledger, job_id: str) -> Row:
     row = await ledger.fetchrow(SQL["show"], job_id)
     if row is None:
         raise NoSuchJobError(f"there is no job {job_id}", ids={"job_id": job_id})
-    controls = [_to_json(one) for one in await ledger.fetch(SQL["controls"], job_id)]
+    controls = [to_json(one) for one in await ledger.fetch(SQL["controls"], job_id)]
     seen = None if ledger.pooled else await _has_session(ledger, row["lease_owner"])
-    return {**_to_json(row), "worker_seen": seen, "controls": controls}
+    return {**to_json(row), "worker_seen": seen, "controls": controls}
 
 
 async def _has_session(ledger: Ledger, worker: str | None) -> bool:
@@ -191,7 +191,7 @@ def _describe_ended_job(row: Row) -> list[str]:
     return lines
 
 
-def _to_json(row: Any) -> Row:
+def to_json(row: Any) -> Row:
     """Convert a row to JSON values."""
     return {
         key: value.isoformat() if hasattr(value, "isoformat") else value

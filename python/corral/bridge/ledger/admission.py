@@ -229,7 +229,7 @@ class LedgerAdmission:
             redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
-        await conversations.write(connection, plan)
+        await conversations.write(connection, plan, self._limits.schedules)
         await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)
         return redacted
 

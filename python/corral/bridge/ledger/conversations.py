@@ -6,15 +6,17 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.domain import RETRYABLE
+from corral.bridge.domain import RETRYABLE, ScheduleLimits
 from corral.bridge.incoming import Edit, Mention, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.schedules import commands, store
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 
 SQL: Final = load_sql("corral.bridge", "sql/conversations.sql")
 _INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
+_DEFAULT_LIMITS: Final = ScheduleLimits()
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +68,7 @@ class Conversations:
         return {row["event_id"] for row in rows}
 
 
-async def write(connection: Any, plan: Plan) -> None:
+async def write(connection: Any, plan: Plan, limits: ScheduleLimits = _DEFAULT_LIMITS) -> None:
     """Store a plan's files, context keys, edits and notices, in the admission's transaction."""
     for job in plan.detailed:
         details = pack_attachments(job.mention.attachments), job.mention.context_key
@@ -88,8 +90,12 @@ async def write(connection: Any, plan: Plan) -> None:
             SQL["add_notice"], notice.notice_id, notice.kind.value, notice.room_id, notice.ghost,
             notice.sender, notice.reply_to, notice.thread_root,
         )  # fmt: skip
-        if added:
+        if added and notice.command:
+            await commands.apply_command(connection, notice.notice_id, notice.command, limits)
+        elif added:
             await _apply(connection, notice, plan)
+    if plan.redacted:
+        await commands.end_redacted(connection, plan.redacted, plan.redacted_in)
 
 
 async def _write_edit(connection: Any, edit: Edit, plan: Plan) -> None:
@@ -114,3 +120,4 @@ async def _apply(connection: Any, notice: RoomNotice, plan: Plan) -> None:
         move = notice.context_key, notice.ghost, notice.room_id
         await connection.execute(SQL["move_jobs"], *move)
         await connection.execute(SQL["move_context"], *move)
+        await connection.execute(store.SQL["move"], *move)

@@ -23,6 +23,7 @@ from corral.bridge.ports import TaskView
 from corral.core.backoff import Backoff
 
 T = TypeVar("T")
+Write = Callable[[Any], Awaitable[None]]  # gets a connection with an open transaction
 
 
 def continuation_end(
@@ -129,10 +130,11 @@ class LeasedJob:
         task_id: str | None = None,
         code: str | None = None,
         together: Sequence[Change] = (),
+        also: Write | None = None,
     ) -> None:
         outcome = TERMINAL_STATE_OF[reason].value, reason.value
         details = text, files, context_id, code and error_code(code), task_id
-        await self.commit(*together, ("result", *outcome, *details))
+        await self.commit(*together, ("result", *outcome, *details), also=also)
 
     async def replace_result(self, reason: Reason, code: str) -> None:
         state = TERMINAL_STATE_OF[reason]
@@ -245,8 +247,8 @@ class LeasedJob:
         """Commit one statement. Callers use the typed methods above."""
         return await self.commit((name, *args))
 
-    async def commit(self, *changes: Change) -> Job:
-        """Commit fenced transitions in one database transaction, and return the updated job.
+    async def commit(self, *changes: Change, also: Write | None = None) -> Job:
+        """Commit fenced transitions and `also` in one transaction, and return the updated job.
 
         After a broken connection, the row's generation shows whether the commit happened.
         Raises `LeaseLostError` if the fence fails, or `LedgerError` after `patience_s`.
@@ -257,7 +259,9 @@ class LeasedJob:
         try:
             while True:
                 try:
-                    row = await (self._read_back(changes) if unknown else self._write(changes))
+                    row = await (
+                        self._read_back(changes) if unknown else self._write(changes, also)
+                    )
                 except LedgerError:
                     if time.monotonic() > deadline:
                         raise
@@ -274,10 +278,10 @@ class LeasedJob:
         finally:
             self._idle.set()
 
-    async def _write(self, changes: tuple[Change, ...]) -> Any:
+    async def _write(self, changes: tuple[Change, ...], also: Write | None) -> Any:
         job_id, generation = self.job.job_id, self.job.generation
         name, *args = changes[0]
-        if len(changes) == 1 and name not in LOCKING:
+        if len(changes) == 1 and name not in LOCKING and also is None:
             return await self._ledger.fetchrow(SQL[name], job_id, self._owner, generation, *args)
         async with self._ledger.connection() as connection, connection.transaction():
             await connection.execute(SQL["lock"], job_id)
@@ -286,6 +290,8 @@ class LeasedJob:
                 row = await connection.fetchrow(SQL[name], job_id, self._owner, fence, *args)
                 if row is None:
                     raise self._lease_lost()
+            if also is not None:
+                await also(connection)
             return row
 
     async def _read_back(self, changes: tuple[Change, ...]) -> Any:

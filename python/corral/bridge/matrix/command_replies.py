@@ -21,6 +21,7 @@ _TEXTS: Final[Mapping[str, str]] = {
         "- `!new`: start a new conversation (your first message may follow it)\n"
         "- `!cancel` or `stop`: cancel your request (or react to it with \N{CROSS MARK})\n"
         "- `!retry`: run your request again if its outcome is unknown\n"
+        "- `!schedule in 2h TEXT`, `!schedules`, `!unschedule`: ask later, or regularly\n"
         "- `!model`, `!mode`, `!usage`: for a coding agent, choose or show these\n"
         "- `!help`: show this text"
     ),

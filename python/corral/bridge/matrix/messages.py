@@ -118,6 +118,9 @@ _TEXTS: Final[Mapping[Reason, str]] = {
         "The agent asked for an approval or an answer, but this job has no owner to ask. The "
         "request was denied and the job was stopped."
     ),
+    Reason.OWNER_WITHOUT_ACCESS: (
+        "Not run: its owner has left this room, or may no longer use this agent here."
+    ),
     Reason.NOTHING_TO_REPORT: "Nothing to report.",
     Reason.LOOP: (
         "This looks like a loop of automatic replies, so I have stopped answering. If you are a "

@@ -159,7 +159,8 @@ UPDATE bridge_room_notices SET event_id = $2 WHERE notice_id = $1 AND event_id I
 
 -- name: notice_done
 WITH done AS (
-    UPDATE bridge_room_notices SET event_id = coalesce(event_id, $2), done_at = statement_timestamp()
+    UPDATE bridge_room_notices
+       SET event_id = coalesce(event_id, $2), body = NULL, done_at = statement_timestamp()
      WHERE notice_id = $1 AND done_at IS NULL RETURNING *
 )
 INSERT INTO bridge_links (event_id, ghost, asker, room_id, own)
@@ -180,7 +181,7 @@ WITH links AS (
     DELETE FROM bridge_links WHERE used_at < statement_timestamp() - $1::interval
 ), notices AS (
     DELETE FROM bridge_room_notices
-     WHERE reply_to IS NOT NULL AND done_at < statement_timestamp() - $1::interval
+     WHERE (reply_to IS NOT NULL OR kind = 'schedule') AND done_at < statement_timestamp() - $1::interval
 )
 DELETE FROM bridge_contexts AS c
  WHERE strpos(room_id, E'\n') > 0

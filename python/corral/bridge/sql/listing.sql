@@ -14,8 +14,8 @@ WITH requests AS (
                    WHEN state = 'ambiguous' OR reason = 'task_unreachable' THEN 'unknown'
                    WHEN state <> 'denied' OR reason IN (
                        'agent_refused', 'auth_required', 'attachment_unavailable', 'undecryptable',
-                       'message_too_old', 'nobody_to_ask', 'queue_room_capacity_rejected',
-                       'queue_global_capacity_rejected') THEN 'failed'
+                       'message_too_old', 'nobody_to_ask', 'owner_without_access',
+                       'queue_room_capacity_rejected', 'queue_global_capacity_rejected') THEN 'failed'
                    WHEN reason IN ('canceled', 'task_canceled', 'redacted', 'call_abandoned',
                                    'input_timeout') THEN 'cancelled'
                    WHEN reason = 'merged' THEN 'skipped'

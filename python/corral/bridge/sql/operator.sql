@@ -19,6 +19,8 @@ SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
  WHERE $1 IN (job_id, event_id, a2a_message_id, task_id, primary_event_id, edit_event_id,
               notice_event_id)
     OR $1 = ANY (part_event_ids)
+    OR job_id = (SELECT job_id FROM bridge_delegations
+                  WHERE origin = 'schedule' AND origin_name = $1 ORDER BY seq DESC LIMIT 1)
     OR transaction_id IN (SELECT id FROM bridge_appservice_transactions WHERE txn_id = $1)
     OR job_id IN (SELECT job_id FROM bridge_webhook_deliveries WHERE delivery_id = $1)
     OR EXISTS (SELECT FROM bridge_delegation_controls AS c

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import json
 import random
 from base64 import b64decode, b64encode
@@ -15,6 +16,7 @@ from corral.bridge.a2a import content
 from corral.bridge.domain import Limits, Reason, State, storable
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.schedules.agent_requests import apply_requests, split_requests
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core.crashpoints import crashpoint
 
@@ -144,8 +146,10 @@ class JobRun:
         task_id: str | None = None,
         code: str | None = None,
         together: Sequence[Change] = (),
+        requests: Sequence[object] = (),
     ) -> None:
-        """Commit the job's outcome and reply, atomically with the changes in `together`."""
+        """Commit the job's outcome and reply, atomically with `together` and schedule requests."""
+        apply = functools.partial(apply_requests, self.job, requests, self.policy.limits.schedules)
         if self.job.quiet and reason is Reason.ANSWERED and not artifacts:
             reason = Reason.NOTHING_TO_REPORT if domain.is_quiet_reply(text) else reason
         await self.lease.store_result(
@@ -156,6 +160,7 @@ class JobRun:
             task_id=task_id,
             code=code,
             together=together,
+            also=apply if requests else None,
         )
         crashpoint(crashpoints.RESULT)
 
@@ -178,11 +183,13 @@ class JobRun:
 
     async def commit_reply(self, response: ports.Reply, together: Sequence[Change] = ()) -> None:
         """Commit a direct reply as the job's result."""
-        text, files = content.compose_reply(response.text, response.artifacts)
+        requests, artifacts = split_requests(response.artifacts)
+        text, files = content.compose_reply(response.text, artifacts)
         await self.commit_result(
             Reason.ANSWERED,
             text=text,
             artifacts=files,
+            requests=requests,
             # An agent that assigns no context id still gets a stable one from now on.
             context_id=response.context_id or self.job.context_id or ids.context(self.job.job_id),
             together=together,

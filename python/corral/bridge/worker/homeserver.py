@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self, cast
 
-from corral.bridge.limits import RoomRules
+from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.activity import Activity
 from corral.bridge.matrix.directory import MAX_AGE_S, Room, RoomDirectory
 from corral.bridge.ports import Forbidden, Rooms
@@ -20,6 +20,7 @@ class Homeserver:
     activity: Activity
     rules: RoomRules
     follows_rooms: Callable[[], bool]  # transactions keep this process's directory current
+    access: Policy | None = None  # for the owners of schedules
 
     @property
     def cache_age_s(self) -> float:

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Final
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import Reason
+from corral.bridge.domain import Origin, Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
@@ -36,9 +36,27 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     # An upgrade mutes the old room, but the reply goes to the new one.
     if not await may_speak(run, room, job.ghost) and not (await _read_room(run, 0.0)).successor:
         return Reason.GHOST_MUTED
+    if job.origin is Origin.SCHEDULE and job.sender and not await _has_access(run, room):
+        return Reason.OWNER_WITHOUT_ACCESS
     if job.has_event:
         homeserver.activity.read(job.ghost, job.room_id, job.event_id)
     return await load_attachments(run, job.attachments)
+
+
+async def _has_access(run: JobRun, room: Room) -> bool:
+    """Whether the job's owner could send its prompt as a message now."""
+    job, policy = run.job, run.homeserver.access
+    if policy is not None:
+        if policy.bridged and policy.bridged.is_doubtful(job.sender):
+            remote = not room.known or room.portal.is_remote(job.sender)
+            policy.bridged.record(job.sender, job.room_id, remote=remote)
+        asker = job.sender, job.room_id
+        if policy.unwelcome(*asker) or policy.access_refusal(*asker, job.ghost):
+            return False
+    members = await run.homeserver.client.joined_members(job.ghost, job.room_id)
+    if not isinstance(members, frozenset | Forbidden | None):
+        await run.postpone(RETRY, "homeserver_unavailable")
+    return members is None or (isinstance(members, frozenset) and job.sender in members)
 
 
 async def may_speak(run: JobRun, room: Room, ghost: str) -> bool:

@@ -12,6 +12,7 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
+from corral.bridge.schedules.agent_requests import split_requests
 from corral.bridge.worker import blocking, merge, preflight
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
 from corral.core import a2a
@@ -205,7 +206,8 @@ async def finish_if_done(
         return False
     await run.lease.record_cost(view.cost)
     shown = reason in {Reason.ANSWERED, Reason.TASK_FAILED, Reason.TASK_REJECTED}
-    text, files = content.compose_reply(view.text, view.artifacts) if shown else ("", ())
+    requests, artifacts = split_requests(view.artifacts if shown else ())
+    text, files = content.compose_reply(view.text, artifacts) if shown else ("", ())
     if reason is Reason.TASK_FAILED and view.notice in a2a.INTERRUPTED_OUTCOMES:
         reason, text = Reason.TASK_INTERRUPTED, ""
     elif reason is Reason.TASK_FAILED and view.notice:
@@ -216,6 +218,7 @@ async def finish_if_done(
         reason,
         text=text,
         artifacts=files,
+        requests=requests,
         together=together,
         context_id=view.context_id or None,
         task_id=view.task_id,

@@ -1,0 +1,80 @@
+"""The commands `schedules list`, `show`, `pause`, `resume` and `remove`."""
+
+from typing import Any
+
+import click
+
+from corral.bridge.cli.jobs import LIST_MAX, change_ledger, with_ledger
+from corral.core.cli import Output, json_option
+
+
+@click.group()
+def schedules() -> None:
+    """Inspect and control schedules. Their texts are never shown."""
+
+
+@schedules.command("list")
+@click.option("--all", "ended", is_flag=True, help="Also show those that have ended.")
+@click.option("--limit", type=click.IntRange(1, LIST_MAX), default=50, show_default=True)
+@json_option
+@click.pass_obj
+def list_schedules(output: Output, ended: bool, limit: int) -> None:
+    """List schedules: paused ones, then the next due.
+
+    \b
+    Example:
+      a2a-bridge schedules list --all
+    """
+    from corral.bridge.schedules import admin
+
+    rows = with_ledger(lambda ledger: admin.list_schedules(ledger, ended=ended, limit=limit))
+    output.show({"schedules": rows}, "\n".join(map(_format_row, rows)) or "no schedules")
+
+
+@schedules.command()
+@click.argument("schedule_id", metavar="ID")
+@json_option
+@click.pass_obj
+def show(output: Output, schedule_id: str) -> None:
+    """Show a schedule with its latest runs and skips.
+
+    \b
+    Example:
+      a2a-bridge schedules show morning
+    """
+    from corral.bridge.schedules import admin
+
+    row = with_ledger(lambda ledger: admin.read_schedule(ledger, schedule_id))
+    lines = [
+        f"{entry['first_at']} {entry['outcome']}: "
+        + (f"job {entry['job_id']}" if entry["job_id"] else f"{entry['instants']} skipped")
+        for entry in row["history"]
+    ]
+    output.show(row, "\n".join([_format_row(row), *lines]))
+
+
+def _add_action(verb: str, summary: str) -> None:
+    @schedules.command(
+        verb, help=f"{summary}\n\n\b\nExample:\n  a2a-bridge schedules {verb} 3fa9c2"
+    )
+    @click.argument("schedule_id", metavar="ID")
+    @json_option
+    @click.pass_obj
+    def act(output: Output, schedule_id: str) -> None:
+        from corral.bridge.schedules import admin
+
+        row = change_ledger(lambda ledger, by: admin.change_schedule(ledger, schedule_id, verb, by))
+        output.show(row, _format_row(row))
+
+
+def _format_row(row: dict[str, Any]) -> str:
+    state = f"next {row['next_at']}" if row["next_at"] else f"{row['state']} ({row['reason']})"
+    return (
+        f"{row['schedule_id']} {row['ghost']} {row['room_id']} {row['owner'] or '-'} "
+        f"{row['rule']} {row['time_zone']}: {state}, {row['runs']} runs, {row['skips']} skips"
+    )
+
+
+_add_action("pause", "Pause a schedule.")
+_add_action("resume", "Resume a paused schedule.")
+_add_action("remove", "Remove a schedule that was made in a room.")

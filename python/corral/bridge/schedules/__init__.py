@@ -1,0 +1,1 @@
+"""Schedules: room commands, agents' requests and declared settings that become ledger jobs."""

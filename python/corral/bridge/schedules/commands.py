@@ -1,0 +1,115 @@
+"""Apply `!schedule`, `!schedules` and `!unschedule` in the transaction that admits them."""
+
+import asyncio
+import re
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge.domain import ScheduleLimits
+from corral.bridge.incoming import Mention
+from corral.bridge.schedules import store, texts
+from corral.bridge.schedules.schedule import Schedule, Source, StopReason
+from corral.bridge.schedules.store import SQL, Requester, ScheduleError
+from corral.core.recurrence import RecurrenceError, parse_when
+from corral.core.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
+
+COMMAND: Final = re.compile(r"!(schedules|schedule|unschedule)(?:\s+|\Z)", re.IGNORECASE)
+_VERB: Final = re.compile(r"(?:(pause|resume|quiet|list|help)(?:\s+|\Z))?", re.IGNORECASE)
+
+
+async def apply_command(
+    connection: Any, notice_id: str, command: Mention, limits: ScheduleLimits
+) -> None:
+    """Run the command, and store its reply in the room notice."""
+    _, name, rest = COMMAND.split(command.text, maxsplit=1)
+    _, verb, argument = _VERB.split(rest, maxsplit=1)
+    name, verb = name.lower(), (verb or "").lower()
+    try:
+        if name == "unschedule":
+            reply = await _remove(connection, command, rest)
+        elif name == "schedules" or verb == "list":
+            reply = texts.format_list(await _list_room(connection, command), command.sender)
+        elif verb in ("pause", "resume"):
+            reply = await _pause_or_resume(connection, command, verb, argument)
+        elif verb == "help" or not argument:
+            reply = texts.USAGE
+        else:
+            reply = await _create(connection, command, argument, limits, quiet=verb == "quiet")
+    except (RecurrenceError, ScheduleError) as error:
+        is_new = name == "schedule" and verb in ("", "quiet")
+        reply = f"{'Not scheduled' if is_new else 'Nothing changed'}: {error}."
+    await connection.execute(SQL["set_reply"], notice_id, reply)
+
+
+async def end_redacted(connection: Any, events: Sequence[str], rooms: Sequence[str]) -> None:
+    """Removing a message also removes the schedules that it asked for, with their texts."""
+    for schedule in map(Schedule.of, await connection.fetch(SQL["of_events"], events, rooms)):
+        name = schedule.schedule_id
+        await store.end_schedules(connection, [name], StopReason.REDACTED, schedule.owner or "")
+        text = f"Removed schedule `{name}`, because the message that asked for it was removed."
+        await store.add_notice(connection, schedule, f"{name} redacted {events[0]}", text)
+
+
+async def _create(
+    connection: Any, command: Mention, text: str, limits: ScheduleLimits, *, quiet: bool
+) -> str:
+    if command.attachments:
+        raise ScheduleError("a schedule cannot keep files")
+    # "In 20 minutes" counts from when it was written, even if the bridge was down then.
+    written_at = await connection.fetchval(SQL["now"]) - timedelta(seconds=command.age_s or 0)
+    recurrence, first_at, prompt = await asyncio.to_thread(
+        parse_when, text, written_at, limits.time_zone
+    )
+    quoted = f"{prompt}\n\n{command.quote}"
+    if prompt and len(quoted.encode()) <= SCHEDULE_PROMPT_MAX_BYTES:
+        prompt = quoted
+    by = Requester(
+        Source.COMMAND, command.event_id, command.room_id, command.ghost, command.sender,
+        command.thread_root, command.context_key, command.plain,
+    )  # fmt: skip
+    timing = recurrence, first_at
+    created = await store.create_schedule(connection, by, timing, prompt, limits, quiet=quiet)
+    return texts.format_created(created)
+
+
+async def _remove(connection: Any, command: Mention, argument: str) -> str:
+    if argument.lower() == "all":
+        own = await _list_own(connection, command)
+        schedules = [schedule for schedule in own if schedule.source != Source.CONFIG]
+    else:
+        schedules = [await _find_own(connection, command, argument)]
+    for schedule in schedules:
+        await store.remove_schedule(connection, schedule, command.sender)
+    names = ", ".join(f"`{schedule.schedule_id}`" for schedule in schedules)
+    return f"Removed schedule {names}." if names else "You have no schedule to remove here."
+
+
+async def _pause_or_resume(connection: Any, command: Mention, verb: str, argument: str) -> str:
+    schedule = await _find_own(connection, command, argument)
+    if verb == "pause":
+        return texts.format_paused(await store.pause_schedule(connection, schedule))
+    return texts.format_resumed(await store.resume_schedule(connection, schedule))
+
+
+async def _find_own(connection: Any, command: Mention, argument: str) -> Schedule:
+    """An id works from any room. Without one, the sender's only schedule here is meant."""
+    name = argument.strip("` .\n").lower()
+    if not name:
+        own = await _list_own(connection, command)
+        if len(own) != 1:
+            raise ScheduleError("add the schedule's id, which `!schedules` shows")
+        name = own[0].schedule_id
+    schedule = await store.lock_schedule(connection, name)
+    if schedule is None or schedule.owner != command.sender:
+        raise ScheduleError("you have no schedule with that id")
+    return schedule
+
+
+async def _list_room(connection: Any, command: Mention) -> list[Schedule]:
+    rows = await connection.fetch(SQL["in_room"], command.room_id, command.sender)
+    return [Schedule.of(row) for row in rows]
+
+
+async def _list_own(connection: Any, command: Mention) -> list[Schedule]:
+    return [one for one in await _list_room(connection, command) if one.owner == command.sender]

@@ -1,0 +1,69 @@
+"""Make the ledger's declared schedules match the settings."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+
+from corral.bridge.errors import LedgerError
+from corral.bridge.ledger.admin import OPERATOR
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ports import Problem
+from corral.bridge.schedules import store
+from corral.bridge.schedules.schedule import StopReason
+from corral.bridge.schedules.settings import ScheduleSettings
+from corral.bridge.schedules.store import SQL
+from corral.core import logs
+from corral.core.backoff import Backoff
+from corral.core.ids import digest
+from corral.core.recurrence import parse_whole
+from corral.core.text import storable
+
+_log = logs.get("bridge.schedules")
+
+
+@dataclass(frozen=True)
+class DeclaredSchedules:
+    """`resolve` gets an agent, a room's address and its last id, and returns its current id."""
+
+    ledger: Ledger
+    declared: Mapping[str, ScheduleSettings]
+    time_zone: str
+    resolve: Callable[[str, str, str], Awaitable[str | Problem]]
+    # Set after the first pass, so that a schedule which was removed or changed does not run again.
+    current: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def run(self, active: asyncio.Event) -> None:
+        """Store each schedule once its agent is in its room, and end those no longer declared."""
+        await active.wait()
+        backoff, waiting = Backoff(0.2, 30.0), list(self.declared)
+        while True:
+            try:
+                await self._end_undeclared()
+                waiting = [name for name in waiting if not await self._store(name)]
+                self.current.set()
+                if not waiting:
+                    return
+            except LedgerError as error:
+                _log.debug("database unavailable; retrying", code=error.code)
+            await asyncio.sleep(backoff.next_s())
+
+    async def _end_undeclared(self) -> None:
+        async with self.ledger.connection() as connection, connection.transaction():
+            rows = await connection.fetch(SQL["undeclared"], list(self.declared))
+            names = [row["schedule_id"] for row in rows]
+            await store.end_schedules(connection, names, StopReason.UNDECLARED, OPERATOR)
+
+    async def _store(self, name: str) -> bool:
+        given, stored = self.declared[name], await self.ledger.fetchrow(SQL["find"], name)
+        room_id = await self.resolve(given.agent, given.room, stored["room_id"] if stored else "")
+        if not isinstance(room_id, str):
+            code = getattr(room_id, "code", "limited")
+            _log.warning("schedule's room not found; retrying", schedule=name, code=code)
+            return False
+        now = await self.ledger.fetchval(SQL["now"])
+        recurrence, first_at = await asyncio.to_thread(parse_whole, given.when, now, self.time_zone)
+        prompt, zone = storable(given.prompt), recurrence.time_zone
+        fields = room_id, given.agent, given.owner, given.quiet, recurrence.rule, zone, prompt
+        declaration = digest("corral.bridge.declaration/1", *map(str, fields))
+        await self.ledger.execute(SQL["declare"], name, declaration, *fields, first_at)
+        return True

@@ -1,0 +1,210 @@
+"""Turn due instants into jobs or recorded skips.
+
+A job, its skips and notices, and the schedule's next instant are committed together. Plans are
+made outside the transaction, and are dropped if their schedule has changed meanwhile.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from corral.bridge import crashpoints
+from corral.bridge.domain import Limits, Origin, Reason
+from corral.bridge.errors import LedgerError
+from corral.bridge.ledger import unprompted
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.schedules import store, texts
+from corral.bridge.schedules.schedule import (
+    RETENTION,
+    Schedule,
+    ScheduleState,
+    SkipReason,
+    Step,
+    plan_step,
+)
+from corral.bridge.schedules.store import SQL
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+from corral.core.metrics import Metrics
+
+INTERVAL_S: Final = 1.0  # new schedules and ended runs are noticed this late at most
+BATCH: Final = 128
+QUEUE_RETRY: Final = timedelta(seconds=2)
+UPKEEP_EVERY_S: Final = 60.0
+
+_log = logs.get("bridge.schedules")
+
+
+class Scheduler:
+    """`noticed` is called after a room notice is committed. Several schedulers may run at once."""
+
+    def __init__(
+        self, ledger: Ledger, limits: Limits, metrics: Metrics, noticed: Callable[[], None]
+    ) -> None:
+        self._ledger, self._noticed = ledger, noticed
+        # Schedules that are due together must leave room for messages.
+        self._limits = replace(
+            limits,
+            room_queue_capacity=max(1, limits.room_queue_capacity // 2),
+            global_queue_capacity=max(1, limits.global_queue_capacity // 2),
+        )
+        self._upkeep_at_s = 0.0
+        self._stored = metrics.gauge("schedules", "Schedules, by state", ["state"])
+        self._failing = metrics.gauge("schedules_failing", "Schedules that the bridge has paused")
+        self._skips = metrics.counter("schedule_skips", "Due instants without a run", ["reason"])
+        self._delay = metrics.histogram(
+            "schedule_delay_seconds", "Time from a due instant to the admission of its run"
+        )
+        for reason in SkipReason:  # export zeros, or Prometheus would miss the first increase
+            self._skips.labels(reason.value)
+
+    async def run(self, active: asyncio.Event, declared: asyncio.Event) -> None:
+        """Once `declared` is set, run while `active` is set, until cancelled."""
+        await declared.wait()
+        while await active.wait():
+            delay_s = INTERVAL_S
+            try:
+                delay_s = await self.tick()
+            except LedgerError as error:
+                _log.debug("database unavailable; retrying", code=error.code)
+            except Exception as error:
+                _log.error("internal error", **logs.fault(error))
+            await asyncio.sleep(delay_s)
+
+    async def tick(self) -> float:
+        """Handle a batch of what is due, and return the time until the next tick."""
+        due_in_s, ended = await self._ledger.fetchrow(SQL["peek"])
+        due_in_s = INTERVAL_S if due_in_s is None else due_in_s
+        if ended or due_in_s <= 0:
+            return await self._advance_due()
+        if time.monotonic() >= self._upkeep_at_s and due_in_s >= INTERVAL_S / 2:
+            await self._do_upkeep()
+            return 0.0
+        return min(due_in_s, INTERVAL_S)
+
+    async def _advance_due(self) -> float:
+        began_s, rows = time.monotonic(), await self._ledger.fetch(SQL["due"], BATCH)
+        if not rows:
+            return 0.0
+        now = rows[0]["now"]
+        steps = await asyncio.to_thread(self._plan_steps, rows)  # a long outage has many instants
+        crashpoint(crashpoints.SCHEDULE_DUE)
+        async with self._ledger.connection() as connection, connection.transaction():
+            steps, verdicts = await self._admit(connection, steps)
+            rows = [_build_row(step, now) for step in steps]
+            await connection.executemany(SQL["advance"], rows)
+            noticed = [await _write_reports(connection, step) for step in steps]
+            crashpoint(crashpoints.SCHEDULE_WRITTEN)
+        crashpoint(crashpoints.SCHEDULE_COMMITTED)
+        unprompted.log_verdicts(verdicts)
+        for step in steps:
+            self._report(step, now + timedelta(seconds=time.monotonic() - began_s))
+        if any(noticed):
+            self._noticed()
+        full = any(verdict.refusal is Reason.GLOBAL_QUEUE_FULL for verdict in verdicts)
+        return INTERVAL_S if full else 0.0
+
+    def _plan_steps(self, rows: Sequence[Any]) -> list[Step]:
+        """A schedule that cannot be planned, as after its time zone is dropped, blocks no other."""
+        steps = []
+        for row in rows:
+            schedule, job = Schedule.of(row), {"running": row["running"]}
+            try:
+                limits = self._limits.schedules
+                step = plan_step(schedule, row["now"], limits, outcome=row["job_reason"], **job)
+            except (ValueError, OverflowError) as error:
+                _log.error("internal error", schedule=schedule.schedule_id, **logs.fault(error))
+                paused = replace(schedule, state=ScheduleState.PAUSED, reason="internal_error")
+                step = Step(schedule, paused)
+            steps.append(step)
+        return steps
+
+    async def _admit(self, connection: Any, steps: list[Step]) -> tuple[list[Step], list[Verdict]]:
+        """Return the steps that still apply. A run that does not fit in the queue stays due."""
+        await unprompted.lock_intake(connection)
+        read = [(step.before.schedule_id, step.before.generation) for step in steps]
+        rows = await connection.fetch(SQL["lock_unchanged"], *zip(*read, strict=True))
+        unchanged = {row["schedule_id"] for row in rows}
+        steps = [step for step in steps if step.before.schedule_id in unchanged]
+        runs = [(step, _build_job(step.before, step.run_at)) for step in steps if step.run_at]
+        jobs = [job for _, job in runs]
+        verdicts = await unprompted.admit(connection, jobs, self._limits) if jobs else []
+        for (step, job), verdict in zip(runs, verdicts, strict=True):
+            if verdict.stored:
+                step.after = replace(step.after, open_job_id=job.job_id)
+                continue
+            if not verdict.duplicate:
+                waiting = {"state": ScheduleState.ACTIVE, "reason": None, "next_at": step.run_at}
+                step.after = replace(step.after, **waiting)  # type: ignore[arg-type]
+            step.run_at = None
+        return steps, verdicts
+
+    def _report(self, step: Step, now: datetime) -> None:
+        name = step.after.schedule_id
+        if step.run_at is not None:
+            self._delay.observe((now - step.run_at).total_seconds())
+        for skip in step.skips:
+            self._skips.labels(skip.reason.value).inc(skip.instants)
+            _log.info("runs skipped", schedule=name, runs=skip.instants, reason=skip.reason.value)
+        if _pauses(step):
+            _log.warning("schedule paused", schedule=name, reason=str(step.after.reason))
+            self._upkeep_at_s = 0.0
+
+    async def _do_upkeep(self) -> None:
+        self._upkeep_at_s = time.monotonic() + UPKEEP_EVERY_S
+        await self._ledger.execute(SQL["purge"], RETENTION)
+        summary = await self._ledger.fetchrow(SQL["summary"])
+        for state in (ScheduleState.ACTIVE, ScheduleState.PAUSED):
+            self._stored.labels(state.value).set(summary[state.value])
+        self._failing.set(len(summary["failing"]))
+
+
+def _build_job(schedule: Schedule, instant: datetime) -> UnpromptedJob:
+    return UnpromptedJob(
+        origin=Origin.SCHEDULE,
+        name=schedule.schedule_id,
+        key=f"{instant:%Y-%m-%dT%H:%M:%SZ}",
+        room_id=schedule.room_id,
+        ghost=schedule.ghost,
+        prompt=texts.build_prompt(schedule),
+        owner=schedule.owner,
+        thread_root=schedule.thread_root,
+        context_key=schedule.context_key,
+        plain=schedule.plain,
+        quiet=schedule.quiet,
+    )
+
+
+def _build_row(step: Step, now: datetime) -> tuple[Any, ...]:
+    """The arguments of the statement `advance`."""
+    after, wake_at = step.after, None
+    if after.state == ScheduleState.ACTIVE and after.next_at is not None:
+        wake_at = after.next_at if after.next_at > now else now + QUEUE_RETRY
+    return (
+        after.schedule_id, after.state, after.reason, after.next_at, wake_at, after.open_job_id,
+        after.failures, after.last_reason, step.run_at, sum(skip.instants for skip in step.skips),
+    )  # fmt: skip
+
+
+def _pauses(step: Step) -> bool:
+    return step.before.state != step.after.state == ScheduleState.PAUSED
+
+
+async def _write_reports(connection: Any, step: Step) -> bool:
+    """Store the step's skips and notices. Return whether there is a notice."""
+    schedule, notices = step.after, []
+    for skip in step.skips:
+        span = skip.first_at, skip.last_at, skip.instants
+        await connection.execute(SQL["add_skip"], schedule.schedule_id, *span, skip.reason)
+        if skip.reason is SkipReason.MISSED:
+            notices.append((f"missed {skip.first_at}", texts.format_missed(schedule, skip)))
+    if _pauses(step):
+        cause = step.before.open_job_id or step.before.generation
+        notices.append((f"paused {cause}", texts.format_paused(schedule)))
+    for subject, text in notices:
+        await store.add_notice(connection, schedule, f"{schedule.schedule_id} {subject}", text)
+    return bool(notices)

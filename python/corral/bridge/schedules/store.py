@@ -1,0 +1,120 @@
+"""Create and change schedules, inside the caller's transaction."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any, Final
+
+from corral.bridge import ids
+from corral.bridge.domain import ScheduleLimits
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.schedules.schedule import Schedule, ScheduleState, Source, StopReason
+from corral.core.ids import hex_id
+from corral.core.recurrence import Recurrence
+from corral.core.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
+from corral.core.sqlfiles import load_sql
+from corral.core.text import storable
+
+SQL: Final = load_sql("corral.bridge", "sql/schedules.sql")
+_INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
+ID_MIN_CHARS: Final = 6
+
+
+class ScheduleError(ValueError):
+    """A request is refused. The message is for the room, and quotes nothing."""
+
+
+@dataclass(frozen=True, slots=True)
+class Requester:
+    """The person and conversation that a new schedule belongs to."""
+
+    source: Source
+    event_id: str
+    room_id: str
+    ghost: str
+    sender: str
+    thread_root: str | None
+    context_key: str | None
+    plain: bool
+
+
+async def create_schedule(
+    connection: Any,
+    by: Requester,
+    timing: tuple[Recurrence, datetime],
+    prompt: str,
+    limits: ScheduleLimits,
+    *,
+    quiet: bool,
+) -> Schedule:
+    """Store a schedule with its recurrence and first instant. Raises `ScheduleError`."""
+    (recurrence, first_at), prompt = timing, storable(prompt).strip()
+    if not limits.per_user_max:
+        raise ScheduleError("the operator has turned schedules off")
+    if not prompt:
+        raise ScheduleError("write what the agent should do after the time")
+    if len(prompt.encode()) > SCHEDULE_PROMPT_MAX_BYTES:
+        raise ScheduleError(f"the text is longer than {SCHEDULE_PROMPT_MAX_BYTES} bytes")
+    gap_s = recurrence.shortest_gap_s(first_at)
+    if gap_s is not None and gap_s < limits.interval_min_s:
+        raise ScheduleError(f"runs must be at least {limits.interval_min_s:g} s apart")
+    await connection.execute(SQL["lock_creation"])
+    if await connection.fetchval(SQL["count_owned"], by.sender) >= limits.per_user_max:
+        raise ScheduleError(f"you have {limits.per_user_max} schedules, which is the limit")
+    attempt, row = 0, None
+    while row is None:  # ids are short enough to type, so two can collide
+        seed = by.event_id, by.ghost, str(attempt)
+        row = await connection.fetchrow(
+            SQL["create"], hex_id("corral.bridge.schedule/1", *seed)[:ID_MIN_CHARS], by.source,
+            by.event_id, by.room_id, by.ghost, by.sender, by.thread_root, by.context_key, by.plain,
+            quiet, recurrence.rule, recurrence.time_zone, prompt, first_at,
+        )  # fmt: skip
+        attempt += 1
+    return Schedule.of(row)
+
+
+async def lock_schedule(connection: Any, schedule_id: str) -> Schedule | None:
+    """Return the schedule, unless it has ended."""
+    row = await connection.fetchrow(SQL["find"], storable(schedule_id))
+    return row and Schedule.of(row)
+
+
+async def end_schedules(
+    connection: Any, schedule_ids: Sequence[str], reason: StopReason, by: str
+) -> None:
+    """Erase the schedules' texts, and cancel their runs that have not started."""
+    rows = await connection.fetch(SQL["end"], schedule_ids, reason)
+    if jobs := [row["open_job_id"] for row in rows if row["open_job_id"]]:
+        await connection.execute(_INTAKE["cancel_queued"], jobs, [by] * len(jobs))
+
+
+async def remove_schedule(connection: Any, schedule: Schedule, by: str) -> None:
+    """Raises `ScheduleError`."""
+    if schedule.source == Source.CONFIG:
+        raise ScheduleError("the bridge's configuration declares it, so it can only be paused")
+    await end_schedules(connection, [schedule.schedule_id], StopReason.REQUESTED, by)
+
+
+async def pause_schedule(connection: Any, schedule: Schedule) -> Schedule:
+    await connection.execute(SQL["pause"], schedule.schedule_id, StopReason.REQUESTED)
+    return replace(schedule, state=ScheduleState.PAUSED)
+
+
+async def resume_schedule(connection: Any, schedule: Schedule) -> Schedule:
+    """Instants that passed meanwhile are not run, except that of a schedule that runs once."""
+    if schedule.state != ScheduleState.PAUSED or schedule.next_at is None:
+        return schedule
+    now = (await connection.fetchval(SQL["now"])).replace(microsecond=0)
+    next_at = schedule.next_at
+    if next_at <= now:
+        next_at = next(schedule.recurrence.following(now), now)
+    await connection.execute(SQL["resume"], schedule.schedule_id, next_at)
+    return replace(schedule, state=ScheduleState.ACTIVE, next_at=next_at)
+
+
+async def add_notice(connection: Any, about: Schedule | Requester, subject: str, text: str) -> None:
+    """Queue a notice for the room, once per `subject`."""
+    notice_id = ids.room_notice(NoticeKind.SCHEDULE, subject, about.ghost)
+    user = about.owner if isinstance(about, Schedule) else about.sender
+    place = about.room_id, about.ghost, user, about.thread_root
+    await connection.execute(SQL["add_notice"], notice_id, *place, text)

@@ -1,0 +1,100 @@
+"""The Markdown that rooms see about schedules, and the prompt that an agent gets. No I/O."""
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from corral.bridge.domain import QUIET_INSTRUCTION
+from corral.bridge.schedules.schedule import (
+    RETENTION,
+    Schedule,
+    ScheduleState,
+    Skip,
+    Source,
+    StopReason,
+)
+from corral.core.recurrence import FORMS, ONCE
+
+LISTED_MAX: Final = 50
+EXCERPT_MAX_CHARS: Final = 80
+USAGE: Final = (
+    f"Write `!schedule WHEN TEXT`. WHEN is like {FORMS}. A time zone such as Europe/Berlin may "
+    "follow it. `!schedule quiet WHEN TEXT` posts only when there is something to report.\n\n"
+    "`!schedules` lists this room's schedules. `!schedule pause ID`, `!schedule resume ID` and "
+    "`!unschedule ID` change yours."
+)
+
+
+def build_prompt(schedule: Schedule) -> str:
+    """A person's text is sent as they wrote it. An agent's must not pass for a `!mode` command."""
+    lead = f"Your schedule {schedule.schedule_id} is due. Your reply is posted to the user."
+    parts = [lead] * (schedule.source == Source.AGENT) + [schedule.prompt or ""]
+    return "\n\n".join(parts + [QUIET_INSTRUCTION] * schedule.quiet)
+
+
+def format_created(schedule: Schedule) -> str:
+    name = schedule.schedule_id
+    text = f"Schedule `{name}` for {schedule.ghost}: {_format_timing(schedule)}."
+    text += f" `!unschedule {name}` removes it."
+    if schedule.source != Source.AGENT:
+        return text
+    prompt = schedule.prompt or ""
+    fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", prompt))])
+    lead = f"The agent made it for {_format_code(schedule.owner or '')}, with this text:"
+    return f"{text} {lead}\n\n{fence}\n{prompt}\n{fence}"
+
+
+def format_resumed(schedule: Schedule) -> str:
+    return f"Resumed schedule `{schedule.schedule_id}`: {_format_timing(schedule)}."
+
+
+def format_list(schedules: Sequence[Schedule], reader: str) -> str:
+    """Only the reader's own texts are shown: they may not be allowed to read older messages."""
+    lines = ["Schedules in this room:"]
+    for schedule in schedules[:LISTED_MAX]:
+        owner = _format_code(schedule.owner) if schedule.owner else "the operator"
+        line = f"- `{schedule.schedule_id}` of {owner} for {schedule.ghost}: "
+        line += _format_timing(schedule)
+        line += f"; {schedule.skips} skipped" * bool(schedule.skips)
+        line += f"; {schedule.failures} failed in a row" * bool(schedule.failures)
+        lines.append(f"{line}: {_format_excerpt(schedule)}" if schedule.owner == reader else line)
+    if len(schedules) > LISTED_MAX:
+        lines.append(f"- and {len(schedules) - LISTED_MAX} more")
+    return "\n".join(lines) if schedules else "This room has no schedules. Try `!schedule`."
+
+
+def format_missed(schedule: Schedule, skip: Skip) -> str:
+    first, last = map(schedule.recurrence.format_instant, (skip.first_at, skip.last_at))
+    runs = f"its run at {first}" if first == last else f"{skip.instants} runs ({first} to {last})"
+    text = f"Schedule `{schedule.schedule_id}` missed {runs}: the bridge was down or busy."
+    return f"{text} It was for: {_format_excerpt(schedule)}" if schedule.rule == ONCE else text
+
+
+def format_paused(schedule: Schedule) -> str:
+    name, why = schedule.schedule_id, ""
+    if schedule.reason == StopReason.FAILURES:
+        why = f" after {schedule.failures} failed runs in a row"
+    elif schedule.reason == StopReason.NO_ACCESS:
+        why = " because its owner has no access here"
+    how = f"Its owner can send `!schedule resume {name}`"
+    if schedule.owner is None:
+        how = f"The operator can run `a2a-bridge schedules resume {name}`"
+    limit = "" if schedule.source == Source.CONFIG else f" within {RETENTION.days} days"
+    return f"Schedule `{name}` is paused{why}. {how}{limit}."
+
+
+def _format_timing(schedule: Schedule) -> str:
+    rule = "once" if schedule.rule == ONCE else _format_code(schedule.rule)
+    rule += ", quiet" * schedule.quiet
+    if schedule.state != ScheduleState.ACTIVE or schedule.next_at is None:
+        return f"{rule}, {schedule.state}"
+    return f"{rule}, next run {schedule.recurrence.format_instant(schedule.next_at)}"
+
+
+def _format_excerpt(schedule: Schedule) -> str:
+    text = " ".join((schedule.prompt or "").split())
+    return _format_code(text[:EXCERPT_MAX_CHARS] + "…" * (len(text) > EXCERPT_MAX_CHARS))
+
+
+def _format_code(text: str) -> str:
+    return "`" + text.replace("`", "'") + "`"

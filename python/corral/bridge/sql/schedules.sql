@@ -1,0 +1,170 @@
+-- Schedules. Every change increments `generation`, which fences the scheduler's plans.
+
+-- name: now
+SELECT statement_timestamp();
+
+-- name: lock_creation
+-- Taken before counting an owner's schedules, until the transaction ends.
+SELECT pg_advisory_xact_lock(1129272898, 5);
+
+-- name: count_owned
+SELECT count(*) FROM bridge_schedules WHERE owner = $1 AND state <> 'ended' AND source <> 'config';
+
+-- name: create
+INSERT INTO bridge_schedules
+       (schedule_id, source, event_id, room_id, ghost, owner, thread_root, context_key, plain, quiet,
+        rule, time_zone, prompt, next_at, wake_at)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14, $14)
+ON CONFLICT DO NOTHING RETURNING *;
+
+-- name: declare
+-- Store a declared schedule, unless it is stored with the digest $2. An unchanged rule keeps its
+-- next instant, unless the schedule was stopped.
+INSERT INTO bridge_schedules AS s
+       (schedule_id, source, declaration, room_id, ghost, owner, quiet, rule, time_zone, prompt,
+        next_at, wake_at)
+VALUES ($1, 'config', $2, $3, $4, $5, $6, $7, $8, $9, $10, $10)
+ON CONFLICT (schedule_id) DO UPDATE
+   SET declaration = $2, room_id = $3, ghost = $4, owner = $5, quiet = $6, rule = $7,
+       time_zone = $8, prompt = $9, state = 'active', reason = NULL, stopped_at = NULL, failures = 0,
+       generation = s.generation + 1,
+       next_at = CASE WHEN (s.state, s.rule, s.time_zone) = ('active', $7, $8) THEN s.next_at ELSE $10 END,
+       wake_at = CASE WHEN (s.state, s.rule, s.time_zone) = ('active', $7, $8) THEN s.next_at ELSE $10 END
+ WHERE s.source = 'config' AND (s.declaration <> $2 OR s.state = 'ended');
+
+-- name: undeclared
+SELECT schedule_id FROM bridge_schedules
+ WHERE source = 'config' AND state <> 'ended' AND NOT schedule_id = ANY ($1::text[]);
+
+-- name: in_room
+SELECT * FROM bridge_schedules WHERE room_id = $1 AND state <> 'ended'
+ ORDER BY owner IS DISTINCT FROM $2, state, next_at, schedule_id;
+
+-- name: find
+SELECT * FROM bridge_schedules WHERE schedule_id = $1 AND state <> 'ended' FOR UPDATE;
+
+-- name: of_events
+-- Schedules that the messages $1 in the rooms $2 asked for.
+SELECT * FROM bridge_schedules
+ WHERE room_id = ANY ($2::text[]) AND event_id = ANY ($1::text[]) AND state <> 'ended';
+
+-- name: of_job
+-- The job whose reply asks for schedules.
+SELECT event_id, coalesce(moved_to, room_id) AS room_id, ghost, sender, plain,
+       CASE WHEN moved_to IS NULL THEN thread_root END AS thread_root,
+       CASE WHEN moved_to IS NULL THEN split_part(context_key, E'\n', 1) END AS context_key
+  FROM bridge_delegations WHERE job_id = $1;
+
+-- name: end
+UPDATE bridge_schedules
+   SET state = 'ended', reason = $2, prompt = NULL, next_at = NULL, wake_at = NULL,
+       stopped_at = statement_timestamp(), generation = generation + 1
+ WHERE schedule_id = ANY ($1::text[]) AND state <> 'ended'
+RETURNING open_job_id;
+
+-- name: pause
+UPDATE bridge_schedules
+   SET state = 'paused', reason = $2, wake_at = NULL, stopped_at = statement_timestamp(),
+       generation = generation + 1
+ WHERE schedule_id = $1 AND state = 'active';
+
+-- name: resume
+UPDATE bridge_schedules
+   SET state = 'active', reason = NULL, next_at = $2, wake_at = $2, stopped_at = NULL, failures = 0,
+       generation = generation + 1
+ WHERE schedule_id = $1 AND state = 'paused';
+
+-- name: move
+-- Ghost $2 has followed the upgrade of room $1 to room $3, which has none of its threads.
+UPDATE bridge_schedules
+   SET room_id = $3, thread_root = NULL, context_key = NULL, generation = generation + 1
+ WHERE room_id = $1 AND ghost = $2 AND state <> 'ended';
+
+-- name: add_notice
+INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, thread_root, body)
+VALUES ($1, 'schedule', $2, $3, coalesce($4, ''), $5, $6) ON CONFLICT DO NOTHING;
+
+-- name: set_reply
+UPDATE bridge_room_notices SET body = $2 WHERE notice_id = $1;
+
+-- name: peek
+-- Seconds until a schedule is due (NULL if none is), and whether a run has ended uncounted.
+SELECT extract(epoch FROM (SELECT min(wake_at) FROM bridge_schedules WHERE wake_at IS NOT NULL)
+                          - statement_timestamp())::float8 AS due_in_s,
+       (SELECT count(*) FROM bridge_schedules AS s
+         WHERE open_job_id IS NOT NULL
+           AND NOT EXISTS (SELECT FROM bridge_delegations
+                            WHERE job_id = s.open_job_id AND terminal_at IS NULL)) > 0 AS ended;
+
+-- name: due
+-- At most $1 schedules that are due, and at most $1 whose run has ended.
+SELECT s.*, statement_timestamp() AS now, d.reason AS job_reason,
+       d.job_id IS NOT NULL AND d.terminal_at IS NULL AS running
+  FROM bridge_schedules AS s LEFT JOIN bridge_delegations AS d ON d.job_id = s.open_job_id
+ WHERE s.schedule_id = ANY (
+           ARRAY(SELECT schedule_id FROM bridge_schedules WHERE wake_at <= statement_timestamp()
+                  ORDER BY wake_at LIMIT $1)
+           || ARRAY(SELECT schedule_id FROM bridge_schedules AS r
+                     WHERE open_job_id IS NOT NULL
+                       AND NOT EXISTS (SELECT FROM bridge_delegations
+                                        WHERE job_id = r.open_job_id AND terminal_at IS NULL)
+                     LIMIT $1))
+ ORDER BY s.next_at, s.created_at;
+
+-- name: lock_unchanged
+SELECT schedule_id FROM bridge_schedules
+ WHERE schedule_id = ANY ($1::text[])
+   AND (schedule_id, generation) IN (SELECT * FROM unnest($1::text[], $2::bigint[]))
+   FOR UPDATE;
+
+-- name: advance
+-- $2 state, $3 reason, $4 next instant, $5 time to look again, $6 open job, $7 failures, $8 last
+-- outcome, $9 instant of a new run, $10 new skips
+UPDATE bridge_schedules
+   SET state = $2, reason = $3, next_at = $4, wake_at = $5, open_job_id = $6, failures = $7,
+       last_reason = $8, last_run_at = coalesce($9, last_run_at),
+       runs = runs + ($9::timestamptz IS NOT NULL)::integer, skips = skips + $10,
+       prompt = CASE WHEN $2 <> 'ended' THEN prompt END, generation = generation + 1,
+       stopped_at = CASE WHEN $2 <> 'active' THEN coalesce(stopped_at, statement_timestamp()) END
+ WHERE schedule_id = $1;
+
+-- name: add_skip
+INSERT INTO bridge_schedule_skips (schedule_id, first_at, last_at, instants, reason)
+VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING;
+
+-- name: purge
+-- A declared schedule stays paused: without its row, the next start would run it again.
+WITH skips AS (
+    DELETE FROM bridge_schedule_skips WHERE recorded_at < statement_timestamp() - $1::interval
+)
+DELETE FROM bridge_schedules
+ WHERE stopped_at < statement_timestamp() - $1::interval AND (state = 'ended' OR source <> 'config');
+
+-- name: list
+-- For operators, without content. $1 whether to include those that have ended, $2 limit, $3 an id.
+SELECT schedule_id, source, room_id, ghost, owner, rule, time_zone, quiet, state, reason,
+       CASE WHEN state = 'active' THEN next_at END AS next_at, open_job_id, failures, runs, skips,
+       last_run_at, last_reason, created_at
+  FROM bridge_schedules WHERE ($1 OR state <> 'ended') AND ($3::text IS NULL OR schedule_id = $3)
+ ORDER BY state <> 'paused', state, next_at, schedule_id LIMIT $2;
+
+-- name: history
+-- The latest runs and skips. A run's identity ends with its instant.
+SELECT first_at, last_at, instants, reason AS outcome, NULL AS job_id
+  FROM bridge_schedule_skips WHERE schedule_id = $1
+UNION ALL
+SELECT due_at, due_at, 1, coalesce(reason, state), job_id
+  FROM (SELECT right(event_id, 20)::timestamptz AS due_at, reason, state, job_id
+          FROM bridge_delegations WHERE origin = 'schedule' AND origin_name = $1) AS runs
+ ORDER BY first_at DESC LIMIT 20;
+
+-- name: summary
+-- `failing`: the bridge has paused it. `overdue_s`: the age of the oldest instant that waits.
+SELECT count(*) FILTER (WHERE state = 'active') AS active,
+       count(*) FILTER (WHERE state = 'paused') AS paused,
+       coalesce(array_agg(schedule_id ORDER BY schedule_id)
+                FILTER (WHERE state = 'paused' AND reason <> 'requested'), '{}') AS failing,
+       coalesce(array_agg(schedule_id) FILTER (WHERE source = 'config'), '{}') AS declared,
+       greatest(0, extract(epoch FROM statement_timestamp()
+                                      - min(next_at) FILTER (WHERE state = 'active')))::float8 AS overdue_s
+  FROM bridge_schedules WHERE state <> 'ended';

@@ -1,0 +1,63 @@
+"""Offer an agent the schedule tool, and collect what it asked for during a prompt."""
+
+import contextlib
+import json
+import os
+import stat
+import sys
+from typing import Final
+
+from corral.core.schedule_requests import SCHEDULE_KEY
+from corral.cowboy import attachments
+from corral.cowboy.attachments import Attachment
+from corral.cowboy.runner.directories import Channel
+
+SERVER_NAME: Final = "corral"
+SPOOL_MAX_BYTES: Final = 512 * 1024
+
+
+class ScheduleTool:
+    """The requests wait in a file beside the channel's directory, which exists during a prompt."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._spool = channel.directory.with_suffix(".schedules")
+
+    def describe_server(self) -> dict[str, object]:
+        """Return an entry of `mcpServers`."""
+        path = os.pathsep.join(entry for entry in sys.path if entry.startswith("/"))
+        return {
+            "name": SERVER_NAME,
+            "command": sys.executable,
+            "args": ["-P", "-m", f"{__package__}.schedule_server", str(self._spool.absolute())],
+            "env": [{"name": "PYTHONPATH", "value": path}],
+        }
+
+    def open(self, *, keep: bool) -> None:
+        """Accept requests. `keep` those of an interrupted prompt, which this one completes."""
+        if not keep:
+            self._spool.unlink(missing_ok=True)
+        self._spool.touch(0o600)
+
+    def collect(self) -> Attachment | None:
+        """Stop accepting requests, and return them as a data part. Raises `AttachmentError`."""
+        lines: list[bytes] = []
+        with contextlib.suppress(OSError):  # the agent can replace the file with anything
+            handle = os.open(self._spool, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+            try:
+                self._spool.unlink()
+                if stat.S_ISREG(os.fstat(handle).st_mode):
+                    lines = os.read(handle, SPOOL_MAX_BYTES).splitlines()
+            finally:
+                os.close(handle)
+        # A repeated prompt repeats its calls.
+        requests = [_parse_line(line) for line in dict.fromkeys(lines)]
+        item = {"name": "schedules", "data": {SCHEDULE_KEY: requests}}
+        return attachments.from_json([item])[0] if requests else None
+
+
+def _parse_line(line: bytes) -> object:
+    """A damaged line stays in the list, so that the room is told of a refusal."""
+    try:
+        return json.loads(line)
+    except (ValueError, RecursionError):
+        return None

@@ -1,0 +1,77 @@
+"""Schedules as a person sees them, with SIGKILL at each of their crash points."""
+
+import pytest
+
+from corral.bridge import crashpoints
+from corral.core.crashpoints import registered
+from tests.contract.bridge.conversation.deployment import ECHO
+from tests.harness.bridge.nio_person import ok, shown
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+POINTS = sorted(point for point in registered() if point.startswith("schedules."))
+
+
+async def make_due(bridge, room_id, seconds_ago):
+    await bridge.sql.execute(
+        "UPDATE bridge_schedules SET next_at = now() - make_interval(secs => $2), wake_at = now() "
+        "WHERE room_id = $1",
+        room_id,
+        seconds_ago,
+    )
+
+
+@pytest.mark.parametrize(
+    "point",
+    [
+        crashpoints.ROOM_NOTICE,
+        crashpoints.REPLY_SENT,
+        *(
+            pytest.param(point, marks=[pytest.mark.quick] * (point.endswith("committed")))
+            for point in POINTS
+        ),
+    ],
+)
+async def test_a_reminder_arrives_once_across_a_kill(bridge, alice, direct, point):
+    await bridge.settled(alice.timeline[direct][-1]["event_id"])
+    await bridge.killed.arm(point)
+    asked = await alice.say(direct, "!schedule in 1s Asia/Tokyo stretch")
+    await alice.sees(direct, ECHO, "stretch")
+    await bridge.settled(asked)
+    await alice.sync(0)
+    assert point in bridge.killed.kills()
+    texts = [shown(event)["body"] for event in alice.messages(direct, ECHO)[1:]]
+    [confirmation] = [text for text in texts if "Asia/Tokyo" in text]
+    [reminder] = [text for text in texts if text != confirmation]
+    assert reminder.startswith(f"Schedule {confirmation.split('`')[1]}:")
+    assert bridge.prompts() == ["stretch"]
+
+
+async def test_the_owner_gets_a_scheduled_question_and_loses_access_by_leaving(
+    bridge, alice, bob, group
+):
+    await bob.say(group, "!schedule every 1h ask Which?")
+    await bob.sees(group, ECHO, "next run")
+    await make_due(bridge, group, 600)
+    question = await bob.sees(group, ECHO, "Which?")
+    assert question["content"]["m.mentions"] == {"user_ids": [bob.user_id]}
+    await bridge.settled(await bob.say(group, "blue", reply_to=question["event_id"]))
+    await bob.sees(group, ECHO, "You said: blue")
+    ok(await bob.client.room_leave(group))
+    await make_due(bridge, group, 0)
+    await alice.sees(group, ECHO, "is paused because its owner has no access")
+    assert bridge.prompts() == ["ask Which?", "blue"]
+
+
+async def test_a_declared_schedule_waits_for_its_room(bridge, alice):
+    alias = alice.user_id[1:].partition(":")[0]
+    room = f"#{alias}:{alice.user_id.partition(':')[2]}"
+    declared = {"when": "every 1s", "agent": "echo", "room": room, "prompt": "news"}
+    async with bridge.bridge_down(schedules={"morning": declared}):
+        pass
+    try:
+        await alice.sees(await alice.room(ECHO, alias=alias), ECHO, "Schedule morning:")
+    finally:
+        async with bridge.bridge_down(schedules={}):
+            pass
+    await bridge.until("SELECT state = 'ended' FROM bridge_schedules WHERE source = 'config'")

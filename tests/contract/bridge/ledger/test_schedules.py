@@ -1,0 +1,202 @@
+"""Schedules in a real ledger. A test moves `next_at` instead of waiting for it."""
+
+import asyncio
+import json
+from datetime import timedelta
+
+import pytest
+
+from corral.bridge import ports
+from corral.bridge.domain import Limits, Origin, ScheduleLimits
+from corral.bridge.incoming import NoticeKind, Redaction, RoomNotice
+from corral.bridge.schedules import admin, doctor
+from corral.bridge.schedules.declared import DeclaredSchedules
+from corral.bridge.schedules.scheduler import Scheduler
+from corral.bridge.schedules.settings import ScheduleSettings
+from corral.core.metrics import Metrics
+from corral.core.schedule_requests import SCHEDULE_KEY
+from tests.contract.bridge.ledger.bridge import Bridge
+from tests.contract.bridge.ledger.kit import ALICE, BOB, ROOM, mention
+from tests.contract.bridge.ledger.test_unprompted import admit, job
+
+pytestmark = pytest.mark.quick
+
+
+async def notices(bridge):
+    """Take the texts that wait to be posted."""
+    rows = await bridge.pool.fetch(
+        "WITH taken AS (UPDATE bridge_room_notices SET done_at = now() WHERE done_at IS NULL "
+        "RETURNING seq, body) SELECT body FROM taken WHERE body IS NOT NULL ORDER BY seq"
+    )
+    return [row["body"] for row in rows]
+
+
+async def command(bridge, text, name=None, **fields):
+    request = mention(name or f"c{bridge._txn}", text=text, **fields)
+    place = request.room_id, request.ghost, request.sender
+    await bridge.receive(RoomNotice(request.event_id, NoticeKind.SCHEDULE, *place, command=request))
+    return "\n".join(await notices(bridge))
+
+
+async def tick(bridge, **overdue):
+    """Run two schedulers at once, after making the active schedules overdue by so much."""
+    if overdue:
+        await bridge.pool.execute(
+            "UPDATE bridge_schedules SET next_at = date_trunc('second', now()) - $1::interval, "
+            "wake_at = now() WHERE state = 'active'",
+            timedelta(**overdue),
+        )
+    limits = bridge.policy.limits
+    metrics = [await asyncio.to_thread(Metrics, "bridge") for _ in "ab"]
+    schedulers = [Scheduler(bridge.pool, limits, own, lambda: None) for own in metrics]
+    await asyncio.gather(*(scheduler.tick() for scheduler in schedulers))
+
+
+async def history(bridge):
+    [schedule] = await admin.list_schedules(bridge.pool, ended=True)
+    entries = (await admin.read_schedule(bridge.pool, schedule["schedule_id"]))["history"]
+    return [(entry["outcome"], entry["instants"]) for entry in reversed(entries)]
+
+
+async def test_a_reminder_runs_once_and_leaves_no_text(bridge):
+    for _ in "ab":  # a redelivery
+        await command(bridge, "!schedule in 1h reply sesame", "same")
+    await tick(bridge)
+    assert await bridge.rows() == []
+    await tick(bridge, seconds=1)
+    await bridge.quiet()
+    await tick(bridge)
+    assert (bridge.world.rooms.said(), await history(bridge)) == (["sesame"], [("answered", 1)])
+    assert "sesame" not in str(await bridge.pool.fetch("SELECT * FROM bridge_schedules"))
+
+
+async def test_after_downtime_only_the_latest_instant_runs(bridge):
+    await command(bridge, "!schedule every 2h reply hello")
+    await tick(bridge, hours=6, minutes=10)
+    await bridge.quiet()
+    assert await history(bridge) == [("missed", 3), ("answered", 1)]
+    [notice] = await notices(bridge)
+    assert "missed 3 runs" in notice
+
+
+async def test_a_stale_reminder_is_reported_with_its_text(bridge):
+    await command(bridge, "!schedule in 1m call Ada", age_s=7_200)
+    await tick(bridge)
+    assert await history(bridge) == [("missed", 1)]
+    assert "call Ada" in (await notices(bridge))[0]
+
+
+async def test_runs_never_overlap(bridge):
+    await command(bridge, "!schedule every 1h task inf slow")
+    await tick(bridge, seconds=20)
+    await tick(bridge, seconds=10)
+    await bridge.reaches("awaiting_task")
+    bridge.world.agent.finish()
+    await bridge.quiet()
+    assert await history(bridge) == [("answered", 1), ("overlap", 1)]
+
+
+async def test_a_run_waits_for_a_full_queue_and_leaves_room_for_messages(one_target):
+    async with Bridge(one_target, limits=Limits(room_queue_capacity=2)) as bridge:
+        await bridge.receive(mention("a", text="task inf first"))
+        await command(bridge, "!schedule in 1h reply later")
+        await tick(bridge, seconds=1)
+        assert (await bridge.receive(mention("b", text="reply second"))).accepted == 1
+        await bridge.reaches("awaiting_task")
+        bridge.world.agent.finish()
+        await bridge.quiet(2)
+        await bridge.pool.execute("UPDATE bridge_schedules SET wake_at = now()")
+        await tick(bridge)
+        await bridge.quiet(3)
+        assert bridge.world.rooms.said() == ["first", "second", "later"]
+
+
+async def test_repeated_failures_pause_a_schedule_until_its_owner_resumes_it(one_target):
+    async with Bridge(
+        one_target, limits=Limits(schedules=ScheduleLimits(failures_max=2))
+    ) as bridge:
+        name = (await command(bridge, "!schedule every 1h fail")).split("`")[1]
+        for number in (1, 2, 3):
+            await tick(bridge, seconds=100 - 10 * number)
+            await bridge.quiet(min(number, 2))
+        assert await history(bridge) == [("task_failed", 1)] * 2
+        assert "paused after 2 failed runs" in (await notices(bridge))[0]
+        findings = await doctor.diagnose_schedules(one_target, ["absent"])
+        assert [one.code for one in findings] == ["schedule_not_started", "schedule_paused"]
+        assert "Nothing changed" in await command(bridge, f"!schedule resume {name}", sender=BOB)
+        assert "next run" in await command(bridge, f"!schedule resume {name}")
+
+
+async def test_limits_and_ownership(one_target):
+    async with Bridge(
+        one_target, limits=Limits(schedules=ScheduleLimits(per_user_max=1))
+    ) as bridge:
+        assert "at least 60 s apart" in await command(bridge, "!schedule every 59s x")
+        assert "longer than" in await command(bridge, "!schedule in 1h " + "é" * 3_001)
+        name = (await command(bridge, "!schedule every 1m sesame", "first")).split("`")[1]
+        assert "the limit" in await command(bridge, "!schedule in 1h x", room="!other")
+        assert "sesame" in await command(bridge, "!schedules")
+        listed = await command(bridge, "!schedules", sender=BOB)
+        assert (name in listed, "sesame" in listed) == (True, False)
+        assert "no schedule" in await command(bridge, f"!unschedule {name}", sender=BOB)
+        assert "Removed" in await command(bridge, "!unschedule")
+        await command(bridge, "!schedule in 1h x", "second")
+        await bridge.receive(Redaction("$r", ROOM, ALICE, "$second", 0))
+        assert "was removed" in (await notices(bridge))[0]
+        assert "no schedules" in await command(bridge, "!schedules")
+
+
+async def test_a_schedule_follows_a_room_upgrade(bridge):
+    await command(bridge, "!schedule in 1h reply moved", thread_root="$old")
+    await bridge.receive(RoomNotice("m", NoticeKind.MOVED, "!new", "scout", context_key=ROOM))
+    await tick(bridge, seconds=1)
+    assert [(row["room_id"], row["thread_root"]) for row in await bridge.rows()] == [("!new", None)]
+
+
+async def test_declared_schedules_follow_the_settings(bridge):
+    active = asyncio.Event()
+    active.set()
+
+    async def resolve(*_):
+        return ROOM
+
+    async def start(**fields):
+        given = {"when": "every 1h", "agent": "scout", "room": "#a:b", "prompt": "x"} | fields
+        declared = {"digest": await asyncio.to_thread(ScheduleSettings, **given)} if fields else {}
+        await DeclaredSchedules(bridge.pool, declared, "UTC", resolve).run(active)
+
+    await start(prompt="reply old")
+    await bridge.pool.execute("UPDATE bridge_schedules SET next_at = next_at - interval '61 min'")
+    await start(prompt="reply new", owner=ALICE)  # a restart keeps the instant that is due
+    await tick(bridge)
+    await bridge.quiet()
+    assert bridge.world.rooms.said() == ["new"]
+    assert "only be paused" in await command(bridge, "!unschedule digest")
+    await command(bridge, "!schedule pause digest")
+    await start(prompt="reply new", owner=ALICE)
+    assert [row["state"] for row in await admin.list_schedules(bridge.pool)] == ["paused"]
+    await start()
+    assert await admin.list_schedules(bridge.pool) == []
+
+
+async def test_an_agent_schedules_only_for_the_person_who_asked(bridge):
+    others = (await command(bridge, "!schedule in 1h x", sender=BOB)).split("`")[1]
+    wanted = {"when": "every 1h", "prompt": "!mode ```yolo", "room": "!other", "owner": BOB}
+    data = json.dumps({SCHEDULE_KEY: [wanted, {"remove": others}, 7]}).encode()
+
+    async def reply(_):
+        return ports.Reply("Sure.", "c", (ports.Artifact("a", "", data=data, structured=True),))
+
+    bridge.world.agent.send = reply
+    await bridge.receive(mention("a"))
+    await bridge.quiet()
+    made, foreign, malformed = await notices(bridge)
+    assert bridge.world.rooms.said() == ["Sure."]
+    assert made.endswith("````\n!mode ```yolo\n````")
+    assert "no such schedule" in foreign
+    assert "not applied" in malformed
+    await admit(bridge, job("1", "payload", origin=Origin.WEBHOOK, owner=ALICE))
+    await bridge.quiet(2)
+    assert "only in reply to a person" in (await notices(bridge))[0]
+    stored = await admin.list_schedules(bridge.pool)
+    assert sorted((row["owner"], row["room_id"]) for row in stored) == [(ALICE, ROOM), (BOB, ROOM)]
