@@ -9,6 +9,7 @@ import sysconfig
 import pytest
 
 from corral.local.servers.wait import until
+from tests.harness.console import Console
 from tests.nix import hosts, nix
 
 SERVICES = nix.ROOT / "services"
@@ -40,6 +41,7 @@ def test_corral_up_answers(tmp_path):
         until(lambda: up.poll() is not None or "up:" in log.read_text(), 90, "corral up")
         reply = subprocess.check_output([program, "say", *folder, "stressed"], env=env, text=True)
         assert "desserts" in reply
+        assert len(Console(log.read_text()).get("messages")["messages"]) == 1
     finally:
         up.terminate()
         up.wait()

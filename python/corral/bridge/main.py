@@ -152,7 +152,9 @@ for _command in (
     webhooks.webhooks,
 ):
     cli.add_command(_command)
-add_query_commands(cli, jobs.list_requests, "jobs show", "jobs explain")
+add_query_commands(
+    cli, jobs.list_requests, "jobs show", "jobs explain", "schedules list", "webhooks", "budgets"
+)
 
 
 if __name__ == "__main__":

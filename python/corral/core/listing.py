@@ -17,6 +17,7 @@ from corral.core.sqlfiles import load_sql
 if TYPE_CHECKING:
     from corral.core.sqlite import SqliteReader
 
+SQL: Final = load_sql("corral.core", "sql/listing.sql")
 PAGE_MAX: Final = 100
 NAME_MAX_CHARS: Final = 255
 ROW_MAX: Final = 2**63 - 1
@@ -94,9 +95,17 @@ class Query:
     @classmethod
     def parse(cls, fields: object) -> Self:
         """Raises `UsageError`."""
-        with contextlib.suppress(TypeError):
+        with contextlib.suppress(TypeError, ValueError):
             query = cls(**cast(Mapping[str, Any], fields))
-            if 0 < query.limit <= PAGE_MAX + 1 and query.bucket_ms >= 0:
+            numbers = (
+                query.now_ms,
+                query.since_ms,
+                query.until_ms,
+                query.floor_ms,
+                query.bucket_ms,
+            )
+            in_range = all(0 <= n <= ROW_MAX for n in (*numbers, *dict(query.before).values()))
+            if in_range and 0 < query.limit <= PAGE_MAX + 1:
                 return query
         raise UsageError("the query is invalid", hint="run the same release of every program")
 
@@ -112,7 +121,6 @@ async def read_requests(
 
     `ledger` names the database in `query.before`, and `more` has the service's own parameters.
     """
-    shared = load_sql("corral.core", "sql/listing.sql")
     ((last, first_open),) = await reader.fetch(sql["extent"])
     first = await _find_row(reader, sql, query.since_ms, last)
     if query.only_open or query.attention:
@@ -127,7 +135,7 @@ async def read_requests(
     }  # fmt: skip
 
     async def fetch(name: str) -> list[dict[str, Any]]:
-        statement = "\n".join((sql["requests"], shared["matching"], shared[name]))
+        statement = "\n".join((sql["requests"], SQL["matching"], SQL[name]))
         return [dict(row) for row in await reader.fetch(statement, values)]
 
     if query.bucket_ms:

@@ -5,12 +5,13 @@ import json
 from typing import Any, Final
 
 from corral.core import a2a, listing, probe
-from corral.core.errors import UnavailableError
+from corral.core.errors import ForeignDatabaseError, UnavailableError
 from corral.core.findings import Finding
 from corral.core.sqlite import SqliteReader, load_sql
 from corral.gateway.doctor.checks import ServiceFacts, check_service, check_tasks
 from corral.gateway.doctor.collect_tasks import collect_tasks
 from corral.gateway.settings import GatewaySettings
+from corral.gateway.store import MIGRATIONS
 
 SQL: Final = load_sql("corral.gateway", "sql/listing.sql")
 LEDGER: Final = "corral-gateway"
@@ -34,6 +35,12 @@ async def list_requests(settings: GatewaySettings, query: listing.Query) -> dict
     if not await asyncio.to_thread(path.exists):
         raise UnavailableError(f"{path} does not exist", hint="corral-gateway run creates it")
     async with SqliteReader(path) as reader:
+        ((version,),) = await reader.fetch(SQL["version"])
+        if version < len(MIGRATIONS):
+            raise ForeignDatabaseError(
+                f"{path} has the schema {version}, this release needs {len(MIGRATIONS)}",
+                hint="start the gateway once to migrate the schema",
+            )
         found = await listing.read_requests(
             reader, SQL, query, LEDGER,
             interrupted=json.dumps(a2a.INTERRUPTED_OUTCOMES),

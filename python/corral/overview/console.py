@@ -11,8 +11,9 @@ import re
 import secrets
 import signal
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from importlib import resources
+from pathlib import Path
 from typing import Any, Final
 
 from aiohttp import web
@@ -27,6 +28,7 @@ from corral.overview.lines import lines_of
 from corral.overview.messages import Messages
 from corral.overview.readers import Readers
 from corral.overview.timeline import build_timeline, identify_request
+from corral.programs import Question
 
 LOOPBACK: Final = "127.0.0.1"
 HOST: Final = re.compile(
@@ -50,6 +52,12 @@ SPANS: Final = {"1h": (120_000, 30), "24h": (3_600_000, 24)}
 # A result is reused for this many times as long as it took, up to the limit.
 KEPT_FACTOR: Final = 20
 KEPT_MAX_S: Final = 15.0
+TABLE_ROWS: Final = 20
+TABLES: Final = {
+    "schedules": ("schedules", "list", "--limit", str(TABLE_ROWS + 1)),
+    "webhooks": ("webhooks",),
+    "budgets": ("budgets",),
+}
 ID_MAX_CHARS: Final = 512
 CONNECTIONS_MAX: Final = 64
 
@@ -57,10 +65,11 @@ Json = dict[str, Any]
 
 
 class Console:
-    """The routes. `token` must be safe in a URL."""
+    """The routes. `token` must be safe in a URL. `directories` are those of a `corral up`."""
 
-    def __init__(self, readers: Readers, token: str) -> None:
+    def __init__(self, readers: Readers, token: str, directories: Sequence[Path]) -> None:
         self._readers = readers
+        self._directories = directories
         self._messages = Messages(readers)
         self._token = token
         self._kept: dict[str, tuple[float, Json]] = {}
@@ -77,6 +86,7 @@ class Console:
         app.router.add_get("/api/messages", self._get_messages)
         app.router.add_get("/api/status", self._get_status)
         app.router.add_get("/api/activity", self._get_activity)
+        app.router.add_get("/api/tables", self._get_tables)
         app.router.add_get("/api/timeline", self._get_timeline)
         return app
 
@@ -131,6 +141,22 @@ class Console:
             span, lambda: self._messages.count_activity(wall_ms(), *SPANS[span])
         )
 
+    async def _get_tables(self, _request: web.Request) -> web.Response:
+        return await self._reuse("tables", self._read_tables)
+
+    async def _read_tables(self) -> Json:
+        tables: Json = {}
+        error = ""
+        for name, words in TABLES.items() if tracing.BRIDGE in self._readers else ():
+            if not error:  # the next command would fail in the same way
+                answer = await self._readers.ask(tracing.BRIDGE, Question(name, words))
+                rows, error = (answer.data or {}).get(name, []), answer.trouble
+                rows.sort(key=lambda row: not row.get("exhausted"))
+                tables[name] = {"rows": rows[:TABLE_ROWS], "more": len(rows) > TABLE_ROWS}
+            if error:
+                tables[name] = {"error": error}
+        return tables
+
     async def _reuse(self, key: str, read: Callable[[], Awaitable[Json]]) -> web.Response:
         """Keep a result for a while, so that open pages put little load on a large ledger."""
         started_s = time.monotonic()
@@ -150,16 +176,19 @@ class Console:
             any_id, readers.here, readers.variables, ask=readers.ask
         )
         message = await self._messages.find(*identify_request(records), wall_ms())
-        return web.json_response({"message": message, **build_timeline(any_id, records)})
+        timeline = build_timeline(any_id, records, self._directories)
+        return web.json_response({"message": message, **timeline})
 
 
-async def serve(readers: Readers, port: int, announce: Callable[[str], None]) -> None:
+async def serve(
+    readers: Readers, port: int, directories: Sequence[Path], announce: Callable[[str], None]
+) -> None:
     """Serve until SIGTERM or SIGINT. `announce` gets the link. Raises `UnavailableError`."""
     token, stop = secrets.token_urlsafe(24), asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     limits = HttpLimits(connections_max=CONNECTIONS_MAX)
-    app = Console(readers, token).build_app()
+    app = Console(readers, token, directories).build_app()
     runner = LimitedRunner(app, limits, logger="console.http", shutdown_timeout=1.0)
     await runner.setup()
     async with readers:

@@ -7,9 +7,9 @@ Exit codes: 0 healthy, 1 unhealthy, 64 usage, 69 no Corral service found, 74 sto
 import importlib
 import os
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 import click
 
@@ -137,7 +137,7 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
 
     from corral.overview import chain, tracing
 
-    here, variables, _ = _find_services(chosen)
+    here, variables, *_ = _find_services(chosen)
     records = asyncio.run(tracing.collect_records(any_id, here, variables, within_s))
     traced = chain.build_chain(records)
     output.show(traced.as_dict(any_id), "\n".join(traced.lines()))
@@ -180,7 +180,7 @@ def messages(
 
     filters = {name: value for name, value in given.items() if value}
     query = parse_filters(filters | {"attention": str(int(attention))}, wall_ms())
-    here, variables, _ = _find_services(chosen)
+    here, variables, *_ = _find_services(chosen)
 
     async def list_page() -> dict[str, Any]:
         async with Readers(here, variables, within_s) as readers:
@@ -214,26 +214,30 @@ def console(chosen: tuple[Path, ...], port: int, within_s: float) -> None:
     from corral.overview.console import serve
     from corral.overview.readers import Readers
 
-    here, variables, _ = _find_services(chosen)
-    asyncio.run(serve(Readers(here, variables, within_s), port, click.echo))
+    services = _find_services(chosen)
+    readers = Readers(services.here, services.variables, within_s)
+    asyncio.run(serve(readers, port, services.directories, click.echo))
 
 
-def _find_services(chosen: Sequence[Path]) -> tuple[list[Any], dict[str, str], bool]:
-    """Return the configured services, their environment, and whether the NixOS modules run them."""
+class _Services(NamedTuple):
+    here: list[Any]
+    variables: dict[str, str]
+    directories: Sequence[Path]  # of a `corral up`
+    of_modules: bool = False  # the NixOS modules run them
+
+
+def _find_services(chosen: Sequence[Path]) -> _Services:
     from corral import programs
     from corral.core.errors import UnavailableError
 
-    def of_host() -> dict[str, str]:
-        return {**os.environ, **programs.of_host()}
-
-    places: list[Callable[[], dict[str, str]]] = [lambda: programs.environment(chosen, os.environ)]
+    directories = chosen or ([] if programs.find_configured(os.environ) else _find_deployments())
+    variables = programs.environment(directories, os.environ)
+    if here := programs.find_configured(variables):
+        return _Services(here, variables, directories)
     if not chosen:
-        places.append(lambda: programs.environment(_find_deployments(), os.environ))
-        places.append(of_host)
-    for place in places:
-        variables = place()
+        variables = {**os.environ, **programs.of_host()}
         if here := programs.find_configured(variables):
-            return here, variables, place is of_host
+            return _Services(here, variables, (), of_modules=True)
     raise UnavailableError(
         "no Corral service found",
         hint="pass the --dir of a `corral up`, or set COWBOY_CONFIG_DIR or BRIDGE_CONFIG",
@@ -262,7 +266,7 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
     from corral.overview import egress, host, units
     from corral.overview.lines import Line, lines_of
 
-    here, variables, of_modules = _find_services(chosen)
+    here, variables, _, of_modules = _find_services(chosen)
 
     async def ask_all() -> list[Line]:
         answers = await asyncio.gather(*(

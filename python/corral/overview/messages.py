@@ -160,6 +160,8 @@ def format_page(page: Mapping[str, Any]) -> Iterator[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     if page["messages"]:
         yield from ("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    elif not page["read"]:
+        yield "no service could list its requests"
     elif page["unavailable"]:
         yield "no matching request in the services that responded"
     else:
@@ -172,7 +174,8 @@ def format_page(page: Mapping[str, Any]) -> Iterator[str]:
 def _format_cells(message: Data) -> tuple[str, ...]:
     at = datetime.fromisoformat(message["time"]).astimezone()
     origin = " ".join(filter(None, (message["origin"], message["origin_name"])))
-    state = message["state"] + (f" ({message['reason']})" if message["attention"] else "")
+    state, reason = message["state"], message["reason"]
+    state += "" if state in {reason, State.ANSWERED} else f" ({reason})"
     cells = (
         f"{at:%Y-%m-%d %H:%M:%S}", origin, message["sender"], message["room"], message["agent"],
         state, _format_duration(message["duration_s"]), message["id"],

@@ -4,18 +4,26 @@ Every field is chosen here, so that nothing that an agent printed reaches the pa
 """
 
 import shlex
-from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime
+from pathlib import Path
 from typing import Any, Final
 
+from corral.local import hints
 from corral.overview.chain import Chain, build_chain
-from corral.overview.hops import AS_SAID, Hop, format_ms
+from corral.overview.hops import Hop, format_ms
 from corral.overview.tracing import COWBOY, Data, Records
+from corral.programs import ENV_FILE
 
 RUNBOOKS: Final = "docs/runbooks"
 NOTICES_PAGE: Final = "docs/reference/bridge-notices.md"
 REPLIES: Final = frozenset({"completed", "input_required"})
+INTERRUPTED: Final = frozenset({"interrupted", "poisoned", "held"})
+RUNNER_STOPPED: Final = (
+    "The run was interrupted before it had a result. This happens when cowboy's runner is killed "
+    "or restarted, or when its host stops."
+)
 
 
 @dataclass(frozen=True)
@@ -27,15 +35,21 @@ class Advice:
     page: str = ""
 
 
-def build_timeline(any_id: str, records: Records) -> dict[str, Any]:
+def build_timeline(any_id: str, records: Records, directories: Sequence[Path]) -> dict[str, Any]:
+    """The suggested commands start by loading the environment of `directories`."""
     chain = build_chain(records)
+    advice = _advise(any_id, records, chain)
+    sources = [shlex.join(("source", str(one.absolute() / ENV_FILE))) for one in directories]
+    commands = [
+        f"{hints.program(name)} {rest}" for name, rest in (c.split(" ", 1) for c in advice.commands)
+    ]
     gap = None if _is_own_wake(records) else chain.gap
     return {
         "id": any_id,
         "steps": [hop.as_dict() for hop in _list_steps(records, chain)],
         "gap": gap,
         "causes": list(_list_causes(records, gap)),
-        "next": asdict(_advise(any_id, records, chain)),
+        "next": asdict(advice) | {"commands": sources + commands if commands else []},
         "facts": [
             {"service": fact.service, "text": fact.text}
             for fact in chain.facts
@@ -76,15 +90,15 @@ def _list_steps(records: Records, chain: Chain) -> Iterator[Hop]:
     turns = {turn["turn_id"]: (case, turn) for case, turn in _list_turns(records)}
     for hop in chain.hops:
         if hop.kind != "transaction":
-            yield hop
+            yield replace(hop, state="") if hop.kind == "reply" else hop  # that is the job's state
         if hop.kind != "turn":
             continue
         case, turn = turns[hop.id]
         if turn["started_at_ms"]:
-            yield Hop("run", AS_SAID, case["agent"], "", format_ms(turn["started_at_ms"]))
+            yield Hop("run", case["agent"], "", "", format_ms(turn["started_at_ms"]))
         if turn["starts"] and turn["terminal_at_ms"]:
             outcome = turn["outcome"] + (f" ({turn['detail']})" if turn["detail"] else "")
-            yield Hop("end", AS_SAID, case["agent"], outcome, format_ms(turn["terminal_at_ms"]))
+            yield Hop("end", case["agent"], "", outcome, format_ms(turn["terminal_at_ms"]))
 
 
 def _list_causes(records: Records, gap: str | None) -> Iterator[str]:
@@ -96,10 +110,11 @@ def _list_causes(records: Records, gap: str | None) -> Iterator[str]:
         yield f"The bridge recorded the error {job['error_code']}."
     for case, turn in _list_turns(records)[-1:]:
         if turn["state"] == "held" or turn["outcome"] not in {None, *REPLIES}:
-            detail = f" ({turn['detail']})" if turn["detail"] else ""
-            yield f"cowboy recorded the outcome {turn['outcome']}{detail} for {case['agent']}."
-            if not records.job_notice:
-                yield _to_sentence(case["certain"].partition("; the outbox ")[0])
+            text = case["certain"].partition("; ")[0]
+            if turn["outcome"] in INTERRUPTED:
+                yield RUNNER_STOPPED
+            else:
+                yield _to_sentence(f"{text} ({turn['detail']})" if turn["detail"] else text)
             return
     if _is_own_wake(records):
         for wake in records.wakes.values():

@@ -128,7 +128,7 @@ class BridgeStand:
         }
         (self.base / "bridge.json").write_text(json.dumps(config))
         self.bridge = Process(
-            [*module, "corral.bridge.main", "run"], self._environment(), self.base / "bridge.log"
+            [*module, "corral.bridge.main", "run"], self.environment(), self.base / "bridge.log"
         )
         self._sql: Any = None
 
@@ -153,7 +153,7 @@ class BridgeStand:
         """Another."""
         return Target(self.postgres.dsn("large"))
 
-    def _environment(self) -> dict[str, str]:
+    def environment(self) -> dict[str, str]:
         return base_environment() | {
             "BRIDGE_CONFIG": str(self.base / "bridge.json"),
             "BRIDGE_AS_TOKEN": "as-token-of-the-benchmark",

@@ -19,6 +19,7 @@ from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
 from tests.contract.local.test_chat_agent import completion, model_api
 from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.console import Console
 from tests.lint import repository
 
 PIP = [sys.executable, "-I", "-m", "pip", "--quiet"]
@@ -66,6 +67,9 @@ def test_the_installed_program_runs_the_readmes_commands(reachable):
     )
     with shell.up(*up):
         assert shell.say(*say) == "desserts"
+        console = Console(shell.printed)
+        console.check_files()
+        assert [one["origin"] for one in console.get("messages")["messages"]] == ["matrix"]
     assert shell.run("demo", *demo).stdout.strip().startswith("PASS")
 
 

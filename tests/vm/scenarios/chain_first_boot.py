@@ -101,6 +101,20 @@ with subtest("root's one command says that all is well, and shows the whole way 
     way = json.dumps(asked(f"corral trace {PATIENT} '{job['event_id']}'"))
     assert all(known in way for known in (job["job_id"], task["task_id"], "scout.a2a.")), way
 
+with subtest("root's console lists the mention once, through each service's wrapper"):
+    assert asked(f"corral status {PATIENT}")["healthy"]
+    machine.succeed(f"corral console {PATIENT} >/run/link 2>&1 & echo $! >/run/console.pid")
+    link = machine.wait_until_succeeds("grep token= /run/link").strip()
+    address, token = link.split("?token=")
+    machine.succeed(f"curl -sf '{link}' '{address}console.js?token={token}'")
+    get = f"curl -sf -H 'Authorization: Bearer {token}' {address}api"
+    page = json.loads(machine.succeed(f"{get}/messages"))
+    assert ([one["id"] for one in page["messages"]], page["unavailable"]) == ([job["job_id"]], {})
+    assert task["task_id"] in machine.succeed(f"{get}/timeline?id={job['job_id']}")
+    assert json.loads(machine.succeed(f"{get}/status"))["healthy"]
+    machine.succeed("kill $(cat /run/console.pid)")
+    machine.wait_until_fails("systemctl --state=active --no-pager | grep 'A command about'")
+
 with subtest("it names a rotation that failed, though every service is well"):
     secret = "/var/lib/cowboy/secrets/redis-agent-scout"
     machine.succeed(f"cp -p {secret} {secret}.kept; umask 077; echo short >{secret}.next")

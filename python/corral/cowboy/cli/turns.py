@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from corral.core.errors import CorralError
+from corral.core.errors import CorralError, UsageError
 from corral.cowboy.cli.common import (
     COMMAND_TIMEOUT_S,
     EXIT_UNHEALTHY,
@@ -34,7 +34,9 @@ def list_requests(query: "Query") -> dict[str, Any]:
             try:
                 ledgers[name] = request_daemon(agent, request, LISTING_TIMEOUT_S)
             except CorralError as error:
-                ledgers[name] = {"error": str(error)}
+                outdated = error.code == UsageError.code  # it does not know this request
+                text = "the daemon runs another release (restart it)" if outdated else str(error)
+                ledgers[name] = {"error": text}
     return {"ledgers": ledgers}
 
 

@@ -29,6 +29,9 @@ WITH requests AS (
     UNION SELECT client FROM tasks WHERE task_id IN (SELECT value FROM json_each(:skip_clients_of)))
 )
 
+-- name: version
+PRAGMA user_version;
+
 -- name: extent
 SELECT coalesce((SELECT max(id) FROM tasks), 0),
        (SELECT min(id) FROM tasks INDEXED BY open_tasks

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -21,8 +22,9 @@ async def run_console(directory: Path) -> AsyncIterator[Callable[[], Awaitable[s
     Yields a function that waits for the console and returns the line to print.
     """
     argv = [sys.executable, "-P", "-m", "corral.overview.main", "console", "--dir", str(directory)]
+    environment = base_environment() | {"CORRAL_ENTRY": os.environ.get("CORRAL_ENTRY", "")}
     process = await asyncio.create_subprocess_exec(
-        *tethered(argv), env=base_environment(), start_new_session=True,
+        *tethered(argv), env=environment, start_new_session=True,
         stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE,
     )  # fmt: skip
 

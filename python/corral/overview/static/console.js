@@ -73,7 +73,7 @@ function formatDuration(seconds) {
   for (const [unit, length] of [["d", 86400], ["h", 3600], ["min", 60]]) {
     if (seconds >= 2 * length) return `${Math.round(seconds / length)} ${unit}`;
   }
-  return seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${seconds.toFixed(seconds < 10 ? 1 : 0)} s`;
+  return seconds > 0 && seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${seconds.toFixed(seconds < 10 ? 1 : 0)} s`;
 }
 
 function formatTime(time, precision = { second: "2-digit" }) {
@@ -104,7 +104,7 @@ function requestTable(messages, last = { Duration: (m) => formatDuration(m.durat
 function healthCard(service, lines) {
   const problems = lines.filter((line) => line.level !== "ok");
   const level = ["bad", "warn", "ok"].find((one) => lines.some((line) => line.level === one));
-  const word = { ok: "healthy", warn: count(problems.length, "warning"), bad: "unhealthy" }[level];
+  const word = { ok: "healthy", warn: "warning", bad: "unhealthy" }[level];
   const item = (line) => h(`li.${line.level === "ok" ? "plain" : line.level}`, {},
     h("b", {}, line.what), " ", line.text, line.level !== "ok" && line.hint && h("small", {}, line.hint));
   // The key has the level, so that a card unfolds when its service becomes unhealthy.
@@ -113,15 +113,17 @@ function healthCard(service, lines) {
     h("ul", {}, problems.map(item), lines.filter((line) => line.level === "ok").map(item)));
 }
 
+function bar(tone, dimension, share) {
+  const element = h(`i.${tone}`, {});
+  element.style[dimension] = `${100 * Math.min(share, 1)}%`;
+  return element;
+}
+
 function bars(kind, buckets, label, parts, describe) {
   const sum = (bucket) => parts(bucket).reduce((total, [, value]) => total + value, 0);
   const peak = Math.max(...buckets.map(sum));
   const column = (bucket) => h("div", { title: `${formatTime(bucket.time, {})}: ${describe(bucket)}` },
-    parts(bucket).filter(([, value]) => value).map(([tone, value]) => {
-      const bar = h(`i.${tone}`, {});
-      bar.style.height = `${(100 * value) / peak}%`;
-      return bar;
-    }));
+    parts(bucket).map(([tone, value]) => value > 0 && bar(tone, "height", value / peak)));
   return [
     h("div.caption", {}, label(peak).map((text) => h("span", {}, text))),
     h(kind, { role: "img", "aria-label": label(peak).join(", ") }, buckets.map(column)),
@@ -145,7 +147,7 @@ function chart({ buckets, bucket_s, total }) {
     bars("div.bars", buckets, (peak) => [`Requests per ${interval}`, `peak ${peak.toLocaleString()}`], byTone,
       ({ states }) => Object.entries(states).map(([state, n]) => `${n} ${state}`).join(", ") || "no requests"),
     bars("div.bars.low", buckets, (peak) => ["Mean reply time", `peak ${duration(peak || null)}`],
-      (bucket) => [["plain", bucket.reply_mean_s ?? 0]], (bucket) => duration(bucket.reply_mean_s)),
+      (bucket) => [["time", bucket.reply_mean_s ?? 0]], (bucket) => duration(bucket.reply_mean_s)),
     h("div.caption.axis", {}, [buckets[0], buckets[buckets.length / 2]].map(({ time }) => h("span", {}, formatTime(time, {}))),
       h("span", {}, "now")),
     h("div.caption.legend", {}, tones.map(([tone, n]) => h(`span.key.${tone}`, {}, `${SERIES[tone]} ${n.toLocaleString()}`))));
@@ -188,6 +190,58 @@ async function overview(params, load) {
       : empty("No agent is waiting for an answer."),
     data.cursor && h("p.more", {}, link("messages", { state: "question" }, "Show all")),
   ]);
+  await load("tables", "tables", {}, (data) => Object.entries(data).map(([name, part]) => bridgeTable(TABLES[name], part)));
+}
+
+// ---- schedules, webhooks and budgets
+
+const mark = (tone, text, detail) => [h(`span.state.${tone}`, {}, text), detail && h("small", {}, detail)];
+const agentInRoom = (agent, room) => [agent, h("small", {}, room)];
+const usage = (measure, format) => ({ used, limit, exhausted }) =>
+  limit[measure] == null ? format(used[measure]) : [
+    `${format(used[measure])} of ${format(limit[measure])}`,
+    h("span.meter", {}, bar(exhausted.includes(measure) ? "warn" : "ok", "width", used[measure] / limit[measure])),
+  ];
+
+const TABLES = {
+  schedules: {
+    title: "Schedules", none: "No schedule is active.", all: "a2a-bridge schedules list",
+    columns: {
+      Schedule: (s) => [s.schedule_id, h("small", {}, s.owner)],
+      State: (s) => mark(s.state === "active" ? "ok" : "warn", s.state, s.reason),
+      Agent: (s) => agentInRoom(s.ghost, s.room_id),
+      Rule: (s) => [s.rule, h("small", {}, s.time_zone)],
+      "Next run": (s) => s.next_at && formatTime(s.next_at, {}),
+      "Last run": (s) => [s.last_run_at && formatTime(s.last_run_at, {}), " ", s.last_reason,
+        h("small", {}, `${count(s.runs, "run")}, ${s.skips} skipped`)],
+    },
+  },
+  webhooks: {
+    title: "Webhooks", none: "No webhook is configured.", all: "a2a-bridge webhooks",
+    columns: {
+      Webhook: (w) => [w.name, h("small", {}, w.auth)],
+      Agent: (w) => agentInRoom(w.agent, w.room),
+      "Last 24 hours": (w) => `${w.accepted} accepted, ${w.skipped} skipped`,
+      "Latest job": (w) => w.job_id && link("message", { id: w.job_id }, w.reason ?? w.state),
+      "Latest refusal": (w) => w.refusal && [w.refusal, h("small", {}, `${formatDuration(w.refused_age_s)} ago`)],
+    },
+  },
+  budgets: {
+    title: "Budgets", none: "Nothing was used today.", all: "a2a-bridge budgets",
+    columns: {
+      Account: (b) => [b.name, h("small", {}, b.scope)],
+      State: (b) => mark(...(b.exhausted.length ? ["warn", "used up"] : ["ok", "available"]), `resets ${formatTime(b.resets_at, {})}`),
+      Runs: usage("runs", (n) => n.toLocaleString()),
+      "Run time": usage("run_time_s", formatDuration),
+      Cost: usage("cost", (n) => n.toFixed(2)),
+    },
+  },
+};
+
+function bridgeTable({ title, none, all, columns }, { rows, more, error }) {
+  return h("section", {}, h("h2", {}, title),
+    error ? h("p.note.warn", {}, `The bridge is unavailable: ${error}`) : rows.length ? table("table", columns, rows) : empty(none),
+    more && h("p.soft", {}, "There are more: ", h("code", {}, all)));
 }
 
 // ---- messages
@@ -217,7 +271,8 @@ function step(hop, tone) {
   return h(`li.${tone}`, {},
     h("div", {}, h("b", {}, STEPS[hop.kind] ?? hop.kind), h("small", {}, SERVICES[hop.service] ?? hop.service),
       hop.at && h("time", {}, formatTime(hop.at, precision))),
-    hop.state && h("span", {}, hop.state), h("code", { title: hop.id }, hop.id));
+    hop.state && h("span", {}, ["job", "task", "turn"].includes(hop.kind) && h("span.soft", {}, "now "), hop.state),
+    hop.id && h("code", { title: hop.id }, hop.id));
 }
 
 function message(params, load) {
@@ -227,8 +282,8 @@ function message(params, load) {
     return [
       unavailable(data),
       m && h("div.card", {}, figures([
-        ["State", badge(m.state)], ["Agent", m.agent], ["Origin", describeOrigin(m)], ["Sender", m.sender],
-        ["Room", m.room], ["Received", formatTime(m.time)], [m.open ? "Open for" : "Took", formatDuration(m.duration_s)],
+        ["State", badge(m.state)], ["Agent", m.agent], ["Origin", describeOrigin(m)], ["Received", formatTime(m.time)],
+        [m.open ? "Open for" : "Took", formatDuration(m.duration_s)], ["Sender", m.sender], ["Room", m.room],
       ])),
       h("div.columns", {},
         h("div", {},
@@ -309,6 +364,10 @@ filters.onsubmit = filters.onchange = (event) => {
   event.preventDefault();
   const given = [...new FormData(filters)].map(([name, value]) => [name, value.trim()]);
   location.hash = `messages?${new URLSearchParams(given.filter(([, value]) => value))}`;
+};
+$("#find").onsubmit = (event) => {
+  event.preventDefault();
+  location.hash = `message?${new URLSearchParams({ id: new FormData(event.target).get("any_id").trim() })}`;
 };
 addEventListener("hashchange", navigate);
 document.addEventListener("visibilitychange", refresh);

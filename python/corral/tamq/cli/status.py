@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from corral.core.cli import Output
+from corral.core.errors import UnavailableError
 from corral.core.text import printable
 from corral.tamq.cli.connect import Target, client_command
 from corral.tamq.protocol import frames
@@ -27,14 +28,18 @@ def status(context: click.Context, output: Output) -> None:
       tamq status --json
     """
     target = Target.of(context)
-    sessions, counts = target.endpoints(), _count_messages(target)
+    sessions, counts = target.endpoints(), count_messages(target)
     lines = [f"{one['endpoint_id']} ({','.join(one['repos'])}): {one['ready']}" for one in sessions]
     lines.append(", ".join(f"{n} {state.replace('_', ' ')}" for state, n in counts.items()))
     output.show({"endpoints": sessions, "messages": counts}, "\n".join(map(printable, lines)))
 
 
-def _count_messages(target: Target) -> dict[str, int]:
-    if frames.REPORTS in target.ask({"op": "ping"})["capabilities"]:
+def _has_reports(target: Target) -> bool:
+    return frames.REPORTS in target.ask({"op": "ping"})["capabilities"]
+
+
+def count_messages(target: Target) -> dict[str, int]:
+    if _has_reports(target):
         return dict(target.ask({"op": "counts"})["counts"])
     # After an upgrade, an older TAMQ may still be running.
     counts = dict.fromkeys(("pending", "awaiting_ack", "failed"), 0)
@@ -50,4 +55,6 @@ def _count_messages(target: Target) -> dict[str, int]:
 
 def list_requests(query: "Query") -> dict[str, Any]:
     target = Target.of(click.get_current_context())
+    if not _has_reports(target):
+        raise UnavailableError("TAMQ runs an earlier release", hint="restart it")
     return {"ledgers": {"tamq": target.ask({"op": "requests", "query": asdict(query)})["found"]}}

@@ -63,10 +63,7 @@ async function converse(page) {
 
 async function main() {
   const server = await serve();
-  const browser = await chromium.launch({
-    executablePath: given.chromium,
-    args: ["--disable-gpu", "--disable-quic", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-  });
+  const browser = await chromium.launch(given.launch);
   const page = await browser.newPage({ viewport: { width: 790, height: 1116 }, deviceScaleFactor: 1.5 });
   page.setDefaultTimeout(60_000);
   page.on("pageerror", (error) => console.error(error));

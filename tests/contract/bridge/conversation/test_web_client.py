@@ -4,16 +4,13 @@
 """
 
 import asyncio
-import json
 import os
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.contract.bridge.conversation.deployment import ECHO
-from tests.harness import npm
+from tests.harness import browser
 from tests.harness.bridge.nio_person import PASSWORD, ok
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -21,7 +18,6 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 PACKAGES = (
     "hydrogen-view-sdk@0.3.1",
     "esbuild@0.25.0",
-    "playwright-core@1.64.1",
     "@matrix-org/olm@3.2.15",
 )
 CODE = "du -ah /var/log | sort -rh | head -n 3"
@@ -39,31 +35,18 @@ TURNS = [  # the message, the task's state, its reply, and the text to wait for
 
 @pytest.mark.timeout(900)
 async def test_a_conversation_in_a_web_client(plain_chats, bridge, alice, tmp_path):
-    chromium = shutil.which("chromium") or shutil.which("chromium-browser")
-    assert chromium, "Chromium is missing: apt-get install chromium"
-    prefix = await asyncio.to_thread(npm.prefix, "hydrogen", *PACKAGES)
     ok(await alice.client.set_displayname("you"))
     await alice.sees(await alice.room(ECHO, is_direct=True), ECHO, "Hi, I am Echo")
     bridge.script |= {message: (f"TASK_STATE_{state}", reply) for message, state, reply, _ in TURNS}
     given = {
-        "chromium": chromium,
         "homeserver": bridge.url,
         "user": alice.name,
         "password": PASSWORD,
         "steps": [(message, expected) for message, _, _, expected in TURNS],
         "screenshot": os.environ.get("CORRAL_SCREENSHOT", str(tmp_path / "conversation.png")),
     }
-    done = await asyncio.to_thread(
-        subprocess.run,
-        ["node", Path(__file__).with_name("hydrogen.cjs")],
-        env=os.environ | {"NODE_PATH": str(prefix / "node_modules")},
-        input=json.dumps(given),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    page = json.loads(done.stdout)
+    script = Path(__file__).with_name("hydrogen.cjs")
+    page = await asyncio.to_thread(browser.run_script, script, given, *PACKAGES)
     assert [block.strip() for block in page["code"]] == [CODE]
     assert page["cells"] == ["syslog", "2*3*4 MB"]
     assert page["bold"] == ["size", "7 days"]

@@ -1,0 +1,153 @@
+"""The console in Chromium, on `corral up --bridge` after each of its services was killed.
+
+`CORRAL_SCREENSHOT=docs/images/console.png` renews the picture in the manual. The test's directory
+keeps screenshots of both widths and both colour schemes.
+"""
+
+import asyncio
+import json
+import os
+import shutil
+from pathlib import Path
+
+import asyncpg
+import pytest
+
+from corral.local.servers.wait import until
+from corral.local.stack.topology import passable_base
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.harness import browser
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.console import Console
+
+pytestmark = pytest.mark.timeout(900)
+
+AGENT = (
+    'read -r text; case $text in *hang*) touch "$0"; exec tail -f /dev/null;; esac; echo "$text"'
+)
+HOSTILE = "<img src=x onerror=alert(1)>\u202e"
+# Earlier jobs, so that the chart has a day to show.
+HISTORY = """
+INSERT INTO bridge_delegations (seq, job_id, event_id, room_id, ghost, sender, a2a_message_id,
+                                state, reason, created_at, terminal_at) OVERRIDING SYSTEM VALUE
+SELECT -n, md5(n::text), '$' || n, '!ops:corral.test', 'echo', '@alice:corral.test', n,
+       CASE WHEN n % 31 = 0 THEN 'denied' ELSE 'delivered' END,
+       CASE WHEN n % 31 = 0 THEN 'canceled' WHEN n = 90 THEN 'task_failed' ELSE 'answered' END,
+       at, at + (4 + n * 37 % 11 + 3 * sin(n / 20.0)) * interval '1 s'
+  FROM generate_series(1, 200) AS n,
+       LATERAL (SELECT now() - (n * 6.4 + 90 * sin(n / 16.0)) * interval '1 min') AS t (at)
+"""
+
+
+class Stack:
+    def __init__(self, shell):
+        self.shell, self.console = shell, Console(shell.printed)
+
+    def query(self, statement):
+        async def fetch():
+            connection = await asyncpg.connect(self.shell.glob("database")[0].read_text())
+            try:
+                return await connection.fetchval(statement)
+            finally:
+                await connection.close()
+
+        return asyncio.run(fetch())
+
+    def wait_for(self, **filters):
+        found = lambda: self.console.get("messages", **filters)["messages"]  # noqa: E731
+        return until(found, WAIT_S, f"a message with {filters}")[0]
+
+    async def say(self, text):
+        async with self.shell.room() as (person, room_id):
+            await person.say(room_id, text, mention=[f"{text.split()[0]}:corral.test"])
+
+    def interrupt_a_run(self):
+        """Kill every service during a run. Only the runner's death loses the outcome."""
+        asyncio.run(self.say("@scout hang on to the secret"))
+        until((self.shell.folder / "running").exists, WAIT_S, "the run to start")
+        self.shell.kill("bridge", "gateway", "daemon", "runner")
+        return self.wait_for(state="unknown")
+
+
+@pytest.fixture(scope="module")
+def stack():
+    ready_to_start()
+    shell = Shell(passable_base("corral-console-"))
+    try:
+        with shell.up("--bridge", "--", "sh", "-c", AGENT, str(shell.folder / "running")):
+            made = Stack(shell)
+            made.query(HISTORY)
+            assert shell.say("the secret") == "the secret"
+            made.unknown = made.interrupt_a_run()
+            until(lambda: made.console.get("status")["healthy"], WAIT_S, "the restarts")
+            yield made
+    finally:
+        shutil.rmtree(shell.folder, ignore_errors=True)
+
+
+def visit(stack, scenario, folder, **more):
+    given = {"link": stack.console.link, "scenario": scenario, "folder": str(folder), **more}
+    seen = browser.run_script(Path(__file__).with_name("console.cjs"), given)
+    assert seen.pop("problems") == []
+    assert "secret" not in json.dumps(seen)
+    return seen
+
+
+def test_each_request_is_listed_once_by_its_first_service(stack):
+    listed = json.loads(stack.shell.run("messages", "--agent", "scout", "--json").stdout)
+    assert [(one["service"], one["state"]) for one in listed["messages"]] == [
+        ("a2a-bridge", "unknown"),
+        ("a2a-bridge", "answered"),
+    ]
+    states = stack.console.get("activity")["total"]["states"]
+    assert states == {"answered": 194, "cancelled": 6, "failed": 1, "unknown": 1}
+
+
+def test_the_unknown_outcome_and_its_cause_are_one_click_away(stack, tmp_path):
+    manual = os.environ.get("CORRAL_SCREENSHOT", str(tmp_path / "manual.png"))
+    seen = visit(stack, "investigate", tmp_path, manual=manual)
+    assert seen["verdict"] == "2 requests need attention"
+    assert seen["figures"][:2] == ["202", "96%"]
+    assert seen["byMouse"] == seen["byKeyboard"]
+    why, advice, timeline = seen["byMouse"]
+    assert "The outcome is unknown." in why
+    assert "cowboy's runner is killed" in why
+    assert f"a2a-bridge resolve {stack.unknown['id']}" in advice
+    assert "docs/runbooks/bridge-job-unresolved.md" in advice
+    assert all(place in timeline for place in ("Bridge", "Gateway", "cowboy", "Run started"))
+    assert seen["backgrounds"]["light"] != seen["backgrounds"]["dark"]
+
+
+def test_the_page_updates_itself_and_shows_names_as_text(stack, tmp_path):
+    asyncio.run(stack.say("@echo !schedule every 2h the secret"))
+    until(lambda: stack.console.get("tables")["schedules"]["rows"], WAIT_S, "the schedule")
+    asyncio.run(stack.say("@echo ask the secret"))
+    stack.wait_for(state="question")
+    script = (
+        '. "$0"; exec "$1" -m corral.cowboy.main send scout echo --content secret --sender "$2"'
+    )
+    (env,) = stack.shell.glob("bridge/env")
+    send = ["sh", "-c", script, str(env), stack.shell.program[0], HOSTILE]
+    seen = visit(stack, "watch", tmp_path, send=send, env=stack.shell.env)
+    assert "@you:corral.test" in seen["questions"]
+    assert all(text in seen["tables"] for text in ("every 2", "No webhook", "available"))
+    assert seen["sender"] == "<img src=x onerror=alert(1)>\\u202e"
+    assert seen["focusKept"]
+    assert "since must be an age" in seen["badFilter"]
+
+
+def test_without_the_bridges_database_the_gateway_lists_the_requests(stack, tmp_path):
+    broken = tmp_path / "env"
+    (tmp_path / "database").write_text(f"postgresql:///bridge?host={tmp_path}")
+    lines = stack.shell.glob("bridge/env")[0].read_text()
+    broken.write_text(f"{lines}export BRIDGE_DATABASE_FILE={tmp_path}/database\n")
+    with stack.shell.start("console", "--dir", str(tmp_path)) as process:
+        try:
+            console = Console(process.stdout.readline())
+            seen = visit(stack, "read", tmp_path, link=console.link)
+        finally:
+            process.terminate()
+    assert process.returncode == 0
+    assert seen["verdict"] == "1 service is unhealthy, and 1 request needs attention"
+    assert "a2a-bridge is unavailable" in seen["attention"]
+    assert "outcome unknown" in seen["attention"]
