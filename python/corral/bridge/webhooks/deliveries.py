@@ -8,7 +8,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
-from urllib.parse import parse_qs
 
 from corral.bridge.domain import QUIET_INSTRUCTION, storable
 from corral.bridge.limits import AllowList
@@ -77,6 +76,7 @@ class Hook:
         """Call this only after the signature is verified."""
         auth = self.settings.auth
         given_id = _find_header(headers, _ID_HEADERS[auth])
+        body = signatures.unwrap_form(body) if auth in FORGES else body
         # Keyed, so that a reader of the ledger cannot confirm a guess at the body.
         fingerprint = hmac.digest(b"fingerprint" + self.key, body, "sha256")
         window_s = self.settings.deduplicate_s
@@ -84,7 +84,7 @@ class Hook:
             window_s = 0.0
         elif window_s is None:
             window_s = FORGE_DEDUPLICATE_S if auth in FORGES else DEDUPLICATE_S
-        payload = _decode_payload(headers, body, from_forge=auth in FORGES)
+        payload = body.decode("utf-8-sig", "backslashreplace")
         names = _name_event(auth, headers, payload)
         event = names[-1] if names else ""
         wanted = any(map(self._events.allows, names or [""]))
@@ -129,15 +129,6 @@ def _clean_id(given: str) -> str:
     if _ID.fullmatch(given):
         return given
     return hashlib.sha256(given.encode("utf-8", "surrogateescape")).hexdigest()
-
-
-def _decode_payload(headers: Mapping[str, str], body: bytes, *, from_forge: bool) -> str:
-    """Bytes that are not UTF-8 are kept as escapes. A forge can wrap its JSON in a form."""
-    text = body.decode("utf-8-sig", "backslashreplace")
-    is_form = headers.get("Content-Type", "").startswith("application/x-www-form-urlencoded")
-    if from_forge and is_form and text.startswith("payload=") and "&" not in text:
-        return parse_qs(text, keep_blank_values=True, errors="backslashreplace")["payload"][0]
-    return text
 
 
 def _name_event(auth: str, headers: Mapping[str, str], payload: str) -> list[str]:

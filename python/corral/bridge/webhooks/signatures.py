@@ -5,6 +5,7 @@ import hashlib
 import hmac
 from collections.abc import Mapping
 from typing import Final, Literal
+from urllib.parse import unquote_to_bytes
 
 Scheme = Literal["standard", "github", "gitea", "bearer"]
 
@@ -37,14 +38,25 @@ def verify(
         return _verify_standard(key, headers, body, now_s)
     if scheme == "bearer":
         return _verify_token(key, headers)
-    expected = hmac.digest(key, body, "sha256").hex()
     if scheme == "github":
-        given, expected = headers.get("X-Hub-Signature-256"), f"sha256={expected}"
+        prefix, given = "sha256=", headers.get("X-Hub-Signature-256")
     else:
-        given = headers.get("X-Gitea-Signature") or headers.get("X-Forgejo-Signature")
+        prefix, given = "", headers.get("X-Gitea-Signature") or headers.get("X-Forgejo-Signature")
     if not given:
         return MISSING
-    return None if _is_equal(given.lower(), expected.encode()) else WRONG
+
+    def signs(data: bytes) -> bool:
+        return _is_equal(given.lower(), (prefix + hmac.digest(key, data, "sha256").hex()).encode())
+
+    # GitHub signs a form, and Gitea the JSON inside it.
+    return None if signs(body) or signs(unwrap_form(body)) else WRONG
+
+
+def unwrap_form(body: bytes) -> bytes:
+    """Return the JSON of a forge that is set to send forms, or else the body."""
+    if not body.startswith(b"payload=") or b"&" in body:
+        return body
+    return unquote_to_bytes(body.removeprefix(b"payload=").replace(b"+", b" "))
 
 
 def _verify_token(key: bytes, headers: Mapping[str, str]) -> str | None:

@@ -188,5 +188,17 @@ class Deployment:
         finally:
             await self.stack.start(BRIDGE)
 
+    @contextlib.asynccontextmanager
+    async def configured(self, **settings):
+        """Run the bridge with these settings for the duration of the block."""
+        before = self.stack.config_file.read_text()
+        async with self.bridge_down(**settings):
+            pass
+        try:
+            yield
+        finally:
+            async with self.bridge_down():
+                self.stack.config_file.write_text(before)
+
     def log(self):
         return (self.stack.base / "logs" / "bridge.log").read_text()

@@ -1,6 +1,5 @@
 """An auto-responder in a direct chat, and a budget that runs out, on a real homeserver."""
 
-import contextlib
 import re
 
 import pytest
@@ -9,18 +8,6 @@ from tests.contract.bridge.conversation.deployment import ECHO
 from tests.harness.bridge.nio_person import shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
-
-
-@contextlib.asynccontextmanager
-async def configured(bridge, **settings):
-    before = {name: getattr(bridge.stack.settings, name) for name in settings}
-    async with bridge.bridge_down(**settings):
-        pass
-    try:
-        yield
-    finally:
-        async with bridge.bridge_down(**before):
-            pass
 
 
 async def respond_to_everything(bridge, person, room_id, text):
@@ -40,20 +27,20 @@ async def respond_to_everything(bridge, person, room_id, text):
 
 
 async def test_an_auto_responder_gets_one_notice_and_then_silence(bridge, alice, direct):
-    async with configured(bridge, sender_rate_per_min=6000, loop_turns_max=5):
+    async with bridge.configured(sender_rate_per_min=6000, loop_turns_max=5):
         said = await respond_to_everything(bridge, alice, direct, "Automatic reply {}")
     assert len(bridge.prompts()) == 6
     assert ["loop of automatic replies" in text for text in said].count(True) == 1
 
 
 async def test_a_rate_limit_notice_feeds_no_auto_responder(bridge, alice, direct):
-    async with configured(bridge, sender_rate_per_min=0.01, sender_burst=2, loop_turns_max=0):
+    async with bridge.configured(sender_rate_per_min=0.01, sender_burst=2, loop_turns_max=0):
         said = await respond_to_everything(bridge, alice, direct, "Automatic reply {}")
     assert ["too fast" in text for text in said].count(True) == 1
 
 
 async def test_a_budget_notice_says_when_it_resets(bridge, alice, direct):
-    async with configured(bridge, sender_budget={"runs": 0}, time_zone="Asia/Kathmandu"):
+    async with bridge.configured(sender_budget={"runs": 0}, time_zone="Asia/Kathmandu"):
         said = await respond_to_everything(bridge, alice, direct, "Automatic reply {}")
     assert bridge.prompts() == []
     assert re.search(r"budget .* It resets on [\d-]{10} at 00:00 \(Asia/Kathmandu\)\.$", said[-1])
