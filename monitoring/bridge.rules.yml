@@ -61,3 +61,10 @@ groups:
         annotations:
           summary: A daily {{ $labels.scope }} budget is used up ({{ $labels.measure }}).
           runbook: docs/runbooks/bridge-budget-exhausted.md
+
+      - alert: BridgeScheduleFailing
+        expr: bridge_schedules_failing > 0 or increase(bridge_schedule_skips_total{reason="missed"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: The bridge has paused a schedule, or a schedule has missed a run.
+          runbook: docs/runbooks/bridge-schedule-failing.md

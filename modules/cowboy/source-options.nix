@@ -197,6 +197,10 @@ in
           is enabled for the gateway's source.
         '';
         late_per_hour_max = limit "Limit on posts, and on late messages, per channel and hour." 120;
+        schedule_tool = setting types.bool true ''
+          Whether `acp` agents get the tool that asks the bridge for schedules. It is enabled for
+          the gateway's source if the bridge runs on this host.
+        '';
         attachments_max_bytes = setting (types.ints.between 0 8388608) 1048576 ''
           Maximum size of an entry's encoded attachments.
         '';

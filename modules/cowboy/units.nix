@@ -55,6 +55,7 @@ let
       sources = lib.mapAttrs (_: source: {
         inherit (source) runner;
         progress = source.progress or null;
+        schedule_tool = source.schedule_tool or null;
         late_output = source.late_output or null;
         late_per_hour_max = source.late_per_hour_max or null;
         attachments_max_bytes = source.attachments_max_bytes or null;

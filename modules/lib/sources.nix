@@ -215,6 +215,7 @@ in
             inherit client;
             progress = types.bool;
             late_output = types.bool;
+            schedule_tool = types.bool;
             attachments_max_bytes = types.unsigned;
             ack = types.oneOf [
               "dispatch"

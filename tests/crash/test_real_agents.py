@@ -236,6 +236,22 @@ async def test_a_working_session(lab, agent):
             assert model.rpartition("/")[2] in lab.last_model()
 
 
+@pytest.mark.parametrize("agent", AGENTS)
+async def test_the_schedule_tool(lab, agent):
+    async with house_with(runner_for(lab, agent), schedule_tool=True) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat, request = Chat(house), {"when": "at tomorrow 9am", "prompt": "Stretch."}
+
+        async def remind():  # Codex does not wait for a server to start
+            reply = await approve_all(chat, await chat.say(call("schedule", **request)))
+            return b"no tool" not in reply.content and reply
+
+        reply = await house.until_async(remind, "the schedule tool")
+        [part] = json.loads(reply.fields[b"corral_attachments"])
+        assert list(part["data"].values()) == [[request | {"quiet": False}]]
+
+
 @pytest.mark.parametrize("agent", ["claude", "claude-node22", "codex"])
 async def test_questions_and_plans(lab, agent):
     options = [{"label": name, "description": "A place"} for name in ("staging", "production")]

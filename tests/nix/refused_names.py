@@ -13,6 +13,7 @@ SOURCE_OPTIONS = ", ".join(
             "on_interrupt",
             "progress",
             "runner",
+            "schedule_tool",
             "late_output",
             "late_per_hour_max",
         )

@@ -125,7 +125,7 @@ FULL = """{
         };
         client = { user = "gateway"; units = [ "a2a-gateway.service" ]; };
         ack = "reply"; on_interrupt = "hold"; progress = true; attachments_max_bytes = 0;
-        late_output = true; late_per_hour_max = 6;
+        late_output = true; late_per_hour_max = 6; schedule_tool = true;
         %s
       };
       f.runner = { kind = "echo"; reply_max_bytes = 5; };

@@ -5,6 +5,7 @@ intervals are elapsed time.
 """
 
 import functools
+import os
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -132,6 +133,17 @@ def find_zone(name: str) -> tzinfo:
         return UTC if name == "UTC" else ZoneInfo(name)
     except (KeyError, ValueError, OSError):
         raise RecurrenceError("write the time zone like Europe/Berlin or UTC") from None
+
+
+def find_local_zone() -> str:
+    """Return the IANA name of this machine's time zone, or UTC if it has none."""
+    path = os.environ.get("TZ", "").lstrip(":") or "/etc/localtime"
+    name = os.path.realpath(path).rpartition("zoneinfo/")[2] if path.startswith("/") else path
+    try:
+        find_zone(name)
+    except RecurrenceError:
+        return "UTC"
+    return "UTC" if name == "Etc/UTC" else name
 
 
 @functools.cache

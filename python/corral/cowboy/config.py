@@ -371,6 +371,10 @@ class SourceConfig(_Model):
     late_per_hour_max: int = Field(
         default=60, ge=1, le=100_000, description="Posts, and late messages, per channel and hour."
     )
+    schedule_tool: bool = Field(
+        default=False,
+        description="Offer an `acp` agent the schedule tool. Only the bridge applies its requests.",
+    )
 
     @property
     def agent(self) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from corral.core.recurrence import find_local_zone
 from corral.local import hints, up_options
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import agent_host, own_agent
@@ -47,16 +48,20 @@ def options_from(given: argparse.Namespace) -> Options:
         "order": "conversation",
         "agent_share": 0.75,
         "encryption": True,
+        "time_zone": find_local_zone(),
         "merge_messages": _merges(given.dir),
         "unprompted_budget": {"runs": 100, "run_time_s": 7_200, "cost": 10},
     }
     options = Options(
         given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a
     )
-    hook = {"agent": _default_agent(options), "room": room_alias(PERSON), "auth": "bearer"}
+    place = {"agent": _default_agent(options), "room": room_alias(PERSON)}
+    hook, user = place | {"auth": "bearer"}, f"@{PERSON}:{SERVER_NAME}"
+    for name, schedule in getattr(given, "schedule", ()):
+        settings.setdefault("schedules", {})[name] = place | schedule | {"owner": user}
     for name, _, prompt in (pair.partition("=") for pair in getattr(given, "webhook", ())):
         hooks = settings.setdefault("webhooks", {})
-        hooks[name] = hook | {"prompt": prompt, "approver": f"@{PERSON}:{SERVER_NAME}"}
+        hooks[name] = hook | {"prompt": prompt, "approver": user}
     for name, _, value in (pair.partition("=") for pair in getattr(given, "bridge_setting", ())):
         _set_nested(settings, name.split("."), value)
     return options

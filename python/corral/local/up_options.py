@@ -2,8 +2,10 @@
 
 import argparse
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 
+from corral.core.recurrence import RecurrenceError, parse_when
 from corral.local import hints
 from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
@@ -36,6 +38,8 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
         parser.error("--a2a-setting needs --a2a, and the form NAME=VALUE")
     if not all(given.bridge and "=" in pair for pair in (*given.webhook, *given.bridge_setting)):
         parser.error("--webhook and --bridge-setting need --bridge, and the form NAME=VALUE")
+    if given.schedule and not given.bridge:
+        parser.error("--schedule needs --bridge")
     kind = location.BRIDGE if given.bridge else location.UP
     given.dir = (given.dir or location.default_directory(kind)).resolve()
     if given.print_dir:
@@ -47,6 +51,17 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     if given.own:
         location.warn_if_inside(given.dir, given.own.directory)
     return given
+
+
+def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:
+    name, _, value = text.strip().partition("=")
+    try:
+        *_, prompt = parse_when(value, datetime.now(UTC), "UTC")
+    except RecurrenceError as error:
+        raise argparse.ArgumentTypeError(f"expected NAME=WHEN PROMPT: {error}") from None
+    if not prompt:
+        raise argparse.ArgumentTypeError("expected a prompt after the time")
+    return name, {"when": value.removesuffix(prompt).strip(), "prompt": prompt}
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -77,6 +92,14 @@ def _parser() -> argparse.ArgumentParser:
         default=[],
         metavar="NAME=PROMPT",
         help="send each POST to /hooks/NAME to the agent with this prompt, and post its reply",
+    )
+    add(
+        "--schedule",
+        action="append",
+        default=[],
+        type=_parse_schedule,
+        metavar="NAME=WHEN PROMPT",
+        help="ask the agent regularly, such as 'morning=every day at 08:00 Summarise the news'",
     )
     add(
         "--bridge-setting",

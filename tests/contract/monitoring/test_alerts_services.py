@@ -162,6 +162,11 @@ BRIDGE = Rules(
             series("bridge_budget_used_ratio", BUDGET), "0.99x120 1x120", "warning",
             "A daily agent budget is used up (cost).", "bridge-budget-exhausted", BUDGET,
         ),
+        "BridgeScheduleFailing": Case(
+            series("bridge_schedules_failing", {}), "0x120 1x120", "warning",
+            "The bridge has paused a schedule, or a schedule has missed a run.",
+            "bridge-schedule-failing",
+        ),
     },
 )  # fmt: skip
 

@@ -44,6 +44,7 @@ def _build_plan(name: str, source: SourceConfig, inherited: Mapping[str, str]) -
             environment={**inherited, **runner.environment},
             output=OutputRules(False, runner.reply_max_bytes, source.attachments_max_bytes),
             progress=source.progress,
+            schedule_tool=source.schedule_tool,
             late_output=source.late_output,
             late_per_hour_max=source.late_per_hour_max,
         )

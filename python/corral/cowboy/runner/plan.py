@@ -90,6 +90,7 @@ class AcpPlan:
     late_per_hour_max: int = 60
     background_timeout_s: float = 14_400
     background_max: int = 2
+    schedule_tool: bool = False
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan

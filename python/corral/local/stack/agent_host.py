@@ -57,7 +57,7 @@ class GatewaySide:
 
 
 def _serve_rooms(sources: dict[str, Any]) -> None:
-    sources["sources"][SOURCE] |= {"progress": True, "late_output": True}
+    sources["sources"][SOURCE] |= {"progress": True, "late_output": True, "schedule_tool": True}
 
 
 def _use_uppercase_agent(sources: dict[str, Any]) -> None:

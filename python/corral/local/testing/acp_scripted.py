@@ -23,6 +23,7 @@ The first word of a prompt selects the behaviour:
     later FILE …  leave a command running until STATE_DIR/FILE exists, then do … without a prompt
     marked …      do …, and mark the end as Claude's adapter does after work of its own
     overlap TEXT  finish such work with a report, then echo TEXT
+    remind WHEN   ask for a schedule, through the MCP server `corral`
     crash         exit with status 3
 
 Any other prompt is echoed, with the name and size of each attachment.
@@ -169,6 +170,20 @@ class ScriptedAgent:
 
         self._background.add(asyncio.create_task(report()))
         await self._say("I will report.")
+
+    async def _do_remind(self, *when: str) -> None:
+        [server] = [server for server in self._servers if server.name == "corral"]
+        environment = {variable.name: variable.value for variable in server.env}
+        process = await asyncio.create_subprocess_exec(
+            server.command, *server.args, env=environment,
+            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
+        )  # fmt: skip
+        arguments = {"when": " ".join(when), "prompt": "Remind the user."}
+        call = {"method": "tools/call", "params": {"name": "schedule", "arguments": arguments}}
+        printed, _ = await process.communicate(
+            json.dumps({"jsonrpc": "2.0", "id": 1, **call}).encode()
+        )
+        await self._say(json.loads(printed)["result"]["content"][0]["text"])
 
     async def _do_marked(self, *words: str) -> None:
         await self._behave(" ".join(words))

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from corral.core.schedule_requests import SCHEDULE_KEY
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
 from corral.cowboy.redaction import Secrets
@@ -205,6 +206,11 @@ class Transcript:
         self._new_paragraph = True
         self._add_text(text)
         self._new_paragraph = True
+
+    def add_schedule_requests(self, requests: list[object]) -> None:
+        if requests:
+            data = {SCHEDULE_KEY: self._secrets.redact_json(requests)}
+            self._add_file("The schedule request", None, data=data)
 
     def remove_ending(self, text: str) -> None:
         """Drop an error message that the agent has also written as its last words."""

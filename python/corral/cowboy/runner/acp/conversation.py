@@ -30,6 +30,7 @@ from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
 from corral.cowboy.runner.directories import Channel, remove_tree
@@ -131,6 +132,7 @@ class Conversation:
         self._follow_up: PrepareRequest | None = None
         self._instructed = plan.linked_files != "offer"
         self._mcp_servers: list[dict[str, object]] = []
+        self.schedules = ScheduleTool(channel)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
         self._workspace: workspace.Workspace | None = None
         self._record: RunRecord | None = None
@@ -149,6 +151,8 @@ class Conversation:
         if self.undelivered and earlier:
             self.transcript.note("The agent finished the previous request with this text.")
             self.transcript.add_paragraph(f"{earlier}\n\n---")
+        if not (request.resumed or (self.undelivered and self.asker == request.sender)):
+            self.schedules.discard()
         self.asker, self.denied, self.result = request.sender, False, None
         self.undelivered, self._cancelled, self._follow_up = False, False, None
         self._task = report_errors(asyncio.create_task(self._prompt(request, room)))
@@ -212,6 +216,7 @@ class Conversation:
             with contextlib.suppress(OSError):
                 await self._connection.close()
         self.late.close(stopped_because)
+        self.schedules.close()
         remove_tree(self._attachments)
         self._channel.remove_if_empty()
 
@@ -276,6 +281,8 @@ class Conversation:
         if self._cancelled and self.late.enabled:
             return "cancelled"
         self.late.flush()
+        if self._plan.schedule_tool:
+            self.schedules.open()
         stop_reason = await self._send_prompt(replace(request, prompt=text))
         while (follow_up := self._follow_up) is not None:
             self._follow_up, self.denied = None, False
@@ -362,6 +369,8 @@ class Conversation:
             self.transcript.note(sentence)
 
     def _describe_mcp_servers(self, capabilities: dict[str, Any]) -> None:
+        if self._plan.schedule_tool and SERVER_NAME not in self._plan.mcp_servers:
+            self._mcp_servers.append(self.schedules.describe_server())
         for name in self._plan.mcp_servers:
             try:
                 self._mcp_servers.append(mcp.describe_server(self._plan, name, capabilities))

@@ -227,6 +227,7 @@ class AcpRun(BaseRun):
             transcript.note("Permission was denied, and the agent stopped.")
         elif note := _STOP_NOTES.get(str(conversation.result)):
             transcript.note(note)
+        transcript.add_schedule_requests(conversation.schedules.collect())
         text, files = transcript.build_reply()
         if not (text.strip() or files):  # as after /compact
             text = b"Done."[: rules.reply_max_bytes]

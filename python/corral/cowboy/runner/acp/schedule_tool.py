@@ -7,9 +7,6 @@ import stat
 import sys
 from typing import Final
 
-from corral.core.schedule_requests import SCHEDULE_KEY
-from corral.cowboy import attachments
-from corral.cowboy.attachments import Attachment
 from corral.cowboy.runner.directories import Channel
 
 SERVER_NAME: Final = "corral"
@@ -32,14 +29,23 @@ class ScheduleTool:
             "env": [{"name": "PYTHONPATH", "value": path}],
         }
 
-    def open(self, *, keep: bool) -> None:
-        """Accept requests. `keep` those of an interrupted prompt, which this one completes."""
-        if not keep:
-            self._spool.unlink(missing_ok=True)
-        self._spool.touch(0o600)
+    def discard(self) -> None:
+        """Drop the requests of a prompt that ended without a reply."""
+        with contextlib.suppress(OSError):
+            self._spool.unlink()
 
-    def collect(self) -> Attachment | None:
-        """Stop accepting requests, and return them as a data part. Raises `AttachmentError`."""
+    def open(self) -> None:
+        """Accept requests. Those of an interrupted attempt stay: the agent may know them."""
+        with contextlib.suppress(OSError):  # the tool then refuses
+            self._spool.touch(0o600)
+
+    def close(self) -> None:
+        with contextlib.suppress(OSError):
+            if not self._spool.lstat().st_size:
+                self._spool.unlink()
+
+    def collect(self) -> list[object]:
+        """Stop accepting requests, and return them."""
         lines: list[bytes] = []
         with contextlib.suppress(OSError):  # the agent can replace the file with anything
             handle = os.open(self._spool, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
@@ -50,9 +56,7 @@ class ScheduleTool:
             finally:
                 os.close(handle)
         # A repeated prompt repeats its calls.
-        requests = [_parse_line(line) for line in dict.fromkeys(lines)]
-        item = {"name": "schedules", "data": {SCHEDULE_KEY: requests}}
-        return attachments.from_json([item])[0] if requests else None
+        return [_parse_line(line) for line in dict.fromkeys(lines)]
 
 
 def _parse_line(line: bytes) -> object:
