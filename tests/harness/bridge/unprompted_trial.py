@@ -13,12 +13,11 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 
-from corral.bridge import ids
+from corral.bridge import crashpoints, ids
 from corral.bridge.domain import Reason
 from corral.bridge.ids import Stage
 from corral.bridge.ledger.database import connection
 from corral.bridge.matrix.messages import NOTICES, OUR_ID, PARTIAL, PLACEHOLDER
-from corral.core.crashpoints import registered
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
 from corral.local.servers.ports import LOOPBACK, free_port
@@ -67,7 +66,7 @@ class Trial:
 class Schedules:
     """One schedule whose runs outlast its interval, and two quick ones."""
 
-    points = tuple(sorted(point for point in registered() if point.startswith("schedules.")))
+    points = crashpoints.SCHEDULE_DUE, crashpoints.SCHEDULE_WRITTEN, crashpoints.SCHEDULE_COMMITTED
 
     def __init__(self, trial):
         self.trial, self.made = trial, {}

@@ -19,6 +19,7 @@ from corral.local.servers.matrix_client import replies_to, shown
 LIVE: Final = "pilot"  # the agent whose turns a live session answers
 # The demo agents' expected reply: a digest of the prompt, and the turn id.
 ANSWER: Final = re.compile(r"answer ([0-9a-f]{32}) (\S+)")
+SCHEDULED: Final = re.compile(r"Schedule \w+:")
 DIGEST_CHARS: Final = 32
 FINE: Final = frozenset({State.DELIVERED, State.DENIED})
 ROOM_KIND: Final = "m.room.message"
@@ -77,6 +78,7 @@ class MentionEvidence:
     kills_in_flight: int = 0
     session_ends_ms: list[int] = field(default_factory=list)
     trouble: list[str] = field(default_factory=list)
+    scheduled: dict[str, list[str]] = field(default_factory=dict)  # final posts, by prompt
 
     def save(self, path: Path) -> None:
         """Save as JSON, for debugging a failed run. Blocking."""
@@ -100,6 +102,7 @@ class MentionSummary:
     kills: int
     live_kills: int
     kills_in_flight: int
+    scheduled_runs: int = 0
 
     def rows(self) -> list[tuple[str, str]]:
         return [
@@ -112,6 +115,7 @@ class MentionSummary:
             ("agents started twice for a mention", str(self.started_twice)),
             ("resumed by the next session after a kill", str(self.handed_on)),
             ("mentions out of order", str(self.order_violations)),
+            ("scheduled runs posted", str(self.scheduled_runs)),
             ("kills of bridge, gateway, PostgreSQL, Synapse", str(self.kills - self.live_kills)),
             ("kills of the session and of its cowboy", str(self.live_kills)),
             ("kills with mentions in flight", str(self.kills_in_flight)),
@@ -170,6 +174,7 @@ def check_mentions(evidence: MentionEvidence) -> Report[MentionSummary]:
         kills=sum(evidence.kills.values()),
         live_kills=sum(n for name, n in evidence.kills.items() if name.startswith(f"{LIVE} ")),
         kills_in_flight=evidence.kills_in_flight,
+        scheduled_runs=sum(map(len, evidence.scheduled.values())),
     )
     return Report(violations, summary)
 
@@ -257,6 +262,15 @@ def _check_no_unrequested_reply(case: Case) -> Iterator[Violation]:
             yield Violation("mention_stranger", (reply_to,), "a reply without a request")
 
 
+def _check_schedules(case: Case) -> Iterator[Violation]:
+    for prompt, posts in case.evidence.scheduled.items():
+        digests = {match[1] for match in map(ANSWER.search, posts) if match}
+        if len(posts) != 1:
+            yield Violation("schedule_run", (), f"{len(posts)} posts for one due instant")
+        elif digests - {sha(prompt.encode())[:DIGEST_CHARS]}:
+            yield Violation("schedule_run", (), "the reply belongs to another prompt")
+
+
 def _check_coverage(case: Case) -> Iterator[Violation]:
     live = [asked for asked in case.evidence.asked if asked.agent == LIVE]
     if live and not any(map(case.answer, live)):
@@ -272,6 +286,7 @@ RULES: Final = (
     _check_turns_terminal,
     _check_order,
     _check_no_unrequested_reply,
+    _check_schedules,
     _check_coverage,
 )
 
@@ -310,6 +325,12 @@ def _replies_of(agent: str, ours: Sequence[Mapping[str, Any]]) -> Iterator[Reply
             at_ms=last["origin_server_ts"],
             final=text != PLACEHOLDER,
         )
+
+
+def collect_scheduled(events: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Collect the replies and notices of scheduled runs. An edit replaces only a placeholder."""
+    texts = [shown(event) for event in events if event["type"] == ROOM_KIND]
+    return [text for text in texts if SCHEDULED.match(text) and not text.endswith("…")]
 
 
 def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> None:

@@ -1,8 +1,9 @@
 """The demo's rooms: three people mention two agents while the services are killed.
 
 They ask in six rooms of a real Synapse, one of them encrypted, and retry under the same transaction
-id as any client does. A seeded schedule kills the bridge, the gateway, PostgreSQL, Synapse, the
-live session and its cowboy. The other scenarios kill Redis, the second cowboy and TAMQ.
+id as any client does. One of them also makes a reminder. A seeded plan kills the bridge, the
+gateway, PostgreSQL, Synapse, the live session and its cowboy. The other scenarios kill Redis, the
+second cowboy and TAMQ.
 """
 
 import asyncio
@@ -21,7 +22,14 @@ from typing import Any, Final, Self
 from corral.bridge.domain import State
 from corral.local.agents.scripted import prompt_for
 from corral.local.checker.evidence import Evidence
-from corral.local.checker.mentions import LIVE, Mention, MentionEvidence, add_jobs, collect_replies
+from corral.local.checker.mentions import (
+    LIVE,
+    Mention,
+    MentionEvidence,
+    add_jobs,
+    collect_replies,
+    collect_scheduled,
+)
 from corral.local.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER, PILOT_SESSION, Pilot
 from corral.local.scenarios.live_session import PROCESSES as PILOTS
 from corral.local.servers import wait
@@ -51,6 +59,8 @@ PILOT_KILLS: Final = (PILOT_DAEMON, PILOT_RUNNER) * 2
 # A session is not a service, so it is killed only once: the first time it is busy after this.
 SESSION_KILL_S: Final = (2.0, 6.0)
 KILLS_FROM_S: Final = 1.0
+REMINDER: Final = prompt_for(f"{SECRET_WORD} reminder".encode(), work_s=0.2).decode()
+REMINDER_IN_S: Final = 6
 QUIET_S: Final = 90.0
 LOOK_S: Final = 0.1
 
@@ -115,6 +125,7 @@ class Mentions:
         self.trouble: list[str] = []
         self.asked: dict[int, Mention] = {}
         self.ended: set[str] = set()
+        self._command_id: str | None = None  # of the message that makes the reminder
         self._people: list[EncryptingPerson] = []
         self._rooms: list[str] = []
         self._closing = contextlib.AsyncExitStack()
@@ -168,6 +179,7 @@ class Mentions:
             work = [
                 group.create_task(self._send_mention(mention, start_s)) for mention in self.planned
             ]
+            work.append(group.create_task(self._schedule_reminder()))
             work += [group.create_task(self._kill(start_s + at_s, n)) for at_s, n in self.kills]
             try:
                 await asyncio.wait(work)
@@ -196,6 +208,14 @@ class Mentions:
             asked = Mention(planned.key, *who, room_id, planned.text, event_id, 0, 0)
             self.asked[planned.key] = asked
 
+    async def _schedule_reminder(self) -> None:
+        """It is due amid the kills, in the encrypted room."""
+        say, room_id = self._people[0].say, self._rooms[ENCRYPTED_ROOM]
+        text = f"!schedule in {REMINDER_IN_S}s {REMINDER}"
+        self._command_id = await wait.until_async(
+            lambda: unless_down(say(room_id, text, txn="reminder")), QUIET_S, "the reminder"
+        )
+
     async def _kill(self, at_s: float, name: str) -> None:
         await wait.at(at_s)
 
@@ -223,7 +243,8 @@ class Mentions:
                 await wait.at(time.monotonic() + LOOK_S)
 
     def _all_ended(self) -> bool:
-        return all(asked.event_id in self.ended for asked in self.asked.values())
+        events = self._people[0].timeline.get(self._rooms[ENCRYPTED_ROOM], [])
+        return not self._in_flight() and bool(collect_scheduled(events))
 
     def _in_flight(self) -> int:
         return sum(asked.event_id not in self.ended for asked in self.asked.values())
@@ -247,7 +268,9 @@ class Mentions:
         for room_id in self._rooms:
             events = await self._people[0].history(room_id)
             times |= {event["event_id"]: int(event["origin_server_ts"]) for event in events}
-            evidence.told += collect_replies(events, GHOSTS)
+            replies = collect_replies(events, GHOSTS)
+            evidence.told += [reply for reply in replies if reply.reply_to != self._command_id]
+            evidence.scheduled.setdefault(REMINDER, []).extend(collect_scheduled(events))
         for asked in self.asked.values():
             evidence.asked.append(replace(asked, at_ms=times.get(asked.event_id, 0)))
         add_jobs(evidence, await self._list_jobs())
