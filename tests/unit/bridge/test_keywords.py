@@ -32,3 +32,8 @@ def test_some_decisions_are_also_what_people_say_to_an_answer(text, may_follow_a
 @pytest.mark.parametrize("text", ["go on", "yes and no?", "always use tabs", "no tests", "thanks"])
 def test_other_short_messages_are_prompts(text):
     assert not keywords.is_decision(text)
+
+
+def test_a_reaction_answers_like_the_same_sign_in_a_message():
+    keys = ("👍🏿", "✅", "👎\ufe0f", "🎉", "yes", None)
+    assert [*map(keywords.reaction_answer, keys)] == ["yes", "yes", "no", None, None, None]

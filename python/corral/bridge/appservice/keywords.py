@@ -9,7 +9,7 @@ _CANCEL: Final = re.compile(r"!(?:cancel|stop)(?![\w-])", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[1-9]\d?\.?")
 _OPTION: Final = re.compile(r"^> (?:\d+\.|-) ([^:\n]+)", re.MULTILINE)
 _FILLERS: Final = frozenset({"now", "it", "that"})
-_REACTIONS: Final = {"\N{THUMBS UP SIGN}": "yes", "\N{THUMBS DOWN SIGN}": "no"}
+_REACTIONS: Final = {"👍": "yes", "✅": "yes", "👎": "no"}  # ❌ cancels
 # These are also what people say to a finished answer.
 _ACKNOWLEDGEMENTS: Final = frozenset(
     {"ok", "okay", "\N{THUMBS UP SIGN}", "\N{WHITE HEAVY CHECK MARK}"}
