@@ -280,6 +280,19 @@ async def test_questions_and_plans(lab, agent):
         assert (await chat.say("/compact")).outcome == "completed"
 
 
+async def test_gemini_shows_its_plan_and_reports_the_mode_after_it(lab):
+    async with house_with(runner_for(lab, "gemini")) as house:
+        share_channels(house.deployment, lab)
+        await house.start()
+        chat = Chat(house)
+        await chat.say("!mode plan")
+        await chat.say(call("write_file", file_path="ship.md", content="# Plan\n\n1. Ship"))
+        question = await chat.say(call("exit_plan_mode", plan_filename="ship.md"))
+        assert question.content.startswith(b"# Plan\n\n1. Ship")
+        assert b"MODE_UPDATE" not in (await chat.answer(question, "yes")).content
+        assert (await chat.say("!mode")).content.startswith(b"The mode is **Default**")
+
+
 async def test_the_presets_read_gemini_md_and_start_no_opencode_subagent(lab):
     (lab.root / "rules").mkdir()
     (lab.root / "rules/GEMINI.md").write_text("WORD-rules")

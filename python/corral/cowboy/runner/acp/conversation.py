@@ -17,6 +17,7 @@ from corral.cowboy.runner.acp import (
     approvals,
     crashpoints,
     errors,
+    gemini,
     late_output,
     mcp,
     session,
@@ -128,6 +129,7 @@ class Conversation:
         self._cancelled = False
         self._updates_ignored = 0
         self._agent_name = ""
+        self._gemini = gemini.Translator()
         self._last_chunk: dict[str, Any] = {}
         self._follow_up: PrepareRequest | None = None
         self._instructed = plan.linked_files != "offer"
@@ -471,6 +473,8 @@ class Conversation:
         """Read updates here: the SDK calls observers in wire order, but runs handlers as tasks."""
         match event.message:
             case {"method": "session/update", "params": {"sessionId": its, "update": dict(update)}}:
+                if self._agent_name == gemini.NAME:
+                    update = self._gemini.translate_update(update)
                 kind, ours = str(update.get("sessionUpdate")), its == self._session_id
                 if ours and kind in ("current_mode_update", "config_option_update"):
                     self._settings.selectors.apply(update)
@@ -526,7 +530,7 @@ class Conversation:
     async def _request_permission(self, request: dict[str, Any]) -> object:
         is_late = self.late.enabled and not self._prompting
         transcript = self.late.transcript if is_late else self.transcript
-        tool_call = transcript.tool_call(as_object(request.get("toolCall")))
+        tool_call = self._gemini.add_plan(transcript.tool_call(as_object(request.get("toolCall"))))
         modes = {choice.value for choice in self._settings.selectors[MODE].choices}
 
         def is_offered(option: Choice) -> bool:
