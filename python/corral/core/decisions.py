@@ -15,7 +15,9 @@ COURTESIES: Final = frozenset({"please", "pls", "thanks"})
 
 _EMOJI_MODIFIERS: Final = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")
 # Also full-width punctuation, and the empty gap beside an emoji.
-_BETWEEN_WORDS: Final = re.compile(r"[\s.,:!*\u3002\uff01\uff0c]+|(?<=[👍👎✅❌])|(?=[👍👎✅❌])")
+_BETWEEN_WORDS: Final = re.compile(
+    r"[\s.,:;!*\u2014\u3002\uff01\uff0c]+|(?<=[👍👎✅❌])|(?=[👍👎✅❌])"
+)
 
 
 def split_words(text: str) -> list[str]:

@@ -37,3 +37,8 @@ def test_other_short_messages_are_prompts(text):
 def test_a_reaction_answers_like_the_same_sign_in_a_message():
     keys = ("👍🏿", "✅", "👎\ufe0f", "🎉", "yes", None)
     assert [*map(keywords.reaction_answer, keys)] == ["yes", "yes", "no", None, None, None]
+
+
+@pytest.mark.parametrize("text", ["no; use ls", "No\N{EM DASH}use ls"])
+def test_punctuation_ends_the_first_word(text):
+    assert decisions.split_words(text) == ["no", "use", "ls"]

@@ -263,6 +263,7 @@ def test_secrets_are_found_in_variables_logins_and_credentials(tmp_path):
         ("429 RESOURCE_EXHAUSTED", "rate or usage limit"),
         ("-32603 401 invalid x-api-key", "claude setup-token"),
         ("-32603 The request timed out: the model took too long", "cannot reach"),
+        ("400 This conversation has become too long", "/compact"),
         ("-32603 connect ECONNREFUSED", "cannot reach"),
     ],
 )

@@ -17,7 +17,7 @@ _CAUSES = {
     r"credit|billing|insufficient.(quota|funds|balance)|payment.required|^402\b": (
         "its model account is out of credit; ask the operator to add some, then send this again"
     ),
-    r"(prompt|input|conversation|message)s?.(is.|are.)?too.long|too.many.tokens"
+    r"(?<!took )(?<!taking )(?<!name )too.long|too.many.tokens"
     r"|context.?(length|window|size|overflow)|maximum number of tokens": (
         "the conversation is too long for the model; send /compact, or /clear to start a new one"
     ),
