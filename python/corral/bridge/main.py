@@ -7,7 +7,13 @@ import click
 
 from corral import __version__
 from corral.bridge.cli import budgets, card, encryption, jobs, schedules, users, webhooks
-from corral.core.cli import Output, ProgramGroup, json_option, log_level_option
+from corral.core.cli import (
+    Output,
+    ProgramGroup,
+    defer_garbage_collection,
+    json_option,
+    log_level_option,
+)
 from corral.core.queries import add_query_commands
 
 if TYPE_CHECKING:
@@ -110,6 +116,7 @@ def status(output: Output) -> int:
     Example:
       a2a-bridge status --json
     """
+    defer_garbage_collection()
     import asyncio
 
     from corral.bridge.doctor.status import read_status

@@ -1,5 +1,8 @@
 """Command-line basics: exit codes, error output and `--json`. Imports nothing slow."""
 
+import atexit
+import functools
+import gc
 import json
 import sys
 import traceback
@@ -105,6 +108,13 @@ def _flatten_group(error: BaseException) -> Iterator[BaseException]:
             yield from _flatten_group(inner)
     else:
         yield error
+
+
+@functools.cache
+def defer_garbage_collection() -> None:
+    """Call before the imports of a read-only command: collecting them takes a fifth of its time."""
+    gc.set_threshold(50_000)
+    atexit.register(gc.freeze)
 
 
 log_level_option = click.option(

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from corral.core.cli import Output, json_option
+from corral.core.cli import Output, defer_garbage_collection, json_option
 from corral.core.errors import UsageError
 
 if TYPE_CHECKING:
@@ -40,6 +40,7 @@ def add_query_commands(cli: click.Group, list_requests: Lister, *read_only: str)
     @cli.command(hidden=True)
     @json_option
     def query() -> None:
+        defer_garbage_collection()
         for line in sys.stdin:
             click.echo(_run_command(cli, allowed, _parse_json(line)))
 

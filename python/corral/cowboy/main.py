@@ -16,7 +16,7 @@ from typing import Final
 import click
 
 from corral import __version__
-from corral.core.cli import log_level_option
+from corral.core.cli import defer_garbage_collection, log_level_option
 from corral.core.errors import UsageError
 from corral.core.queries import add_query_commands
 from corral.cowboy.cli.common import (
@@ -224,6 +224,7 @@ def status(output: Output, agent: str | None) -> int:
       cowboy status
       cowboy status scout --json
     """
+    defer_garbage_collection()
     from corral.cowboy.cli import status as report
     from corral.cowboy.cli import tables
 

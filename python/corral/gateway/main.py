@@ -14,6 +14,7 @@ from corral import __version__
 from corral.core.cli import (
     Output,
     ProgramGroup,
+    defer_garbage_collection,
     json_option,
     log_level_option,
 )
@@ -92,6 +93,7 @@ def status(output: Output) -> int:
     Example:
       corral-gateway status --json
     """
+    defer_garbage_collection()
     from corral.core import findings
     from corral.core.settings import load
     from corral.gateway.settings import GatewaySettings

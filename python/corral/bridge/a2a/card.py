@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from corral.bridge.a2a import responses
+from corral.bridge.a2a.address import WELL_KNOWN_PATHS as WELL_KNOWN_PATHS  # noqa: PLC0414  re-exported
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError, iter_objects
 from corral.bridge.matrix.fields import as_dict, as_list
@@ -18,7 +19,6 @@ from corral.core import a2a
 from corral.core.text import storable
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
-WELL_KNOWN_PATHS: Final = ("/.well-known/agent-card.json", "/.well-known/agent.json")
 BINDING: Final = "JSONRPC"
 
 HEADER_NAME: Final = r"^[A-Za-z0-9_-]{1,100}$"

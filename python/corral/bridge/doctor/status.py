@@ -4,8 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from typing import Any, Final
 
-from corral.bridge.a2a.card import WELL_KNOWN_PATHS
-from corral.bridge.a2a.target import Address
+from corral.bridge.a2a.address import WELL_KNOWN_PATHS, Address
 from corral.bridge.doctor.checks import HomeserverFacts, LedgerFacts, check_homeserver, check_ledger
 from corral.bridge.doctor.collect_ledger import read_facts
 from corral.bridge.ledger.database import Target, check, connection, faults_named
