@@ -57,7 +57,7 @@ const SCENARIOS = {
     await page.focus("#list a");
     const focused = await page.getAttribute(":focus", "href");
     execFileSync(given.send[0], given.send.slice(1), { env: given.env });
-    seen.sender = await page.innerText("#list td:has-text('onerror')");
+    seen.senders = [await page.innerText("#list td:has-text('onerror')"), await page.innerText("#list td:has-text('@eve')")];
     seen.focusKept = focused === (await page.getAttribute(":focus", "href"));
     await page.selectOption("[name=origin]", "redis");
     await page.waitForFunction(() => document.querySelectorAll("#list tbody tr").length === 1);

@@ -25,12 +25,13 @@ pytestmark = pytest.mark.timeout(900)
 AGENT = (
     'read -r text; case $text in *hang*) touch "$0"; exec tail -f /dev/null;; esac; echo "$text"'
 )
-HOSTILE = "<img src=x onerror=alert(1)>\u202e"
+HOSTILE = "<img src=x onerror=alert(1)>"
 # Earlier jobs, so that the chart has a day to show.
 HISTORY = """
 INSERT INTO bridge_delegations (seq, job_id, event_id, room_id, ghost, sender, a2a_message_id,
                                 state, reason, created_at, terminal_at) OVERRIDING SYSTEM VALUE
-SELECT -n, md5(n::text), '$' || n, '!ops:corral.test', 'echo', '@alice:corral.test', n,
+SELECT -n, md5(n::text), '$' || n, '!ops:corral.test', 'echo',
+       CASE n WHEN 1 THEN '@eve' || chr(8238) ELSE '@alice' END || ':corral.test', n,
        CASE WHEN n % 31 = 0 THEN 'denied' ELSE 'delivered' END,
        CASE WHEN n % 31 = 0 THEN 'canceled' WHEN n = 90 THEN 'task_failed' ELSE 'answered' END,
        at, at + (4 + n * 37 % 11 + 3 * sin(n / 20.0)) * interval '1 s'
@@ -131,7 +132,7 @@ def test_the_page_updates_itself_and_shows_names_as_text(stack, tmp_path):
     seen = visit(stack, "watch", tmp_path, send=send, env=stack.shell.env)
     assert "@you:corral.test" in seen["questions"]
     assert all(text in seen["tables"] for text in ("every 2", "No webhook", "available"))
-    assert seen["sender"] == "<img src=x onerror=alert(1)>\\u202e"
+    assert seen["senders"] == [HOSTILE, "@eve\\u202e:corral.test"]
     assert seen["focusKept"]
     assert "since must be an age" in seen["badFilter"]
 
