@@ -162,6 +162,8 @@ ELSEWHERE = {
     **dict.fromkeys(ACP, "of an ACP agent: test_acp_kills.py"),
     **dict.fromkeys(LATE, "of late output: test_late_kills.py"),
     "gateway.late.committed": "of late output: test_gateway_kills.py",
+    bridge.LATE_LISTED: "of late output: test_chain_late.py",
+    bridge.LATE_ADMITTED: "of late output: test_chain_late.py",
     bridge.DENIED: "of a full queue: test_bridge_kills.py",
     bridge.NOTICE_SENT: "of a full queue: test_bridge_kills.py",
     bridge.PROGRESS_SENT: "an exec agent reports no progress: test_bridge_matrix_kills.py",

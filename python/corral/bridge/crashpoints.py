@@ -37,6 +37,8 @@ ROOM_NOTICE_SENT = register("rooms.notice.sent", "a room notice is sent, but not
 DOWNLOADED = register(
     "rooms.attachment.downloaded", "files are downloaded; the agent is not called"
 )
+LATE_LISTED = register("late.task.listed", "the agent has listed a late task; it has no job")
+LATE_ADMITTED = register("late.task.admitted", "a late task's job and the cursor are committed")
 PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial output")
 SCHEDULE_DUE = register("schedules.run.due", "an instant is due; nothing is written")
 SCHEDULE_WRITTEN = register("schedules.run.written", "a run or skip is written, but not committed")

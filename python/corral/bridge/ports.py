@@ -197,6 +197,31 @@ class Subscriptions(Protocol):
         """Call `changed` for each event until the stream ends; True if the task stopped working."""
 
 
+@dataclass(frozen=True, slots=True)
+class LateTask:
+    """A task that the agent started. `after_reply`: the task that it follows had ended by then."""
+
+    cursor: int
+    task_id: str
+    context_id: str
+    follows_task: str
+    follows_message: str
+    after_reply: bool
+    user: str
+
+
+class LateOutput(Protocol):
+    """Implemented by `Agents` that support the late-output extension."""
+
+    async def card(self, agent: str) -> CardResult: ...
+
+    def sends_late_output(self, agent: str) -> bool:
+        """Whether the card that was last fetched declares the extension. Makes no request."""
+
+    async def list_late(self, agent: str, after: int) -> list[LateTask] | Unreachable | AuthFailed:
+        """Return the next tasks past a cursor. Without any, the agent waits a while for one."""
+
+
 # ---- Matrix -----------------------------------------------------------------------------------
 
 

@@ -57,6 +57,7 @@ from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.context import AgentPolicy, Policy
 from corral.bridge.worker.coordinator import Clients, Coordinator
 from corral.bridge.worker.homeserver import Homeserver
+from corral.bridge.worker.late_output import LateWatcher
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import CorralError, UnavailableError
@@ -271,6 +272,7 @@ class Bridge:
                     counts=self.counts,
                 )
                 intake, loops = self._build_intake(admission, ledger, rooms, directory)
+                loops.append(self._build_late_watcher(ledger, agents))
                 async with self._serve_webhooks(ledger, rooms, directory) as upkeep:
                     with contextlib.closing(activity):
                         await self._run_loops(stop, self._coordinator, intake, loops + upkeep)
@@ -320,6 +322,14 @@ class Bridge:
         declared = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
         scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set)
         return [lambda: declared.run(active), lambda: scheduler.run(active, declared.current)]
+
+    def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
+        settings = self.settings
+        policy = settings.intake_policy(
+            open_by_default=self._open_by_default, admits_bridged=self._admits_bridged
+        )
+        watcher = LateWatcher(ledger, agents, settings.limits, policy.access_refusal, self.counts)
+        return lambda: watcher.run(settings.agents, self.replica.active)
 
     def _build_intake(
         self,

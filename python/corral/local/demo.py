@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 from corral.core.errors import CorralError
 from corral.local import hints
@@ -32,7 +33,7 @@ from corral.local.report.terminal import Progress, print_table, rows
 from corral.local.scenarios import live_session
 from corral.local.scenarios.collect import collect, keep
 from corral.local.scenarios.faults import Fault, inject
-from corral.local.scenarios.mentions import Mentions, add_turns
+from corral.local.scenarios.mentions import Mentions, add_turns, allow_posts
 from corral.local.scenarios.wakes import TAMQ, Wakes
 from corral.local.servers import synapse, wait
 from corral.local.servers.postgres import choose_postgres
@@ -205,10 +206,16 @@ class RunEvidence:
     mentions: MentionEvidence | None
 
 
+def _configure_pilot(base: Path, sources: dict[str, Any]) -> None:
+    live_session.woken_in(WAKES)(base, sources)
+    allow_posts(sources)
+
+
 async def demo(settings: Settings) -> tuple[Reports, Path | None]:
     """Run the demo. Return the reports and, after a failure, the directory with its evidence."""
-    others = {mentions_model.LIVE: live_session.woken_in(WAKES)}
-    async with Deployment(Options(server=settings.server, others=others)) as deployment:
+    others = {mentions_model.LIVE: _configure_pilot}
+    options = Options(server=settings.server, edit=allow_posts, others=others)
+    async with Deployment(options) as deployment:
         supervisors = [deployment.supervisor]
         drawn = random.Random(f"wakes:{settings.seed}")
         wakes = Wakes(deployment.base / WAKES, drawn, repos=[live_session.REPO])

@@ -62,8 +62,13 @@ def transcript(body):
                 if "tool_use_id" in part or "functionResponse" in part:
                     yield "tool", json.dumps(part.get("functionResponse") or part.get("content"))
             texts = [part["text"] for part in parts if "text" in part]
-            if written := [text for text in texts if not text.startswith("<system-reminder>")]:
+            if written := [text for text in texts if not is_reminder(text)]:
                 yield role, written[-1]
+
+
+def is_reminder(text):
+    """Claude Code's own context. The end of a background command is a prompt of its own."""
+    return text.startswith("<system-reminder>") and "<task-notification>" not in text
 
 
 def offered_tools(body):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from corral.bridge import ports
-from corral.bridge.a2a import requests, responses
+from corral.bridge.a2a import late_tasks, requests, responses
 from corral.bridge.a2a.chunks import Joining
 from corral.bridge.a2a.client import Endpoint, RpcClient
 from corral.bridge.a2a.errors import FULL_CODE, INVALID_PARAMS_CODE, TOO_LARGE_CODE, Fault, Kind
@@ -107,6 +107,22 @@ class HttpAgents:
         await self._rpc.subscribe(
             agent, task_id, lambda event: changed(responses.reports_stop(event))
         )
+
+    def sends_late_output(self, agent: str) -> bool:
+        card = self._rpc.cached_card(agent)
+        return card is not None and card.late_output
+
+    async def list_late(
+        self, agent: str, after: int
+    ) -> list[ports.LateTask] | Unreachable | AuthFailed:
+        """Implements `corral.bridge.ports.LateOutput`."""
+        response = await self._rpc.call(
+            agent,
+            lambda _: late_tasks.build_request(after),
+            lambda result: late_tasks.parse_page(result, after),
+            effect=False,
+        )
+        return _classify_read_fault(response) if isinstance(response, Fault) else response
 
     async def _get_task(self, agent: str, task_id: str, *, history: int) -> ports.GetResult:
         response = await self._rpc.call(

@@ -61,6 +61,7 @@ class AgentCard:
     turn_timeout_s: float | None = None
     alphabetical: bool = field(default=False, compare=False)  # unused; a released field
     security: Security = Security()
+    late_output: bool = False
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -95,6 +96,7 @@ def parse(body: bytes) -> AgentCard:
         streaming=capabilities.get("streaming") is True,
         turn_timeout_s=_read_seconds(extensions, a2a.TURN_TIMEOUT_URI, a2a.TURN_TIMEOUT_PARAMETER),
         security=_parse_security(card),
+        late_output=any(extension["uri"] == a2a.LATE_OUTPUT_URI for extension in extensions),
         required=tuple(
             extension["uri"]
             for extension in extensions

@@ -76,6 +76,10 @@ class RpcClient:
 
     # ---- the card ------------------------------------------------------------------------
 
+    def cached_card(self, agent: str) -> AgentCard | None:
+        endpoint = self._peers[agent].endpoint
+        return endpoint.card if endpoint else None
+
     async def endpoint(self, agent: str) -> Endpoint | Fault:
         """Resolve the agent's endpoint. A fault here means that no message was sent."""
         peer = self._peers.get(agent)
@@ -200,7 +204,9 @@ class RpcClient:
         request_id = new_uuid()
         body = _build_body(request, request_id, endpoint.tenant)
         timeout_s = max(target.request_timeout_s, request.timeout_s)
-        limits = CallLimits(target.connect_timeout_s, timeout_s, target.answer_max_bytes)
+        limits = CallLimits(
+            target.connect_timeout_s, timeout_s, target.answer_max_bytes, request.long_poll
+        )
         renewed = False
         while True:  # a 401 comes before execution, so a new token may repeat the request
             headers = await self._build_headers(target, endpoint, request)

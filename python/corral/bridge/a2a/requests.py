@@ -37,6 +37,7 @@ class Request:
     params: dict[str, Any]
     headers: dict[str, str] = field(default_factory=dict)
     timeout_s: float = 0.0  # used if it is above the target's request timeout
+    long_poll: bool = False
 
 
 def build_send(

@@ -49,6 +49,7 @@ class CallLimits:
     connect_s: float  # includes waiting for a free connection
     total_s: float
     answer_max_bytes: int
+    long_poll: bool = False  # outside the connection limit, so that it never delays another call
 
 
 class Transport:
@@ -77,7 +78,7 @@ class Transport:
         """Make one request. Raises only on cancellation."""
         progress = SimpleNamespace(sent=False)
         try:
-            async with self._session(address.socket, fresh).request(
+            async with self._session(address.socket, fresh, limited=not limits.long_poll).request(
                 method,
                 address.url,
                 data=body,

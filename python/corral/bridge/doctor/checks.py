@@ -41,6 +41,7 @@ class LedgerFacts:
     commit_stalled: bool = False
     primaries: Sequence[str] = ()  # of a URL with several hosts
     admits_bridged: bool = False  # the ledger predates the exclusion of bridged users
+    late_skips: Sequence[tuple[str, ...]] = ()  # agent, task and reason, of the last day
 
 
 def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> Iterator[Finding]:
@@ -68,6 +69,9 @@ def check_ledger(facts: LedgerFacts, *, room_capacity: int, capacity: int) -> It
     yield from _check_workers(facts)
     yield from _check_queue(facts, room_capacity, capacity)
     yield from _check_transactions(facts)
+    for agent, task_id, why in facts.late_skips:
+        text = f"late output of {agent} was not posted ({why}); the latest is task {task_id}"
+        yield warning("late output", "late_output_skipped", text, f"corral trace {task_id}")
     if facts.ambiguous or facts.dead:
         text = f"{facts.ambiguous} jobs ended ambiguous and {facts.dead} dead, and are not resolved"
         hint = "compare the agents' logs with their message ids, then: a2a-bridge resolve JOB"

@@ -19,6 +19,7 @@ async def read_facts(conn: Any, target: Target) -> LedgerFacts:
         jobs = await conn.fetchrow(SQL["jobs"], timedelta(seconds=WAITING_S))
         uncertain = await conn.fetchrow(SQL["uncertain"])
         wedge = await conn.fetchrow(SQL["wedge"])
+        late_skips = await conn.fetch(SQL["late_skips"])
     return LedgerFacts(
         writable=now["writable"],
         clock_off_s=(middle - now["now"]).total_seconds(),
@@ -31,5 +32,6 @@ async def read_facts(conn: Any, target: Target) -> LedgerFacts:
         ambiguous=uncertain["ambiguous"],
         dead=uncertain["dead"],
         wedged_txn=wedge["txn_id"] if wedge else None,
+        late_skips=[tuple(row) for row in late_skips],
         primaries=[f"{p.address} (timeline {p.timeline})" for p in await find_primaries(target)],
     )

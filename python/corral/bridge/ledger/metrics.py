@@ -46,6 +46,8 @@ class JobMetrics:
         self._denied = metrics.counter(
             "queue_full", "Mentions rejected by a full queue", ["reason"]
         )
+        self._late = metrics.counter("late_outputs", "Tasks that an agent started", ["result"])
+        self._late.labels("skipped")
         for reason in FULL:  # export zeros, or Prometheus would miss the first increase
             self._denied.labels(reason.value)
 
@@ -54,6 +56,9 @@ class JobMetrics:
             self._transitions.labels(job.state.value).inc()
         if job.terminal and job.reason is not None:
             self._ended.labels(job.state.value, job.reason.value).inc()
+
+    def count_late(self, result: str) -> None:
+        self._late.labels(str(result)).inc()
 
     def count_recovery(self) -> None:
         self._recoveries.inc()

@@ -35,10 +35,14 @@ SELECT count(*) AS open,
                   OR lease_expires_at < statement_timestamp() - $1::interval)
              AND NOT EXISTS (SELECT FROM bridge_delegations AS older
                               WHERE older.terminal_at IS NULL AND older.room_id = d.room_id
-                                AND older.seq < d.seq)
+                                AND older.seq < d.seq AND bridge_queues_behind(d, older))
        ) AS waiting
   FROM bridge_delegations AS d
  WHERE terminal_at IS NULL;
+
+-- name: late_skips
+SELECT ghost, skipped_task, skipped_why FROM bridge_late_cursors
+ WHERE skipped_at > statement_timestamp() - interval '24 hours' ORDER BY ghost;
 
 -- name: uncertain
 SELECT count(*) FILTER (WHERE state = 'ambiguous') AS ambiguous,

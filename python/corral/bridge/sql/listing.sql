@@ -32,7 +32,7 @@ WITH requests AS (
                WHEN greatest(due_at, lease_expires_at) < now() - $12::interval
                 AND NOT EXISTS (SELECT FROM bridge_delegations AS older
                                  WHERE older.terminal_at IS NULL AND older.room_id = d.room_id
-                                   AND older.seq < d.seq) THEN 'stuck'
+                                   AND older.seq < d.seq AND bridge_queues_behind(d, older)) THEN 'stuck'
                ELSE 'queued'
            END AS state,
            coalesce(reason, error_code, state) AS reason,

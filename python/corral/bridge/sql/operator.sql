@@ -44,7 +44,7 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
        extract(epoch FROM d.due_at - statement_timestamp())::float8 AS due_in_s,
        extract(epoch FROM statement_timestamp() - d.created_at)::float8 AS age_s,
        (SELECT older.job_id FROM bridge_delegations AS older
-         WHERE older.terminal_at IS NULL AND older.seq < d.seq
+         WHERE older.terminal_at IS NULL AND older.seq < d.seq AND bridge_queues_behind(d, older)
            AND coalesce(older.moved_to, older.room_id) = coalesce(d.moved_to, d.room_id)
            AND d.state = 'pending' AND d.lease_owner IS NULL
          ORDER BY older.ghost <> d.ghost, older.context_key IS DISTINCT FROM d.context_key, older.seq

@@ -25,11 +25,11 @@ WITH taken AS MATERIALIZED (
        AND NOT job_id = ANY ($6::text[])
        AND NOT EXISTS (SELECT FROM bridge_delegations AS older
                         WHERE older.terminal_at IS NULL AND older.room_id = head.room_id
-                          AND older.seq < head.seq)
+                          AND older.seq < head.seq AND bridge_queues_behind(head, older))
        AND NOT EXISTS (SELECT FROM bridge_delegations AS older
                         WHERE older.terminal_at IS NULL
                           AND older.moved_to = coalesce(head.moved_to, head.room_id)
-                          AND older.seq < head.seq)
+                          AND older.seq < head.seq AND bridge_queues_behind(head, older))
      ORDER BY seq
      LIMIT greatest(0, least($3::bigint, $4::bigint - (
          SELECT count(*) FROM bridge_delegations

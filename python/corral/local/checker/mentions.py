@@ -20,6 +20,7 @@ LIVE: Final = "pilot"  # the agent whose turns a live session answers
 # The demo agents' expected reply: a digest of the prompt, and the turn id.
 ANSWER: Final = re.compile(r"answer ([0-9a-f]{32}) (\S+)")
 SCHEDULED: Final = re.compile(r"Schedule \w+:")
+LATE_REPORT: Final = "late report on "  # and the key of a mention
 DIGEST_CHARS: Final = 32
 FINE: Final = frozenset({State.DELIVERED, State.DENIED})
 ROOM_KIND: Final = "m.room.message"
@@ -79,6 +80,8 @@ class MentionEvidence:
     session_ends_ms: list[int] = field(default_factory=list)
     trouble: list[str] = field(default_factory=list)
     scheduled: dict[str, list[str]] = field(default_factory=dict)  # final posts, by prompt
+    posted: dict[str, str] = field(default_factory=dict)  # the room of each committed `cowboy post`
+    late: list[tuple[str, str]] = field(default_factory=list)  # room and text of those that arrived
 
     def save(self, path: Path) -> None:
         """Save as JSON, for debugging a failed run. Blocking."""
@@ -103,6 +106,7 @@ class MentionSummary:
     live_kills: int
     kills_in_flight: int
     scheduled_runs: int = 0
+    late_reports: int = 0
 
     def rows(self) -> list[tuple[str, str]]:
         return [
@@ -116,6 +120,7 @@ class MentionSummary:
             ("resumed by the next session after a kill", str(self.handed_on)),
             ("mentions out of order", str(self.order_violations)),
             ("scheduled runs posted", str(self.scheduled_runs)),
+            ("late reports posted", str(self.late_reports)),
             ("kills of bridge, gateway, PostgreSQL, Synapse", str(self.kills - self.live_kills)),
             ("kills of the session and of its cowboy", str(self.live_kills)),
             ("kills with mentions in flight", str(self.kills_in_flight)),
@@ -175,6 +180,7 @@ def check_mentions(evidence: MentionEvidence) -> Report[MentionSummary]:
         live_kills=sum(n for name, n in evidence.kills.items() if name.startswith(f"{LIVE} ")),
         kills_in_flight=evidence.kills_in_flight,
         scheduled_runs=sum(map(len, evidence.scheduled.values())),
+        late_reports=len(evidence.late),
     )
     return Report(violations, summary)
 
@@ -271,6 +277,14 @@ def _check_schedules(case: Case) -> Iterator[Violation]:
             yield Violation("schedule_run", (), "the reply belongs to another prompt")
 
 
+def _check_late_reports(case: Case) -> Iterator[Violation]:
+    arrived = Counter(case.evidence.late)
+    wanted = Counter((room_id, text) for text, room_id in case.evidence.posted.items())
+    for room_id, text in sorted(arrived | wanted):
+        if (count := arrived[room_id, text]) != wanted[room_id, text]:
+            yield Violation("late_report", (room_id,), f"{text!r} is there {count} times")
+
+
 def _check_coverage(case: Case) -> Iterator[Violation]:
     live = [asked for asked in case.evidence.asked if asked.agent == LIVE]
     if live and not any(map(case.answer, live)):
@@ -287,6 +301,7 @@ RULES: Final = (
     _check_order,
     _check_no_unrequested_reply,
     _check_schedules,
+    _check_late_reports,
     _check_coverage,
 )
 
@@ -331,6 +346,11 @@ def collect_scheduled(events: Sequence[Mapping[str, Any]]) -> list[str]:
     """Collect the replies and notices of scheduled runs. An edit replaces only a placeholder."""
     texts = [shown(event) for event in events if event["type"] == ROOM_KIND]
     return [text for text in texts if SCHEDULED.match(text) and not text.endswith("…")]
+
+
+def collect_late(events: Sequence[Mapping[str, Any]]) -> list[str]:
+    texts = (shown(event) for event in events if event["type"] == ROOM_KIND)
+    return [text for text in texts if text.startswith(LATE_REPORT)]
 
 
 def add_jobs(evidence: MentionEvidence, jobs: Sequence[Mapping[str, Any]]) -> None:

@@ -1,12 +1,13 @@
 """The demo's rooms: three people mention two agents while the services are killed.
 
 They ask in six rooms of a real Synapse, one of them encrypted, and retry under the same transaction
-id as any client does. One of them also makes a reminder. A seeded plan kills the bridge, the
-gateway, PostgreSQL, Synapse, the live session and its cowboy. The other scenarios kill Redis, the
-second cowboy and TAMQ.
+id as any client does. One of them also makes a reminder, and a script posts late reports on some
+turns. A seeded plan kills the bridge, the gateway, PostgreSQL, Synapse, the live session and its
+cowboy. The other scenarios kill Redis, the second cowboy and TAMQ.
 """
 
 import asyncio
+import base64
 import contextlib
 import json
 import random
@@ -20,13 +21,18 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from corral.bridge.domain import State
+from corral.core.errors import CorralError
+from corral.cowboy.control_socket import ask
 from corral.local.agents.scripted import prompt_for
 from corral.local.checker.evidence import Evidence
 from corral.local.checker.mentions import (
+    ANSWER,
+    LATE_REPORT,
     LIVE,
     Mention,
     MentionEvidence,
     add_jobs,
+    collect_late,
     collect_replies,
     collect_scheduled,
 )
@@ -61,6 +67,7 @@ SESSION_KILL_S: Final = (2.0, 6.0)
 KILLS_FROM_S: Final = 1.0
 REMINDER: Final = prompt_for(f"{SECRET_WORD} reminder".encode(), work_s=0.2).decode()
 REMINDER_IN_S: Final = 6
+LATE_EVERY: Final = 7  # mentions; this reaches both agents and every room
 QUIET_S: Final = 90.0
 LOOK_S: Final = 0.1
 
@@ -86,6 +93,10 @@ def plan(rng: random.Random, count: int = MENTIONS) -> list[Planned]:
         text = prompt_for(words, work_s=rng.uniform(*WORK_S[agent])).decode()
         planned.append(Planned(key, at_s, agent, rng.randrange(len(PEOPLE)), room, text))
     return planned
+
+
+def allow_posts(sources: dict[str, Any]) -> None:
+    sources["sources"][SOURCE]["late_output"] = True
 
 
 def plan_kills(rng: random.Random, processes: Sequence[str]) -> list[tuple[float, str]]:
@@ -126,6 +137,9 @@ class Mentions:
         self.asked: dict[int, Mention] = {}
         self.ended: set[str] = set()
         self._command_id: str | None = None  # of the message that makes the reminder
+        self.posted: dict[str, str] = {}
+        self._replies: dict[str, str] = {}  # by mention
+        self._runtime_dir = deployment.topology.runtime_dir
         self._people: list[EncryptingPerson] = []
         self._rooms: list[str] = []
         self._closing = contextlib.AsyncExitStack()
@@ -207,6 +221,25 @@ class Mentions:
             who = (planned.agent, person.localpart)
             asked = Mention(planned.key, *who, room_id, planned.text, event_id, 0, 0)
             self.asked[planned.key] = asked
+            if planned.key % LATE_EVERY == 0:
+                await self._post_report(asked)
+
+    async def _post_report(self, asked: Mention) -> None:
+        """After the reply, make the request of `cowboy post`, and retry it under one key."""
+        await wait.until_true(lambda: asked.event_id in self.ended, QUIET_S, "a reply to report on")
+        if (answer := ANSWER.fullmatch(self._replies[asked.event_id])) is None:
+            return  # a notice names no turn
+        text, socket = f"{LATE_REPORT}{asked.key}", self._runtime_dir / asked.agent / "reply.sock"
+        body = base64.b64encode(text.encode()).decode()
+        request = {"op": "post", "turn_id": answer[2], "key": text, "body": body}
+
+        async def try_post() -> bool:
+            with contextlib.suppress(CorralError):
+                return bool(await asyncio.to_thread(ask, socket, request))
+            return False
+
+        await wait.until_async(try_post, QUIET_S, "a post to be committed")
+        self.posted[text] = asked.room_id
 
     async def _schedule_reminder(self) -> None:
         """It is due amid the kills, in the encrypted room."""
@@ -236,15 +269,16 @@ class Mentions:
             events = [item for room in person.timeline.values() for item in room]
             if len(events) > seen:
                 seen = len(events)
-                self.ended = {
-                    item.reply_to for item in collect_replies(events, GHOSTS) if item.final
-                }
+                replies = collect_replies(events, GHOSTS)
+                self._replies = {item.reply_to: item.text for item in replies if item.final}
+                self.ended = set(self._replies)
             else:
                 await wait.at(time.monotonic() + LOOK_S)
 
     def _all_ended(self) -> bool:
-        events = self._people[0].timeline.get(self._rooms[ENCRYPTED_ROOM], [])
-        return not self._in_flight() and bool(collect_scheduled(events))
+        events = [event for room in self._people[0].timeline.values() for event in room]
+        reported = set(collect_late(events)) >= self.posted.keys()
+        return not self._in_flight() and reported and bool(collect_scheduled(events))
 
     def _in_flight(self) -> int:
         return sum(asked.event_id not in self.ended for asked in self.asked.values())
@@ -260,6 +294,7 @@ class Mentions:
         left = await self.pilot.left(self.supervisor)
         evidence = MentionEvidence(
             planned=len(self.planned),
+            posted=self.posted,
             turns=left.turns,
             effects=left.effects,
             trouble=[*self.trouble, *left.trouble],
@@ -271,6 +306,7 @@ class Mentions:
             replies = collect_replies(events, GHOSTS)
             evidence.told += [reply for reply in replies if reply.reply_to != self._command_id]
             evidence.scheduled.setdefault(REMINDER, []).extend(collect_scheduled(events))
+            evidence.late += [(room_id, text) for text in collect_late(events)]
         for asked in self.asked.values():
             evidence.asked.append(replace(asked, at_ms=times.get(asked.event_id, 0)))
         add_jobs(evidence, await self._list_jobs())

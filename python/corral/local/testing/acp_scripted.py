@@ -21,6 +21,7 @@ The first word of a prompt selects the behaviour:
     escalate      switch to the mode `yolo`
     config        reply with the model, the mode and the MCP servers
     later FILE …  leave a command running until STATE_DIR/FILE exists, then do … without a prompt
+    series FILE   like `later`, but meanwhile report on each of FILE.0, FILE.1 … once it exists
     marked …      do …, and mark the end as Claude's adapter does after work of its own
     overlap TEXT  finish such work with a report, then echo TEXT
     remind WHEN   ask for a schedule, through the MCP server `corral`
@@ -30,6 +31,7 @@ Any other prompt is echoed, with the name and size of each attachment.
 """
 
 import asyncio
+import itertools
 import json
 import os
 import sys
@@ -184,6 +186,16 @@ class ScriptedAgent:
             json.dumps({"jsonrpc": "2.0", "id": 1, **call}).encode()
         )
         await self._say(json.loads(printed)["result"]["content"][0]["text"])
+
+    async def _do_series(self, name: str) -> None:
+        async def report() -> None:
+            for number in itertools.count():
+                while not (self._state / f"{name}.{number}").exists():  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+                await self._do_marked(name, str(number))
+
+        self._background.add(asyncio.create_task(report()))
+        await self._do_later(name, "marked", name, "end")
 
     async def _do_marked(self, *words: str) -> None:
         await self._behave(" ".join(words))

@@ -193,6 +193,11 @@ class Conversation:
             self.closing = report_errors(asyncio.create_task(self._close(stopped_because)))
         return self.closing
 
+    def post_reply_late(self) -> None:
+        """Post a finished prompt's reply that no turn will collect."""
+        self.transcript.add_schedule_requests(self.schedules.collect())
+        self.late.post_transcript(self.transcript)
+
     def _new_transcript(self) -> Transcript:
         return Transcript(self._plan.output, self.secrets, self._find_workspace())
 
@@ -254,7 +259,7 @@ class Conversation:
             self._cancel_pending()
         elif question is not None:
             question.late = True
-            self.late.post_transcript(self.transcript)
+            self.post_reply_late()
 
     async def _serve(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> str:
         """Run a command or a prompt, and return the stop reason."""

@@ -87,7 +87,7 @@ class Pool:
         if conversation.closing or process is None or process.exited.is_set():
             self.retire(conversation)
         else:
-            self._schedule(conversation)
+            self._set_timer(conversation)
 
     def cancel(self, conversation: Conversation) -> None:
         """Close the open question and cancel its prompt. An agent that stops in time stays warm."""
@@ -103,7 +103,7 @@ class Pool:
             _log.info("approval_closed", approval=question.id)
         uncollected = isinstance(conversation.result, str) and not (question and question.late)
         if uncollected and conversation.late.enabled:
-            conversation.late.post_transcript(conversation.transcript)
+            conversation.post_reply_late()
         else:
             conversation.undelivered = uncollected
         if timer := self._unclaimed.pop(conversation, None):
@@ -167,7 +167,7 @@ class Pool:
             reason = "" if idle else "other conversations needed its place; see background_max"
             self.retire((idle or stoppable)[0], reason)
 
-    def _schedule(self, conversation: Conversation) -> None:
+    def _set_timer(self, conversation: Conversation) -> None:
         """Ask a question that no turn will ask, and set the conversation's one timer."""
         if conversation.question is None and conversation.late.enabled:
             self._ask_late(conversation)
@@ -206,7 +206,7 @@ class Pool:
         """End an idle agent, unless it has started a command without saying so."""
         conversation.late.review()
         if conversation.late.working:
-            self._schedule(conversation)
+            self._set_timer(conversation)
         else:
             self.retire(conversation)
 
@@ -217,11 +217,11 @@ class Pool:
             after = approvals.format_duration(limit_s)
             self.retire(conversation, f"its limit is {after}; see background_timeout_s")
         else:
-            self._schedule(conversation)
+            self._set_timer(conversation)
 
     def _on_activity(self, conversation: Conversation) -> None:
         if conversation in self._unclaimed:
-            self._schedule(conversation)
+            self._set_timer(conversation)
 
     def _on_exit(self, conversation: Conversation) -> None:
         conversation.changed.set()

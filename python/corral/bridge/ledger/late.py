@@ -1,0 +1,83 @@
+"""Admit an agent's late task as a job, in the transaction that moves the agent's cursor past it."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from enum import StrEnum
+from typing import Any, Final
+
+from corral.bridge import crashpoints
+from corral.bridge.domain import Limits, Origin, Reason
+from corral.bridge.ledger import unprompted
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.unprompted import UnpromptedJob
+from corral.bridge.ports import LateTask
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+from corral.core.sqlfiles import load_sql
+
+SQL: Final = load_sql("corral.bridge", "sql/late.sql")
+# Beyond each queue limit. A queue may be full of turns that wait for a late question's answer.
+QUEUE_HEADROOM: Final = 32
+NO_CONVERSATION: Final = "no_conversation"
+
+AccessCheck = Callable[[str, str, str], Reason | None]  # sender, room and agent
+
+_log = logs.get("bridge.audit")
+
+
+class Result(StrEnum):
+    ADMITTED = "admitted"
+    REPEATED = "repeated"
+    SKIPPED = "skipped"
+    DEFERRED = "deferred"  # the queue is full, and the cursor has not moved
+
+
+async def admit_task(
+    ledger: Ledger, ghost: str, task: LateTask, limits: Limits, refusal: AccessCheck
+) -> Result:
+    """Raises `LedgerError`."""
+    async with ledger.connection() as connection:
+        ids = task.follows_message, task.follows_task, task.context_id
+        place = await connection.fetchrow(SQL["conversation"], ghost, *ids)
+        job = place and _build_job(ghost, task, place)
+        why = (job.owner and refusal(job.owner, job.room_id, ghost)) if job else NO_CONVERSATION
+        if why:
+            await _skip(connection, ghost, task, why)
+            return Result.SKIPPED
+        async with connection.transaction():
+            [verdict] = await unprompted.admit(connection, [job], _add_headroom(limits))
+            if verdict.refusal:
+                return Result.DEFERRED
+            if verdict.stored and task.after_reply and place["followed"]:
+                await connection.execute(SQL["set_after_job"], job.job_id, place["job_id"])
+            await connection.execute(SQL["advance"], ghost, task.cursor)
+    crashpoint(crashpoints.LATE_ADMITTED)
+    unprompted.log_verdicts([verdict])
+    return Result.ADMITTED if verdict.stored else Result.REPEATED
+
+
+def _build_job(ghost: str, task: LateTask, place: Any) -> UnpromptedJob:
+    """The followed job names the owner. Once that is purged, the agent's record does."""
+    owner = place["sender"] if place["followed"] else task.user
+    return UnpromptedJob(
+        origin=Origin.LATE, name=ghost, key=task.task_id, room_id=place["room_id"], ghost=ghost,
+        owner=owner if owner.startswith("@") else None, thread_root=place["thread_root"],
+        context_key=place["context_key"], task_id=task.task_id, context_id=task.context_id or None,
+        plain=place["plain"], quiet=True,
+    )  # fmt: skip
+
+
+async def _skip(connection: Any, ghost: str, task: LateTask, why: str) -> None:
+    async with connection.transaction():
+        await connection.execute(SQL["advance"], ghost, task.cursor)
+        await connection.execute(SQL["record_skip"], ghost, task.task_id, str(why))
+    _log.warning("late output skipped", agent=ghost, task_id=task.task_id, reason=str(why))
+
+
+def _add_headroom(limits: Limits) -> Limits:
+    return replace(
+        limits,
+        room_queue_capacity=limits.room_queue_capacity + QUEUE_HEADROOM,
+        global_queue_capacity=limits.global_queue_capacity + QUEUE_HEADROOM,
+        agent_queue_capacity=limits.agent_jobs_max + QUEUE_HEADROOM,
+    )

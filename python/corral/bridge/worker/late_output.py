@@ -1,0 +1,89 @@
+"""Watch agents for tasks that they start by themselves, and admit each as a job that only polls."""
+
+import asyncio
+from collections.abc import Iterable
+from typing import Final
+
+from corral.bridge import crashpoints, ports
+from corral.bridge.domain import Limits
+from corral.bridge.errors import LedgerError
+from corral.bridge.ledger import late
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.late import SQL, AccessCheck, Result
+from corral.bridge.ledger.metrics import JobMetrics
+from corral.core import logs
+from corral.core.backoff import Backoff
+from corral.core.crashpoints import crashpoint
+
+IDLE_S: Final = 1.0  # between looks at a card that is already cached
+RETRY_INITIAL_S: Final = 0.2
+RETRY_MAX_S: Final = 5.0
+CARD_RETRY_MAX_S: Final = 30.0
+
+_log = logs.get("bridge.late")
+
+
+class LateWatcher:
+    """Any number of processes may watch one agent: a task has one identity in the ledger."""
+
+    def __init__(
+        self, ledger: Ledger, agents: ports.LateOutput, limits: Limits, refusal: AccessCheck,
+        counts: JobMetrics,
+    ) -> None:  # fmt: skip
+        self._ledger, self._agents, self._limits, self._refusal = ledger, agents, limits, refusal
+        self._counts = counts
+
+    async def run(self, ghosts: Iterable[str], active: asyncio.Event) -> None:
+        """Run until cancelled, while `active` is set."""
+        async with asyncio.TaskGroup() as group:
+            for ghost in ghosts:
+                group.create_task(self._watch(ghost, active))
+
+    async def _watch(self, ghost: str, active: asyncio.Event) -> None:
+        await active.wait()
+        await self._fetch_card(ghost)
+        backoff, failing = Backoff(RETRY_INITIAL_S, RETRY_MAX_S), None
+        while await active.wait():
+            if not self._agents.sends_late_output(ghost):
+                await asyncio.sleep(IDLE_S)
+                continue
+            try:
+                problem = await self._admit_page(ghost)
+            except LedgerError as error:
+                problem = error.code
+            if problem and problem != failing:
+                _log.warning("could not fetch late output; retrying", agent=ghost, code=problem)
+            if failing := problem:
+                await asyncio.sleep(backoff.next_s())
+            else:
+                backoff.reset()
+
+    async def _fetch_card(self, ghost: str) -> None:
+        """An agent without any job has nothing to report, and its first job fetches the card."""
+        backoff = Backoff(RETRY_INITIAL_S, CARD_RETRY_MAX_S)
+        while True:
+            try:
+                if not await self._ledger.fetchval(SQL["has_met"], ghost):
+                    return
+                if isinstance(await self._agents.card(ghost), ports.Card | ports.Refused):
+                    return
+            except LedgerError as error:
+                _log.debug("database unavailable", code=error.code)
+            await asyncio.sleep(backoff.next_s())
+
+    async def _admit_page(self, ghost: str) -> str | None:
+        """Wait for the next tasks and admit them in order. Return an error code, or None."""
+        tasks = await self._agents.list_late(
+            ghost, await self._ledger.fetchval(SQL["cursor"], ghost)
+        )
+        if not isinstance(tasks, list):
+            return tasks.code
+        for task in tasks:
+            crashpoint(crashpoints.LATE_LISTED)
+            result = await late.admit_task(self._ledger, ghost, task, self._limits, self._refusal)
+            self._counts.count_late(result)
+            if result is Result.DEFERRED:
+                return "queue_full"
+        if not tasks:
+            await asyncio.sleep(RETRY_INITIAL_S)  # an agent need not wait before it responds
+        return None
