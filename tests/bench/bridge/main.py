@@ -16,7 +16,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from corral.core.errors import CorralError
-from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms, schedules
+from tests.bench.bridge import encryption, growth, intake, jobs, report, rooms, schedules, webhooks
 from tests.bench.bridge.stand import BridgeStand
 from tests.bench.figures import disk
 from tests.bench.inbound.main import Progress
@@ -54,6 +54,8 @@ async def throughput(asked: argparse.Namespace, progress: Progress) -> dict[str,
 async def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     figures: dict[str, Any] = {"load_before": os.getloadavg()[0], "disk": disk()}
     figures["throughput"] = await throughput(asked, progress)
+    progress("webhooks beside one-event transactions")
+    figures["webhooks"] = await webhooks.measure(asked.transactions, asked.rounds)
     if not asked.quick:
         progress("memory with a full queue")
         figures["when_full"] = await jobs.resident_when_full()

@@ -70,11 +70,14 @@ class Line:
     def put(self, txn_id: str, content: bytes) -> float:
         """`UnavailableError` unless it was answered 200."""
         head = (
-            f"PUT /_matrix/app/v1/transactions/{txn_id} HTTP/1.1\r\nHost: bench\r\n"
-            f"Authorization: Bearer {HS_TOKEN}\r\nContent-Type: application/json\r\n"
-            f"Content-Length: {len(content)}\r\n\r\n"
+            f"PUT /_matrix/app/v1/transactions/{txn_id} HTTP/1.1\r\n"
+            f"Authorization: Bearer {HS_TOKEN}\r\n"
         )
-        request = head.encode() + content
+        return self.request(head, content, 200)
+
+    def request(self, head: str, content: bytes, status: int) -> float:
+        rest = f"Host: bench\r\nContent-Type: application/json\r\nContent-Length: {len(content)}"
+        request = f"{head}{rest}\r\n\r\n".encode() + content
         began = time.perf_counter()
         self._socket.sendall(request)
         answer = self._socket.recv(65_536)
@@ -84,7 +87,7 @@ class Line:
                 raise UnavailableError("the appservice closed the connection")
             answer += more
         took = time.perf_counter() - began
-        if not answer.startswith(b"HTTP/1.1 200"):
+        if not answer.startswith(b"HTTP/1.1 %d" % status):
             raise UnavailableError(f"the appservice answered {answer[:200]!r}")
         return took
 

@@ -1,6 +1,6 @@
 """Smoke test of the parts of `./corral bench bridge` that need no homeserver."""
 
-from tests.bench.bridge import growth, intake, jobs, schedules
+from tests.bench.bridge import growth, intake, jobs, schedules, webhooks
 from tests.bench.bridge.stand import BridgeStand
 
 FEW = 20
@@ -39,3 +39,7 @@ async def test_schedules_are_measured_idle_and_due():
     found = await schedules.measure(1_000, idle_s=2, due=5)
     assert found["idle_ratio"] > 0
     assert 0 < found["delay_median_s"] <= found["delay_max_s"]
+
+
+async def test_webhooks_are_measured_beside_transactions():
+    assert (await webhooks.measure(FEW, 1))["of_transactions"] > 0

@@ -14,6 +14,7 @@ SIGNING_KEY = "sha256sum /var/lib/matrix-synapse/homeserver.signing.key"
 STATE = "/var/lib/{a2a-*,cowboy*,matrix-synapse,postgresql/*,redis-cowboy}"
 AGENTS = [f"cowboy-{part}{name}" for name in ("scout", "smith") for part in ("", "runner-")]
 CORRAL = ["a2a-bridge", "a2a-gateway", "redis-cowboy", *AGENTS]
+TRIGGERS = "cowboy-rotate.path a2a-bridge.socket"
 SERVICES = ["nginx", "matrix-synapse", "postgresql", *CORRAL]
 CA = "/run/ca/ca.pem"
 
@@ -101,6 +102,13 @@ with subtest("after a SIGKILL of every service, the phone gets a reply in the sa
     server.succeed("systemctl restart corral-users")
     assert "FIRST" in ask("scout", "second")
 
+with subtest("a webhook that arrives while the bridge is down is answered in the user's chat"):
+    assert request("/hooks/alerts", "-d 'disk full'", "a-wrong-token")[0] == 401
+    server.succeed("systemctl stop a2a-bridge")
+    status, out = request("/hooks/alerts", "-d 'disk full'", "the-token-of-the-alerts")
+    assert status == 202, out
+    assert sum("DISK FULL" in text for text in ask("smith", "after")) == 1
+
 with subtest("a scheduled backup, with an upload that is larger than nginx's default limit"):
     digest = phone.succeed("head -c 11000000 /dev/urandom | tee /run/upload | sha256sum")
     _, out = request("/_matrix/media/v3/upload", "--data-binary @/run/upload", bob)
@@ -112,14 +120,14 @@ with subtest("a scheduled backup, with an upload that is larger than nginx's def
     phone.succeed(f"{query_devices(bob)} >/run/old-devices")
 
 with subtest("the host loses all of its state, boots empty, and is restored"):
-    server.succeed(f"systemctl stop cowboy-rotate.path {' '.join(SERVICES)}", timeout=300)
+    server.succeed(f"systemctl stop {TRIGGERS} {' '.join(SERVICES)}", timeout=300)
     server.succeed(f"rm -r {STATE}")
     server.shutdown()
     server.start()
     server.wait_for_unit("corral-users.service")
     assert server.succeed(SIGNING_KEY) != signing_key
 
-    server.succeed(f"systemctl stop cowboy-rotate.path {' '.join(CORRAL)}", timeout=300)
+    server.succeed(f"systemctl stop {TRIGGERS} {' '.join(CORRAL)}", timeout=300)
     assert "matrix-synapse" in server.fail(f"corral restore --replace {BACKUP} 2>&1")
     server.succeed("systemctl stop matrix-synapse", timeout=300)
     commands = json.loads(server.succeed(f"corral restore --replace --json {BACKUP}"))["next"]

@@ -30,6 +30,13 @@ in
       smith = shout;
     };
     a2a-bridge.agents.smith.allowed_senders = [ "@alice:server" ];
+    a2a-bridge.webhooks.alerts = {
+      agent = "smith";
+      room = "@alice:server";
+      prompt = "Triage.";
+      auth = "bearer";
+      secretFile = "/etc/passwords/alerts";
+    };
     postgresql.settings.port = 5433;
 
     nginx.virtualHosts.server = {
@@ -43,6 +50,7 @@ in
   environment.etc = {
     "passwords/alice".text = "alice's pässword\n";
     "passwords/bob".text = "bob";
+    "passwords/alerts".text = "the-token-of-the-alerts";
   };
   networking.hostName = "server";
   system.stateVersion = "26.05";
