@@ -46,9 +46,8 @@ let
 
   # Another process with a generated key could not read the shared key state.
   sharedKey = problemIf (
-    cfg.encryption.enable && cfg.encryption.keyFile == null && isSecondWorker
+    cfg.encryption.enable && cfg.encryption.keyFile == null && derived.isSecondWorker
   ) "encryption.keyFile" "is required on a second worker; all workers must use the same key";
-  isSecondWorker = cfg.settings.takes_transactions != null && !cfg.settings.takes_transactions;
 
   tokens =
     problemIf (cfg.asTokenFile != null && cfg.asTokenFile == cfg.hsTokenFile) "hsTokenFile"

@@ -40,6 +40,8 @@ rec {
   # Synapse on SQLite reuses transaction ids after a restart.
   synapseOnSqlite = synapse.enable && synapse.settings.database.name == "sqlite3";
 
+  isSecondWorker = cfg.settings.takes_transactions != null && !cfg.settings.takes_transactions;
+
   # Secrets that are given as files, or generated at first boot if null.
   tokens = {
     as-token = cfg.asTokenFile;

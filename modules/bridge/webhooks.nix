@@ -61,7 +61,7 @@ in
     '';
   };
 
-  config = lib.mkIf (cfg.enable && cfg.webhooks != { }) {
+  config = lib.mkIf (cfg.enable && cfg.webhooks != { } && !derived.isSecondWorker) {
     # Forges never retry a delivery.
     systemd.sockets.${derived.unit} = {
       description = "Webhooks of the bridge";

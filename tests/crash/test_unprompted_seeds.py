@@ -39,6 +39,7 @@ async def test_everything_due_ends_exactly_once(stack, rng, run):
     print(dict(ends))  # noqa: T201
     assert violations == []
     assert ends["schedule", "answered"]
+    assert any(origin == "webhook" for origin, _ in ends)
 
 
 def test_the_checker_finds_a_lost_and_a_doubled_instant():

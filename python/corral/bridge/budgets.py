@@ -68,7 +68,7 @@ class Budgets:
 
     def describe_reset(self, instant: datetime) -> str:
         end = self.day_of(instant)[1].astimezone(load_zone(self.time_zone))
-        return f"It resets on {end:%Y-%m-%d at %H:%M} ({self.time_zone})."
+        return f"The budget resets on {end:%Y-%m-%d at %H:%M} ({self.time_zone})."
 
 
 @functools.cache  # it reads a file

@@ -20,7 +20,8 @@ def find_gap(records: Records, last: Hop) -> tuple[str | None, str]:
     """Return the step missing after the last hop (None if there is none) and the next action."""
     job = records.job
     if job is not None and job.get("terminal_at"):
-        if last.kind == "reply":
+        reason, code = job.get("reason"), job.get("error_code")
+        if last.kind == "reply" or reason == "nothing_to_report" or code == "already_notified":
             return _open_turn_gap(records) or (None, "")
         notice = "has no notice yet" if job.get("notice_pending") else "got no notice"
         return f"the job ended, and the room {notice}", _explain_job(job)

@@ -25,6 +25,7 @@ from corral.local.servers.supervisor import Service
 from corral.local.stack.bridge import BRIDGE, POSTGRES
 from corral.local.stack.gateway import responds
 from tests.harness.bridge.encrypted_stack import GHOST, TIMEOUT_S, secret_text
+from tests.harness.bridge.webhook_workload import Webhooks
 
 WORKER = "worker"
 SETTINGS = {
@@ -100,7 +101,7 @@ class Schedules:
         return errors
 
 
-WORKLOADS = [Schedules]
+WORKLOADS = [Webhooks, Schedules]
 
 
 def select(jobs, name):

@@ -236,6 +236,14 @@ async def test_a_message_put_into_an_inbox_has_no_task(host: Host) -> None:
     assert found.gap is None
 
 
+@pytest.mark.parametrize(
+    "why", [{"reason": "nothing_to_report"}, {"error_code": "already_notified"}]
+)
+async def test_an_intended_silence_is_no_gap(host: Host, why: dict[str, str]) -> None:
+    host.job = {**OPEN_JOB, "state": "denied", "terminal_at": "then", **why}
+    assert (await host.trace("$event")).gap is None
+
+
 OF_BRIDGE: list[tuple[dict[str, Any], str]] = [
     ({"state": "reply_pending"}, "the reply is stored, but not recorded as posted"),
     ({"state": "reply_pending", "primary_event_id": "$reply"}, "the reply is posted, but its"),

@@ -17,7 +17,7 @@ from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.matrix.messages import SEPARATE
 
 REPEAT_TURNS: Final = 4  # what a repeated text counts as
-REPEAT_MIN_CHARS: Final = 16  # people do repeat "next" and "continue"
+LONG_CHARS: Final = 16  # people do repeat "continue", and answer "yes" in quick succession
 _MESSAGES: Final = ("m.room.message", "m.room.encrypted")
 _NEVER: Final = float("-inf")
 
@@ -72,9 +72,9 @@ class LoopBreaker:
         return tuple(self._check(item, received, now_s) for item in classified)
 
     def refund(self, answer: Mention) -> None:
-        """An answer to an agent's question is no turn: people approve tools in quick succession."""
+        """A short answer to an agent's question is no turn."""
         series = self._series.get((answer.room_id, answer.sender))
-        if series is not None and series.counted[0] == answer.event_id:
+        if series and series.counted[0] == answer.event_id and len(answer.text) < LONG_CHARS:
             series.turns -= series.counted[1]
             series.counted = "", 0
 
@@ -87,6 +87,7 @@ class LoopBreaker:
                 return item
             if isinstance(item, Refusal) and item.reason not in RATE_LIMITS:
                 return Ignored(request.event_id, Reason.LOOP, request.position)
+            request.may_answer &= len(request.text) < LONG_CHARS
             return Refusal(request, Reason.LOOP)
         notice = item.otherwise if isinstance(item, Cancel) else item
         if not isinstance(notice, RoomNotice) or notice.reply_to is None:
@@ -111,7 +112,7 @@ class LoopBreaker:
             if now_s - active_s > self._gap_s:
                 series.turns = 0
             elif prompted_s > series.wrote_s:
-                repeats = len(text) >= REPEAT_MIN_CHARS and hash(text) == series.text_hash
+                repeats = len(text) >= LONG_CHARS and hash(text) == series.text_hash
                 series.counted = event_id, REPEAT_TURNS if repeats else 1
                 series.turns += series.counted[1]
             series.wrote_s, series.text_hash = now_s, hash(text)

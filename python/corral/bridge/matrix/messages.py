@@ -128,7 +128,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     ),
     Reason.AGENT_BUDGET: "This agent has used up its daily budget, and runs nothing more today.",
     Reason.UNPROMPTED_BUDGET: (
-        "This agent's daily budget for schedules and webhooks is used up. No more run today."
+        "This agent's daily budget for schedules and webhooks is used up, so they are skipped."
     ),
     Reason.SENDER_BUDGET: "The daily budget of this sender is used up. Nothing more runs today.",
     Reason.UNDECRYPTABLE: (

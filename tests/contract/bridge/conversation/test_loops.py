@@ -43,4 +43,6 @@ async def test_a_budget_notice_says_when_it_resets(bridge, alice, direct):
     async with bridge.configured(sender_budget={"runs": 0}, time_zone="Asia/Kathmandu"):
         said = await respond_to_everything(bridge, alice, direct, "Automatic reply {}")
     assert bridge.prompts() == []
-    assert re.search(r"budget .* It resets on [\d-]{10} at 00:00 \(Asia/Kathmandu\)\.$", said[-1])
+    assert re.search(
+        r"budget .* The budget resets on [\d-]{10} at 00:00 \(Asia/Kathmandu\)\.$", said[-1]
+    )

@@ -143,4 +143,4 @@ def test_a_day_ends_at_local_midnight(zone, instant, hours, reset):
     budgets, now = Budgets(time_zone=zone), datetime.fromisoformat(instant)
     start, end = budgets.day_of(now)
     assert end - start == timedelta(hours=hours)
-    assert budgets.describe_reset(now) == f"It resets on {reset} ({zone})."
+    assert budgets.describe_reset(now) == f"The budget resets on {reset} ({zone})."

@@ -81,3 +81,12 @@ def test_answers_to_questions_are_no_turns():
         answer = room.write("yes")
         assert answer
         room.breaker.refund(answer)
+
+
+def test_a_responder_does_not_answer_questions_forever():
+    room, answers = Room(), []
+    for _ in range(10):
+        room.reply()
+        room.write("I am out of the office.", wrap=lambda answer: answers.append(answer) or answer)
+        room.breaker.refund(answers[-1])
+    assert [answer.may_answer for answer in answers] == [True] * 5 + [False] * 5
