@@ -11,7 +11,7 @@ from corral.bridge.incoming import Mention
 from corral.bridge.schedules import store, texts
 from corral.bridge.schedules.schedule import Schedule, Source, StopReason
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
-from corral.core.recurrence import RecurrenceError, parse_when
+from corral.core.recurrence import AHEAD_MAX, RecurrenceError, parse_when
 from corral.core.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
 
 COMMAND: Final = re.compile(r"!(schedules|schedule|unschedule)(?:\s+|\Z)", re.IGNORECASE)
@@ -57,7 +57,8 @@ async def _create(
     if command.attachments:
         raise ScheduleError("a schedule cannot keep files")
     # "In 20 minutes" counts from when it was written, even if the bridge was down then.
-    written_at = await connection.fetchval(SQL["now"]) - timedelta(seconds=command.age_s or 0)
+    age_s = min(max(command.age_s or 0, 0), AHEAD_MAX.total_seconds())  # another server's claim
+    written_at = await connection.fetchval(SQL["now"]) - timedelta(seconds=age_s)
     recurrence, first_at, prompt = await asyncio.to_thread(
         parse_when, text, written_at, limits.time_zone
     )

@@ -1,5 +1,6 @@
 """Create and change schedules, inside the caller's transaction."""
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
@@ -55,7 +56,7 @@ async def create_schedule(
         raise ScheduleError("write what the agent should do after the time")
     if len(prompt.encode()) > SCHEDULE_PROMPT_MAX_BYTES:
         raise ScheduleError(f"the text is longer than {SCHEDULE_PROMPT_MAX_BYTES} bytes")
-    gap_s = recurrence.shortest_gap_s(first_at)
+    gap_s = await asyncio.to_thread(recurrence.shortest_gap_s, first_at)
     if gap_s is not None and gap_s < limits.interval_min_s:
         raise ScheduleError(f"runs must be at least {limits.interval_min_s:g} s apart")
     await connection.execute(SQL["lock_creation"])

@@ -59,6 +59,7 @@ class Deployment:
         agent_url, proxy_url = (f"http://{LOOPBACK}:{port}/" for port in self.ports)
         self.agent = EchoAgent(agent_url)
         self.received, self.requests, self.failing, self.script = [], [], {}, {}
+        self.data_parts = {}  # added to the reply to a text
         self.rewrite_url = self.rewrite_body = None  # imitate another homeserver
         (folder / "echo.png").write_bytes(avatar())
         agents = {

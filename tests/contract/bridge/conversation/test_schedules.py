@@ -4,6 +4,7 @@ import pytest
 
 from corral.bridge import crashpoints
 from corral.core.crashpoints import registered
+from corral.core.schedule_requests import SCHEDULE_KEY
 from tests.contract.bridge.conversation.deployment import ECHO
 from tests.harness.bridge.nio_person import ok, shown
 
@@ -45,6 +46,21 @@ async def test_a_reminder_arrives_once_across_a_kill(bridge, alice, direct, poin
     [reminder] = [text for text in texts if text != confirmation]
     assert reminder.startswith(f"Schedule {confirmation.split('`')[1]}:")
     assert bridge.prompts() == ["stretch"]
+
+
+@pytest.mark.parametrize("point", [crashpoints.RESULT, crashpoints.ROOM_NOTICE_SENT])
+async def test_an_agents_request_makes_one_schedule_across_a_kill(bridge, alice, direct, point):
+    bridge.data_parts["remind me"] = {SCHEDULE_KEY: [{"when": "in 9d", "prompt": "Stretch."}]}
+    await bridge.settled(alice.timeline[direct][-1]["event_id"])
+    kills = bridge.killed.kills().count(point)
+    await bridge.killed.arm(point)
+    await bridge.settled(await alice.say(direct, "remind me"))
+    await alice.sync(0)
+    assert bridge.killed.kills().count(point) == kills + 1
+    texts = [shown(event)["body"] for event in alice.messages(direct, ECHO)]
+    assert sum("Stretch." in text for text in texts) == 1
+    query = "SELECT count(*) FROM bridge_schedules WHERE room_id = $1"
+    assert await bridge.sql.fetchval(query, direct) == 1
 
 
 async def test_the_owner_gets_a_scheduled_question_and_loses_access_by_leaving(

@@ -81,6 +81,21 @@ def test_restore_overwrites_only_on_request(target: Target, tmp_path: Path) -> N
     assert asyncio.run(_asked(target, owner)) == OWNER
 
 
+def test_a_schedule_is_restored_with_its_next_instant(target, tmp_path):
+    asyncio.run(_migrated(target))
+    insert = (
+        "INSERT INTO bridge_schedules AS s (schedule_id, source, room_id, ghost, rule, time_zone, "
+        "prompt, next_at, wake_at) VALUES ('a', 'command', '!r', 'g', 'every 1h', 'UTC', 'hi', "
+        "now(), now()) RETURNING s::text"
+    )
+    stored = asyncio.run(_asked(target, insert))
+    with (tmp_path / "dump").open("xb") as file:
+        postgres.dump(target.dsn, user_of(target), file)
+    asyncio.run(_asked(target, "DELETE FROM bridge_schedules"))
+    postgres.restore(target.dsn, user_of(target), tmp_path / "dump", replace=True)
+    assert asyncio.run(_asked(target, "SELECT s::text FROM bridge_schedules AS s")) == stored
+
+
 def test_a_dump_that_is_cut_changes_nothing(target: Target, tmp_path: Path) -> None:
     asyncio.run(_migrated(target))
     dump = tmp_path / "ledger.dump"

@@ -79,8 +79,9 @@ async def test_after_downtime_only_the_latest_instant_runs(bridge):
     assert "missed 3 runs" in notice
 
 
-async def test_a_stale_reminder_is_reported_with_its_text(bridge):
-    await command(bridge, "!schedule in 1m call Ada", age_s=7_200)
+@pytest.mark.parametrize("age_s", [7_200, 2.0**53])
+async def test_a_stale_reminder_is_reported_with_its_text(bridge, age_s):
+    await command(bridge, "!schedule in 1m call Ada", age_s=age_s)
     await tick(bridge)
     assert await history(bridge) == [("missed", 1)]
     assert "call Ada" in (await notices(bridge))[0]
