@@ -150,5 +150,5 @@ def test_without_the_bridges_database_the_gateway_lists_the_requests(stack, tmp_
             process.terminate()
     assert process.returncode == 0
     assert seen["verdict"] == "1 service is unhealthy, and 1 request needs attention"
-    assert "a2a-bridge is unavailable" in seen["attention"]
+    assert "Bridge is unavailable" in seen["attention"]
     assert "outcome unknown" in seen["attention"]

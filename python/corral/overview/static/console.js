@@ -14,7 +14,7 @@ const SERVICES = { "a2a-bridge": "Bridge", "corral-gateway": "Gateway", cowboy: 
 const STEPS = {
   event: "Request", job: "Job", message: "Call to the agent", task: "Task", entry: "Inbox entry",
   turn: "Turn", run: "Run started", end: "Run ended", wake: "Wake", answer: "Outbox entry",
-  reply: "Posted to the room",
+  reply: "Room message",
 };
 const token = new URLSearchParams(location.search).get("token");
 const $ = (selector) => document.querySelector(selector);
@@ -59,7 +59,8 @@ const figures = (pairs) =>
   h("dl.figures", {}, pairs.map(([name, value]) => value != null && h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 const badge = (state) => h(`span.state.${TONES[state]}`, {}, state === "unknown" ? "outcome unknown" : state);
 const unavailable = (data) =>
-  Object.entries(data.unavailable).map(([name, error]) => h("p.note.warn", {}, `${name} is unavailable: ${error}`));
+  Object.entries(data.unavailable).map(([name, error]) => h("p.note.warn", {}, `${SERVICES[name] ?? name} is unavailable. `, h("small", {}, error)));
+const qualify = (text, data) => `${text}${Object.keys(data.unavailable).length ? " in the services that responded" : ""}.`;
 const count = (n, noun) => `${n.toLocaleString()} ${noun}${n === 1 ? "" : "s"}`;
 
 function table(kind, columns, rows) {
@@ -73,7 +74,7 @@ function formatDuration(seconds) {
   for (const [unit, length] of [["d", 86400], ["h", 3600], ["min", 60]]) {
     if (seconds >= 2 * length) return `${Math.round(seconds / length)} ${unit}`;
   }
-  return seconds > 0 && seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${seconds.toFixed(seconds < 10 ? 1 : 0)} s`;
+  return seconds > 0 && seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${Number(seconds.toFixed(seconds < 10 ? 1 : 0))} s`;
 }
 
 function formatTime(time, precision = { second: "2-digit" }) {
@@ -85,7 +86,7 @@ function formatTime(time, precision = { second: "2-digit" }) {
 // ---- lists of requests
 
 const describeOrigin = (m) => [m.origin, m.origin_name].filter(Boolean).join(" ");
-const describeReason = (m) => m.state !== "answered" && m.reason !== m.state && h("small", {}, m.reason);
+const describeReason = (m) => ![m.reason, "answered", "question"].includes(m.state) && h("small", {}, m.reason);
 
 function requestTable(messages, last = { Duration: (m) => formatDuration(m.duration_s) }) {
   return table("table.requests", {
@@ -169,8 +170,7 @@ async function overview(params, load) {
   const [attention, status] = await Promise.all([
     load("attention", "messages", { attention: 1, limit: ATTENTION_SHOWN }, (data) => [
       unavailable(data),
-      data.total ? requestTable(data.messages) : empty(`Nothing is unknown, failed, stuck or held${
-        Object.keys(data.unavailable).length ? " in the services that responded" : ""}.`),
+      data.total ? requestTable(data.messages) : empty(qualify("Nothing is unknown, failed, stuck or held", data)),
       data.cursor && h("p.more", {}, link("messages", { attention: 1 }, `Show all ${data.total.toLocaleString()}`)),
     ]),
     load("health", "status", {}, ({ lines }) => Object.keys(SERVICES).map((service) => {
@@ -183,11 +183,11 @@ async function overview(params, load) {
   document.title = attention.total || !status.healthy ? `(${attention.total || "!"}) Corral` : "Corral";
   await load("activity", "activity", { span }, (data) => [
     chart(data),
-    Object.keys(data.unavailable).length > 0 && h("p.soft", {}, `Not counted: ${Object.keys(data.unavailable).join(", ")}.`),
+    Object.keys(data.unavailable).length > 0 && h("p.soft", {}, `Not counted: ${Object.keys(data.unavailable).map((name) => SERVICES[name] ?? name).join(", ")}.`),
   ]);
   await load("questions", "messages", { state: "question", limit: 10 }, (data) => [
-    data.messages.length ? requestTable(data.messages, { Expires: (m) => m.expires && formatTime(m.expires, {}) })
-      : empty("No agent is waiting for an answer."),
+    data.messages.length ? requestTable(data.messages, { Open: (m) => m.expires && `until ${formatTime(m.expires, {})}` })
+      : empty(qualify("No agent is waiting for an answer", data)),
     data.cursor && h("p.more", {}, link("messages", { state: "question" }, "Show all")),
   ]);
   await load("tables", "tables", {}, (data) => Object.entries(data).map(([name, part]) => bridgeTable(TABLES[name], part)));
@@ -227,10 +227,11 @@ const TABLES = {
     },
   },
   budgets: {
-    title: "Budgets", none: "Nothing was used today.", all: "a2a-bridge budgets",
+    title: "Budgets today", none: "Nothing was used today.", all: "a2a-bridge budgets",
     columns: {
       Account: (b) => [b.name, h("small", {}, b.scope)],
-      State: (b) => mark(...(b.exhausted.length ? ["warn", "used up"] : ["ok", "available"]), `resets ${formatTime(b.resets_at, {})}`),
+      State: (b) => b.exhausted.length ? mark("warn", "used up", `until ${formatTime(b.resets_at, {})}`)
+        : Object.values(b.limit).some((limit) => limit != null) ? mark("ok", "available") : mark("plain", "no limit"),
       Runs: usage("runs", (n) => n.toLocaleString()),
       "Run time": usage("run_time_s", formatDuration),
       Cost: usage("cost", (n) => n.toFixed(2)),
@@ -240,7 +241,7 @@ const TABLES = {
 
 function bridgeTable({ title, none, all, columns }, { rows, more, error }) {
   return h("section", {}, h("h2", {}, title),
-    error ? h("p.note.warn", {}, `The bridge is unavailable: ${error}`) : rows.length ? table("table", columns, rows) : empty(none),
+    error ? h("p.note.warn", { title: error }, "The bridge is unavailable.") : rows.length ? table("table", columns, rows) : empty(none),
     more && h("p.soft", {}, "There are more: ", h("code", {}, all)));
 }
 
@@ -250,7 +251,7 @@ function messages(params, load) {
   const { cursor, ...filters } = Object.fromEntries(params);
   return load("list", "messages", params, (data) => [
     unavailable(data),
-    data.messages.length ? requestTable(data.messages) : empty(params.size ? "No request matches." : "No requests yet."),
+    data.messages.length ? requestTable(data.messages) : empty(qualify(params.size ? "No request matches" : "No requests yet", data)),
     h("p.more", {},
       cursor && link("messages", filters, "Newest"),
       data.cursor && link("messages", { ...filters, cursor: data.cursor }, "Older"),
