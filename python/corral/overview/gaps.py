@@ -108,7 +108,9 @@ def _agent_side_gap(records: Records, last: Hop) -> Gap | None:
         return reason, f"{_explain_job(job)}; a2a-bridge doctor"
     if last.kind in {"message", "task"}:
         return _after_task(records)
-    if last.kind in {"entry", "turn", "wake"}:
+    # A held turn has sent a notice, which leaves its task as it is.
+    held = any(case["turn"] and case["turn"]["state"] == "held" for case in records.turns.values())
+    if last.kind in {"entry", "turn", "wake"} or (held and last.kind == "answer"):
         return _after_entry(records)
     newest = _newest_task(records)
     if last.kind == "answer" and newest is not None and not _is_settled(newest):

@@ -26,6 +26,8 @@ BRIDGE_CLIENT: Final = "bridge"  # its name at the gateway, on NixOS and in `cor
 # A ledger that took this long to fail is left out for a while, or it would delay every list.
 SLOW_FAILURE_S: Final = 3.0
 LEFT_OUT_S: Final = 20.0
+NAMES: Final = ("sender", "room", "agent")
+CELL_MAX_CHARS: Final = 64
 COLUMNS: Final = ("TIME", "ORIGIN", "SENDER", "ROOM", "AGENT", "STATE", "DURATION", "ID")
 
 
@@ -175,12 +177,18 @@ def _format_cells(message: Data) -> tuple[str, ...]:
     at = datetime.fromisoformat(message["time"]).astimezone()
     origin = " ".join(filter(None, (message["origin"], message["origin_name"])))
     state, reason = message["state"], message["reason"]
-    state += "" if state in {reason, State.ANSWERED} else f" ({reason})"
+    state += "" if state in {reason, State.ANSWERED, State.HELD} else f" ({reason})"
     cells = (
-        f"{at:%Y-%m-%d %H:%M:%S}", origin, message["sender"], message["room"], message["agent"],
+        f"{at:%Y-%m-%d %H:%M:%S}", origin, *(_shorten(message[name]) for name in NAMES),
         state, _format_duration(message["duration_s"]), message["id"],
     )  # fmt: skip
     return tuple(map(printable, cells))
+
+
+def _shorten(name: str | None) -> str:
+    """One long name must not widen every row."""
+    text = printable(name)
+    return text if len(text) <= CELL_MAX_CHARS else f"{text[: CELL_MAX_CHARS - 1]}…"
 
 
 def _format_duration(seconds: float) -> str:

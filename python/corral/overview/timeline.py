@@ -156,6 +156,8 @@ def _advise(any_id: str, records: Records, chain: Chain) -> Advice:
         text = "If it does not move, find out why. Do not resend it: the agent could run twice."
         return Advice(text, (trace, *([_cancel(job)] if job and not job["terminal_at"] else ())),
                       f"{RUNBOOKS}/missing-reply.md")  # fmt: skip
+    if chain.gap and turns[-1][1]["outcome"] in REPLIES:
+        return Advice("Start or check the program that reads the outbox.", (chain.todo,))
     return _advise_on_end(trace, records)
 
 

@@ -168,6 +168,13 @@ OPEN_JOB = {
 }  # fmt: skip
 
 
+async def test_the_notice_of_a_held_turn_is_not_taken_for_its_reply(host):
+    host.job, host.task = OPEN_JOB, {**THE_TASK, "state": "working"}
+    host.case = {**CASE, "do": "release it", "turn": {**THE_TURN, "state": "held"}}
+    found = await host.trace(TURN)
+    assert (found.gap, found.todo) == ("its turn is held", "release it")
+
+
 def open_until(host: Host, kind: str) -> None:
     """The message has come as far as this hop."""
     host.job = {**OPEN_JOB}

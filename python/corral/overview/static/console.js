@@ -85,15 +85,14 @@ function formatTime(time, precision = { second: "2-digit" }) {
 
 // ---- lists of requests
 
-const describeOrigin = (m) => [m.origin, m.origin_name].filter(Boolean).join(" ");
-const describeReason = (m) => ![m.reason, "answered", "question"].includes(m.state) && h("small", {}, m.reason);
+const describeReason = (m) => ![m.reason, "answered", "question", "held"].includes(m.state) && h("small", {}, m.reason);
 
 function requestTable(messages, last = { Duration: (m) => formatDuration(m.duration_s) }) {
   return table("table.requests", {
     State: (m) => [link("message", { id: m.id }, badge(m.state)), describeReason(m)],
     Time: (m) => formatTime(m.time),
     Agent: (m) => m.agent,
-    Origin: describeOrigin,
+    Origin: (m) => [m.origin, h("small", {}, m.origin_name)],
     Sender: (m) => m.sender,
     Room: (m) => m.room,
     ...last,
@@ -222,7 +221,7 @@ const TABLES = {
       Webhook: (w) => [w.name, h("small", {}, w.auth)],
       Agent: (w) => agentInRoom(w.agent, w.room),
       "Last 24 hours": (w) => `${w.accepted} accepted, ${w.skipped} skipped`,
-      "Latest job": (w) => w.job_id && link("message", { id: w.job_id }, w.reason ?? w.state),
+      "Latest job": (w) => w.job_id && [link("message", { id: w.job_id }, w.state), h("small", {}, w.reason)],
       "Latest refusal": (w) => w.refusal && [w.refusal, h("small", {}, `${formatDuration(w.refused_age_s)} ago`)],
     },
   },
@@ -283,7 +282,7 @@ function message(params, load) {
     return [
       unavailable(data),
       m && h("div.card", {}, figures([
-        ["State", badge(m.state)], ["Agent", m.agent], ["Origin", describeOrigin(m)], ["Received", formatTime(m.time)],
+        ["State", badge(m.state)], ["Agent", m.agent], ["Origin", [m.origin, " ", m.origin_name]], ["Received", formatTime(m.time)],
         [m.open ? "Open for" : "Took", formatDuration(m.duration_s)], ["Sender", m.sender], ["Room", m.room],
       ])),
       h("div.columns", {},
