@@ -19,7 +19,6 @@ import asyncpg
 from corral.local.stack.topology import base_environment, passable_base
 from tests.bench.bridge.stand import SQL, BridgeStand
 from tests.contract.local.kit import Shell
-from tests.harness.console import Console
 from tests.lint.repository import ROOT
 
 BEFORE_STATUS = "bda30e6d"  # the last commit whose `corral status` ran the doctors
@@ -41,14 +40,8 @@ async def fill(target, jobs):
     await connection.close()
 
 
-@contextlib.contextmanager
 def console_of(stand, target):
-    shell = Shell(stand.base, stand.environment() | {"BRIDGE_DATABASE": target.dsn})
-    with shell.start("console") as process:
-        try:
-            yield Console(process.stdout.readline())
-        finally:
-            process.terminate()
+    return Shell(stand.base, stand.environment() | {"BRIDGE_DATABASE": target.dsn}).console()
 
 
 async def compare_pages(jobs, rounds):

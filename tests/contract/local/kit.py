@@ -15,6 +15,7 @@ from corral.local.servers.matrix_client import Person, replies_to, shown
 from corral.local.servers.wait import until
 from corral.local.stack.bridge import PERSON
 from corral.local.stack.topology import base_environment
+from tests.harness.console import Console
 
 WAIT_S = 180.0
 
@@ -76,6 +77,15 @@ class Shell:
                 yield process
             finally:
                 process.terminate()
+
+    @contextmanager
+    def console(self, *words):
+        with self.start("console", *words) as process:
+            try:
+                yield Console(process.stdout.readline())
+            finally:
+                process.terminate()
+                assert (process.communicate(timeout=WAIT_S)[1], process.returncode) == ("", 0)
 
     def kill(self, *names):
         for name in names:

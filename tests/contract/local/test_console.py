@@ -16,6 +16,7 @@ from corral.local.servers.wait import until
 from corral.local.stack.cowboy import RUNNER
 from corral.local.stack.operator_env import leave_only, write_environment
 from tests.contract.kit import AGENT, House
+from tests.contract.live import Live, turn_of
 from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.console import Console
 
@@ -134,3 +135,37 @@ async def test_running_turns_become_stuck_and_interrupted_ones_held(one_backend)
         await house.until_async(lambda: states(state="held"), "the turn to be held")
         assert (await run("--attention")).splitlines()[1].split()[6] == "held"
         assert await states(attention=True, now_ms=wall_ms() + 100 * OVERDUE_MS) == ["held"]
+
+
+@pytest.fixture
+def live(tmp_path):
+    with Live(tmp_path) as made:
+        made.tamq.start()
+        yield made
+
+
+async def test_a_wake_is_part_of_its_turn_and_another_tamq_message_is_a_request(live, one_backend):
+    async with House(one_backend, only=("a2a",), changes=live.source()) as house:
+        await house.start()
+        operate(house)
+        session = await live.open(house, "silent")
+        entry = await house.send("a2a", "secret")
+        await house.until(lambda: live.shown, "the wake to be shown")
+        (wake,) = await live.receipts()
+
+        def look():
+            sent = live.tamq.run("send", "--repo", wake["target_repo"], "secret", "--json")
+            shell = Shell(house.base)
+            shell.env["TAMQ_SOCKET"] = str(live.tamq.socket)
+            with shell.console("--dir", ".") as console:
+                listed = console.get("messages")["messages"]
+                timelines = [console.get("timeline", id=one["id"]) for one in listed]
+                return json.loads(sent.stdout), timelines, console.get("status")
+
+        sent, timelines, status = await asyncio.to_thread(look)
+        live.end(session)
+    assert [one["message"]["id"] for one in timelines] == [sent["message_id"], turn_of(entry)]
+    assert [one["steps"][-1]["id"] for one in timelines] == [sent["message_id"], wake["message_id"]]
+    assert timelines[0]["gap"] is None
+    assert status["healthy"]
+    assert "secret" not in json.dumps([timelines, status])

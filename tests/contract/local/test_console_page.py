@@ -142,13 +142,8 @@ def test_without_the_bridges_database_the_gateway_lists_the_requests(stack, tmp_
     (tmp_path / "database").write_text(f"postgresql:///bridge?host={tmp_path}")
     lines = stack.shell.glob("bridge/env")[0].read_text()
     broken.write_text(f"{lines}export BRIDGE_DATABASE_FILE={tmp_path}/database\n")
-    with stack.shell.start("console", "--dir", str(tmp_path)) as process:
-        try:
-            console = Console(process.stdout.readline())
-            seen = visit(stack, "read", tmp_path, link=console.link)
-        finally:
-            process.terminate()
-    assert process.returncode == 0
+    with stack.shell.console("--dir", str(tmp_path)) as console:
+        seen = visit(stack, "read", tmp_path, link=console.link)
     assert seen["verdict"] == "1 service is unhealthy, and 1 request needs attention"
     assert "Bridge is unavailable" in seen["attention"]
     assert "outcome unknown" in seen["attention"]

@@ -77,11 +77,10 @@ async def test_status_counts_every_open_job_and_writes_nothing(target, sql):
         hs_token="h" * 32, agents={"scout": {"url": nobody}}, listen_port=free_port(),
         room_queue_capacity=100,
     )  # fmt: skip
-    # Any write, even a row lock, would take a transaction id.
-    next_id = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text"
-    before = await sql.fetchval(next_id)
-    findings, counts = await read_status(settings)
-    assert await sql.fetchval(next_id) == before
+    tables = "SELECT string_agg(tablename, ',') FROM pg_tables WHERE tablename LIKE 'bridge%'"
+    async with sql.transaction():  # any write, even a row lock, would time out behind this lock
+        await sql.execute(f"LOCK {await sql.fetchval(tables)} IN EXCLUSIVE MODE")
+        findings, counts = await read_status(settings)
     assert counts == {"jobs": {"pending": 60}}
     assert {finding.code for finding in findings} == {
         "ok", "not_serving", "worker_dead", "homeserver_unreachable", "agent_unreachable",
