@@ -21,12 +21,17 @@ class ScheduleTool:
 
     def describe_server(self) -> dict[str, object]:
         """Return an entry of `mcpServers`."""
-        path = os.pathsep.join(entry for entry in sys.path if entry.startswith("/"))
+        path = [entry for entry in sys.path if entry.startswith("/")]
+        # Gemini CLI removes PYTHONPATH from a server's variables.
+        code = (
+            f"import sys; sys.path[:0] = {path!a}; "
+            f"from {__package__}.schedule_server import main; main()"
+        )
         return {
             "name": SERVER_NAME,
             "command": sys.executable,
-            "args": ["-P", "-m", f"{__package__}.schedule_server", str(self._spool.absolute())],
-            "env": [{"name": "PYTHONPATH", "value": path}],
+            "args": ["-I", "-c", code, str(self._spool.absolute())],
+            "env": [],
         }
 
     def discard(self) -> None:
