@@ -126,6 +126,8 @@ class Deployment:
         self.received.append(Received(text, files, task.context_id, task.task_id))
         task.state, task.text, *notice = self.script.get(text, (task.state, task.text))
         view = task.view()
+        if text in self.data_parts:
+            view["artifacts"] = [{"artifactId": "data", "parts": [{"data": self.data_parts[text]}]}]
         for outcome in notice:
             view["status"]["message"]["metadata"] = {NOTICE_KEY: {"outcome": outcome}}
         return web.json_response(body | {"result": {"task": view}})
