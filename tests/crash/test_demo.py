@@ -36,6 +36,7 @@ def test_the_demo_holds_what_it_promises_and_draws_it(tmp_path: Path, seed: int)
     assert told["mentions"]["summary"]["answered_live"] > 0
     assert told["mentions"]["summary"]["scheduled_runs"] == 1
     assert told["mentions"]["summary"]["late_reports"] > 0
+    assert told["mentions"]["summary"]["deliveries_ended"] == 4
     kills = [part["kills"] for part in (told["summary"], *(told[n]["summary"] for n in PARTS))]
     page = (tmp_path / "run.html").read_text(encoding="utf-8")
     assert page.count('class="kill"') == sum(kills)

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from corral.bridge import crashpoints as job_points
-from corral.bridge.ledger.database import Target
+from corral.bridge.ledger.database import Target, connection
 from corral.bridge.webhooks import crashpoints
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import shown
@@ -71,3 +71,5 @@ async def test_each_delivery_gets_one_run_and_one_reply(folder):  # noqa: F811
         replies = [shown(event) for event in await of_ghost(person, room_id, stack.ghost)]
         assert [reply.split("\n")[-2] for reply in replies] == list(KILLS)
         assert killed.starts() == len(KILLS)
+        async with connection(Target(stack.postgres.dsn("bridge"))) as ledger:
+            assert await ledger.fetchval("SELECT sum(runs) FROM bridge_usage") == len(KILLS)

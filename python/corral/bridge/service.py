@@ -302,7 +302,7 @@ class Bridge:
         self, ledger: Ledger, rooms: MatrixRooms, directory: RoomDirectory
     ) -> AsyncIterator[list[Loop]]:
         """Listen if there are webhooks, and yield their background loops."""
-        if not self._hooks:
+        if not (self._hooks and self.settings.takes_transactions):
             yield []
             return
         hook_rooms = HookRooms(self.settings.webhooks, ledger, rooms, directory)

@@ -7,6 +7,7 @@ import pytest
 
 from corral.bridge.appservice import server
 from corral.bridge.ledger import metrics as counts
+from corral.bridge.webhooks.server import make_counter
 from corral.core.metrics import Metrics
 from corral.gateway import metrics as figures
 from tests.harness.dashboards import Dashboard
@@ -29,6 +30,7 @@ def of_bridge() -> dict[str, tuple[str, ...]]:
         metrics = Metrics("bridge")
         counts.JobMetrics(metrics)
         server.Counts(metrics)
+        make_counter(metrics, [])
     return found
 
 

@@ -17,6 +17,8 @@ CORRAL = ["a2a-bridge", "a2a-gateway", "redis-cowboy", *AGENTS]
 TRIGGERS = "cowboy-rotate.path a2a-bridge.socket"
 SERVICES = ["nginx", "matrix-synapse", "postgresql", *CORRAL]
 CA = "/run/ca/ca.pem"
+ALERT = "/hooks/alerts", "-H 'Idempotency-Key: 1' -d 'disk full'"
+ALERT_TOKEN = "the-token-of-the-alerts"
 
 
 def request(path: str, options: str = "", token: str = "") -> tuple[int, str]:
@@ -103,9 +105,9 @@ with subtest("after a SIGKILL of every service, the phone gets a reply in the sa
     assert "FIRST" in ask("scout", "second")
 
 with subtest("a webhook that arrives while the bridge is down is answered in the user's chat"):
-    assert request("/hooks/alerts", "-d 'disk full'", "a-wrong-token")[0] == 401
+    assert request(*ALERT, "a-wrong-token")[0] == 401
     server.succeed("systemctl stop a2a-bridge")
-    status, out = request("/hooks/alerts", "-d 'disk full'", "the-token-of-the-alerts")
+    status, out = request(*ALERT, ALERT_TOKEN)
     assert status == 202, out
     assert sum("DISK FULL" in text for text in ask("smith", "after")) == 1
 
@@ -140,6 +142,7 @@ with subtest("the phone is still logged in, and has its chats, uploads and agent
     phone.wait_until_succeeds(f"test $({query_devices(bob)} | {old}) = 0", timeout=120)
     assert {"FIRST", "SECOND"} <= set(ask("scout", "third"))
     ask("smith", "fourth")
+    assert "duplicate" in request(*ALERT, ALERT_TOKEN)[1]
     assert request(f"/_matrix/client/v1/media/download/{media}", "-o /run/download", bob)[0] == 200
     assert phone.succeed("sha256sum </run/download") == digest
     assert server.succeed(SIGNING_KEY) == signing_key

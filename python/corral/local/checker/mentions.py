@@ -59,6 +59,15 @@ class Reply:
     final: bool
 
 
+@dataclass(frozen=True)
+class Delivery:
+    """A webhook delivery that got a 2xx, and the final texts that its room has for it."""
+
+    job_id: str
+    prompt: str
+    posts: tuple[str, ...]
+
+
 @dataclass
 class MentionEvidence:
     """The record of one run's mentions.
@@ -82,6 +91,7 @@ class MentionEvidence:
     scheduled: dict[str, list[str]] = field(default_factory=dict)  # final posts, by prompt
     posted: dict[str, str] = field(default_factory=dict)  # the room of each committed `cowboy post`
     late: list[tuple[str, str]] = field(default_factory=list)  # room and text of those that arrived
+    deliveries: list[Delivery] = field(default_factory=list)
 
     def save(self, path: Path) -> None:
         """Save as JSON, for debugging a failed run. Blocking."""
@@ -107,6 +117,8 @@ class MentionSummary:
     kills_in_flight: int
     scheduled_runs: int = 0
     late_reports: int = 0
+    deliveries: int = 0
+    deliveries_ended: int = 0
 
     def rows(self) -> list[tuple[str, str]]:
         return [
@@ -120,6 +132,7 @@ class MentionSummary:
             ("resumed by the next session after a kill", str(self.handed_on)),
             ("mentions out of order", str(self.order_violations)),
             ("scheduled runs posted", str(self.scheduled_runs)),
+            ("webhook deliveries posted once", f"{self.deliveries_ended} of {self.deliveries}"),
             ("late reports posted", str(self.late_reports)),
             ("kills of bridge, gateway, PostgreSQL, Synapse", str(self.kills - self.live_kills)),
             ("kills of the session and of its cowboy", str(self.live_kills)),
@@ -180,6 +193,8 @@ def check_mentions(evidence: MentionEvidence) -> Report[MentionSummary]:
         live_kills=sum(n for name, n in evidence.kills.items() if name.startswith(f"{LIVE} ")),
         kills_in_flight=evidence.kills_in_flight,
         scheduled_runs=sum(map(len, evidence.scheduled.values())),
+        deliveries=len(evidence.deliveries),
+        deliveries_ended=sum(len(delivery.posts) == 1 for delivery in evidence.deliveries),
         late_reports=len(evidence.late),
     )
     return Report(violations, summary)
@@ -285,6 +300,18 @@ def _check_late_reports(case: Case) -> Iterator[Violation]:
             yield Violation("late_report", (room_id,), f"{text!r} is there {count} times")
 
 
+def _check_deliveries(case: Case) -> Iterator[Violation]:
+    deliveries = case.evidence.deliveries
+    for delivery in deliveries:
+        subject, digest = (delivery.job_id,), sha(delivery.prompt.encode())[:DIGEST_CHARS]
+        if len(delivery.posts) != 1:
+            yield Violation("webhook_run", subject, f"{len(delivery.posts)} posts for one delivery")
+        elif (answer := ANSWER.search(delivery.posts[0])) and answer[1] != digest:
+            yield Violation("webhook_run", subject, "the reply belongs to another prompt")
+        if sum(other.prompt == delivery.prompt for other in deliveries) > 1:
+            yield Violation("webhook_run", subject, "a redelivery became a second job")
+
+
 def _check_coverage(case: Case) -> Iterator[Violation]:
     live = [asked for asked in case.evidence.asked if asked.agent == LIVE]
     if live and not any(map(case.answer, live)):
@@ -302,6 +329,7 @@ RULES: Final = (
     _check_no_unrequested_reply,
     _check_schedules,
     _check_late_reports,
+    _check_deliveries,
     _check_coverage,
 )
 

@@ -36,6 +36,7 @@ from corral.local.checker.mentions import (
     collect_replies,
     collect_scheduled,
 )
+from corral.local.scenarios import webhooks
 from corral.local.scenarios.live_session import PILOT_DAEMON, PILOT_RUNNER, PILOT_SESSION, Pilot
 from corral.local.scenarios.live_session import PROCESSES as PILOTS
 from corral.local.servers import wait
@@ -122,11 +123,16 @@ class Mentions:
         self.stack = BridgeStack(
             Options(
                 self.base / "rooms",
-                settings={"encryption": True, "loop_turns_max": 0},
+                settings={
+                    "encryption": True,
+                    "loop_turns_max": 0,
+                    "webhooks": webhooks.hook_settings(AGENT),
+                },
                 agents=self.front.agent_entries(),
             )
         )
         self.supervisor = self.stack.supervisor
+        self._sender = webhooks.Sender(self.stack)
         self.supervisor.in_flight = self._in_flight
         for service in (self.front.service(), *pilot.services()):
             self.supervisor.add(service)
@@ -174,7 +180,8 @@ class Mentions:
         ghosts = [GHOSTS[agent] for agent in AGENTS if agent != LIVE or number < LIVE_ROOMS]
         invited = [*ghosts, *(member.user_id for member in others)]
         state = ENCRYPTION_ON if number == ENCRYPTED_ROOM else []
-        room_id = await owner.create_room(f"room {number}", invited, initial_state=state)
+        alias = {"room_alias_name": webhooks.NAME} if state else {}
+        room_id = await owner.create_room(f"room {number}", invited, initial_state=state, **alias)
         if state:
             for person in self._people:
                 person.encrypted_rooms.add(room_id)
@@ -194,6 +201,7 @@ class Mentions:
                 group.create_task(self._send_mention(mention, start_s)) for mention in self.planned
             ]
             work.append(group.create_task(self._schedule_reminder()))
+            work.append(group.create_task(self._sender.send_all(start_s, SENDING_S)))
             work += [group.create_task(self._kill(start_s + at_s, n)) for at_s, n in self.kills]
             try:
                 await asyncio.wait(work)
@@ -278,6 +286,7 @@ class Mentions:
     def _all_ended(self) -> bool:
         events = [event for room in self._people[0].timeline.values() for event in room]
         reported = set(collect_late(events)) >= self.posted.keys()
+        reported &= all(delivery.posts for delivery in self._sender.collect(events))
         return not self._in_flight() and reported and bool(collect_scheduled(events))
 
     def _in_flight(self) -> int:
@@ -306,6 +315,8 @@ class Mentions:
             replies = collect_replies(events, GHOSTS)
             evidence.told += [reply for reply in replies if reply.reply_to != self._command_id]
             evidence.scheduled.setdefault(REMINDER, []).extend(collect_scheduled(events))
+            if room_id == self._rooms[ENCRYPTED_ROOM]:
+                evidence.deliveries = self._sender.collect(events)
             evidence.late += [(room_id, text) for text in collect_late(events)]
         for asked in self.asked.values():
             evidence.asked.append(replace(asked, at_ms=times.get(asked.event_id, 0)))
