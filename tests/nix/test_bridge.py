@@ -240,6 +240,15 @@ def test_a_webhook_gets_a_socket_and_a_credential(tmp_path: Path) -> None:
         rendered(tmp_path, hook.replace("scout", "nobody"))
 
 
+def test_a_schedule_is_validated_at_build_time(tmp_path):
+    declared = """schedules.morning = { when = "every weekday at 08:00"; agent = "scout";
+      room = "@alice:example.org"; prompt = "Summarise."; };"""
+    stored = settings(rendered(tmp_path, declared))["schedules"]["morning"]
+    assert sorted(stored) == ["agent", "prompt", "room", "when"]
+    with pytest.raises(BuildError, match=r"schedules\.morning\.when"):
+        rendered(tmp_path, declared.replace("08:00", "28:00"))
+
+
 def test_settings_that_the_program_refuses_fail_the_build(tmp_path: Path) -> None:
     with pytest.raises(BuildError, match=r"tomorrow"):
         rendered(tmp_path, "settings.tomorrow = 1;")
