@@ -153,6 +153,7 @@ def test_the_guide_lists_exactly_the_words_that_approve_and_deny():
     ("names", "answer", "chosen"),
     [
         (["No", "Reject"], "no", "Reject"),
+        (["No", "Full", "Reject"], "no", "Reject"),
         (["No cache", "Full", "Reject"], "no cache", "No cache"),
         (["2", "1", "Reject"], "1", "1"),
         (["a", "b", "Reject"], "@scout 2.", "b"),
