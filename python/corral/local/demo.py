@@ -328,6 +328,11 @@ def _headlines(
     ]
     if mentions:
         lines.insert(0, ("Matrix mentions", outcome(mentions.asked, mentions, mentions.doubled)))
+        unprompted = (
+            f"{mentions.deliveries_ended} of {mentions.deliveries} webhooks, "
+            f"{mentions.scheduled_runs} scheduled, {mentions.late_reports} late reports"
+        )
+        lines.insert(1, ("Unprompted work", unprompted))
     return lines
 
 

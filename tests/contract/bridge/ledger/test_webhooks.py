@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import admin, webhooks
+from corral.bridge.ledger import admin, unprompted, webhooks
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.deliveries import Hook, load_hook
 from corral.bridge.webhooks.rooms import HookRooms
@@ -22,7 +22,8 @@ from corral.bridge.webhooks.signatures import derive_key
 from corral.core.errors import ConfigError
 from corral.core.metrics import Metrics
 from corral.local.servers.ports import free_port
-from tests.contract.bridge.ledger.bridge import Bridge
+from corral.local.servers.wait import until_async
+from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 from tests.harness.bridge.webhook_sender import SECRET, sign
 
@@ -123,10 +124,13 @@ async def test_the_same_body_is_a_redelivery_unless_its_id_is_trusted(
 async def test_two_processes_admit_concurrent_copies_once(one_target, budget):
     options = one_target, "bearer", {"unprompted_budget": budget}
     async with listening(*options) as one, listening(*options) as other:
-        bodies = [b"%d" % number for number in range(10)]
-        sent = [sender.send(body) for body in bodies for sender in (one, other)]
-        statuses = [status for status, _ in await asyncio.gather(*sent)]
-        assert (statuses.count(202), statuses.count(200)) == (10, 10)
+        pool = one.bridge.pool
+        both_wait = "SELECT count(*) = 2 FROM pg_locks WHERE NOT granted"
+        async with pool.connection() as connection, connection.transaction():
+            await unprompted.lock_intake(connection)
+            sent = asyncio.gather(one.send(), other.send())
+            await until_async(lambda: pool.fetchval(both_wait), PATIENCE_S, "both admissions")
+        assert sorted(await sent) == [(200, "duplicate"), (202, "accepted")]
 
 
 @pytest.mark.quick
@@ -205,8 +209,8 @@ async def test_a_payload_stays_data_and_leaves_the_ledger_with_its_job(one_targe
         assert "caf\\xe9 \ufffd" in second
         sent = sender.bridge.world.agent.sends
         assert {(one.agent, one.user, one.context_id) for one in sent} == {("scout", ALICE, None)}
-        tables = "SELECT d::text FROM bridge_delegations d, bridge_webhook_deliveries w"
-        rows = await sender.bridge.pool.fetch(tables.replace("d::text", "d::text, w::text"))
+        tables = "SELECT d::text, w::text FROM bridge_delegations d, bridge_webhook_deliveries w"
+        rows = await sender.bridge.pool.fetch(tables)
         assert "secret-words" not in str([tuple(row) for row in rows])
 
 
