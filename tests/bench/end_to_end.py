@@ -79,7 +79,9 @@ async def everything() -> AsyncIterator[Way]:
             deployment = await stack.enter_async_context(Deployment(Options(edit=_echo)))
             front = Front(deployment, base, {AGENT: "Says it again."})
             options = BridgeOptions(
-                base / "rooms", agents=front.agent_entries(), settings={"concurrency": 16}
+                base / "rooms",
+                agents=front.agent_entries(),
+                settings={"concurrency": 16, "loop_turns_max": 0},
             )
             bridge = await stack.enter_async_context(BridgeStack(options))
             bridge.supervisor.add(front.service())

@@ -40,6 +40,7 @@ VERBS: Final = {
 }
 # Keep retrying while a process is down, and resume quickly when it returns.
 SETTINGS: Final[Mapping[str, Any]] = {
+    "loop_turns_max": 0,  # one person asks in one room, as fast as a bot
     "attempts_max": 100,
     "retry_initial_s": 0.1,
     "retry_max_s": 0.5,
