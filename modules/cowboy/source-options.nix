@@ -66,8 +66,8 @@ let
       allow_always = setting types.bool true ''
         For `acp`: whether a sender may answer "always" to a permission request.
       '';
-      redact_secrets = setting types.bool false ''
-        For `exec`: whether the program's credentials are replaced in its replies. Unset: they are.
+      redact_secrets = setting types.bool true ''
+        For `exec`: whether the program's credentials are replaced in its replies. Unset: false.
       '';
       linked_files = setting (types.enum [
         "ignore"

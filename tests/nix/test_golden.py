@@ -121,7 +121,7 @@ FULL = """{
       e = {
         runner = {
           kind = "exec"; command = [ "/bin/agent" "--x" ]; output = "json";
-          environment.K = "v"; turn_timeout_s = 30; reply_max_bytes = 100; redact_secrets = false;
+          environment.K = "v"; turn_timeout_s = 30; reply_max_bytes = 100; redact_secrets = true;
         };
         client = { user = "gateway"; units = [ "a2a-gateway.service" ]; };
         ack = "reply"; on_interrupt = "hold"; progress = true; attachments_max_bytes = 0;
@@ -183,7 +183,7 @@ def test_every_option_reaches_the_file(full: dict[str, Any]) -> None:
         "kind": "exec",
         "command": ["/bin/agent", "--x"],
         "output": "json",
-        "redact_secrets": False,
+        "redact_secrets": True,
         "environment": {"K": "v"},
         "turn_timeout_s": 30,
         "reply_max_bytes": 100,

@@ -143,7 +143,7 @@ class ExecRunner(_Model):
         default=65_536, ge=1, le=PAYLOAD_CEILING_BYTES, description="Longest output of a run."
     )
     redact_secrets: bool = Field(
-        default=True, description="Replace the program's credentials in its reply and files."
+        default=False, description="Replace the program's credentials in its reply and files."
     )
 
 

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def house(tmp_path_factory):
     environment = {"HOME": str(tmp_path_factory.mktemp("home")), "API_KEY": "made-up/key"}
-    shell = {"kind": "exec", "command": ["sh"], "environment": environment}
+    shell = {"kind": "exec", "command": ["sh"], "environment": environment, "redact_secrets": True}
     changes = {
         "a2a": {"runner": shell, "channel_backlog_max": 1},
         "chat": {"runner": shell | {"output": "json"}},
@@ -98,9 +98,9 @@ async def test_a_programs_credentials_are_redacted_in_its_text_and_files(house):
     assert returned(reply) == [{"data": ["[redacted]"]}, {"url": "https://example.org/?[redacted]"}]
 
 
-async def test_redaction_can_be_turned_off():
+async def test_a_programs_output_is_not_redacted_by_default():
     runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
-    async with house_with(runner | {"redact_secrets": False}) as house:
+    async with house_with(runner) as house:
         await house.start()
         assert (await Chat(house).say("echo $API_KEY")).content == b"made-up/key\n"
 

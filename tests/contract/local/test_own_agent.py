@@ -35,7 +35,7 @@ def test_the_agent_gets_the_users_folder_and_only_the_named_variables(reachable)
     (reachable / "agent").chmod(0o700)
     (reachable / "vars").write_text("FROM_FILE=a b\n")
     with shell.up("--env", "KEY", "--env-file", "vars", "--", "./agent", "--bridge"):
-        assert shell.say("hi") == f"{reachable}|/my home|[redacted]|a b||--bridge"
+        assert shell.say("hi") == f"{reachable}|/my home|s3cret-key|a b||--bridge"
     for file in [*shell.glob("*.json*"), *shell.glob("*.log")]:
         assert "s3cret-key" not in file.read_text(), file
 

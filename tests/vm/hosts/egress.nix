@@ -5,7 +5,6 @@ let
     sources.a2a.runner = {
       kind = "exec";
       command = [ "bash" ];
-      redact_secrets = false; # the scenario checks what a run can find
       environment.CURL_CA_BUNDLE = "/run/tls.pem";
     };
     path = [ pkgs.curl ];

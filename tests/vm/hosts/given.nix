@@ -45,7 +45,6 @@ in
       runner = {
         kind = "exec";
         command = [ "probe" ];
-        redact_secrets = false;
       };
       environmentFiles = [ "/run/given/scout.env" ];
       credentials.api-key = "/run/given/api-key";

@@ -46,7 +46,7 @@ class ExecPlan:
     environment: Mapping[str, str]
     turn_timeout_s: float
     output: OutputRules
-    redact_secrets: bool = True
+    redact_secrets: bool = False
 
 
 @dataclass(frozen=True, slots=True)
