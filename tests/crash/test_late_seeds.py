@@ -79,8 +79,10 @@ async def disturb(stack, house, rng, report):
         [victim] = rng.choices(list(VICTIMS), list(VICTIMS.values()))
         owner = house.supervisor if victim in (DAEMON, RUNNER, REDIS) else stack.supervisor
         if victim == BRIDGE and RUNNER not in victims and rng.random() < 0.5:
+            await stack.supervisor.stop(WORKER)  # or it may admit the reports first
             async with stack.killed_at(rng.choice(POINTS)):
                 report()
+            await stack.start(WORKER)
         else:
             report()
             await wait.at(time.monotonic() + rng.uniform(0.0, 0.25))

@@ -37,11 +37,10 @@ class LateWatcher:
         """Run until cancelled, while `active` is set."""
         async with asyncio.TaskGroup() as group:
             for ghost in ghosts:
+                group.create_task(self._fetch_card(ghost, active))
                 group.create_task(self._watch(ghost, active))
 
     async def _watch(self, ghost: str, active: asyncio.Event) -> None:
-        await active.wait()
-        await self._fetch_card(ghost)
         backoff, failing = Backoff(RETRY_INITIAL_S, RETRY_MAX_S), None
         while await active.wait():
             if not self._agents.sends_late_output(ghost):
@@ -58,13 +57,14 @@ class LateWatcher:
             else:
                 backoff.reset()
 
-    async def _fetch_card(self, ghost: str) -> None:
-        """An agent without any job has nothing to report, and its first job fetches the card."""
+    async def _fetch_card(self, ghost: str, active: asyncio.Event) -> None:
+        """Fetch it once the agent has had a job, which another process may have run."""
         backoff = Backoff(RETRY_INITIAL_S, CARD_RETRY_MAX_S)
-        while True:
+        while await active.wait():
             try:
                 if not await self._ledger.fetchval(SQL["has_met"], ghost):
-                    return
+                    await asyncio.sleep(CARD_RETRY_MAX_S)
+                    continue
                 if isinstance(await self._agents.card(ghost), ports.Card | ports.Refused):
                     return
             except LedgerError as error:
