@@ -43,7 +43,8 @@ async def test_a_program_posts_without_its_secrets(house):
 
 async def test_without_a_turn_id_it_posts_to_its_channel(house):
     chat, other = Chat(house), Chat(house)
-    await chat.say(f"unset CORRAL_TURN_ID; {POST} here")
+    reply = await chat.say(f"unset CORRAL_TURN_ID; {POST} here 2>/dev/null")
+    assert reply.content == b"status 0\n", "the post adds nothing to the reply"
     assert [post.content for post in await chat.late(1)] == [b"here"]
     refused = await chat.say(f"unset CORRAL_TURN_ID; CORRAL_CHANNEL={other.channel} {POST} there")
     assert b"has no turn in that channel" in refused.content

@@ -66,7 +66,11 @@ def post(
     content = {"body": base64.b64encode(body).decode(), "attachments": files}
     request = {"op": "post", "key": key or new_uuid(), **target, **content}
     answer = request_with_retry(socket, request, time.monotonic() + wait_s)
-    output.show(answer, "posted already" if answer["repeated"] else f"posted: {answer['turn_id']}")
+    result = "posted already" if answer["repeated"] else f"posted: {answer['turn_id']}"
+    if output.as_json:
+        output.show(answer, result)
+    else:
+        click.echo(result, err=True)  # a script's standard output is its reply
 
 
 def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:

@@ -45,6 +45,9 @@ def test_defaults_are_those_of_the_reference() -> None:
     assert source.model_dump(exclude=set(samples.source())) == {
         "attachments_max_bytes": 8 * 1024 * 1024,
         "progress": False,
+        "late_output": False,
+        "late_per_hour_max": 60,
+        "schedule_tool": False,
         "block_ms": 2000,
         "backlog_max": 1000,
         "channel_backlog_max": 100,
