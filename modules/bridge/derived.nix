@@ -63,7 +63,8 @@ rec {
       api_key_file = options.apiKeyFile;
       oauth_client_secret_file = options.oauthClientSecretFile;
     };
-  credentialName = agent: key: "agent-${agent}" + lib.optionalString (key != "token_file") ".${key}";
+  credentialName =
+    agent: key: "agent-${agent}" + lib.optionalString (key != "token_file") ".${key}";
 
   agentCredentials = lib.concatMapAttrs (
     agent: options:
@@ -88,8 +89,9 @@ rec {
     let
       given = withoutNulls cfg.settings;
       host = given.webhook_host or "127.0.0.1";
+      port = toString (given.webhook_port or 29332);
     in
-    "${if lib.hasInfix ":" host then "[${host}]" else host}:${toString (given.webhook_port or 29332)}";
+    if lib.hasInfix ":" host then "[${host}]:${port}" else "${host}:${port}";
 
   credentials =
     lib.genAttrs (lib.attrNames tokens) tokenFile
@@ -131,9 +133,13 @@ rec {
         server_name = cfg.homeserver.domain;
         agents = lib.mapAttrs agentSettings agents;
       }
-      // lib.optionalAttrs (cfg.webhooks != { }) { webhooks = lib.mapAttrs hookSettings cfg.webhooks; }
+      // lib.optionalAttrs (cfg.webhooks != { }) {
+        webhooks = lib.mapAttrs hookSettings cfg.webhooks;
+      }
       // lib.optionalAttrs (cfg.schedules != { }) {
-        schedules = lib.mapAttrs (_: given: withoutNulls (removeAttrs given [ "_module" ])) cfg.schedules;
+        schedules = lib.mapAttrs (
+          _: given: withoutNulls (removeAttrs given [ "_module" ])
+        ) cfg.schedules;
       }
       // lib.optionalAttrs cfg.encryption.enable { encryption = true; }
       // lib.optionalAttrs cfg.database.createLocally { database = postgresql.url user user; }

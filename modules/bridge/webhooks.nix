@@ -16,7 +16,7 @@ let
     room = required (types.strMatching "[!#@].+") "#ops:example.org" ''
       Id or alias of a room that the agent has joined, or a user id for their direct chat.
     '';
-    prompt = required types.str "Triage this alert." "What the agent is asked. The payload follows.";
+    prompt = required types.str "Triage this alert." "The request that precedes each payload.";
     auth = required (types.enum [
       "standard"
       "github"

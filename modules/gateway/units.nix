@@ -58,7 +58,9 @@ let
           client.units = [ "${derived.unit}.service" ];
           progress = lib.mkDefault true;
           late_output = lib.mkDefault true;
-          schedule_tool = lib.mkIf (config.services.a2a-bridge.enable or false) (lib.mkDefault true);
+          schedule_tool = lib.mkIf (config.services.a2a-bridge.enable or false) (
+            lib.mkDefault true
+          );
         };
       };
     };

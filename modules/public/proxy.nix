@@ -11,6 +11,7 @@ let
   cfg = config.services.corral.public;
   synapse = import ../common/synapse.nix { inherit lib config; };
   bridge = config.services.a2a-bridge;
+  inherit (import ../bridge/derived.nix { inherit lib config; }) webhookAddress;
 
   tls = {
     enableACME = lib.mkDefault true;
@@ -52,7 +53,7 @@ let
     // {
       # The bridge applies each hook's own size limit, and counts what it refuses.
       "/hooks/" = lib.mkIf (bridge.enable && bridge.webhooks != { }) {
-        proxyPass = "http://${(import ../bridge/derived.nix { inherit lib config; }).webhookAddress}";
+        proxyPass = "http://${webhookAddress}";
         recommendedProxySettings = false;
         extraConfig = ''
           proxy_http_version 1.1;
