@@ -28,6 +28,7 @@ async def bridge(deployment):
     logged = len(deployment.log())
     yield deployment
     deployment.failing.clear()
+    deployment.script.clear()
     deployment.rewrite_url = deployment.rewrite_body = None
     deployment.finish()
     print(deployment.log()[logged:])  # noqa: T201  shown when the test fails
