@@ -51,7 +51,7 @@ children = [
 first, second, third = children
 first.close("barrier")  # as the death of the runner does; the others still wait
 ended = spawn.reap(first)
-waiting = [spawn.ended(child) for child in (second, third)]
+waiting = [spawn.has_exited(child) for child in (second, third)]
 os.write(third.barrier, b"x")  # not the byte
 third_ended = spawn.reap(third)
 os.write(second.barrier, spawn.GO)
