@@ -279,6 +279,8 @@ async def test_a_full_redis_still_learns_what_an_older_copy_lacks(backend: Backe
         async with house.inside():
             before = (await house.until_state("chat", "running"))["sequence"]
         await house.send("chat", "hello")
+        for _ in range(2):  # a full Redis still takes replies into an empty outbox
+            await house.admin("XADD", "scout:chat:outbox", "*", "content", "unread")
         await house.admin("CONFIG", "SET", "maxmemory", "1mb")
 
         async def learnt() -> bool:
@@ -286,7 +288,7 @@ async def test_a_full_redis_still_learns_what_an_older_copy_lacks(backend: Backe
 
         async with house.inside():
             await house.until_async(learnt, "the ledger's sequence to reach Redis")
-            assert await house.outbox("chat") == []
+            assert await house.admin("XLEN", "scout:chat:outbox") == 2
 
 
 async def test_a_mark_that_a_full_redis_lacks_begins_one_epoch(backend: Backend) -> None:
