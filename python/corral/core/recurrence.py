@@ -33,7 +33,7 @@ _ALIASES: Final = {
 }  # fmt: skip
 
 _UNIT = r"(?:weeks?|days?|hours?|hrs?|minutes?|mins?|seconds?|secs?|[wdhms])(?![a-z])"
-_SPAN = rf"(?P<span>\d{{1,9}} ?{_UNIT}(?: ?\d{{1,9}} ?{_UNIT}){{0,4}})"
+_SPAN = rf"(?P<span>\d{{1,9}} ?{_UNIT}(?:(?: and | ?)\d{{1,9}} ?{_UNIT}){{0,4}})"
 _CLOCK = r"(?P<hour>\d\d?)(?=:| ?[ap]m\b)(?::(?P<minute>\d\d)(?::(?P<second>\d\d))?)?"
 _CLOCK += r"(?: ?(?P<half>[ap]m))?"
 _DAY = rf"(?P<day>\d{{4}}-\d\d-\d\d|today|tomorrow|{'|'.join(_DAYS)})"
@@ -50,6 +50,7 @@ _PATTERNS: Final = [
     )
 ]
 _SIXTH_FIELD: Final = re.compile(r"(?:[*?][\d/]*|\d(?:[-,]\d)+|mon-fri)(?:\s|\Z)", re.IGNORECASE)
+_MORE_TIME: Final = re.compile(rf"(?:at|and)\s+{_CLOCK}|and a half\b", re.IGNORECASE)
 _ZONE_LIKE: Final = re.compile(
     r"(?:africa|america|asia|atlantic|australia|europe|pacific|etc)/[\w/+-]+|(?:utc|gmt)[+-].*"
     r"|cest|bst|ist|jst|[ecmp][sd]t"
@@ -105,6 +106,10 @@ def parse_when(text: str, now: datetime, time_zone: str) -> tuple[Recurrence, da
     named, rest = _split_zone(text[match.end() :])
     if "cron" in parts and "quote" not in parts and _SIXTH_FIELD.match(rest):
         raise RecurrenceError("a cron rule has five fields: minute, hour, day, month and weekday")
+    if _MORE_TIME.match(rest) and not text.removesuffix(rest).rstrip().endswith(":"):
+        raise RecurrenceError(
+            f"write one time, like {FORMS}. If the text starts with a time, put a colon before it"
+        )
     time_zone, now = named or time_zone, now.astimezone(UTC)
     zone = find_zone(time_zone)
     if "span" in parts:
@@ -163,7 +168,7 @@ def _split_zone(text: str) -> tuple[str | None, str]:
 
 
 def _parse_span(text: str) -> timedelta:
-    pieces = re.findall(r"(\d*) ?([a-z])[a-z]*", text)
+    pieces = re.findall(r"(\d*) ?([a-z])[a-z]*", text.replace(" and ", " "))
     seconds = sum(int(count or 1) * _UNITS[unit] for count, unit in pieces)
     if not 0 < seconds <= AHEAD_MAX.total_seconds():
         raise RecurrenceError("a duration must be between one second and ten years")

@@ -20,6 +20,8 @@ def utc(text):
     [
         ("in 20s tea", "once", "Fri 2026-03-27 12:00:20", "tea"),
         ("in 1h30m make tea", "once", "Fri 2026-03-27 13:30", "make tea"),
+        ("in 1 hour and 30 minutes go", "once", "Fri 2026-03-27 13:30", "go"),
+        ("in 1h: at 14:00 we meet", "once", "Fri 2026-03-27 13:00", "at 14:00 we meet"),
         ("In 2 days, 3 more things", "once", "Sun 2026-03-29 13:00", "3 more things"),
         ("at 09:00 a\nb", "once", "Sat 2026-03-28 09:00", "a\nb"),
         ("at 9:15 pm go", "once", "Fri 2026-03-27 21:15", "go"),
@@ -52,6 +54,8 @@ def test_a_time_zone_may_follow():
         "at 9 go", "at today 09:00 go", "at 2026-02-30 09:00 go", "at 0001-01-01 00:00 go",
         "at 9999-12-31 23:59 go", "at 09:00 Europe/Berln go", "at 09:00 PST go", "cron 0 9 * go",
         "cron 0 0 30 2 * go", "cron */5 * * * * * go", "cron 0 0 9 * * 1-5 go", "cron @reboot go",
+        "in 2 days at 9am go", "every 1d at 09:00 go", "every day at 9am and 5pm go",
+        "in 1 hour and a half go",
     ],
 )  # fmt: skip
 def test_an_unclear_or_impossible_time_is_refused(text):
