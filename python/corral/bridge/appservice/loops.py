@@ -81,7 +81,7 @@ class LoopBreaker:
     def _check(self, item: Classified, received: Sequence[Any], now_s: float) -> Classified:
         request = item.mention if isinstance(item, Refusal) else item
         if isinstance(request, Mention):
-            if as_dict(received[request.position], "content").get(SEPARATE):
+            if _is_separate(received[request.position]):
                 return item
             if not self._is_looping(request, request.event_id, request.text, now_s):
                 return item
@@ -92,8 +92,12 @@ class LoopBreaker:
         notice = item.otherwise if isinstance(item, Cancel) else item
         if not isinstance(notice, RoomNotice) or notice.reply_to is None:
             return item
+        if _is_separate(received[notice.position]):
+            return item
         if not self._is_looping(notice, notice.reply_to, "", now_s):
             return item
+        if notice.command:  # its sender must learn that no schedule was made or removed
+            return Refusal(replace(notice.command, may_answer=False), Reason.LOOP)
         if isinstance(item, Cancel):
             return replace(item, otherwise=None)
         return Ignored(notice.reply_to, Reason.LOOP, notice.position)
@@ -120,6 +124,10 @@ class LoopBreaker:
 
     def _is_over(self, series: _Series) -> bool:
         return series.turns > self._turns_max
+
+
+def _is_separate(event: Any) -> bool:
+    return bool(as_dict(event, "content").get(SEPARATE))
 
 
 def _remember(recent: OrderedDict[Key, Value], key: Key, value: Value) -> None:

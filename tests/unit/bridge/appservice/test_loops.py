@@ -1,10 +1,12 @@
 """Which conversations the loop breaker stops, and which it leaves alone."""
 
 import itertools
+from dataclasses import replace
 
 import pytest
 
 from corral.bridge.appservice.loops import LoopBreaker
+from corral.bridge.domain import Reason
 from corral.bridge.incoming import Mention, NoticeKind, Refusal, RoomNotice
 
 GHOST, ROOM, ANN, BOB = "@scout:x", "!room:x", "@ann:x", "@bob:x"
@@ -14,13 +16,15 @@ class Room:
     def __init__(self):
         self.breaker, self.now_s = LoopBreaker(frozenset([GHOST]), 20, 20.0), 0.0
         self.ids = (f"${number}" for number in itertools.count())
+        self.content = {}
 
     def write(self, text, after_s=1.0, sender=ANN, wrap=lambda request: request):
         """Return the message if it is let through."""
         self.now_s += after_s
         request = Mention(next(self.ids), ROOM, sender, "scout", text, 0)
         item = wrap(request)
-        return request if self.breaker.apply((item,), [{}], self.now_s) == (item,) else None
+        [self.result] = self.breaker.apply((item,), [{"content": self.content}], self.now_s)
+        return request if self.result == item else None
 
     def reply(self, to=None, after_s=1.0):
         self.now_s += after_s
@@ -57,6 +61,20 @@ def command(request):
 )
 def test_quick_replies_in_a_row_are_a_loop(options, answered):
     assert Room().converse(**options) == answered
+
+
+@pytest.mark.parametrize("options", [{}, {"wrap": command}], ids=["request", "command"])
+def test_separate_messages_are_no_turns(options):
+    room = Room()
+    room.content = {"corral.separate": True}
+    assert room.converse(**options) == 100
+
+
+def test_a_schedule_command_in_a_loop_is_refused_with_a_notice():
+    room = Room()
+    room.converse("!unschedule {}", wrap=lambda ask: replace(command(ask), command=ask))
+    assert isinstance(room.result, Refusal)
+    assert (room.result.reason, room.result.mention.may_answer) == (Reason.LOOP, False)
 
 
 def test_a_loop_holds_only_its_sender_and_ends_with_a_pause():
