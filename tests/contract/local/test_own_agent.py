@@ -118,6 +118,13 @@ def test_an_acp_agent_asks_before_it_runs_a_tool(reachable):
     assert (reachable / "ran").read_text().split() == ["build"]
 
 
+def test_an_agents_bridge_setting_keeps_its_others_and_the_other_agents(reachable):
+    argv = ["--dir", str(reachable / "up"), "--bridge-setting", "agents.scout.budget.runs=5"]
+    agents = BridgeStack(bridge_up.parse(["--bridge", *argv])).settings.agents
+    assert agents.keys() == {"echo", "scout"}
+    assert (agents["scout"].budget.runs, agents["scout"].idempotent) == (5, True)
+
+
 def test_the_bridge_learns_the_prompt_limit_of_a_live_session(reachable):
     def read_limit():
         stack = BridgeStack(bridge_up.parse(["--dir", str(reachable / "up")]))

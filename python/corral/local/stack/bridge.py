@@ -150,6 +150,11 @@ class BridgeStack:
             **TRIAL_SETTINGS,
             **self.options.settings,
         }
+        if isinstance(changes := self.options.settings.get("agents"), Mapping):
+            config["agents"] = agents | {
+                name: {**agents.get(name, {}), **change} if isinstance(change, Mapping) else change
+                for name, change in changes.items()
+            }
         if isinstance(config.get("webhooks"), Mapping):
             config = {"webhook_port": self._webhook_port()} | config
             config["webhooks"] = self._add_secrets(config["webhooks"])
