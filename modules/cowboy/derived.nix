@@ -193,7 +193,7 @@ rec {
     agent: lib.any (source: (runnerOf agent source).kind == "tamq") (lib.attrValues agent.sources);
 
   # Whether programs of the agent's user may call `cowboy post`.
-  posts = agent: lib.any (source: source.late_output == true) (lib.attrValues agent.sources);
+  posts = agent: lib.elem true (lib.catAttrs "late_output" (lib.attrValues agent.sources));
 
   serviceName = lib.removeSuffix ".service";
 

@@ -13,7 +13,7 @@ import pytest
 
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.settings import AgentSettings, BridgeSettings
-from corral.bridge.webhooks.settings import HookSettings
+from corral.bridge.webhook_settings import HookSettings
 from tests.nix import hosts, nix, options_page, refused_bridge, render, rendered_hosts, verify
 from tests.nix.render.outputs import BuildError
 

@@ -10,7 +10,7 @@ let
   inherit (config.services) postgresql;
   synapse = config.services.matrix-synapse;
 
-  url = (import ../../modules/common/synapse.nix { inherit lib config; }).url;
+  inherit (import ../../modules/common/synapse.nix { inherit lib config; }) url;
   databaseUnits = lib.optional (
     postgresql.enable && synapse.settings.database.name == "psycopg2"
   ) "postgresql.target";
@@ -105,58 +105,60 @@ in
         ];
       };
 
-      systemd.services.postgresql = {
-        description = "PostgreSQL Server";
-        wants = [ "postgresql.target" ];
-        partOf = [ "postgresql.target" ];
-        after = [ "network.target" ];
-        environment.PGDATA = cluster;
-        # The image has a cluster; one that was lost is made anew, as on NixOS.
-        path = [
-          pkgs.coreutils
-          pkgs.postgresql
-        ];
-        preStart = ''
-          if [ ! -e ${cluster}/PG_VERSION ]; then
-            initdb --locale=C.UTF-8 --auth-local=peer --auth-host=reject
-            printf '%s\n' "listen_addresses = '''" 'jit = off' 'shared_buffers = 16MB' \
-              >>${cluster}/postgresql.conf
-          fi
-        '';
-        # As nixpkgs has it.
-        unitConfig = {
-          StartLimitBurst = 5;
-          StartLimitIntervalSec = 605;
+      systemd.services = {
+        postgresql = {
+          description = "PostgreSQL Server";
+          wants = [ "postgresql.target" ];
+          partOf = [ "postgresql.target" ];
+          after = [ "network.target" ];
+          environment.PGDATA = cluster;
+          # The image has a cluster; one that was lost is made anew, as on NixOS.
+          path = [
+            pkgs.coreutils
+            pkgs.postgresql
+          ];
+          preStart = ''
+            if [ ! -e ${cluster}/PG_VERSION ]; then
+              initdb --locale=C.UTF-8 --auth-local=peer --auth-host=reject
+              printf '%s\n' "listen_addresses = '''" 'jit = off' 'shared_buffers = 16MB' \
+                >>${cluster}/postgresql.conf
+            fi
+          '';
+          # As nixpkgs has it.
+          unitConfig = {
+            StartLimitBurst = 5;
+            StartLimitIntervalSec = 605;
+          };
+          serviceConfig = {
+            Type = "notify";
+            ExecStart = "${pkgs.postgresql}/bin/postgres${lib.concatStrings words}";
+            User = "postgres";
+            Group = "postgres";
+            RuntimeDirectory = "postgresql";
+            KillSignal = "SIGINT";
+            KillMode = "mixed";
+            Restart = "always";
+          };
         };
-        serviceConfig = {
-          Type = "notify";
-          ExecStart = "${pkgs.postgresql}/bin/postgres${lib.concatStrings words}";
-          User = "postgres";
-          Group = "postgres";
-          RuntimeDirectory = "postgresql";
-          KillSignal = "SIGINT";
-          KillMode = "mixed";
-          Restart = "always";
-        };
-      };
 
-      systemd.services.postgresql-setup = {
-        description = "PostgreSQL's databases and users";
-        requires = [ "postgresql.service" ];
-        after = [ "postgresql.service" ];
-        path = [ pkgs.postgresql ];
-        environment.PGPORT = toString postgresql.settings.port;
-        script = ''
-          psql --quiet --no-psqlrc --set=ON_ERROR_STOP=1 <<'SQL'
-          ${lib.concatMapStrings database postgresql.ensureDatabases}
-          ${lib.concatMapStrings role postgresql.ensureUsers}
-          SQL
-        '';
-        serviceConfig = {
-          Type = "oneshot";
-          RemainAfterExit = true;
-          User = "postgres";
-          Group = "postgres";
+        postgresql-setup = {
+          description = "PostgreSQL's databases and users";
+          requires = [ "postgresql.service" ];
+          after = [ "postgresql.service" ];
+          path = [ pkgs.postgresql ];
+          environment.PGPORT = toString postgresql.settings.port;
+          script = ''
+            psql --quiet --no-psqlrc --set=ON_ERROR_STOP=1 <<'SQL'
+            ${lib.concatMapStrings database postgresql.ensureDatabases}
+            ${lib.concatMapStrings role postgresql.ensureUsers}
+            SQL
+          '';
+          serviceConfig = {
+            Type = "oneshot";
+            RemainAfterExit = true;
+            User = "postgres";
+            Group = "postgres";
+          };
         };
       };
     })

@@ -48,8 +48,8 @@ from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
-from corral.bridge.schedules.declared import DeclaredSchedules
-from corral.bridge.schedules.scheduler import Scheduler
+from corral.bridge.scheduler.declared import DeclaredSchedules
+from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.settings import AgentSettings, BridgeSettings
 from corral.bridge.webhooks.deliveries import load_hook
 from corral.bridge.webhooks.rooms import HookRooms

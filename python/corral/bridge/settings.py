@@ -16,7 +16,7 @@ from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
 from corral.bridge.schedules.settings import ScheduleName, ScheduleSettings
-from corral.bridge.webhooks.settings import HookName, HookSettings
+from corral.bridge.webhook_settings import HookName, HookSettings
 from corral.core.errors import ConfigError
 from corral.core.settings import ServiceSettings
 

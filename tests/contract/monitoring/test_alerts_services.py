@@ -6,9 +6,11 @@ from pathlib import Path
 import pytest
 
 from corral.bridge.appservice import server
+from corral.bridge.domain import Limits
 from corral.bridge.encryption import metrics as encryption
 from corral.bridge.ledger import metrics as counts
 from corral.bridge.main import cli as bridge_cli
+from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.webhooks.server import make_counter
 from corral.core.metrics import Metrics
 from corral.gateway import metrics as figures
@@ -200,6 +202,7 @@ def bridge_metrics() -> Metrics:
     counts.JobMetrics(metrics)
     server.Counts(metrics)
     make_counter(metrics, ["ci"])
+    Scheduler(None, Limits(), metrics, lambda: None)
     encryption.EncryptionMetrics(metrics)
     return metrics
 

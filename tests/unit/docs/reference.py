@@ -16,7 +16,7 @@ import corral.cowboy
 from corral.bridge.main import cli as bridge_cli
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.settings import AgentSettings, BridgeSettings
-from corral.bridge.webhooks.settings import HookSettings
+from corral.bridge.webhook_settings import HookSettings
 from corral.core.errors import CorralError
 from corral.cowboy.config import json_schema
 from corral.cowboy.daemon import metrics as gauges

@@ -134,7 +134,7 @@ def list_requests(query: "Query") -> dict[str, Any]:
 def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
     from corral.bridge.ledger import admin
-    from corral.bridge.ledger.webhooks import explain_delivery
+    from corral.bridge.webhooks.store import explain_delivery
 
     async def fetch_job(ledger: Any) -> dict[str, Any]:
         try:

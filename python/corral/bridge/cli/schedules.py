@@ -25,7 +25,7 @@ def list_schedules(output: Output, ended: bool, limit: int) -> None:
     Example:
       a2a-bridge schedules list --all
     """
-    from corral.bridge.schedules import admin
+    from corral.bridge.scheduler import admin
 
     rows = with_ledger(lambda ledger: admin.list_schedules(ledger, ended=ended, limit=limit))
     output.show({"schedules": rows}, "\n".join(map(_format_row, rows)) or "no schedules")
@@ -42,7 +42,7 @@ def show(output: Output, schedule_id: str) -> None:
     Example:
       a2a-bridge schedules show morning
     """
-    from corral.bridge.schedules import admin
+    from corral.bridge.scheduler import admin
 
     row = with_ledger(lambda ledger: admin.read_schedule(ledger, schedule_id))
     lines = [
@@ -61,7 +61,7 @@ def _add_action(verb: str, summary: str) -> None:
     @json_option
     @click.pass_obj
     def act(output: Output, schedule_id: str) -> None:
-        from corral.bridge.schedules import admin
+        from corral.bridge.scheduler import admin
 
         row = change_ledger(lambda ledger, by: admin.change_schedule(ledger, schedule_id, verb, by))
         output.show(row, _format_row(row))

@@ -18,8 +18,8 @@ def webhooks(output: Output) -> None:
     Example:
       a2a-bridge webhooks
     """
-    from corral.bridge.ledger.webhooks import list_hooks
     from corral.bridge.settings import BridgeSettings
+    from corral.bridge.webhooks.store import list_hooks
     from corral.core.settings import load
 
     hooks = load(BridgeSettings).webhooks

@@ -32,7 +32,7 @@ from corral.bridge.ledger.database import (
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.sync import News
 from corral.bridge.ports import Forbidden, Limited, Problem
-from corral.bridge.schedules.doctor import diagnose_schedules
+from corral.bridge.scheduler.doctor import diagnose_schedules
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
 from corral.core.findings import Finding

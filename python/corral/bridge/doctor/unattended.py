@@ -7,13 +7,13 @@ from typing import Any, Final
 from corral.bridge import service
 from corral.bridge.ledger.budgets import list_budgets
 from corral.bridge.ledger.database import Target, connection, faults_named
-from corral.bridge.ledger.webhooks import list_hooks
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import MatrixRooms
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.ports import Forbidden
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhooks.deliveries import Result, load_hook
+from corral.bridge.webhooks.store import list_hooks
 from corral.core.errors import ConfigError
 from corral.core.findings import Finding, fault, ok, warning
 

@@ -1,1 +1,1 @@
-"""Schedules: room commands, agents' requests and declared settings that become ledger jobs."""
+"""Schedules as the ledger stores them, and the room commands that change them."""

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from corral.bridge.domain import QUIET_INSTRUCTION, storable
 from corral.bridge.limits import AllowList
+from corral.bridge.webhook_settings import HookSettings
 from corral.bridge.webhooks import signatures
-from corral.bridge.webhooks.settings import HookSettings
 from corral.core import files
 from corral.core.errors import ConfigError
 from corral.core.ids import new_uuid

@@ -15,13 +15,13 @@ from aiohttp import web
 
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.webhooks import SQL, Receipt, store_delivery
 from corral.bridge.limits import Buckets, Rate
 from corral.bridge.settings import BridgeSettings
+from corral.bridge.webhook_settings import BODY_MAX_BYTES
 from corral.bridge.webhooks import crashpoints, signatures
 from corral.bridge.webhooks.deliveries import Delivery, Hook, Result
 from corral.bridge.webhooks.rooms import HookRooms
-from corral.bridge.webhooks.settings import BODY_MAX_BYTES
+from corral.bridge.webhooks.store import SQL, Receipt, store_delivery
 from corral.core import logs, sockets
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError

@@ -4,10 +4,10 @@ import base64
 import hashlib
 import hmac
 from collections.abc import Mapping
-from typing import Final, Literal
+from typing import Final
 from urllib.parse import unquote_to_bytes
 
-Scheme = Literal["standard", "github", "gitea", "bearer"]
+from corral.bridge.webhook_settings import Scheme
 
 TOLERANCE_S: Final = 300  # between a signed timestamp and our clock, in either direction
 SECRET_MIN_CHARS: Final = 16

@@ -16,7 +16,7 @@ from corral.bridge.a2a import content
 from corral.bridge.domain import Limits, Reason, State, storable
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob
-from corral.bridge.schedules.agent_requests import apply_requests, split_requests
+from corral.bridge.scheduler.agent_requests import apply_requests, split_requests
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core.crashpoints import crashpoint
 

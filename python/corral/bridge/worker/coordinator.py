@@ -17,13 +17,14 @@ from corral.bridge import crashpoints, ids, ports
 from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, LIMITED_MAX_S, error_code
 from corral.bridge.errors import LedgerError
 from corral.bridge.ids import Stage
-from corral.bridge.ledger import audit, budgets, webhooks
+from corral.bridge.ledger import audit, budgets
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
 from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.directory import Room
+from corral.bridge.webhooks.store import SQL as WEBHOOK_SQL
 from corral.bridge.worker import dispatch
 from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
 from corral.bridge.worker.homeserver import Homeserver
@@ -353,7 +354,7 @@ class Coordinator:
                 purged = len(await self._ledger.fetch(SQL[name], self._retention, PURGE_BATCH))
         await self._ledger.execute(SQL["purge_markers"])
         await self._ledger.execute(budgets.SQL["purge"])
-        await self._ledger.execute(webhooks.SQL["purge"], self._retention)
+        await self._ledger.execute(WEBHOOK_SQL["purge"], self._retention)
 
     async def _repeat_every(self, seconds: float, action: Callable[[], Any]) -> None:
         """Run `action` periodically, whatever it raises."""

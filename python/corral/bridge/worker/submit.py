@@ -12,7 +12,7 @@ from corral.bridge.a2a.errors import INVALID_PARAMS_CODE, TOO_LARGE_CODE
 from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
-from corral.bridge.schedules.agent_requests import split_requests
+from corral.bridge.scheduler.agent_requests import split_requests
 from corral.bridge.worker import blocking, merge, preflight
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
 from corral.core import a2a

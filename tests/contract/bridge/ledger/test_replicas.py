@@ -49,6 +49,7 @@ class Process:
             "BRIDGE_HS_TOKEN": "hs",
             "BRIDGE_LISTEN_PORT": str(self.port),
             "BRIDGE_DATABASE": target.dsn,
+            "BRIDGE_CATCH_UP_INTERVAL_S": "0",  # its failures would become a warning
             "BRIDGE_AGENTS": json.dumps({"scout": {"url": URL.format(free_port())}}),
             **more,
         }

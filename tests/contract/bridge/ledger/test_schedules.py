@@ -9,9 +9,9 @@ import pytest
 from corral.bridge import ports
 from corral.bridge.domain import Limits, Origin, ScheduleLimits
 from corral.bridge.incoming import NoticeKind, Redaction, RoomNotice
-from corral.bridge.schedules import admin, doctor
-from corral.bridge.schedules.declared import DeclaredSchedules
-from corral.bridge.schedules.scheduler import Scheduler
+from corral.bridge.scheduler import admin, doctor
+from corral.bridge.scheduler.declared import DeclaredSchedules
+from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.core.metrics import Metrics
 from corral.core.schedule_requests import SCHEDULE_KEY

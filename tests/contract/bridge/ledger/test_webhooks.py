@@ -12,12 +12,13 @@ import aiohttp
 import pytest
 
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import admin, unprompted, webhooks
+from corral.bridge.ledger import admin, unprompted
 from corral.bridge.settings import BridgeSettings
+from corral.bridge.webhook_settings import HookSettings
+from corral.bridge.webhooks import store as webhooks
 from corral.bridge.webhooks.deliveries import Hook, load_hook
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
-from corral.bridge.webhooks.settings import HookSettings
 from corral.bridge.webhooks.signatures import derive_key
 from corral.core.errors import ConfigError
 from corral.core.metrics import Metrics

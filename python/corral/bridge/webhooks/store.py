@@ -12,9 +12,9 @@ from corral.bridge.errors import NoSuchJobError
 from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.webhook_settings import HookSettings
 from corral.bridge.webhooks import crashpoints
 from corral.bridge.webhooks.deliveries import Delivery, Hook, Result
-from corral.bridge.webhooks.settings import HookSettings
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 

@@ -1,12 +1,11 @@
 """The settings of one webhook."""
 
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
-from corral.bridge.webhooks.signatures import Scheme
-
+Scheme = Literal["standard", "github", "gitea", "bearer"]
 BODY_MAX_BYTES: Final = 4 * 1024 * 1024
 HookName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}$")]
 

@@ -1,0 +1,1 @@
+"""Run schedules: due instants, declared schedules, agents' requests and operators' commands."""
