@@ -25,16 +25,22 @@ QUICK = (
     "contract/gateway/test_idempotency.py",
     "contract/gateway/test_tasks.py::test_requests_need_a_token",
     "contract/gateway/test_conversations.py::test_an_approval_applies",
-    # Each crash point, killing the process that owns it.
+    # Crash points on a message's path, killing the process that owns each.
     r"crash/test_boundaries.py::test_kill\[((cowboy|core)\..*-daemon|runner\..*-runner)\]",
-    r"crash/test_live_session_kills.py::test_killed\[.*-self\]",
+    r"crash/test_live_session_kills.py::test_killed\[cowboy.answer.committed-self\]",
     "crash/test_(bridge|gateway|tamq)_kills.py",
     r"crash/\w+.py::test_every_\w*point",
 )
 SLOW = (
     "unit/(bench|local)/",
+    "unit/cowboy/engine/test_every_event.py",
     ".*::test_a_planted_",  # mutations
     "contract/compat/test_stores.py::test_(open_work|acp_session)",  # .ci/run runs these itself
+    # Kills at operators' commands, and around notices and progress.
+    "crash/test_tamq_kills.py::.*(a_retry|a_rebinding|the_registration|the_session_has_ended)",
+    "crash/test_gateway_kills.py::.*(a_cancel|an_overdue_task|requeueing)",
+    r"crash/test_bridge_kills.py::.*\[(placeholder|progress|partial|edit|notice|part)\.sent",
+    r"crash/test_bridge_kills.py::.*\[(never_left|poll|finish|control.prepared-cancel|cancel)",
     # Further kills at points that another quick test kills.
     "crash/test_tamq_kills.py::.*(into_a_pty|delivered_again|half_submitted|the_tmux_server)",
     r"crash/test_bridge_kills.py::.*\[(.*-(slow|quiz|show|direct)|claim.woken-.*|finish.c.*)\]",

@@ -117,7 +117,6 @@ async def test_only_an_encrypted_message_answers_and_leaves_no_guessable_digest(
         assert hmac.digest(key, guess, "sha256") in stored
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("point", [*MESSAGE, bridge.REPLY_SENT])
 async def test_one_readable_reply_after_a_kill(stack, alice, room, point):
     text = secret_text()

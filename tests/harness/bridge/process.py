@@ -42,7 +42,8 @@ class BridgeProcess(ArmedProcess):
     ) -> None:
         merged = {**QUICK, **policy}
         if "limits" in merged:
-            merged["limits"] = dataclasses.asdict(merged["limits"])
+            limits = dataclasses.asdict(merged["limits"])
+            merged["limits"] = {key: n for key, n in limits.items() if isinstance(n, int)}
         self.intake = folder / f"{name}.sock"
         config = json.dumps({
             "dsn": target.dsn,

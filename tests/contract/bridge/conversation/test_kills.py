@@ -28,7 +28,6 @@ async def test_every_point_is_killed_at():
     assert {kill[0] for kill in KILLS} == {one for one in registered() if one.startswith("rooms.")}
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("kill", KILLS, ids=lambda kill: kill[0])
 async def test_a_kill_loses_nothing_and_repeats_nothing(bridge, alice, direct, kill):
     point, body, reply, starts = kill
