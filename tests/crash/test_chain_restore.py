@@ -187,8 +187,9 @@ async def test_a_turn_started_before_the_backup_does_not_start_again(
         told = talk.final_replies()
         assert talk.case.answered(told), (talk.case.says, told)
         assert len(told) == 1, told
-    states = Counter(row["state"] for row in rows)
-    assert states == {"delivered": 5}, states
+    # The turn that ran during the backup has no result in the restored ledgers.
+    ends = Counter((row["state"], row["reason"]) for row in rows)
+    assert ends == {("delivered", "answered"): 4, ("ambiguous", "task_interrupted"): 1}, ends
     starts = Counter(chain.starts())
     assert {turn: starts[turn] for turn in before} == dict.fromkeys(before, 1), starts
     # The one that waited and the late one began after the backup, and again, as turns of which the
