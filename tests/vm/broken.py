@@ -57,12 +57,11 @@ FAULTS = {
         (
             Edit(
                 "python/corral/cowboy/streams/consumer.py",
-                "        return claimed, flat_entries(reply[4])\n",
-                "        read = flat_entries(reply[4])\n"
-                "        if ids := [unpack_id(one.entry) for one in read]:\n"
+                "        return claimed, new\n",
+                "        if ids := [unpack_id(one.entry) for one in new]:\n"
                 '            await self._wire.call("XACK", config.stream, config.group, *ids)\n'
                 f"            {LATER}\n"
-                "        return claimed, read\n",
+                "        return claimed, new\n",
             ),
         ),
         "kills",
@@ -73,8 +72,8 @@ FAULTS = {
         (
             Edit(
                 "python/corral/cowboy/engine/machine.py",
-                'source\'s policy decides."""\n        self.book.touch(turn)\n',
-                'source\'s policy decides."""\n        return self.never_went(turn)\n',
+                'source\'s policy decides."""\n        self.turns.mark_changed(turn)\n',
+                'source\'s policy decides."""\n        return self.redispatch_unstarted(turn)\n',
             ),
         ),
         "kills",
@@ -116,9 +115,8 @@ FAULTS = {
         (
             Edit(
                 "python/corral/bridge/worker/submit.py",
-                "    return machine.submission(machine.job.message_id, machine.job.prompt, None)\n",
-                '    other = __import__("uuid").uuid4().hex\n'
-                "    return machine.submission(other, machine.job.prompt, None)\n",
+                "run.build_submission(run.job.message_id,",
+                'run.build_submission(__import__("uuid").uuid4().hex,',
             ),
             Edit(
                 "python/corral/bridge/worker/submit.py",
@@ -146,12 +144,24 @@ FAULTS = {
             ),
             Edit(
                 "python/corral/bridge/worker/send_event.py",
-                "    audit.posted(job.job_id, job.room_id, sent.event_id, txn_id)\n",
+                "    audit.log_event(job.job_id, job.room_id, sent.event_id, txn_id)\n",
                 f"    {MUCH_LATER}\n",
             ),
         ),
         "chain_kills",
         ('"mention_told_twice"',),
+    ),
+    "G8": Fault(
+        "the bridge acknowledges a webhook that it has not stored",
+        (
+            Edit(
+                "python/corral/bridge/webhooks/store.py",
+                "    settings = hook.settings\n",
+                "    return Receipt(Result.ACCEPTED)\n",
+            ),
+        ),
+        "public",
+        ("a webhook that arrives while the bridge is down",),
     ),
 }
 
