@@ -1,7 +1,7 @@
 """The command `./corral test [--full | --quick] [STAGE | TEST]… [-k EXPR] [-- PYTEST_OPTION…]`.
 
 Without arguments it runs the quick suite (tests/suites.py). A named stage or test runs in full.
-A stage is one pytest run of one folder, on every core, in its own process group and with a timeout.
+A stage is one pytest run, on every core, in its own process group and with a timeout.
 It fails if it leaves a process running or finds no test. With CI=true a skipped test fails too.
 
 The last line is `N passed, N failed, N skipped`. Exit status: 0, 1 (a failure), 64 (usage), 69 (the
@@ -55,6 +55,10 @@ STAGES = (
     Stage("vm", 5400, parallel=False),
 )
 FOLDERS = tuple(dict.fromkeys(stage.folder for stage in STAGES))
+# The quick suite is a single run, so that no core idles between folders. Long tests come first, and
+# each file stays on one worker, which starts that file's servers once.
+QUICK = Stage("quick", 1800, spare_workers=2)
+QUICK_FOLDERS = ("crash", "contract", "lint", "nix", "unit")
 
 
 @dataclass
@@ -111,6 +115,9 @@ def parse(arguments: list[str]) -> Selection:
         stages |= named
     narrowed = bool(tests or parsed.k)
     quick = parsed.quick or not (parsed.full or parsed.targets or parsed.k)
+    if quick and not (parsed.targets or parsed.k):
+        tests = {QUICK.folder: [f"tests/{folder}" for folder in QUICK_FOLDERS]}
+        return Selection((QUICK,), tests, options, narrowed, not parsed.one_by_one, quick)
     chosen = tuple(
         stage
         for stage in STAGES
@@ -141,7 +148,8 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
     report = scratch / "junit.xml"
     argv = [python, "-P", "-m", "pytest", "-q", "--no-header", f"--basetemp={scratch / 't'}"]
     if selection.parallel and stage.parallel:
-        argv += ["-n", str(suites.cores() + stage.spare_workers), "--dist=worksteal"]
+        argv += ["-n", str(suites.cores() + stage.spare_workers), "--no-loadscope-reorder"]
+        argv += ["--dist=loadfile" if stage is QUICK else "--dist=worksteal"]
     tests = selection.tests.get(stage.folder) or [f"tests/{stage.folder}"]
     argv += [f"--junitxml={report}", *selection.options, *tests]
     ending = Bounded().run(argv, bound_s=stage.timeout_s, env=env)

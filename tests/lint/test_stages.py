@@ -16,7 +16,8 @@ CONTRACT = ["contract", "contract (floor)"]
 @pytest.mark.parametrize(
     ("arguments", "names", "quick"),
     [
-        ([], ["lint", "unit", "nix", "contract", "crash"], True),
+        ([], ["quick"], True),
+        (["--quick", "crash", "unit"], ["unit", "crash"], True),
         (["--full"], ["lint", "unit", "unit (floor)", "nix", *CONTRACT, "crash", "vm"], False),
         (["contract", "lint"], ["lint", *CONTRACT], False),
         (["unit (floor)"], ["unit (floor)"], False),

@@ -12,7 +12,7 @@ Description=A unit of the driver's own tests
 Type=oneshot
 RemainAfterExit=yes
 User=sample
-ExecStart=/bin/sh -c 'id -un >&2'
+ExecStart=/bin/sh -c 'echo started >&2'
 
 [Install]
 WantedBy=multi-user.target
