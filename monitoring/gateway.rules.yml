@@ -1,4 +1,4 @@
-# Alerts on the metrics of the gateway (docs/reference/gateway.md). Each has a page in docs/runbooks.
+# Alerts on the metrics of the gateway (docs/reference/metrics.md). Each has a page in docs/runbooks.
 # `promtool check rules` and `promtool test rules` run on this file in the tests.
 groups:
   - name: gateway

@@ -40,6 +40,6 @@ def check_named(name: str) -> None:
 
 def check_rules(rows: Sequence[Row]) -> None:
     """Every rule has a test."""
-    assert len(rows) > 50
+    assert len(named_in(rows)) > 50
     for rule, cell in rows:
         assert re.search(r"`tests/[^`]+::test_[^`]+`", cell), rule

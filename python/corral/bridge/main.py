@@ -1,4 +1,4 @@
-"""Command line of `a2a-bridge`. docs/reference/bridge.md lists the exit codes."""
+"""Command line of `a2a-bridge`. docs/reference/errors.md lists the exit codes."""
 
 import sys
 from typing import TYPE_CHECKING, ClassVar

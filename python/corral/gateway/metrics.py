@@ -1,7 +1,7 @@
 """Prometheus metrics, written for the node exporter's textfile collector.
 
-The tables are the reference: docs/reference/gateway.md is checked against them. No label names a
-task, a user or a message.
+docs/reference/metrics.md is generated from these tables. No label names a task, a user or a
+message.
 """
 
 from collections import Counter

@@ -64,8 +64,8 @@ class GatewaySettings(RedisSettings):
     redis_url: Annotated[str, AfterValidator(_redis_url)] = Field(
         description="`unix:///path.sock`, `redis[s]://host:port` or `redis[s]+sentinel://…/name`."
     )
-    agents: dict[Name, AgentEntry] = Field(min_length=1, description="By name.")
-    clients: dict[Name, Path] = Field(min_length=1, description="Files with a bearer token each.")
+    agents: dict[Name, AgentEntry] = Field(min_length=1, description="The agents, by name.")
+    clients: dict[Name, Path] = Field(min_length=1, description="Token file per client name.")
     base_url: str = Field(
         default="http://localhost",
         pattern=r"^https?://[!-~]+$",

@@ -1,4 +1,4 @@
-"""The `tamq` command. Exit statuses are listed in docs/reference/tamq-cli.md."""
+"""The `tamq` command. Exit statuses are listed in docs/reference/errors.md."""
 
 import sys
 from pathlib import Path

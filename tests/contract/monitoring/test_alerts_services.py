@@ -210,7 +210,7 @@ def bridge_metrics() -> Metrics:
 def test_the_bridges_rules_use_metrics_and_results_that_exist() -> None:
     described = set(re.findall(r"^# TYPE bridge_(\w+) ", bridge_metrics().render(), re.MULTILINE))
     assert BRIDGE.used("bridge") <= described
-    page = (ROOT / "docs" / "reference" / "bridge.md").read_text()
+    page = (ROOT / "docs" / "reference" / "metrics.md").read_text()
     assert set(re.findall(r"^\| `bridge_(\w+)` \|", page, re.MULTILINE)) == described
     source = Path(server.__file__).read_text()
     (results,) = re.findall(r'result=~"([^"]+)"', BRIDGE.file.read_text())

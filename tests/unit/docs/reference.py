@@ -22,6 +22,8 @@ from corral.cowboy.config import json_schema
 from corral.cowboy.daemon import metrics as gauges
 from corral.cowboy.main import cli as cowboy_cli
 from corral.cowboy.settings import CowboySettings
+from corral.gateway import metrics as gateway_metrics
+from corral.gateway.settings import GatewaySettings
 from corral.tamq import domain
 from corral.tamq.daemon import server
 from corral.tamq.errors import CODES
@@ -133,6 +135,8 @@ def render_settings(model, prefix=None):
         value = "" if field.default_factory or field.default is None else field.default
         if isinstance(value, tuple | list):
             value = json.dumps(value) if value else ""
+        elif name == "socket_mode":
+            value = f"{value:04o}"
         default = "required" if field.is_required() else "" if value == "" else f"`{value}`"
         key = f"{prefix}_{name.upper()}" if prefix else name
         rows.append([f"`{key}`", default, field.description or DESCRIPTIONS[name]])
@@ -226,6 +230,15 @@ def render_cowboy_metrics() -> str:
     )
 
 
+def render_gateway_metrics() -> str:
+    rows = [
+        [f"`gateway_{name}{suffix}`", ", ".join(labels), doc]
+        for metrics, suffix in ((gateway_metrics.GAUGES, ""), (gateway_metrics.COUNTERS, "_total"))
+        for name, (labels, doc) in metrics.items()
+    ]
+    return table(["metric", "labels", "meaning"], rows)
+
+
 def render_tamq_limits() -> str:
     rows = [
         ("a line, its newline included", f"{frames.FRAME_MAX_BYTES:,} bytes"),
@@ -276,6 +289,8 @@ PARTS = {
     "bridge-settings": lambda: render_settings(BridgeSettings, "BRIDGE"),
     "commands": lambda: render_commands("cowboy"),
     "errors": render_cowboy_errors,
+    "gateway-metrics": render_gateway_metrics,
+    "gateway-settings": lambda: render_settings(GatewaySettings, "GATEWAY"),
     "metrics": render_cowboy_metrics,
     "settings": lambda: render_settings(CowboySettings, "COWBOY"),
     "sources": render_sources,

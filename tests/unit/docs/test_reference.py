@@ -6,7 +6,8 @@ from pathlib import Path
 import corral.cowboy
 from corral.bridge import service
 from corral.bridge.appservice import server
-from corral.bridge.doctor import checks
+from corral.bridge.doctor import checks, unattended
+from corral.bridge.scheduler import doctor as schedules
 from corral.core.errors import CorralError
 from corral.cowboy.daemon import metrics
 from corral.cowboy.domain import State
@@ -66,14 +67,14 @@ def test_every_operation_is_documented_and_has_both_schemas() -> None:
 def test_every_exit_status_of_an_error_is_documented() -> None:
     from corral.tamq.errors import CODES
 
-    page = (reference.PAGES / "tamq-cli.md").read_text()
+    page = (reference.PAGES / "errors.md").read_text()
     for kind in CODES.values():
         assert f"\n| {kind.exit_code} |" in page
 
 
 def test_every_fault_that_doctor_finds_is_documented() -> None:
-    source = Path(checks.__file__).read_text()
-    codes = set(re.findall(r'(?:fault|warning)\(\s*"[a-z]+", "([a-z_]+)"', source))
+    source = "".join(Path(one.__file__).read_text() for one in (checks, schedules, unattended))
+    codes = set(re.findall(r'(?:fault|warning)\(\s*"?[a-z]+"?, "([a-z_]+)"', source))
     codes |= {code for code, _, _ in checks._PINGS.values()}
     codes |= {f"ghost_{code}" for code in checks._ROOMS} | {"database_unreachable", "schema_wrong"}
     assert len(codes) > 15

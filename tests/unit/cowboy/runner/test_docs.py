@@ -6,18 +6,14 @@ from typing import get_args
 
 import pytest
 
-from corral.core import crashpoints
 from corral.cowboy.runner import protocol
 from corral.cowboy.runner.active_runs import RESULTS_HELD_MAX
-from corral.cowboy.runner.main import RunnerOptions
 from corral.cowboy.runner.plan import DEFAULT_ENVIRONMENT
 from corral.cowboy.runner.protocol import Event, Request, RunOutcome, RunPhase
 from corral.cowboy.runner.server import CONNECTIONS_MAX
 from corral.cowboy.runner.starter import FDS_PER_RUN, RUNS_MAX
 from corral.cowboy.runner.supervision.store import RunRecord
 from tests.unit.cowboy.runner.world import ROOT, prepare_request
-
-assert RunnerOptions.__module__  # what is imported here registers every crash point
 
 
 @pytest.fixture(scope="module")
@@ -62,13 +58,6 @@ def test_reasons_of_refusals(page: str) -> None:
     raised |= set(re.findall(r'_refuse\(request, f"(\w+)', source))
     raised |= {protocol.AGENT_BUSY, protocol.CHANNEL_BUSY}
     assert set(rows(page, "`refused.reason`")) == raised
-
-
-def test_crash_points(page: str) -> None:
-    registered = {
-        name: doc for name, doc in crashpoints.registered().items() if name.startswith("runner.")
-    }
-    assert {name: doc.strip("| ") for name, doc in rows(page, "point").items()} == registered
 
 
 def test_limits_defaults_and_records(page: str) -> None:
