@@ -7,7 +7,8 @@
 WITH requests AS (
     SELECT seq AS position, job_id AS id, created_at, terminal_at, input_deadline_at,
            CASE origin WHEN 'message' THEN 'matrix' ELSE origin END AS origin, origin_name,
-           nullif(sender, '') AS sender, room_id AS room, ghost AS agent,
+           CASE WHEN origin <> 'webhook' THEN nullif(sender, '') END AS sender,  -- not its approver
+           room_id AS room, ghost AS agent,
            CASE
                WHEN terminal_at IS NOT NULL THEN CASE
                    WHEN reason IN ('answered', 'nothing_to_report') THEN 'answered'

@@ -11,7 +11,7 @@ from corral.bridge.settings import BridgeSettings
 from corral.core.clock import wall_ms
 from corral.core.listing import Query
 from corral.local.servers.ports import free_port
-from tests.contract.bridge.ledger.kit import incoming, mention
+from tests.contract.bridge.ledger.kit import ALICE, incoming, mention
 
 END = """UPDATE bridge_delegations SET state = $2, reason = $3, terminal_at = now(), prompt = NULL
           WHERE event_id = '$' || $1"""
@@ -33,6 +33,18 @@ async def states(target, **filters):
     async with Ledger(target, 1) as ledger:
         found = (await list_requests(ledger, Query(wall_ms(), **filters)))["ledgers"][LEDGER]
     return {row["event_id"][1:]: row["state"] for row in found["rows"]}
+
+
+async def test_a_webhooks_approver_is_not_listed_as_its_sender(target, sql):
+    await admit(target, mention("hook"), mention("message"))
+    await sql.execute(
+        "UPDATE bridge_delegations SET origin = 'webhook', origin_name = 'ci' "
+        "WHERE event_id = '$hook'"
+    )
+    async with Ledger(target, 1) as ledger:
+        found = (await list_requests(ledger, Query(wall_ms())))["ledgers"][LEDGER]
+    senders = {row["origin"]: row["sender"] for row in found["rows"]}
+    assert senders == {"matrix": ALICE, "webhook": None}
 
 
 async def test_attention_has_the_unknown_failed_stuck_and_held(target, sql):

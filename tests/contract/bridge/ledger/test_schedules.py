@@ -11,7 +11,7 @@ from corral.bridge.domain import Limits, Origin, ScheduleLimits
 from corral.bridge.incoming import NoticeKind, Redaction, RoomNotice
 from corral.bridge.scheduler import admin, doctor
 from corral.bridge.scheduler.declared import DeclaredSchedules
-from corral.bridge.scheduler.loop import Scheduler
+from corral.bridge.scheduler.loop import RETENTION, SQL, Scheduler
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.core.metrics import Metrics
 from corral.core.schedule_requests import SCHEDULE_KEY
@@ -178,6 +178,22 @@ async def test_declared_schedules_follow_the_settings(bridge):
     assert [row["state"] for row in await admin.list_schedules(bridge.pool)] == ["paused"]
     await start()
     assert await admin.list_schedules(bridge.pool) == []
+
+
+async def test_only_schedules_that_stopped_a_month_ago_are_purged(bridge):
+    names = [(await command(bridge, "!schedule every 1h x")).split("`")[1] for _ in range(4)]
+    old, declared, recent, active = names
+    for name in (old, declared, recent):
+        await command(bridge, f"!schedule pause {name}")
+    await bridge.pool.execute(
+        "UPDATE bridge_schedules SET stopped_at = stopped_at - interval '31 days', "
+        "source = CASE schedule_id WHEN $2 THEN 'config' ELSE source END "
+        "WHERE schedule_id IN ($1, $2)",
+        *(old, declared),
+    )
+    await bridge.pool.execute(SQL["purge"], RETENTION)
+    kept = await admin.list_schedules(bridge.pool, ended=True)
+    assert {row["schedule_id"] for row in kept} == {declared, recent, active}
 
 
 async def test_an_agent_schedules_only_for_the_person_who_asked(bridge):
