@@ -5,6 +5,7 @@ import inspect
 import json
 import pkgutil
 import re
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -67,6 +68,11 @@ def table(headings: list[str], rows: list[list[str]]) -> str:
     return "".join("| " + " | ".join(cells) + " |\n" for cells in lines)
 
 
+def _literal(value):
+    """Write a default as users would in JSON or TOML."""
+    return value if isinstance(value, str | Path) else json.dumps(value)
+
+
 def render_commands(program):
     return "\n".join(command_text(*leaf) for leaf in leaves((program,), PROGRAMS[program]))
 
@@ -91,13 +97,16 @@ def command_text(words: tuple[str, ...], command: click.Command) -> str:
     if options:
         rows = [[f"`{_flags(o)}`", _default(o), o.help or ""] for o in options]
         parts.append(table(["option", "default", "meaning"], rows))
-    if example:
-        parts.append(f"```\n{inspect.cleandoc(example.split(chr(10), 1)[1])}\n```\n")
+    for block in filter(None, example.split("\b\n")):
+        title, _, body = block.partition("\n")
+        if not title.startswith("Example"):
+            parts.append(f"{title}\n")
+        parts.append(f"```\n{textwrap.dedent(body).strip()}\n```\n")
     return "\n".join(parts)
 
 
 def _argument(argument: click.Argument) -> str:
-    name = (argument.name or "").upper()
+    name = (argument.metavar or argument.name or "").upper().strip("[]")
     return name if argument.required else f"[{name}]"
 
 
@@ -137,7 +146,9 @@ def render_settings(model, prefix=None):
             value = json.dumps(value) if value else ""
         elif name == "socket_mode":
             value = f"{value:04o}"
-        default = "required" if field.is_required() else "" if value == "" else f"`{value}`"
+        default = (
+            "required" if field.is_required() else "" if value == "" else f"`{_literal(value)}`"
+        )
         key = f"{prefix}_{name.upper()}" if prefix else name
         rows.append([f"`{key}`", default, field.description or DESCRIPTIONS[name]])
     return table(["setting", "default", "meaning"], rows)
@@ -163,7 +174,7 @@ def _keys(part: dict[str, Any], definitions: dict[str, Any]) -> list[list[str]]:
     required = set(part["required"]) if "required" in part else set()
     rows = []
     for key, value in part["properties"].items():
-        default = "required" if key in required else f"`{value.get('default', '{}')}`"
+        default = "required" if key in required else f"`{_literal(value.get('default', {}))}`"
         meaning = value.get("description", "Which kind of runner.")
         rows.append([f"`{key}`", _value(value, definitions), default, meaning])
     return rows
