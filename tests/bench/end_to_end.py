@@ -3,9 +3,10 @@
     python -m tests.bench.end_to_end [--mentions N] [--quick] [--check] [--json]
 
 Synapse (SQLite), PostgreSQL, the bridge, the gateway, Redis and cowboy run locally with the `echo`
-agent. Mentions are first sent one at a time, with pauses that expose polling delays, then all at
-once in six rooms. The client, the homeserver and Redis share one clock. Exit status: 0; 1 if
-`--check` finds a result past its limit; 69 if something could not be run.
+agent. Mentions are first sent one at a time, with pauses that expose polling delays, alternating
+with a bare echo bot. Memory is read next, and then mentions are sent all at once in six rooms. The
+client, the homeserver and Redis share one clock. Exit status: 0; 1 if `--check` finds a result past
+its limit; 69 if something could not be run.
 """
 
 import argparse
@@ -19,21 +20,27 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from corral.core.errors import CorralError, UnavailableError
 from corral.local.checker.ledger import copy_ledger
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, Person, replies_to
-from corral.local.stack.bridge import BridgeStack, ghost_of
+from corral.local.servers.ports import free_port
+from corral.local.stack.bridge import SYNAPSE, BridgeStack, ghost_of
 from corral.local.stack.bridge import Options as BridgeOptions
 from corral.local.stack.cowboy import Deployment, Options
 from corral.local.stack.gateway import GATEWAY, SOURCE, Front
-from corral.local.stack.topology import passable_base
+from corral.local.stack.topology import base_environment, passable_base
+from tests.bench.bridge import echo_bot
+from tests.bench.bridge.rooms import Stack
 from tests.bench.figures import disk, percentiles
+from tests.bench.process import Process
 from tests.bench.report import Bounds, finish, judged, listed, show_bounds, show_disk
 
 AGENT = "scout"
+BARE = "the same with a bare echo bot"
 ROOMS = 6
 PAUSE_S = (0.2, 0.7)
 ANSWER_S = 60.0
@@ -42,7 +49,10 @@ WARM_UP = 5
 TOGETHER = 60
 BOUNDS: Bounds = {
     "mention to answer, p50 ms": (("alone_ms", "mention to answer", "p50"), 150.0, 250.0, False),
+    "reply time, of a bare bot": (("of_bare_bot",), 1.1, 1.8, False),
+    "memory of the chain, MiB": (("pss_mib", "total"), 150.0, 250.0, False),
 }
+SETTINGS = {"concurrency": 16, "loop_turns_max": 0, "catch_up_interval_s": 15}
 ENTRIES = "SELECT entry, outbox_id FROM turns ORDER BY entry"
 
 
@@ -51,18 +61,21 @@ class Way:
     """Everything up, one person in every room."""
 
     deployment: Deployment
+    bridge: BridgeStack
     person: Person
     rooms: list[str]
+    bare_room: str
 
-    async def ask(self, room_id: str, text: str) -> tuple[float, Event, float]:
+    async def ask(self, room_id: str, user: str, text: str) -> tuple[float, Event, float]:
         """When it was sent, the answer, and when that was seen; in ms of the wall clock."""
         sent_ms = time.time() * 1000
-        event_id = await self.person.say(room_id, text, mention=[ghost_of(AGENT)])
-
-        answer = await self.person.until(
-            room_id, lambda event: replies_to(event) == event_id, "the answer", ANSWER_S
-        )
-        return sent_ms, answer, time.time() * 1000
+        event_id = await self.person.say(room_id, text, mention=[user])
+        async with asyncio.timeout(ANSWER_S):
+            while True:
+                for event in self.person.timeline.get(room_id, []):
+                    if replies_to(event) == event_id:
+                        return sent_ms, event, time.time() * 1000
+                await self.person.sync()
 
     def told(self, room_id: str, event_id: str) -> int:
         """The homeserver's time of an event that was seen."""
@@ -78,22 +91,23 @@ async def everything() -> AsyncIterator[Way]:
         async with AsyncExitStack() as stack:
             deployment = await stack.enter_async_context(Deployment(Options(edit=_echo)))
             front = Front(deployment, base, {AGENT: "Says it again."})
-            options = BridgeOptions(
-                base / "rooms",
-                agents=front.agent_entries(),
-                settings={"concurrency": 16, "loop_turns_max": 0},
-            )
-            bridge = await stack.enter_async_context(BridgeStack(options))
+            options = BridgeOptions(base / "rooms", agents=front.agent_entries(), settings=SETTINGS)
+            bot_port = free_port()
+            bridge = await stack.enter_async_context(Stack(options, bot_port))
+            argv = [sys.executable, "-P", "-m", echo_bot.__name__, str(bot_port)]
+            bot = Process([*argv, bridge.homeserver.url], base_environment(), base / "bot.log")
+            bot.start()
+            stack.callback(bot.kill)
             bridge.supervisor.add(front.service())
             await deployment.start()
             await bridge.supervisor.start(GATEWAY)
             await bridge.start()
             person = await stack.enter_async_context(await bridge.person())
             rooms = []
-            for number in range(ROOMS):
-                rooms.append(await person.create_room(f"room {number}", [ghost_of(AGENT)]))
-                await bridge.joined(person, rooms[-1])
-            yield Way(deployment, person, rooms)
+            for number, user in enumerate([*[ghost_of(AGENT)] * ROOMS, echo_bot.USER]):
+                rooms.append(await person.create_room(f"room {number}", [user]))
+                await bridge.joined(person, rooms[-1], user)
+            yield Way(deployment, bridge, person, rooms[:ROOMS], rooms[ROOMS])
     finally:
         shutil.rmtree(base, ignore_errors=True)
 
@@ -107,9 +121,13 @@ async def alone(way: Way, count: int) -> dict[str, dict[str, float]]:
     rng = random.Random("end-to-end")
     took: dict[str, list[float]] = defaultdict(list)
     times: list[tuple[float, float, float, float]] = []
+    bare: list[float] = []
     for number in range(WARM_UP + count):
         await wait.at(time.monotonic() + rng.uniform(*PAUSE_S))
-        sent_ms, answer, seen_ms = await way.ask(way.rooms[0], f"mention {number}")
+        sent_ms, _, seen_ms = await way.ask(way.bare_room, echo_bot.USER, f"mention {number}")
+        bare.append(seen_ms - sent_ms)
+        await wait.at(time.monotonic() + rng.uniform(*PAUSE_S))
+        sent_ms, answer, seen_ms = await way.ask(way.rooms[0], ghost_of(AGENT), f"mention {number}")
         heard_ms = float(way.told(way.rooms[0], replies_to(answer)))
         times.append((sent_ms, heard_ms, float(answer["origin_server_ts"]), seen_ms))
     entries = await asyncio.to_thread(_entries, way.deployment)
@@ -121,6 +139,7 @@ async def alone(way: Way, count: int) -> dict[str, dict[str, float]]:
         took["outbox, gateway, bridge to homeserver"].append(told_ms - outbox_ms)
         took["homeserver to person"].append(seen_ms - told_ms)
         took["mention to answer"].append(seen_ms - sent_ms)
+    took[BARE] = bare[WARM_UP:]
     return {name: percentiles(values) for name, values in took.items()}
 
 
@@ -134,6 +153,27 @@ def _entries(deployment: Deployment) -> list[tuple[int, int]]:
         (int.from_bytes(entry[:8], "big"), int(outbox.partition(b"-")[0]))
         for entry, outbox in found
     ]
+
+
+def read_memory(way: Way) -> dict[str, float]:
+    """Each service's proportional set size in MiB, with its child processes. Synapse is omitted."""
+    services = way.bridge.supervisor.services | way.deployment.supervisor.services
+    sizes = {
+        name: _read_pss_kib(service.process.pid) / 1024
+        for name, service in services.items()
+        if name != SYNAPSE and service.process
+    }
+    return sizes | {"total": sum(sizes.values())}
+
+
+def _read_pss_kib(pid: int | str) -> int:
+    proc = Path(f"/proc/{pid}")
+    try:
+        own = (proc / "smaps_rollup").read_text().partition("\nPss:")[2].split()[0]
+        children = " ".join(path.read_text() for path in proc.glob("task/*/children"))
+    except (FileNotFoundError, ProcessLookupError):  # such as an autovacuum worker
+        return 0
+    return int(own) + sum(map(_read_pss_kib, children.split()))
 
 
 async def together(way: Way, count: int) -> dict[str, float]:
@@ -165,7 +205,9 @@ async def together(way: Way, count: int) -> dict[str, float]:
 async def measure(options: argparse.Namespace) -> dict[str, Any]:
     async with everything() as way:
         print("bench: one mention at a time …", file=sys.stderr, flush=True)
-        figures: dict[str, Any] = {"alone_ms": await alone(way, options.mentions)}
+        took = await alone(way, options.mentions)
+        figures: dict[str, Any] = {"alone_ms": took, "pss_mib": read_memory(way)}
+        figures["of_bare_bot"] = took["mention to answer"]["p50"] / took[BARE]["p50"]
         if not options.quick:
             print(f"bench: {TOGETHER} at once …", file=sys.stderr, flush=True)
             figures["together"] = await together(way, TOGETHER)
@@ -178,6 +220,7 @@ def show(figures: Mapping[str, Any]) -> None:
     print(f"{'one at a time, ms':<40}{'p50':>9}{'p95':>9}{'p99':>9}{'max':>9}")
     for name, values in figures["alone_ms"].items():
         print(f"{name:<40}" + "".join(f"{value:>9.1f}" for value in values.values()))
+    print(f"\nmemory (PSS), MiB: {listed(figures['pss_mib'])}")
     if "together" in figures:
         print(f"\n{TOGETHER} at once in {ROOMS} rooms: {listed(figures['together'])}")
     show_bounds(figures["bounds"])
