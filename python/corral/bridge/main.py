@@ -55,6 +55,7 @@ def run(log_level: str) -> None:
     Example:
       a2a-bridge run
     """
+    defer_garbage_collection()
     import asyncio
 
     from corral.core import logs

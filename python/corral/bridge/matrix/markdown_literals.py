@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 MATHS_MAX_CHARS: Final = 2_000  # of an inline formula
 MATHS_MAX_LINES: Final = 100
 _CONTEXT_CHARS: Final = 100
-_WORD: Final = r"(?:(?![\u0590-\U0010ffff])\w)"  # of scripts that put spaces between words
+_WORD: Final = r"(?:(?=[\0-\u058f])\w)"  # of scripts that put spaces between words
 # `$5 or $6` and `$HOME/$USER` are not formulas, and neither is the escaped `\[1\]`.
 INLINE_MATHS: Final = re.compile(
     rf"""(?<!{_WORD})(?:

@@ -259,8 +259,7 @@ class Coordinator:
 
     async def _take_over_dead_workers(self) -> None:
         """Expire dead workers' leases where that is safe, and terminate stalled connections."""
-        if not self.session.alive.is_set():
-            return
+        await self.session.alive.wait()
         rows = await self._ledger.fetch(SQL["workers"], self.session.worker_id)
         if not rows:
             return

@@ -59,6 +59,7 @@ async def test_a_dead_workers_job_resumes_before_its_lease_expires(
         await first.reaches("awaiting_task")
         await first.stop()
         first.world.agent.finish()
+        second.coordinator._interval_s = 600.0  # a new worker does not wait for a periodic check
         second.start()
         assert await second.quiet() == [("delivered", "answered")]
         assert len(first.world.agent.begun) == 1
