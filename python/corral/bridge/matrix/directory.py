@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from corral.bridge.matrix import portals
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.portals import Portal
+from corral.bridge.matrix.room_state import find_content
 from corral.bridge.ports import Forbidden, Problem, Unreachable
 
 if TYPE_CHECKING:  # mautrix is slow to import
@@ -122,25 +123,36 @@ class RoomDirectory:
     async def _read_details(
         self, room_id: str, room: Room, joined: frozenset[str]
     ) -> Room | Problem:
-        ghost = room.ghosts[0]
-        encryption = await self._client.state(ghost, room_id, "m.room.encryption")
-        if not isinstance(encryption, dict):
-            return encryption
-        tombstone = await self._client.state(ghost, room_id, "m.room.tombstone")
-        if not isinstance(tombstone, dict):
-            return tombstone
+        ghost, events = room.ghosts[0], []
+        if len(joined) <= PORTAL_MEMBERS_MAX:
+            response = await self._client.state_events(ghost, room_id)
+            if isinstance(response, list):
+                events, room.portal = response, portals.parse_state(response)
+            elif not isinstance(response, Forbidden) and response != Unreachable("http_404"):
+                return response
+        # The full state replaces the other requests. Without the create event, it is not complete.
+        complete = find_content(events, "m.room.create") is not None
+        contents = []
+        for kind in ("m.room.encryption", "m.room.tombstone"):
+            content = (
+                find_content(events, kind) or {}
+                if complete
+                else await self._client.state(ghost, room_id, kind)
+            )
+            if not isinstance(content, dict):
+                return content
+            contents.append(content)
+        encryption, tombstone = contents
         room.encrypted = "algorithm" in encryption
         room.successor = as_id(tombstone.get("replacement_room"))
-        if len(joined) <= PORTAL_MEMBERS_MAX:
-            events = await self._client.state_events(ghost, room_id)
-            if isinstance(events, list):
-                room.portal = portals.parse_state(events)
-            elif not isinstance(events, Forbidden) and events != Unreachable("http_404"):
-                return events
         services = room.portal.service_members - self._ghosts.keys()
         room.members_min = len(joined - services)
         if room.members_min == DIRECT_MEMBERS and len(room.ghosts) == 1:
-            members = await self._client.member_events(ghost, room_id)
+            members = (
+                [event for event in events if event.get("type") == "m.room.member"]
+                if complete
+                else await self._client.member_events(ghost, room_id)
+            )
             if not isinstance(members, list):
                 return members
             room.direct_since_ms = _alone_since_ms(
