@@ -37,7 +37,7 @@ async def running(base):
     settings = {
         "welcome": False,
         "placeholder_after_s": 600,
-        "unprompted_budget": {"runs": 100},  # the admission then has several statements
+        "agent_budget": {"runs": 100},  # the admission then has several statements
         "webhooks": {"ci": hook | {"secret_file": write_secret(base)}},
     }
     async with BridgeStack(Options(base / "stack", settings=settings)) as stack:

@@ -13,6 +13,7 @@ from tests.bench.bridge.stand import AGENT, SERVER_NAME, SQL, BridgeStand, Line
 KEY = b"the key of the benchmark"
 HOOKS = 20  # each has a room, and a room's queue is limited
 PAYLOAD_BYTES = 1_000
+BUDGET = {"runs": 1_000, "run_time_s": 7_200, "cost": 10}  # as in `corral up`, with more runs
 
 
 def post(line: Line, hook: int, delivery_id: str) -> float:
@@ -44,7 +45,9 @@ async def measure(count: int, rounds: int) -> dict[str, float]:
         hook = {"agent": AGENT, "prompt": "Look.", "auth": "github", "secret_file": str(secret)}
         hook |= {"rate_per_min": 1e9, "burst": 10_000}
         hooks = {f"hook{n}": hook | {"room": f"!hook{n}:{SERVER_NAME}"} for n in range(HOOKS)}
-        async with BridgeStand(webhooks=hooks, webhook_port=port) as stand:
+        async with BridgeStand(
+            webhooks=hooks, webhook_port=port, unprompted_budget=BUDGET
+        ) as stand:
             stand.start()
             await intake.busy(stand)
             rates = []

@@ -42,7 +42,7 @@ class Webhooks:
                 **stack.bridge.environment,
                 "BRIDGE_WEBHOOKS": json.dumps(hooks),
                 "BRIDGE_WEBHOOK_PORT": str(self.port),
-                "BRIDGE_UNPROMPTED_BUDGET": json.dumps({"runs": 10**6} if self.budgeted else {}),
+                "BRIDGE_AGENT_BUDGET": json.dumps({"runs": 10**6} if self.budgeted else {}),
             }
         self.sender = asyncio.create_task(self._send_all())
 

@@ -1,16 +1,9 @@
 -- Daily usage, and the windows that limit repeated notices.
 
 -- name: read_usage
--- Usage since $1. An open job counts as a run already; one that never reaches its agent is not
--- counted once it has ended. Late output is no run.
 SELECT ghost, payer, unprompted, sum(runs)::bigint AS runs, sum(run_time_s) AS run_time_s,
        sum(cost) AS cost
-  FROM (SELECT ghost, payer, unprompted, runs, run_time_s, cost FROM bridge_usage WHERE starts_at >= $1
-        UNION ALL
-        SELECT ghost, bridge_payer(d), origin <> 'message', (origin <> 'late')::integer,
-               bridge_running_s(d), 0
-          FROM bridge_delegations AS d WHERE terminal_at IS NULL AND state <> 'reply_pending') AS used
- GROUP BY ghost, payer, unprompted;
+  FROM bridge_usage_since($1) GROUP BY ghost, payer, unprompted;
 
 -- name: limit_notices
 -- Of the newly denied jobs $1, only the first of each subject $2 keeps its notice, and only if no

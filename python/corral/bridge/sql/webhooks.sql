@@ -16,8 +16,9 @@ ON CONFLICT (delivery_id, hook) DO UPDATE
  WHERE d.job_id IS NULL;
 
 -- name: admit_if_new
--- `record` ($1 to $6) and the job's admission in one statement, if it is new and there are fewer
--- than $16 open jobs in its room and $17 in total. The counter shows whether another admission has
+-- `record` ($1 to $6) and the job's admission in one statement, if it is new, there are fewer than
+-- $16 open jobs in its room and $17 in total, and its agent's unprompted work since $18 is clearly
+-- below $19 runs, $20 seconds and a cost of $21. The counter shows whether another admission has
 -- committed since this statement's snapshot.
 WITH turn AS (
     UPDATE bridge_intake SET admissions = admissions + 1
@@ -28,6 +29,9 @@ WITH turn AS (
                         WHERE fingerprint = $5 AND deduplicate_until > statement_timestamp())
        AND (SELECT count(*) FILTER (WHERE coalesce(moved_to, room_id) = $9) < $16 AND count(*) < $17
               FROM bridge_delegations WHERE terminal_at IS NULL)
+       AND (SELECT coalesce(sum(runs), 0) < $19::float8 AND coalesce(sum(run_time_s), 0) < $20
+                   AND coalesce(sum(cost), 0) + 0.001 < $21
+              FROM bridge_usage_since($18) WHERE ghost = $10 AND unprompted)
     RETURNING admissions
 ), seen AS (
     INSERT INTO bridge_seen SELECT $7 FROM turn

@@ -1,8 +1,9 @@
 """Store a webhook's delivery together with its job, and report on deliveries."""
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, ClassVar, Final
 
 from corral.bridge import ids
@@ -71,12 +72,16 @@ async def _admit_without_reading(
     connection: Any, job: UnpromptedJob, record: tuple[Any, ...], limits: Limits
 ) -> bool:
     """Admit a new job that certainly fits in one round trip. Otherwise write nothing."""
-    if limits.budgets.limit(*Scope):
+    if limits.budgets.limit(Scope.AGENT, Scope.SENDER):
         return False
+    day_start, _ = limits.budgets.day_of(datetime.now(UTC))
+    budget = limits.budgets.get((Scope.UNPROMPTED, job.ghost))
+    allowed = budget.runs, budget.run_time_s, budget.cost
     written = await connection.fetchval(
         SQL["admit_if_new"], *record, job.seen_key, job.identity, job.room_id, job.ghost,
         job.owner or "", job.prompt, ids.message(job.job_id), job.stored_context_key, job.quiet,
-        limits.room_queue_capacity, limits.agent_jobs_max,
+        limits.room_queue_capacity, limits.agent_jobs_max, day_start,
+        *(math.inf if most is None else most for most in allowed),
     )  # fmt: skip
     return bool(written)
 

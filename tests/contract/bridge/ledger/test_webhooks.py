@@ -31,7 +31,7 @@ from tests.harness.bridge.webhook_sender import SECRET, sign
 SCHEMES = ("standard", "github", "gitea", "bearer")
 OTHER = "whsec_" + base64.b64encode(b"another secret entirely").decode()
 HOOK = {"agent": "scout", "room": ROOM, "prompt": "task 0 Look.", "secret_file": "unused"}
-# With a budget, every delivery takes the admission path that reads the ledger first.
+# With an agent budget, every delivery takes the admission path that reads the ledger first.
 PATHS = pytest.mark.parametrize("budget", [None, {"runs": 99}], ids=["plain", "budgeted"])
 
 
@@ -114,7 +114,7 @@ async def test_a_signed_timestamp_expires_and_a_rotating_sender_signs_twice(one_
 async def test_the_same_body_is_a_redelivery_unless_its_id_is_trusted(
     one_target, budget, auth, ids, again
 ):
-    async with listening(one_target, auth, {"unprompted_budget": budget}) as sender:
+    async with listening(one_target, auth, {"agent_budget": budget}) as sender:
         assert [(await sender.send(b"{}", key))[1] for key in ids] == ["accepted", again]
         expire = "UPDATE bridge_webhook_deliveries SET deduplicate_until = now()"
         await sender.bridge.pool.execute(expire)
@@ -123,7 +123,7 @@ async def test_the_same_body_is_a_redelivery_unless_its_id_is_trusted(
 
 @PATHS
 async def test_two_processes_admit_concurrent_copies_once(one_target, budget):
-    options = one_target, "bearer", {"unprompted_budget": budget}
+    options = one_target, "bearer", {"agent_budget": budget}
     async with listening(*options) as one, listening(*options) as other:
         pool = one.bridge.pool
         both_wait = "SELECT count(*) = 2 FROM pg_locks WHERE NOT granted"
@@ -220,6 +220,21 @@ async def test_a_delivery_over_budget_is_recorded_and_the_room_told_once(one_tar
         assert [await sender.send(body) for body in (b"1", b"2")] == [(202, "over_budget")] * 2
         await sender.bridge.quiet(2)
         assert sender.bridge.world.rooms.said() == ["NOTICE unprompted_budget_exhausted"]
+
+
+@pytest.mark.parametrize("budget", [{"runs": 3}, {"run_time_s": 60}, {"cost": 0.8}], ids=str)
+async def test_the_unprompted_budget_counts_todays_usage_and_open_jobs(one_target, budget):
+    used = "INSERT INTO bridge_usage VALUES (now() - $1::interval, $2, $3, $4, $5, $6, $7)"
+    options = {"bridge": {"unprompted_budget": budget}, "prompt": "task inf Look."}
+    async with listening(one_target, **options) as sender:
+        pool, today = sender.bridge.pool, timedelta()
+        await pool.execute(used, timedelta(days=2), "scout", "", True, 9, 99, 9)
+        await pool.execute(used, today, "scout", ALICE, False, 9, 99, 9)
+        await pool.execute(used, today, "other", "", True, 9, 99, 9)
+        await pool.execute(used, today, "scout", "", True, 1, 1, 0.1)
+        assert await sender.send(b"1") == (202, "accepted")
+        await pool.execute(used, today, "scout", "webhook:other", True, 1, 59, 0.7)
+        assert await sender.send(b"2") == (202, "over_budget")
 
 
 async def test_records_expire_but_an_id_stays_known(one_target):
