@@ -6,9 +6,10 @@ added, and a reply's `in_reply_to` is the id of its inbox entry.
 
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -68,9 +69,11 @@ def message(number: int, *, channels: int = CHANNELS, named: bool = False) -> Fi
 class Stand:
     """One private server and the files of one agent that has the source `echo` alone."""
 
-    def __init__(self, *, kind: str | None = None) -> None:
+    def __init__(self, *, kind: str | None = None, source: Mapping[str, Any] | None = None) -> None:
+        """`source` overrides keys of the source's configuration."""
         self.base = private_base("corral-bench-")
-        self.topology = Topology.materialise(load_rendered(), self.base, edits={AGENT: _one_source})
+        edits = {AGENT: partial(_one_source, source or {})}
+        self.topology = Topology.materialise(load_rendered(), self.base, edits=edits)
         self.kind, binary = find_server(kind)
         self.server = RedisServer(
             self.base / "redis",
@@ -79,9 +82,9 @@ class Stand:
             settings=self.topology.redis_settings,
             socket=self.topology.redis_socket,
         )
-        source = self.topology.sources[AGENT]["sources"][SOURCE]
-        self.inbox: str = source["stream"]
-        self.outbox: str = source["outbox"]
+        written = self.topology.sources[AGENT]["sources"][SOURCE]
+        self.inbox: str = written["stream"]
+        self.outbox: str = written["outbox"]
         self._client: redis.Redis | None = None
 
     def __enter__(self) -> Self:
@@ -152,7 +155,7 @@ def pause(seconds: float = LOOK_EVERY_S) -> None:
     threading.Event().wait(seconds)
 
 
-def _one_source(sources: dict[str, Any]) -> None:
+def _one_source(overrides: Mapping[str, Any], sources: dict[str, Any]) -> None:
     kept = sources["sources"][SOURCE]
-    kept |= {"read_count": READ_COUNT, "backlog_max": BACKLOG_MAX}
+    kept |= {"read_count": READ_COUNT, "backlog_max": BACKLOG_MAX, **overrides}
     sources["sources"] = {SOURCE: kept}

@@ -41,7 +41,8 @@ class Contender:
         if self.is_cowboy:
             return [sys.executable, "-P", "-m", "corral.cowboy.main", "run", AGENT]
         python, more = (peers_python(), [action]) if self.is_peer else (sys.executable, [])
-        return [python, "-P", "-m", f"tests.bench.inbound.{self.words[0]}", self.words[1], *more]
+        module, *arguments = self.words
+        return [python, "-P", "-m", f"tests.bench.inbound.{module}", *arguments, *more]
 
     def environment(self, stand: Stand) -> dict[str, str]:
         if self.is_cowboy:

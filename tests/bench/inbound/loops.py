@@ -1,14 +1,17 @@
-"""Baseline consumer loops for cowboy: `python -m tests.bench.inbound.loops bare|naive`.
+"""Baseline consumer loops for cowboy: `python -m tests.bench.inbound.loops bare|naive|spawn`.
 
 `bare` is the upper limit for a client: it pipelines reads, replies and acknowledgements, and stores
 nothing. `naive` adds a simple ledger: an insert before the reply and an update after it, committed
-separately for each message.
+separately for each message. `spawn COMMAND…` pipes each message through a new process, and stores
+nothing.
 """
 
 import asyncio
 import os
 import sqlite3
+import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -16,18 +19,17 @@ import redis.asyncio
 
 GROUP = "cowboy"
 CONSUMER = "loop"
+RUNS_CONCURRENT = 4  # the default of `turns_concurrent_max`
 SQL = Path(__file__).with_name("naive.sql")
 
 
-def client() -> "redis.asyncio.Redis":
-    """One connection to the server of the stand, with the client library's own defaults."""
-    return redis.asyncio.Redis(
-        unix_socket_path=os.environ["BENCH_SOCKET"],
-        username=os.environ["BENCH_USERNAME"],
-        password=os.environ["BENCH_PASSWORD"],
-        single_connection_client=True,
-        socket_timeout=None,
-    )
+def connection_options() -> dict[str, Any]:
+    return {
+        "unix_socket_path": os.environ["BENCH_SOCKET"],
+        "username": os.environ["BENCH_USERNAME"],
+        "password": os.environ["BENCH_PASSWORD"],
+        "socket_timeout": None,
+    }
 
 
 class Ledger:
@@ -50,7 +52,7 @@ async def serve(ledger: Ledger | None) -> None:
     """Answer each message with itself, until killed."""
     inbox, outbox = os.environ["BENCH_INBOX"], os.environ["BENCH_OUTBOX"]
     count = int(os.environ["BENCH_READ_COUNT"])
-    connection: Any = client()
+    connection: Any = redis.asyncio.Redis(**connection_options(), single_connection_client=True)
     await connection.xgroup_create(inbox, GROUP, "0", mkstream=True)
     while True:
         read = await connection.xreadgroup(GROUP, CONSUMER, {inbox: ">"}, count=count, block=2000)
@@ -66,6 +68,27 @@ async def serve(ledger: Ledger | None) -> None:
             answers = await pipe.execute()
         for (entry, _), answer in zip(entries, answers[::2], strict=True) if ledger else ():
             _done(ledger, entry, answer)
+
+
+def spawn_each(command: list[str]) -> None:
+    """Reply to each message with the command's output, until killed."""
+    inbox, outbox = os.environ["BENCH_INBOX"], os.environ["BENCH_OUTBOX"]
+    count = int(os.environ["BENCH_READ_COUNT"])
+    client: Any = redis.Redis(**connection_options())
+    client.xgroup_create(inbox, GROUP, "0", mkstream=True)
+
+    def reply(entry: bytes, content: bytes) -> None:
+        output = subprocess.run(command, input=content, stdout=subprocess.PIPE, check=True).stdout
+        with client.pipeline(transaction=False) as pipe:
+            pipe.xadd(outbox, {"content": output, "in_reply_to": entry})
+            pipe.xack(inbox, GROUP, entry)
+            pipe.execute()
+
+    with ThreadPoolExecutor(RUNS_CONCURRENT) as pool:
+        while True:
+            read = client.xreadgroup(GROUP, CONSUMER, {inbox: ">"}, count=count, block=2000)
+            for entry, fields in _entries(read):
+                pool.submit(reply, entry, fields[b"content"])
 
 
 def _received(ledger: Ledger | None, entry: bytes, content: bytes) -> None:
@@ -87,6 +110,8 @@ def _entries(read: Any) -> list[tuple[bytes, dict[bytes, bytes]]]:
 
 
 def main() -> None:
+    if sys.argv[1] == "spawn":
+        spawn_each(sys.argv[2:])
     ledger = Ledger(os.environ["BENCH_LEDGER"]) if sys.argv[1] == "naive" else None
     asyncio.run(serve(ledger))
 

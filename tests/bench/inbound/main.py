@@ -18,11 +18,12 @@ from typing import Any
 
 from corral.core.errors import CorralError
 from tests.bench.figures import Run, disk, fresh_backlog
-from tests.bench.inbound import growth, pace
+from tests.bench.inbound import exec_agent, growth, pace
 from tests.bench.inbound.contenders import BARE, COWBOY, NAIVE, OWN, PEERS
 from tests.bench.report import finish, judge, show
 
 SLOW_SHARE = 5  # the slow ones get a fifth of the messages
+EXEC_SHARE = 50  # an `exec` agent gets a fiftieth
 ALL = (*OWN, *PEERS)
 
 
@@ -116,7 +117,12 @@ def one_channel(asked: argparse.Namespace, progress: Progress) -> dict[str, floa
 
 def measure(asked: argparse.Namespace, progress: Progress) -> dict[str, Any]:
     figures: dict[str, Any] = {"disk": disk(), "throughput": throughput(asked, progress)}
-    if asked.quick or (asked.only and COWBOY.name not in asked.only):
+    if asked.only and COWBOY.name not in asked.only:
+        return figures
+    figures["exec"] = exec_agent.compare(
+        max(asked.messages // EXEC_SHARE, 100), asked.rounds, progress
+    )
+    if asked.quick:
         return figures
     figures["one_channel"] = one_channel(asked, progress)
     progress("latency, one at a time")

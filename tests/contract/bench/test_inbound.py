@@ -1,7 +1,10 @@
 """Smoke test of the parts of `./corral bench inbound` that need no extra environment."""
 
+import pytest
+
+from corral.core.errors import UnavailableError
 from tests.bench.figures import fresh_backlog
-from tests.bench.inbound import growth, pace
+from tests.bench.inbound import exec_agent, growth, pace
 from tests.bench.inbound.contenders import BARE, COWBOY, NAIVE
 
 FEW = 300
@@ -14,6 +17,16 @@ def test_own_contenders_answer_a_backlog() -> None:
         run = fresh_backlog(contender, FEW)
         assert run.per_s > 0
         assert run.resident_bytes > 0
+
+
+def test_exec_agent_is_compared_with_a_spawning_loop() -> None:
+    assert exec_agent.bare_per_s(("cat",), 20) > 0
+    assert exec_agent.cowboy_per_s(exec_agent.COMMANDS["python"], 20) > 0
+
+
+def test_exec_agent_that_fails_gives_no_figure() -> None:
+    with pytest.raises(UnavailableError, match="exit_nonzero"):
+        exec_agent.cowboy_per_s(("false",), 20)
 
 
 def test_latency_and_a_kill() -> None:
