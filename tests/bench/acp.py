@@ -4,6 +4,7 @@ import argparse
 import asyncio
 import contextlib
 import statistics
+import sys
 import tempfile
 import time
 
@@ -72,6 +73,7 @@ def main():
     parser = argparse.ArgumentParser(prog="./corral bench acp", description=__doc__)
     parser.add_argument("--agent", choices=AGENTS, help="default: the scripted SDK agent")
     parser.add_argument("--quick", action="store_true", help="10 turns instead of 50")
+    parser.add_argument("--check", action="store_true", help="exit 1 above the target ratio")
     given = parser.parse_args()
     with contextlib.ExitStack() as stack:
         if given.agent:
@@ -83,7 +85,8 @@ def main():
         direct_ms, cowboy_ms = asyncio.run(measure(10 if given.quick else 50, *agent))
     print(f"direct client   {direct_ms:.1f} ms\nthrough cowboy  {cowboy_ms:.1f} ms")
     print(f"ratio           {cowboy_ms / direct_ms:.2f} (target: at most {TARGET_RATIO})")
+    return int(given.check and cowboy_ms > TARGET_RATIO * direct_ms)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -47,14 +47,15 @@ def messages_per_second(server, min_replicas, count):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="./corral bench replication", description=__doc__)
     parser.add_argument("--messages", type=int, default=20_000)
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--quick", action="store_true", help="one round")
     options = parser.parse_args()
     for server, command in (("redis", "WAIT"), ("valkey", "WAITAOF")):
         rounds = [
             [messages_per_second(server, replicas, options.messages) for replicas in (0, 1)]
-            for _ in range(options.rounds)
+            for _ in range(1 if options.quick else options.rounds)
         ]
         off, on = map(statistics.median, zip(*rounds, strict=True))
         ratio = statistics.median(after / before for before, after in rounds)

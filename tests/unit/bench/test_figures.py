@@ -25,6 +25,7 @@ def figures(**changes: Any) -> dict[str, Any]:
             "contenders": {"cowboy": dict(vars_of(run(20_000)))},
             "ratios": {"of_bare": 0.9, "of_bare_by_cpu": 0.55, "of_best_peer": 10.0},
         },
+        "exec": {"python": {"ratio": 0.7}, "cat": {"ratio": 0.7}},
         "after_a_kill_s": {"median": 0.7, "max": 0.9},
         "growth": {
             "turns": 10,
