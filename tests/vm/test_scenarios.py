@@ -78,7 +78,7 @@ def runs(
         pool.shutdown()
 
 
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(0)  # it waits for other scenarios too; each step has its own timeout
 @pytest.mark.parametrize("name", NAMES)
 def test_scenario(
     name: str,
