@@ -24,6 +24,7 @@ CONNECT_TIMEOUT_S: Final = 10.0
 COMMAND_TIMEOUT_S: Final = 30.0
 # The server disconnects a stalled lock holder after this time, so that others can proceed.
 IDLE_IN_TRANSACTION_S: Final = 10
+POOL_IDLE_S: Final = 30.0  # each connection holds 3 to 7 MiB in the server
 
 _REFUSED_SETTING: Final = "startup parameter"  # from PgBouncer's error message
 _OLDEST: Final = re.compile(r"-- oldest: (\d+)\n")
@@ -130,7 +131,12 @@ class Ledger:
     def __init__(self, target: Target, size: int) -> None:
         self.pooled: Final = target.pooled
         self._pool = asyncpg.create_pool(
-            min_size=0, max_size=size, reset=_keep, connect=connect_primary, **_options(target)
+            min_size=0,
+            max_size=size,
+            max_inactive_connection_lifetime=POOL_IDLE_S,
+            reset=_keep,
+            connect=connect_primary,
+            **_options(target),
         )
 
     async def __aenter__(self) -> Self:
