@@ -48,8 +48,8 @@ def test_a_file_that_is_not_there_is_named(
 def test_an_option_that_is_not_known_here_is_named(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    (tmp_path / "mine.nix").write_text("{ services.nginx.enable = true; }")
+    (tmp_path / "mine.nix").write_text("{ services.printing.enable = true; }")
     assert cli.main(["host", str(tmp_path / "mine.nix")]) == 69
     out, err = capfd.readouterr()
-    assert "`services.nginx' does not exist" in err
+    assert "`services.printing' does not exist" in err
     assert "is no host; the reason is above" in out
