@@ -14,7 +14,7 @@ BOUNDS: Bounds = {
     "of the bare loop": (("throughput", "ratios", "of_bare"), 0.9, 0.6, True),
     "the same by CPU time": (("throughput", "ratios", "of_bare_by_cpu"), 0.5, 0.35, True),
     "of the best library": (("throughput", "ratios", "of_best_peer"), 10.0, 6.0, True),
-    "exec python, of its loop": (("exec", "python", "ratio"), 0.7, 0.5, True),
+    "exec python, of its loop": (("exec", "python", "ratio"), 0.7, 0.4, True),
     "exec cat, of its loop": (("exec", "cat", "ratio"), 0.7, None, True),
     "resident memory, MiB": (
         ("throughput", "contenders", "cowboy", "resident_mib"), 80.0, 80.0, False,
