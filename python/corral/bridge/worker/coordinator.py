@@ -149,6 +149,7 @@ class Coordinator:
             self._woken.set()
 
     async def _claim_loop(self) -> None:
+        is_first = True
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._interval_s):
@@ -156,6 +157,9 @@ class Coordinator:
             if self._woken.is_set():  # may be set even if the wait timed out
                 crashpoint(crashpoints.CLAIMING)
             self._woken.clear()
+            if is_first and self.session.may_claim:
+                is_first = False  # after a restart, interrupted jobs go before new ones
+                await _run_and_log_errors(self._take_over_dead_workers)
             if self._draining or not self.session.may_claim:
                 continue
             try:
@@ -259,7 +263,8 @@ class Coordinator:
 
     async def _take_over_dead_workers(self) -> None:
         """Expire dead workers' leases where that is safe, and terminate stalled connections."""
-        await self.session.alive.wait()
+        if not self.session.alive.is_set():
+            return
         rows = await self._ledger.fetch(SQL["workers"], self.session.worker_id)
         if not rows:
             return
@@ -358,10 +363,14 @@ class Coordinator:
     async def _repeat_every(self, seconds: float, action: Callable[[], Any]) -> None:
         """Run `action` periodically, whatever it raises."""
         while True:
-            try:
-                await action()
-            except LedgerError as error:
-                _log.debug("database unavailable; retrying", code=error.code)
-            except Exception as error:
-                _log.error("internal error", **logs.fault(error))
+            await _run_and_log_errors(action)
             await asyncio.sleep(seconds)
+
+
+async def _run_and_log_errors(action: Callable[[], Any]) -> None:
+    try:
+        await action()
+    except LedgerError as error:
+        _log.debug("database unavailable; retrying", code=error.code)
+    except Exception as error:
+        _log.error("internal error", **logs.fault(error))
