@@ -124,8 +124,8 @@ class BridgedUsers:
         return remote and not (ghost in self.listed and self.listed[ghost].allows(sender))
 
     def _is_named(self, sender: str) -> bool:
-        is_local = sender.partition(":")[2] == self.server_name
-        return is_local and self.names is not None and self.names.allows(sender)
+        is_listed = self.names is not None and self.names.allows(sender)
+        return is_listed and sender.partition(":")[2] == self.server_name
 
 
 @dataclass(frozen=True)
@@ -188,7 +188,7 @@ class Policy:
     def judge(self, classified: Iterable[Classified], now_s: float) -> tuple[Classified, ...]:
         """Apply the policy to each mention, in order. `now_s` is monotonic time."""
         return tuple(
-            self._judge_mention(item, now_s) if isinstance(item, Mention) else item
+            self.judge_mention(item, now_s) if isinstance(item, Mention) else item
             for item in classified
         )
 
@@ -218,7 +218,7 @@ class Policy:
             if bucket := buckets.get_bucket(key, now_s):
                 bucket.tokens += 1
 
-    def _judge_mention(self, mention: Mention, now_s: float) -> Classified:
+    def judge_mention(self, mention: Mention, now_s: float) -> Classified:
         key = (mention.event_id, mention.ghost, mention.sender)
         verdict = self._verdicts.get(key)
         if verdict is None:

@@ -417,7 +417,7 @@ class _Batch:
             links = await self._get_links(room_id)
             request.answer_only = await answers.is_answer_only(reader, self._store, links)
         request.mergeable = self._rules.merge_messages and not (content.get(SEPARATE) or for_agent)
-        [verdict] = self._policy.judge([request], self._now_s)
+        verdict = self._policy.judge_mention(request, self._now_s)
         if allowed and request.attachments and (reason := self._rules.refusal(request.attachments)):
             return Refusal(request, reason)
         if verdict is not request:
@@ -443,7 +443,7 @@ class _Batch:
     async def _rebuild_request(self, command: Mention, event: dict[str, Any]) -> Classified:
         """`!retry`: read the request from the room again, because the ledger keeps no content."""
         command.may_answer = False
-        [verdict] = self._policy.judge([command], self._now_s)
+        verdict = self._policy.judge_mention(command, self._now_s)
         if verdict is not command:
             return verdict
         nothing = Refusal(command, Reason.NOTHING_TO_RETRY)

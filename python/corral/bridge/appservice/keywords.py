@@ -16,6 +16,8 @@ _ACKNOWLEDGEMENTS: Final = frozenset(
 )
 _ENCOURAGEMENTS: Final = frozenset({"go", "ahead", "on", "do", "sure"})
 _DECISIONS: Final = YES | NO | {ALWAYS}
+_STOP: Final = frozenset({"stop", "cancel", "abort"})
+_STOP_WHILE_ASKING: Final = frozenset({"stop"})
 _LENGTH_MAX: Final = 100
 
 
@@ -26,7 +28,7 @@ def is_cancel_command(text: str) -> bool:
 
 def is_stop(text: str, *, asking: bool = False) -> bool:
     """While the agent is `asking`, "cancel" may be one of the choices that it offers."""
-    return _consists_of(text, frozenset({"stop"} if asking else {"stop", "cancel", "abort"}))
+    return _consists_of(text, _STOP_WHILE_ASKING if asking else _STOP)
 
 
 def is_decision(text: str) -> bool:
@@ -57,5 +59,5 @@ def _consists_of(
 ) -> bool:
     if len(text) > _LENGTH_MAX:
         return False
-    words = set(split_words(text)) - _FILLERS - ignored
+    words = set(split_words(text)).difference(_FILLERS, ignored)
     return bool(words) and words <= vocabulary

@@ -20,7 +20,7 @@ VISIBILITY: Final = "m.room.history_visibility"
 EDITS_TRIED_MAX: Final = 3
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Reader:
     """One asker's view of the room. `asked_ms` is the timestamp of their request."""
 

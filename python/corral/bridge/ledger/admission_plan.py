@@ -39,6 +39,7 @@ from corral.bridge.ledger.budgets import Denial
 
 # Rate limits apply to new jobs, not to answers.
 _MAY_ANSWER: Final = frozenset({None, *RATE_LIMITS, Reason.LOOP})
+_CONTROLS: Final = (Cancel, Continuation, Redaction)
 
 
 @dataclass(slots=True)
@@ -212,7 +213,7 @@ def build_query(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[s
     """The parameters of the statement `read_admission_state`."""
     items = [item.mention if isinstance(item, Refusal) else item for item in incoming.classified]
     mentions = [item for item in items if isinstance(item, Mention)]
-    controls = [item for item in items if isinstance(item, Cancel | Continuation | Redaction)]
+    controls = [item for item in items if isinstance(item, _CONTROLS)]
     keyed: list[Mention | Cancel]
     keyed = [*mentions, *(item for item in controls if isinstance(item, Cancel) and item.ghost)]
     keys = [ids.mention_key(item.event_id, item.ghost) for item in keyed]
