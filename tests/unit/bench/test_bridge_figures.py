@@ -56,6 +56,8 @@ def figures(**changes: Any) -> dict[str, Any]:
             "bare_ms": {"p50": 100.0}, "finish_ms": {"long": 66.0, "instant": 60.0},
             "alone_ms": {"p50": 120.0, "p95": 140.0, "p99": 150.0, "max": 150.0},
         },
+        "webhooks": {"of_transactions": 0.8},
+        "schedules": {"idle_ratio": 1.0, "delay_max_s": 0.1},
     } | changes  # fmt: skip
 
 
