@@ -14,6 +14,7 @@ from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records
 
 # For programs that parse `certain`. The JSON of `cowboy explain` has the parts as fields.
 VERDICT: Final = re.compile(r"(?!std(?:err|out): )(.*?); not certain: (.*?); do: (.*)\.")
+RESUBMIT: Final = re.compile(r"(?:retry with|run) 'cowboy resubmit'")
 WAKE_WORDS: Final = {
     "pending": "no delivery is confirmed yet",
     "awaiting_ack": "delivered, but not acknowledged",
@@ -111,7 +112,7 @@ def _list_facts(records: Records) -> Iterator[Fact]:
         if late := len(task["late"]):
             yield Fact(GATEWAY, f"{late} replies arrived after task {task['task_id']} had ended")
     for _, case in sorted(records.turns.items()):
-        yield Fact(COWBOY, case["certain"] or case["sentence"], case["uncertain"], case["do"])
+        yield describe_turn(records, case)
         for stream, tail in (case["turn"] or {}).get("output", {}).items():
             for line in tail.splitlines():
                 yield Fact(COWBOY, f"{stream}: {printable(line)}", is_output=True)
@@ -119,6 +120,18 @@ def _list_facts(records: Records) -> Iterator[Fact]:
             yield Fact(COWBOY, f"its daemon is unreachable: {case['daemon']}")
     for wake in records.wakes.values():
         yield Fact(TAMQ, WAKE_WORDS.get(wake["state"]) or wake["state"])
+
+
+def describe_turn(records: Records, case: Data) -> Fact:
+    """Return cowboy's verdict, corrected by what the services before it have recorded."""
+    text, todo = case["certain"] or case["sentence"], case["do"]
+    job = records.job or {}
+    is_posted = job.get("state") == "delivered" and job.get("reason") == "answered"
+    if is_posted and case["verdict"] == "answered":
+        return Fact(COWBOY, text)
+    if job or records.tasks:  # the reply to a resubmitted entry reaches no task, and so no room
+        todo = RESUBMIT.sub("have the request sent again", todo)
+    return Fact(COWBOY, text, case["uncertain"], todo)
 
 
 def _describe_task(task: Data) -> str:

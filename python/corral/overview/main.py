@@ -134,13 +134,18 @@ def trace(output: Output, any_id: str, chosen: tuple[Path, ...], within_s: float
       corral trace scout.a2a.1.1732935482123-0 --json
     """
     import asyncio
+    import shlex
 
     from corral.overview import chain, tracing
+    from corral.programs import ENV_FILE
 
-    here, variables, *_ = _find_services(chosen)
+    here, variables, directories, _ = _find_services(chosen)
     records = asyncio.run(tracing.collect_records(any_id, here, variables, within_s))
     traced = chain.build_chain(records)
     output.show(traced.as_dict(any_id), "\n".join(traced.lines()))
+    for directory in () if output.as_json else directories:
+        source = shlex.join(("source", str(directory.absolute() / ENV_FILE)))
+        click.echo(f"hint: before a service's own command, run: {source}", err=True)
 
 
 @cli.command()

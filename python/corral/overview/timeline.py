@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from corral.local import hints
-from corral.overview.chain import Chain, build_chain
+from corral.overview.chain import Chain, build_chain, describe_turn
 from corral.overview.hops import Hop, format_ms
 from corral.overview.tracing import COWBOY, Data, Records
 from corral.programs import ENV_FILE
@@ -170,9 +170,8 @@ def _advise_on_end(trace: str, records: Records) -> Advice:
         if turn["outcome"] not in {*REPLIES, "cancelled"}:
             text = "Read what the agent printed. " if turn.get("output") else ""
             text += "Check for side effects before it is sent again." if case["check"] else ""
-            return Advice(
-                text or _to_sentence(case["do"]), (trace,), f"{RUNBOOKS}/missing-reply.md"
-            )
+            text = text or _to_sentence(describe_turn(records, case).todo)
+            return Advice(text, (trace,), f"{RUNBOOKS}/missing-reply.md")
     if records.job_notice:
         reason = (records.job or {})["reason"]
         return Advice(f"The manual lists the action for {reason}.", (trace,), NOTICES_PAGE)

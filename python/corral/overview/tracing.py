@@ -27,8 +27,8 @@ ENCRYPTED: Final = "encrypted_event"
 JOBLESS: Final = (ENCRYPTED, "delivery_skipped")  # the bridge has the id, but no job
 SEVERAL: Final = "invalid_state"
 UNKNOWN_HINT: Final = (
-    "check that the id is complete and has not expired. If the homeserver has not "
-    "delivered the event yet, run a2a-bridge doctor"
+    "check that the id is complete and has not expired; a schedule must have run once. If the "
+    "homeserver has not delivered the event yet, run a2a-bridge doctor"
 )
 
 Data = Mapping[str, Any]

@@ -47,7 +47,9 @@ def test_only_the_operator_sees_why_a_run_failed(reachable):
         assert said.stdout.startswith("notice: ")
         assert "out of credit" not in said.stdout
         trace = shlex.split(said.stderr.removeprefix("details: corral "))
-        assert "out of credit" in shell.run(*trace).stdout
+        traced = shell.run(*trace)
+        assert "out of credit" in traced.stdout
+        assert f"source {trace[2]}/env" in traced.stderr
         assert shell.say("colour") == r"\x1b[31m"
     assert not [f for f in shell.glob("logs/*") if "out of credit" in f.read_text()]
 

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from corral.core.errors import UsageError
+from corral.cowboy.explain import rules
 from corral.overview import chain, tracing
 from corral.overview.chain import Chain
 from corral.programs import PROGRAMS
@@ -154,6 +155,29 @@ async def test_the_facts_are_printed_under_their_service(host):
         "\ncowboy:\n  it failed\n  unknown: its effects\n  do: check them\n"
         "  stderr: a; not certain: b; do: c.\n"
     ) in text
+
+
+@pytest.mark.parametrize("outcome", ["exit_nonzero", "interrupted", "start_failed"])
+async def test_resubmit_is_advised_only_where_its_reply_reaches_the_sender(host, outcome):
+    turn = {**THE_TURN, "outcome": outcome}
+    advice = rules._explain_ended(turn, rules.Seen()).todo
+    host.case = {**CASE, "certain": "it failed", "uncertain": "x", "do": advice, "turn": turn}
+    for host.job in (JOB, None):
+        text = "\n".join((await host.trace(TURN)).lines())
+        assert "resubmit" not in text
+        assert f"do: {advice[:20]}" in text
+        assert "have the request sent again" in text
+    host.task = None
+    assert f"do: {advice}" in "\n".join((await host.trace(TURN)).lines())
+
+
+async def test_a_reply_that_the_bridge_posted_is_not_called_uncertain(host):
+    doubt = {"uncertain": "whether it reached the sender", "do": "check the destination"}
+    host.case = {**CASE, "certain": "the agent replied", **doubt}
+    host.job = {**JOB, "reason": "answered"}
+    assert "cowboy: the agent replied" in (await host.trace(TURN)).certain
+    for host.job in (OPEN_JOB, {**JOB, "reason": "cancelled"}, None):
+        assert "  do: check the destination" in (await host.trace(TURN)).lines()
 
 
 async def test_unknown_id_is_refused(host: Host) -> None:
