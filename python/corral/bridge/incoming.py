@@ -66,6 +66,7 @@ class Mention:
     plain: bool = False  # answered as in a chat: without quote or placeholder
     retry_of: str | None = None  # the job that this `!retry` repeats
     untrusted: str | None = None  # the reason why it must not answer a question
+    ambiguous: bool = False  # a command that names none of the room's several agents
 
     @property
     def prompt(self) -> str:

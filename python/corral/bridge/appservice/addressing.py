@@ -167,7 +167,7 @@ class _Batch:
         return await self._split_new(request, event)
 
     async def _resolve_plain(self, event: dict[str, Any], message: Message) -> list[Classified]:
-        text, direct = message.body.strip(), False
+        text, direct, ambiguous = message.body.strip(), False, False
         ghosts = await self._find_replied_agent(message) or await self._thread_agent(message)
         if not ghosts:
             ghosts = await self._direct_partner(event) or await self._find_asking_agent(message)
@@ -175,6 +175,7 @@ class _Batch:
         if not ghosts and (command := _find_command(text)):
             usable = await self._usable_agents(message.room_id, message.sender)
             ghosts = usable if command is NoticeKind.NEW else usable[:1]
+            ambiguous = len(usable) > len(ghosts)
             ghosts = ghosts or (await self._get_room(message.room_id)).ghosts[:1]
         if not ghosts and text.startswith("!") and _AGENT_COMMAND.fullmatch(text):
             usable = await self._usable_agents(message.room_id, message.sender)
@@ -189,7 +190,8 @@ class _Batch:
             return [await self._complete_request(replace(file, may_answer=False), event)]
         results = []
         for ghost in ghosts:
-            results += await self._split_new(replace(message.to(ghost, text), direct=direct), event)
+            request = replace(message.to(ghost, text), direct=direct, ambiguous=ambiguous)
+            results += await self._split_new(request, event)
         return results
 
     async def _refuse_unreadable(self, event: dict[str, Any], position: int) -> list[Classified]:

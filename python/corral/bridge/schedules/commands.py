@@ -54,6 +54,8 @@ async def end_redacted(connection: Any, events: Sequence[str], rooms: Sequence[s
 async def _create(
     connection: Any, command: Mention, text: str, limits: ScheduleLimits, *, quiet: bool
 ) -> str:
+    if command.ambiguous:
+        raise ScheduleError("several agents are here, so mention one before `!schedule`")
     if command.attachments:
         raise ScheduleError("a schedule cannot keep files")
     # "In 20 minutes" counts from when it was written, even if the bridge was down then.

@@ -5,7 +5,7 @@ import pytest
 from corral.bridge import crashpoints
 from corral.core.crashpoints import registered
 from corral.core.schedule_requests import SCHEDULE_KEY
-from tests.contract.bridge.conversation.deployment import ECHO
+from tests.contract.bridge.conversation.deployment import ECHO, SCRIBE
 from tests.harness.bridge.nio_person import ok, shown
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -77,6 +77,16 @@ async def test_the_owner_gets_a_scheduled_question_and_loses_access_by_leaving(
     await make_due(bridge, group, 0)
     await alice.sees(group, ECHO, "is paused because its owner has no access")
     assert bridge.prompts() == ["ask Which?", "blue"]
+
+
+async def test_a_schedule_among_several_agents_needs_a_mention(bridge, alice):
+    room_id = await alice.room(ECHO, SCRIBE)
+    await alice.say(room_id, "!schedule in 9d stretch")
+    await alice.sees(room_id, ECHO, "Not scheduled: several agents are here")
+    await alice.say(room_id, "@scribe !schedule in 9d stretch")
+    await alice.sees(room_id, SCRIBE, "next run")
+    await alice.say(room_id, "!unschedule")  # without an id, it needs exactly one schedule
+    await alice.sees(room_id, ECHO, "Removed schedule")
 
 
 async def test_a_declared_schedule_waits_for_its_room(bridge, alice):
