@@ -111,8 +111,10 @@ with subtest("everything is put back, and started as the program says"):
 
 with subtest("every mention has its end, and what was said after the backup is found again"):
     machine.succeed("corral-vm mention --work 0.1")
-    listed = "a2a-bridge jobs list --state delivered --json"
-    machine.wait_until_succeeds(f"test $({listed} | grep -c '\"job_id\"') = {ASKED}", timeout=300)
+    # The turn that ran during the backup has no result in the restored ledgers.
+    for state, count in (("delivered", ASKED - 1), ("ambiguous", 1)):
+        listed = f"a2a-bridge jobs list --state {state} --json | grep -c '\"job_id\"'"
+        machine.wait_until_succeeds(f"test $({listed}) = {count}", timeout=300)
 
 with subtest("what was begun before the backup was begun once; what was begun after it, named"):
     starts = effects("start")
