@@ -11,7 +11,7 @@ import pytest
 from corral.core import crashpoints
 from tests.unit.core import child
 
-POINT = crashpoints.register("test.point", "a point of these tests")
+POINT = crashpoints.register("test.own.point", "a point of these tests")
 
 
 @pytest.fixture(autouse=True)
