@@ -85,7 +85,7 @@ def test_the_observer_hears_of_the_pass_that_kills(monkeypatch: pytest.MonkeyPat
 
 def test_registering_twice_is_fine_with_one_text_only() -> None:
     assert crashpoints.register(POINT, "a point of these tests") == POINT
-    with pytest.raises(ValueError, match=r"test\.point"):
+    with pytest.raises(ValueError, match=r"test\.own\.point"):
         crashpoints.register(POINT, "another text")
     assert crashpoints.registered()[POINT] == "a point of these tests"
 
