@@ -112,7 +112,7 @@ def _flatten_group(error: BaseException) -> Iterator[BaseException]:
 
 @functools.cache
 def defer_garbage_collection() -> None:
-    """Call before the imports of a read-only command: collecting them takes a fifth of its time."""
+    """Call before a command's imports: collecting them takes up to a fifth of its start-up."""
     gc.set_threshold(50_000)
     atexit.register(gc.freeze)
 
