@@ -32,15 +32,20 @@ ROOT = Path(__file__).resolve().parent.parent
 
 @dataclass(frozen=True)
 class Stage:
-    folder: str
+    title: str
     timeout_s: int
     floor: bool = False  # with the oldest supported dependencies
     parallel: bool = True
     spare_workers: int = 0  # beyond one per core, for tests that spend much time waiting
+    folders: tuple[str, ...] = ()  # in tests/; by default the one named by the title
 
     @property
     def name(self) -> str:
-        return f"{self.folder} (floor)" if self.floor else self.folder
+        return f"{self.title} (floor)" if self.floor else self.title
+
+    @property
+    def paths(self) -> list[str]:
+        return [f"tests/{folder}" for folder in self.folders or (self.title,)]
 
 
 # `./corral --help` lists the folders too.
@@ -54,11 +59,10 @@ STAGES = (
     Stage("crash", 3600, spare_workers=1),
     Stage("vm", 5400, parallel=False),
 )
-FOLDERS = tuple(dict.fromkeys(stage.folder for stage in STAGES))
+FOLDERS = tuple(dict.fromkeys(stage.title for stage in STAGES))
 # The quick suite is a single run, so that no core idles between folders. Long tests come first, and
 # each file stays on one worker, which starts that file's servers once.
-QUICK = Stage("quick", 1800, spare_workers=2)
-QUICK_FOLDERS = ("crash", "contract", "lint", "nix", "unit")
+QUICK = Stage("quick", 1800, spare_workers=2, folders=("crash", "contract", "lint", "nix", "unit"))
 
 
 @dataclass
@@ -105,7 +109,7 @@ def parse(arguments: list[str]) -> Selection:
     options = [*unknown, *arguments[split + 1 :], *(["-k", parsed.k] if parsed.k else [])]
     stages, tests = set(), {}
     for target in parsed.targets:
-        named = {stage for stage in STAGES if target in {stage.folder, stage.name}}
+        named = {stage for stage in STAGES if target in {stage.title, stage.name}}
         top, folder, *_ = *Path(target.partition("::")[0]).parts, "", ""
         if not named and top == "tests" and folder in FOLDERS:
             tests.setdefault(folder, []).append(target)
@@ -116,14 +120,13 @@ def parse(arguments: list[str]) -> Selection:
     narrowed = bool(tests or parsed.k)
     quick = parsed.quick or not (parsed.full or parsed.targets or parsed.k)
     if quick and not (parsed.targets or parsed.k):
-        tests = {QUICK.folder: [f"tests/{folder}" for folder in QUICK_FOLDERS]}
         return Selection((QUICK,), tests, options, narrowed, not parsed.one_by_one, quick)
     chosen = tuple(
         stage
         for stage in STAGES
         if stage in (stages or STAGES)
         and not (stage.floor and narrowed and stage.name not in parsed.targets)
-        and not (quick and (stage.floor or stage.folder == "vm"))
+        and not (quick and (stage.floor or stage.title == "vm"))
     )
     if not chosen:
         raise UsageError("the quick suite has no such stage; leave out --quick")
@@ -150,7 +153,7 @@ def run_stage(stage: Stage, selection: Selection, seed: int) -> Result:
     if selection.parallel and stage.parallel:
         argv += ["-n", str(suites.cores() + stage.spare_workers), "--no-loadscope-reorder"]
         argv += ["--dist=loadfile" if stage is QUICK else "--dist=worksteal"]
-    tests = selection.tests.get(stage.folder) or [f"tests/{stage.folder}"]
+    tests = selection.tests.get(stage.title) or stage.paths
     argv += [f"--junitxml={report}", *selection.options, *tests]
     ending = Bounded().run(argv, bound_s=stage.timeout_s, env=env)
     count_outcomes(report, result)
@@ -203,7 +206,7 @@ def print_summary(results: Sequence[Result], *, ci: bool) -> int:
 def main(arguments: list[str]) -> int:
     try:
         selection = parse(arguments)
-        if os.geteuid() and any(stage.folder == "vm" for stage in selection.stages):
+        if os.geteuid() and any(stage.title == "vm" for stage in selection.stages):
             image.image(lambda _: None)  # only root can build it: say so before any stage
     except (UsageError, VmError) as error:
         print(f"corral: {error}", file=sys.stderr)

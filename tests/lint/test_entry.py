@@ -36,7 +36,7 @@ def test_version_is_that_of_the_package() -> None:
 
 
 def test_help_and_completions_list_the_stages() -> None:
-    folders = " ".join(dict.fromkeys(stage.folder for stage in stages.STAGES))
+    folders = " ".join(dict.fromkeys(stage.title for stage in stages.STAGES))
     for arguments in (["--help"], ["completions", "bash"], ["completions", "zsh"]):
         status, out, _ = corral_entry(*arguments)
         assert status == 0
