@@ -162,8 +162,7 @@ ELSEWHERE = {
     **dict.fromkeys(ACP, "of an ACP agent: test_acp_kills.py"),
     **dict.fromkeys(LATE, "of late output: test_late_kills.py"),
     "gateway.late.committed": "of late output: test_gateway_kills.py",
-    bridge.LATE_LISTED: "of late output: test_chain_late.py",
-    bridge.LATE_ADMITTED: "of late output: test_chain_late.py",
+    gateway.REQUEUED: "of an entry that Redis lost: test_gateway_kills.py",
     bridge.DENIED: "of a full queue: test_bridge_kills.py",
     bridge.NOTICE_SENT: "of a full queue: test_bridge_kills.py",
     bridge.PROGRESS_SENT: "an exec agent reports no progress: test_bridge_matrix_kills.py",
@@ -252,7 +251,7 @@ async def at_rest(talk: Talk, kill: Kill) -> None:
         assert await chain.deployment.until_quiet(PATIENCE_S, awaiting=False)
 
 
-def test_no_point_is_forgotten() -> None:
+def test_every_point_is_killed_here_or_elsewhere() -> None:
     """A new one is killed at here, or it is said why a mention does not pass it."""
     known = {point for one in ("bridge", "gateway", "cowboy") for point in known_points(one)}
     killed = {kill.point for kill in KILLS}
