@@ -83,21 +83,16 @@ class SendBatcher:
         self._clock = clock
         self._waiting: deque[PendingSend] = deque()
         self._called = False  # whether a writer request for the waiting sends is queued
-        self._crowded = False  # whether the last batch had more than one send
         self._alone: set[asyncio.Task[None]] = set()
 
     def send(self, request: Send, peer: Peer, answered: Respond) -> None:
         """Queue a send. `answered` gets the receipt after the commit, or the error."""
         room = self._deliverer.reserve()
         self._waiting.append(PendingSend(request, peer, self._clock.wall_ms(), room, answered))
-        if self._called:
-            return
-        self._called = True
-        if self._crowded:
+        if not self._called:
+            self._called = True
             # Let the loop read other pending requests first, so that they share one commit.
             asyncio.get_running_loop().call_soon(self._call_writer)
-        else:
-            self._call_writer()
 
     async def probe(self, peer: Peer) -> None:
         """Raise the error that a send to a live session would get. Leave nothing stored."""
@@ -161,7 +156,6 @@ class SendBatcher:
     # ---- in the event loop
 
     def _finish_batch(self, group: Batch, _: object, error: BaseException | None) -> None:
-        self._crowded = len(group.sends) > 1
         if error is not None and not group.begun:  # the transaction could not start
             group.sends.extend(self._waiting)
             self._waiting.clear()

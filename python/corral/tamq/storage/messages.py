@@ -22,6 +22,8 @@ from corral.tamq.storage import rows
 from corral.tamq.storage.rows import Endpoint, Message
 
 APPLICATION_ID: Final = 0x5441_4D51  # identifies the file's owner; never change it
+# A small log is soon overwritten in place, which flushes faster than appending to it.
+WAL_MAX_BYTES: Final = 2 * 1024 * 1024
 HISTORY_SCAN_MAX_ROWS: Final = 10_000  # scanned per page
 STANDING_MAX: Final = 3  # most messages whose leftover text is searched for in one composer
 DETAILS_MAX: Final = 50  # newest attempts and retries in one response
@@ -59,7 +61,12 @@ class Unsure:
 
 
 def open_writer(path: Path) -> SqliteWriter:
-    return SqliteWriter(path, application_id=APPLICATION_ID, migrations=MIGRATIONS)
+    return SqliteWriter(
+        path,
+        application_id=APPLICATION_ID,
+        migrations=MIGRATIONS,
+        journal_size_limit_bytes=WAL_MAX_BYTES,
+    )
 
 
 def ensure_instance_id(conn: sqlite3.Connection, now_ms: int) -> str:
