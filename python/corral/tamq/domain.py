@@ -19,6 +19,7 @@ interval, in case the clock is set back.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from functools import lru_cache
 from typing import Final
 
 ATTEMPTS_MIN: Final = 1
@@ -146,6 +147,7 @@ class Progress:
         return self.state in OPEN
 
 
+@lru_cache(maxsize=16)  # concurrent sends share a millisecond
 def new_progress(policy: Policy, now_ms: int) -> Progress:
     """Return the state of a new message, which is eligible immediately."""
     return Progress(State.PENDING, 1, policy, next_attempt_at_ms=now_ms)

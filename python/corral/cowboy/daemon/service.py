@@ -34,6 +34,8 @@ from corral.cowboy.settings import CowboySettings, agent_username
 from corral.cowboy.streams.connection import Wire
 from corral.cowboy.turn import Turn
 
+GC_AFTER_OBJECTS = 10_000  # the default of 700 would scan every batch of entries several times
+
 _log = logs.get("cowboy.daemon")
 
 
@@ -141,6 +143,7 @@ class Daemon:
             await engine.started.wait()
         # Exempt long-lived startup objects from garbage collection.
         gc.freeze()
+        gc.set_threshold(GC_AFTER_OBJECTS, *gc.get_threshold()[1:])
         self.notifier.ready(operations.summary())
         _log.info("ready", agent=self.agent, sources=len(self.engines))
 

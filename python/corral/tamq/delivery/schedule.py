@@ -12,7 +12,7 @@ from corral.tamq.protocol.requests import MessageId
 from corral.tamq.storage.rows import Message
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # one per send: a frozen one is much slower to create
 class ScheduleEntry:
     """The scheduling state of an open message. A higher `generation` is newer."""
 

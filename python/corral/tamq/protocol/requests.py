@@ -46,7 +46,7 @@ class MessageId:
         return cls(int(match[1]), bytes.fromhex(match[2]))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # one per send: a frozen one is much slower to create
 class Send:
     client_id: str
     idempotency_key: str

@@ -43,7 +43,7 @@ class Row(Protocol):
     def __getitem__(self, key: str, /) -> Any: ...
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # one per send: a frozen one is much slower to create
 class Message:
     """A stored message. `endpoint` is its endpoint's row number and `endpoint_id` its public id."""
 

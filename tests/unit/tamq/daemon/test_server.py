@@ -159,11 +159,11 @@ class NoDescriptor:
     def fileno(self) -> int:
         return self.real.fileno()
 
-    def accept(self) -> tuple[socket.socket, object]:
+    def _accept(self) -> tuple[int, object]:
         if self.spent:
             self.refusals += 1
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-        return self.real.accept()
+        return self.real._accept()
 
     def close(self) -> None:
         self.real.close()
