@@ -73,8 +73,6 @@ def test_boundary_trials_arm_known_points() -> None:
         for process, starts in trial.arms.items()
         for (text,) in starts.values()
     }
-    # Other tests in this process register their own points, and the ACP runner's.
-    others = boundaries.LIVE_SESSION
-    wanted = {p for p in POINTS if not p.startswith(("test.", "runner.acp.")) and p not in others}
-    assert {point for point, _ in armed} == wanted
+    elsewhere = {*boundaries.LIVE_SESSION, *boundaries.ACP, *boundaries.LATE}
+    assert {point for point, _ in armed} == set(POINTS) - elsewhere
     assert all(boundaries.owner(point) == process for point, process in armed)
