@@ -119,6 +119,8 @@ class Relay:
         await inbox.attach(await self._gateway.unrecorded_keys(agent))
         if count := await self._gateway.requeue_lost(agent, inbox.last_id):
             _log.warning("Redis lost entries; publishing them again", agent=agent, entries=count)
+        loop = asyncio.get_running_loop()
+        check_at_s = loop.time() + ROLLBACK_CHECK_S
         while True:
             while taken := await self._gateway.take_deliveries(agent, BATCH):
                 for delivery in taken:
@@ -130,10 +132,12 @@ class Relay:
             await inbox.delete_scheduled_keys()
             self._record_success("publish")
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ROLLBACK_CHECK_S):
+                async with asyncio.timeout_at(check_at_s):
                     await self._gateway.wait_for_delivery(agent)
-                continue
-            await inbox.check_no_rollback()
+            # A change to any agent's task ends the wait, so waking must not postpone the check.
+            if loop.time() >= check_at_s:
+                await inbox.check_no_rollback()
+                check_at_s = loop.time() + ROLLBACK_CHECK_S
 
     async def _read(self, client: "redis.asyncio.Redis") -> NoReturn:
         """Create the group only if it is missing: a full Redis refuses XGROUP CREATE."""

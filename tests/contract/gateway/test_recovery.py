@@ -57,6 +57,20 @@ async def test_after_a_flush_each_task_ends_and_none_runs_twice(house, tmp_path)
     assert starts == [(2,)]
 
 
+async def test_a_lost_entry_is_published_again_while_its_client_keeps_retrying(house, tmp_path):
+    await house.start(REDIS)
+    async with carried(house, tmp_path) as gateway:
+        task = await gateway.send(ANN, Send("a", "hello"))
+        await until_async(lambda: passed_on(gateway, task), WAIT_S, "the entry")
+        await house.admin("FLUSHALL")
+
+        async def is_back_after_a_retry():
+            await gateway.send(ANN, Send("a", "hello"))
+            return await house.admin("XLEN", f"{AGENT}:{SOURCE}:inbox") == 1
+
+        await until_async(is_back_after_a_retry, WAIT_S, "the entry to be published again")
+
+
 async def test_only_lost_entries_are_requeued_and_only_while_cowboy_deduplicates(tmp_path):
     clock = ManualClock()
     async with Gateway(tmp_path / "g.db", clock=clock) as gateway:
