@@ -28,6 +28,7 @@ from tests.harness.replication import FAILOVERS, PATIENCE_S, SENTINEL_PASSWORD, 
 
 pytestmark = pytest.mark.timeout(120 + 30 * FAILOVERS)
 SOURCES = ("a2a", "chat")  # one acknowledges at dispatch, the other with the reply
+CLIENTS = ("ann", "bob")  # of the gateway
 in_thread = asyncio.to_thread
 
 
@@ -118,15 +119,15 @@ class Site:
         assert view.text.strip() == name
         self.accepted.append(name)
 
-    async def progress(self, count):
-        """Wait until so many more runs have started on each source."""
+    async def progress(self, count, senders=SOURCES):
+        """Wait until so many more runs have started for each sender."""
 
         def counts():
             return Counter(n.partition("-")[0] for n in self.starts()) if self.log.exists() else {}
 
         before = Counter(counts())
         await self.house.until(
-            lambda: all(counts().get(s, 0) >= before[s] + count for s in SOURCES),
+            lambda: all(counts().get(s, 0) >= before[s] + count for s in senders),
             "new runs",
             PATIENCE_S,
         )
@@ -148,6 +149,9 @@ async def running(backend, folder, min_replicas, tls=None, replicas=1):
 async def fail_over(site, seed):
     """Return the seconds until promotion, and from the replica's return until runs start."""
     rng = random.Random(seed)
+    # Two more runs need a reply in between. Otherwise the gateway could back off through every
+    # short time in which Redis is up.
+    await site.progress(2, CLIENTS)
     await site.progress(rng.randint(3, 8))
     await at(time.monotonic() + rng.uniform(0, 0.05))
     if rng.random() < 0.7:
@@ -173,7 +177,7 @@ async def test_with_replica_acknowledgement_each_message_has_one_reply(backend, 
             async with gateway.client() as agents, asyncio.TaskGroup() as group:
                 await site._ask(agents, "first")
                 producers = {name: group.create_task(site.produce(name)) for name in SOURCES}
-                for client in ("ann", "bob"):
+                for client in CLIENTS:
                     group.create_task(site.ask_gateway(agents, client))
                 times = [await fail_over(site, one) for one in seeds]
                 site.stopping = True

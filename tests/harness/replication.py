@@ -64,7 +64,9 @@ class SentinelServer(ServerProcess):
             "sentinel monitor": f"{NAME} {LOOPBACK} {primary.port} 2",
             "sentinel auth-user": f"{NAME} {primary.admin.username}",
             "sentinel auth-pass": f"{NAME} {primary.admin.password}",
-            "sentinel down-after-milliseconds": f"{NAME} 1000",
+            # After a failover, a Sentinel may wait 1 s before it connects to the new primary. If
+            # that counts as down, the other Sentinels' votes on the old one start another failover.
+            "sentinel down-after-milliseconds": f"{NAME} 2500",
             "sentinel failover-timeout": f"{NAME} 2000",
         }
         directory.mkdir()
