@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import dataclasses
 import functools
-import gc
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, Final
@@ -61,6 +60,7 @@ from corral.bridge.worker.late_output import LateWatcher
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.errors import CorralError, UnavailableError
+from corral.core.garbage import limit_collections
 from corral.core.ids import new_uuid
 from corral.core.metrics import Metrics
 from corral.core.notify import Notifier
@@ -398,8 +398,7 @@ class Bridge:
         async with self._listen(intake), asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop()) for loop in loops]
             # With its defaults, the collector would run three times per 100-event transaction.
-            gc.freeze()
-            gc.set_threshold(GC_AFTER_OBJECTS, *gc.get_threshold()[1:])
+            limit_collections(GC_AFTER_OBJECTS)
             await stop.wait()
             self.notifier.stopping()
             _log.info("draining", jobs=coordinator.running)

@@ -1,7 +1,6 @@
 """`cowboy run AGENT`: all sources of one agent in one process, around one ledger."""
 
 import asyncio
-import gc
 import os
 import signal
 import time
@@ -13,6 +12,7 @@ from corral.core.allocator import release_large_blocks
 from corral.core.clock import SystemClock
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import UnavailableError
+from corral.core.garbage import limit_collections
 from corral.core.notify import Notifier
 from corral.core.sqlite import SqliteWriter, migrations
 from corral.cowboy import crashpoints
@@ -141,9 +141,7 @@ class Daemon:
         """Ready means that each source is running or has reported why it is not."""
         for engine in self.engines.values():
             await engine.started.wait()
-        # Exempt long-lived startup objects from garbage collection.
-        gc.freeze()
-        gc.set_threshold(GC_AFTER_OBJECTS, *gc.get_threshold()[1:])
+        limit_collections(GC_AFTER_OBJECTS)
         self.notifier.ready(operations.summary())
         _log.info("ready", agent=self.agent, sources=len(self.engines))
 

@@ -1,7 +1,6 @@
 """`tamq serve`: start, run and stop one user's queue."""
 
 import asyncio
-import gc
 import os
 import resource
 import signal
@@ -13,6 +12,7 @@ from typing import Final
 from corral.core import logs, sockets
 from corral.core.clock import SystemClock
 from corral.core.errors import ConfigError, CorralError, StorageError, UnavailableError
+from corral.core.garbage import limit_collections
 from corral.core.notify import Notifier
 from corral.tamq.daemon import metrics
 from corral.tamq.daemon.capture import Capture
@@ -194,8 +194,7 @@ class Daemon:
             # Exempt startup objects from garbage collection, and collect less often. Open messages
             # are long-lived and have no cycles, but each full collection would scan them all and
             # block responses for 10 ms or more.
-            gc.freeze()
-            gc.set_threshold(GC_AFTER_OBJECTS, *gc.get_threshold()[1:])
+            limit_collections(GC_AFTER_OBJECTS)
             self.notifier.ready(f"{len(self.deliverer.schedule)} open messages")
             _log.info("ready", socket=str(self.settings.socket), instance=instance)
             await stop.wait()
