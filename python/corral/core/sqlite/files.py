@@ -21,11 +21,6 @@ _WAL_FRAME_HEADER_BYTES: Final = 24
 _FULL_SYNCHRONOUS: Final = 2
 _OLDEST: Final = re.compile(r"-- oldest: ([1-9][0-9]*)\n")
 
-# These change no value. Without them, sqlite3 spends half a microsecond on each bytes or None
-# parameter, in a failing search for another way to adapt it.
-sqlite3.register_adapter(bytes, bytes)
-sqlite3.register_adapter(type(None), lambda _: None)
-
 
 @dataclass(frozen=True)
 class Schema:

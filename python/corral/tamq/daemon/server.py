@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from corral.core import logs, sockets
 from corral.core.errors import CorralError, StorageError
@@ -147,7 +147,7 @@ class Server:
             return
         for number in range(self._crowd):
             try:
-                accepted = accept(listener)
+                accepted, _ = listener.accept()
             except (BlockingIOError, InterruptedError, ConnectionAbortedError):
                 self._crowd = max(number, 1)
                 return
@@ -362,12 +362,6 @@ class Connection:
             self._timer = None
         self._socket.close()
         self._server.done(self)
-
-
-def accept(listener: socket.socket) -> socket.socket:
-    """Like `listener.accept`, without the Python wrapper that costs more than the system call."""
-    handle, _ = listener._accept()  # type: ignore[attr-defined]
-    return cast(socket.socket, socket.SocketType(socket.AF_UNIX, socket.SOCK_STREAM, 0, handle))
 
 
 def _encode_error(error: BaseException | None) -> bytes:

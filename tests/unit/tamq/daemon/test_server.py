@@ -159,11 +159,11 @@ class NoDescriptor:
     def fileno(self) -> int:
         return self.real.fileno()
 
-    def _accept(self) -> tuple[int, object]:
+    def accept(self) -> tuple[socket.socket, object]:
         if self.spent:
             self.refusals += 1
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-        return self.real._accept()
+        return self.real.accept()
 
     def close(self) -> None:
         self.real.close()
