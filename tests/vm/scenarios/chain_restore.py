@@ -96,7 +96,8 @@ with subtest("a backup with one other byte is refused, by the file's name"):
     machine.fail("ls /var/lib/a2a-gateway")
 
 with subtest("everything is put back, and started as the program says"):
-    machine.succeed("systemctl start postgresql; systemctl restart postgresql-setup", timeout=300)
+    for verb in ("start", "restart"):  # as the how-to says
+        machine.succeed(f"systemctl {verb} postgresql-setup", timeout=300)
     said(f"corral restore {KEPT}")
     # As whoever was interrupted in the middle does it again.
     refused(f"corral restore {KEPT}", "state already exists")
