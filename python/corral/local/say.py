@@ -34,6 +34,7 @@ from corral.local.stack.topology import load_rendered
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 STARTING_S = 5.0  # time for a `corral up` that has just started to take its lock
+QUESTION = "dev.corral.question"
 FILE_TYPES = ("m.file", "m.image", "m.audio", "m.video")
 
 
@@ -71,12 +72,13 @@ class Conversation:
             if body == PLACEHOLDER:
                 if self.cancel:
                     await self.person.react(self.room_id, event["event_id"], "\N{CROSS MARK}")
-            elif body.endswith(HOW_TO_ANSWER):
+            elif _is_question(event):
                 answer = _answer(self.answer)
                 if answer is None:
                     return body
-                root = event["content"]["m.relates_to"]["event_id"]
-                await self.person.say(self.room_id, answer, thread=root)
+                await self.person.say(
+                    self.room_id, answer, reply_to=event["event_id"], thread=_thread_root(event)
+                )
             elif label(event) != "thread" and not event["content"].keys() & {PARTIAL, CONTINUED}:
                 return body
 
@@ -94,6 +96,15 @@ def related(event: Event) -> set[str]:
     """Return the ids of the events that this one relates to."""
     relation = event.get("content", {}).get("m.relates_to", {})
     return {event_id for event_id in (relation.get("event_id"), replies_to(event)) if event_id}
+
+
+def _is_question(event: Event) -> bool:
+    """Release 0.3 and earlier marked a question only by its closing words."""
+    return event["content"].get(QUESTION) is True or shown(event).endswith(HOW_TO_ANSWER)
+
+
+def _thread_root(event: Event) -> str | None:
+    return event["content"]["m.relates_to"]["event_id"] if label(event) == "thread" else None
 
 
 def label(event: Event) -> str:
