@@ -20,7 +20,7 @@ ACCEPTED = """
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize("release", ["0.1", "0.2"])
+@pytest.mark.parametrize("release", ["0.1", "0.2", "0.3"])
 def test_released_options_are_accepted(release):
     file = nix.SAMPLES / f"options-{release}.json"
     accepted = hosts.one("[ ]", ACCEPTED.replace("FILE", str(file)))

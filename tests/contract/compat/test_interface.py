@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from corral.cowboy import domain
-from corral.local import bridge_up, demo, up
+from corral.local import bridge_up, demo, up, up_options
 from corral.local.stack.topology import base_environment
 from tests.contract.compat import interface
 
 
-@pytest.fixture(params=["0.1", "0.2"])
+@pytest.fixture(params=["0.1", "0.2", "0.3"])
 def released(request):
     return json.loads(Path(__file__).with_name(f"interface-{request.param}.json").read_text())
 
@@ -66,6 +66,8 @@ def test_released_commands_and_flags_are_accepted(released):
     assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
     flags = "--seed 1 --messages 9 --json --server redis --keep k --report r --no-rooms"
     assert demo.parse(flags.split()).messages == 9
+    unattended = ["--webhook=ci=Look", "--schedule=news=every 1h Read", "--bridge-setting=a=1"]
+    assert up_options.parse(["--bridge", *unattended]).webhook == ["ci=Look"]
 
 
 def test_a_parsed_entry_unpacks_into_the_released_ten_fields():

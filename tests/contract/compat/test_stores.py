@@ -12,6 +12,7 @@ import asyncpg
 import pytest
 
 from corral import programs
+from corral.bridge.matrix.messages import SEPARATE
 from corral.cowboy.config import load_sources
 from corral.cowboy.domain import NOTICES, Outcome
 from corral.local.servers import wait
@@ -23,7 +24,7 @@ from tests.crash.tamq_kit import Armed, Pane
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.lint.repository import ROOT
 
-RELEASES = {"0.1": "49778de", "0.2": "a765e4e"}
+RELEASES = {"0.1": "49778de", "0.2": "a765e4e", "0.3": "60dfb56"}
 RELEASED_UP = "import sys; from corral.local import up; up.main(sys.argv[2:])"
 
 
@@ -83,11 +84,16 @@ async def until_jobs(base, total, finished):
         await ledger.close()
 
 
+async def ask(person, room_id, text):
+    content = {"msgtype": "m.text", "body": f"@scout {text}", SEPARATE: True}
+    await person.send(room_id, content | {"m.mentions": {"user_ids": ["@scout:corral.test"]}})
+
+
 async def leave_work(shell, base):
     """One finished turn, one running, and one job queued behind it."""
     async with shell.room() as (person, room_id):
         for text in ("finished", "slow 3000 running", "queued"):
-            await person.say(room_id, f"@scout {text}", mention=["@scout:corral.test"])
+            await ask(person, room_id, text)
     await until_jobs(base, 3, 1)
     await wait.until_true(lambda: agents(base), WAIT_S, "the second run")
 
@@ -125,6 +131,8 @@ def open_shells(release, folder):
     """The deployment's directory, a shell with the release, and one with the current code."""
     new = Shell(folder)
     old = Shell(folder, new.env | {"PYTHONPATH": release}, (sys.executable, "-c", RELEASED_UP))
+    if Path(release, "corral/local/stack/location.py").exists():  # since 0.3
+        return old.deployment("--bridge"), old, new
     return folder / ".corral/bridge", old, new
 
 
@@ -136,6 +144,8 @@ def open_shells(release, folder):
         pytest.param("0.1", True, marks=pytest.mark.full),
         pytest.param("0.2", False, marks=pytest.mark.full),
         pytest.param("0.2", True, marks=pytest.mark.full),
+        pytest.param("0.3", False, marks=pytest.mark.full),
+        pytest.param("0.3", True, marks=pytest.mark.full),
     ],
     indirect=["release"],
 )
@@ -172,34 +182,33 @@ def test_open_work_finishes_and_finished_work_stays(release, reachable, from_bac
 async def leave_approval(shell, base):
     """One finished turn, one that waits for an approval, and one job queued behind it."""
     async with shell.room() as (person, room_id):
-        _, asking, _ = [
-            await person.say(room_id, f"@scout {text}", mention=["@scout:corral.test"])
-            for text in ("remember this", "run deploy", "queued")
-        ]
-        await person.until(
+        for text in ("remember this", "run deploy", "queued"):
+            await ask(person, room_id, text)
+        question = await person.until(
             room_id, lambda event: "Run deploy" in shown(event), "a question", WAIT_S
         )
     await until_jobs(base, 3, 1)
-    return asking
+    return question["event_id"]
 
 
-async def approve(shell, asking):
+async def approve(shell, question):
     async with shell.room() as (person, room_id):
-        await person.say(room_id, "yes", thread=asking)
+        await person.say(room_id, "yes", reply_to=question)
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("release", ["0.2"], indirect=True)
+@pytest.mark.parametrize("release", ["0.2", "0.3"], indirect=True)
 def test_acp_session_and_open_approval_survive_the_upgrade(release, reachable):
     ready_to_start()
     base, old, new = open_shells(release, reachable)
-    agent = (sys.executable, f"{release}/corral/local/agents/acp_scripted.py", str(reachable))
+    (program,) = Path(release).glob("corral/local/*/acp_scripted.py")
+    agent = (sys.executable, str(program), str(reachable))
     with old.up("--bridge", "--acp", "--", *agent) as process:
-        asking = asyncio.run(leave_approval(old, base))
+        question = asyncio.run(leave_approval(old, base))
         process.kill()
     wait.until(lambda: not left_behind(str(base)), WAIT_S, "the release's processes to exit")
     with new.up("--bridge"):
-        asyncio.run(approve(new, asking))
+        asyncio.run(approve(new, question))
         replies = asyncio.run(final_replies(new, base))
         assert new.say("--agent", "scout", "history").startswith("remember this | run deploy")
     assert replies["@scout remember this"] == ["echo: remember this"]
