@@ -4,6 +4,7 @@ let
   cfg = config.services.a2a-bridge;
   synapse = config.services.matrix-synapse;
   withoutNulls = lib.filterAttrs (_: value: value != null);
+  inherit (import ../common/settings-options.nix { inherit lib; }) withoutUnset;
   gateway = import ../gateway/derived.nix { inherit lib config; };
   postgresql = import ../common/postgresql.nix { inherit lib config; };
 
@@ -76,12 +77,7 @@ rec {
   ) cfg.webhooks;
   hookSettings =
     name: hook:
-    withoutNulls (
-      removeAttrs hook [
-        "_module"
-        "secretFile"
-      ]
-    )
+    withoutUnset (removeAttrs hook [ "secretFile" ])
     // {
       secret_file = "/run/credentials/${unit}.service/webhook-${name}";
     };
@@ -112,9 +108,8 @@ rec {
   agentSettings =
     agent: options:
     gatewayDefaults options.url
-    // withoutNulls (
+    // withoutUnset (
       removeAttrs options [
-        "_module"
         "name"
         "tokenFile"
         "apiKeyFile"
@@ -127,7 +122,8 @@ rec {
 
   settingsText =
     builtins.toJSON (
-      withoutNulls cfg.settings
+      withoutNulls { time_zone = config.time.timeZone; }
+      // withoutUnset cfg.settings
       // {
         homeserver_url = cfg.homeserver.url;
         server_name = cfg.homeserver.domain;
@@ -136,11 +132,7 @@ rec {
       // lib.optionalAttrs (cfg.webhooks != { }) {
         webhooks = lib.mapAttrs hookSettings cfg.webhooks;
       }
-      // lib.optionalAttrs (cfg.schedules != { }) {
-        schedules = lib.mapAttrs (
-          _: given: withoutNulls (removeAttrs given [ "_module" ])
-        ) cfg.schedules;
-      }
+      // lib.optionalAttrs (cfg.schedules != { }) { schedules = withoutUnset cfg.schedules; }
       // lib.optionalAttrs cfg.encryption.enable { encryption = true; }
       // lib.optionalAttrs cfg.database.createLocally { database = postgresql.url user user; }
     )

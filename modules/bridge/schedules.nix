@@ -2,30 +2,11 @@
 { lib, ... }:
 let
   inherit (lib) mkOption types;
-  inherit (import ../common/settings-options.nix { inherit lib; }) setting;
-  text =
-    example: description:
-    mkOption {
-      type = types.nonEmptyStr;
-      inherit example description;
-    };
+  inherit (import ../common/settings-options.nix { inherit lib; }) optionsOf schemas;
 
-  schedule.options = {
-    when = text "every weekday at 08:00" ''
-      When it runs, such as `every 2h` or `cron 0 9 * * 1-5`. A time zone may follow; the default is
-      `settings.time_zone`.
-    '';
-    agent = text "scout" "The agent that is asked.";
-    room = text "#ops:example.org" ''
-      Id or alias of a room that the agent has joined, or a user id for their direct chat.
-    '';
-    prompt = text "Summarise what changed since yesterday." ''
-      What the agent is asked. It is stored in the Nix store.
-    '';
-    owner = setting types.str "@alice:example.org" ''
-      The user who gets notifications and approvals. Unset: approvals are denied.
-    '';
-    quiet = setting types.bool true "Whether a run with nothing to report posts nothing.";
+  schedule.options = optionsOf schemas.schedule {
+    when.note = "The default zone is `settings.time_zone`.";
+    prompt.note = "It is stored in the Nix store.";
   };
 in
 {

@@ -2,44 +2,19 @@
 { config, lib, ... }:
 let
   inherit (lib) mkOption types;
-  inherit (import ../common/settings-options.nix { inherit lib; }) setting count time;
+  inherit (import ../common/settings-options.nix { inherit lib; }) optionsOf schemas;
   optionTypes = import ../common/option-types.nix { inherit lib; };
   cfg = config.services.a2a-bridge;
   derived = import ./derived.nix { inherit lib config; };
 
-  required =
-    type: example: description:
-    mkOption { inherit type example description; };
-
-  hook.options = {
-    agent = required types.str "scout" "The agent that gets each delivery.";
-    room = required (types.strMatching "[!#@].+") "#ops:example.org" ''
-      Id or alias of a room that the agent has joined, or a user id for their direct chat.
-    '';
-    prompt = required types.str "Triage this alert." "The request that precedes each payload.";
-    auth = required (types.enum [
-      "standard"
-      "github"
-      "gitea"
-      "bearer"
-    ]) "bearer" "How the sender proves that it knows the secret.";
-    secretFile = required optionTypes.secretPath "/run/secrets/alerts-token" ''
-      File with the secret or token, at least 16 characters. The bridge gets it as a credential.
-    '';
-    events = setting (types.listOf types.str) [ "issues.opened" ] ''
-      Event types that run. `*` is a wildcard. Unset: all but `ping`.
-    '';
-    approver = setting types.str "@alice:example.org" ''
-      The user who answers the agent's questions. Unset: they are denied.
-    '';
-    isolated = setting types.bool false ''
-      Whether each delivery gets a new conversation instead of the room's. Unset: true.
-    '';
-    quiet = setting types.bool true "Whether to post nothing if there is nothing to report.";
-    body_max_bytes = count 65536 "Largest payload.";
-    rate_per_min = time 10 "Rate limit of accepted deliveries. 0: no limit.";
-    burst = count 10 "Burst size of that rate limit.";
-    deduplicate_s = time 60 "How long the same body is a redelivery, unless its id can be trusted.";
+  hook.options = optionsOf schemas.webhook { room.nixType = types.strMatching "[!#@].+"; } // {
+    secretFile = mkOption {
+      type = optionTypes.secretPath;
+      example = "/run/secrets/alerts-token";
+      description = ''
+        File with the secret or token, at least 16 characters. The bridge gets it as a credential.
+      '';
+    };
   };
 
   socket = "${derived.unit}.socket";

@@ -4,7 +4,7 @@ let
   corral = import ../lib;
   inherit (corral) names;
 
-  withoutNulls = lib.filterAttrs (_: value: value != null);
+  inherit (import ../common/settings-options.nix { inherit lib; }) schemas withoutUnset;
 
   # Keyed by the checked name, so that an invalid name fails before it is used.
   byName = lib.mapAttrs' (_: options: lib.nameValuePair options.name options);
@@ -25,22 +25,14 @@ let
     kind = "echo";
   };
 
-  # Options that each kind of runner writes to sources.json.
-  runnerKeys = lib.mapAttrs (_: keys: lib.splitString " " "kind reply_max_bytes${keys}") {
-    echo = "";
-    exec = " command environment turn_timeout_s output redact_secrets";
-    tamq = " repo turn_timeout_s";
-    acp =
-      " command environment turn_timeout_s permissions approval_timeout_s"
-      + " processes_max idle_timeout_s mode working_directory"
-      + " background_timeout_s background_max allow_always modes linked_files mcp_servers";
-  };
-
   codexFor = import ../egress/codex.nix { inherit lib; };
 
   runner =
     agent: options:
-    withoutNulls (lib.filterAttrs (key: _: lib.elem key runnerKeys.${options.kind}) options)
+    withoutUnset (builtins.intersectAttrs schemas.runners.${options.kind} options)
+    // {
+      inherit (options) kind;
+    }
     // lib.optionalAttrs (options.kind == "tamq") {
       socket = "${cfg.tamqDirectory}/${agent.user}/tamq.sock";
     }
@@ -50,14 +42,7 @@ let
 
   source =
     agent: options:
-    withoutNulls (
-      removeAttrs options [
-        "_module"
-        "name"
-        "client"
-        "runner"
-      ]
-    )
+    withoutUnset (builtins.intersectAttrs schemas.source options)
     // {
       client = { inherit (options.client) units; };
       runner = runner agent (runnerOf agent options);
@@ -72,7 +57,7 @@ let
   topology = corral.topology "services.cowboy." {
     agents = lib.mapAttrs (_: agent: {
       inherit (agent) user;
-      limits = withoutNulls (removeAttrs agent.limits [ "_module" ]);
+      limits = withoutUnset agent.limits;
       sources = lib.mapAttrs (_: source agent) (byName agent.sources);
     }) agents;
     inherit paths;
@@ -171,19 +156,13 @@ rec {
     wants = [ "cowboy-rotate.service" ];
   };
 
-  # The effective turn timeout of a source, or null. A test compares these defaults with cowboy's.
+  # The effective turn timeout of a source, or null.
   turnTimeout =
     agent: source:
     let
       used = topology.agents.${agent}.sources.${source}.runner or noRunner;
-      defaults = {
-        acp = 600;
-        echo = null;
-        exec = 600;
-        tamq = 3600;
-      };
     in
-    used.turn_timeout_s or defaults.${used.kind};
+    used.turn_timeout_s or schemas.runners.${used.kind}.turn_timeout_s.default or null;
 
   isLiveSession =
     agent: source: (topology.agents.${agent}.sources.${source}.runner or noRunner).kind == "tamq";

@@ -5,30 +5,38 @@ let
   names = import ./names.nix;
   types = import ./types.nix;
   util = import ./util.nix;
-  inherit (builtins) listToAttrs mapAttrs removeAttrs;
+  schemas = import ./schemas.nix;
+  inherit (builtins) mapAttrs removeAttrs;
 
-  wholeNumbers =
-    keys:
-    listToAttrs (
-      map (name: {
-        inherit name;
-        value = types.positive;
-      }) keys
-    );
+  # Checks the type of a setting. `cowboy check-config` checks its range.
+  checkerOf =
+    schema:
+    {
+      any = _: value: value;
+      boolean = types.bool;
+      enum = types.oneOf schema.choices;
+      integer = if schema.minimum or 0 > 0 then types.positive else types.unsigned;
+      list = types.listOf (checkerOf schema.of);
+      map = types.attrsOf {
+        key = types.string;
+        value = if schema.of.type == "string" then variableValue else checkerOf schema.of;
+      };
+      record = structOf schema.settings { };
+      inherit (types) number string;
+    }
+    .${schema.type};
 
-  limits = wholeNumbers [
-    "ack_attempts_max"
-    "backlog_max"
-    "block_ms"
-    "channel_backlog_max"
-    "content_max_bytes"
-    "dispatch_attempts_max"
-    "metadata_max_bytes"
-    "outbox_attempts_max"
-    "retention_h"
-    "trim_interval_ms"
-    "turns_concurrent_max"
-  ];
+  # `stricter` replaces the checkers of single settings.
+  structOf =
+    model: stricter:
+    let
+      checkers = mapAttrs (name: schema: stricter.${name} or (checkerOf schema)) model;
+      isOptional = name: !model.${name}.required or false;
+    in
+    types.struct {
+      required = removeAttrs checkers (builtins.filter isOptional (builtins.attrNames model));
+      optional = checkers;
+    };
 
   variable =
     path: name:
@@ -65,103 +73,15 @@ let
     value = variableValue;
   };
 
-  byName =
-    value:
-    types.attrsOf {
-      key = types.string;
-      inherit value;
-    };
-
-  mcpServer = types.struct {
-    optional = {
-      type = types.oneOf [
-        "stdio"
-        "http"
-        "sse"
-      ];
-      command = types.string;
-      args = types.listOf types.string;
-      env = byName variableValue;
-      env_files = byName types.string;
-      url = types.string;
-      headers = byName variableValue;
-      header_files = byName types.string;
-      token_file = types.string;
-    };
+  socket = types.matching {
+    pattern = "/.*";
+    max_bytes = 107;
+    meaning = "an absolute path";
   };
 
-  runners = {
-    acp = types.struct {
-      required = {
-        kind = types.string;
-        inherit command;
-      };
-      optional = {
-        inherit environment;
-        mode = types.string;
-        modes = types.listOf types.string;
-        allow_always = types.bool;
-        linked_files = types.oneOf [
-          "ignore"
-          "send"
-          "offer"
-        ];
-        mcp_servers = byName mcpServer;
-        working_directory = types.string;
-        permissions = types.oneOf [
-          "ask"
-          "deny"
-          "allow"
-        ];
-        background_max = types.unsigned;
-      }
-      // wholeNumbers [
-        "approval_timeout_s"
-        "background_timeout_s"
-        "idle_timeout_s"
-        "processes_max"
-        "reply_max_bytes"
-        "turn_timeout_s"
-      ];
-    };
-    exec = types.struct {
-      required = {
-        kind = types.string;
-        inherit command;
-      };
-      optional = {
-        output = types.oneOf [
-          "text"
-          "json"
-        ];
-        redact_secrets = types.bool;
-        inherit environment;
-      }
-      // wholeNumbers [
-        "turn_timeout_s"
-        "reply_max_bytes"
-      ];
-    };
-    tamq = types.struct {
-      required = {
-        kind = types.string;
-        repo = types.string;
-        socket = types.matching {
-          pattern = "/.*";
-          max_bytes = 107;
-          meaning = "an absolute path";
-        };
-      };
-      optional = wholeNumbers [
-        "turn_timeout_s"
-        "reply_max_bytes"
-      ];
-    };
-    echo = types.struct {
-      required.kind = types.string;
-      optional = wholeNumbers [ "reply_max_bytes" ];
-    };
-  };
+  runners = mapAttrs (
+    _: model: structOf (model // { kind.type = "string"; }) { inherit command environment socket; }
+  ) schemas.runners;
 
   runner =
     path: value:
@@ -182,12 +102,12 @@ let
     };
   };
 
+  # For the settings that sources.json requires.
   defaults = {
     ack = "dispatch";
     on_interrupt = "notify";
     read_count = 10;
     reclaim_idle_ms = 600000;
-    client = { };
   };
 
   clientDefaults = {
@@ -196,6 +116,8 @@ let
   };
 in
 {
+  inherit defaults;
+
   # The checked options of one source, with defaults.
   options =
     path: value:
@@ -204,35 +126,14 @@ in
         required = {
           inherit runner;
         };
-        optional =
-          limits
-          // wholeNumbers [
-            "late_per_hour_max"
-            "read_count"
-            "reclaim_idle_ms"
-          ]
-          // {
-            inherit client;
-            progress = types.bool;
-            late_output = types.bool;
-            schedule_tool = types.bool;
-            attachments_max_bytes = types.unsigned;
-            ack = types.oneOf [
-              "dispatch"
-              "reply"
-            ];
-            on_interrupt = types.oneOf [
-              "notify"
-              "resume"
-              "hold"
-            ];
-          };
+        optional = mapAttrs (_: checkerOf) schemas.source // {
+          inherit client;
+        };
       } path value;
-      filled = defaults // set;
     in
-    filled // { client = clientDefaults // filled.client; };
+    defaults // set // { client = clientDefaults // set.client or { }; };
 
-  agentLimits = types.struct { optional = wholeNumbers [ "turns_concurrent_max" ]; };
+  agentLimits = structOf schemas.limits { };
 
   # The contents of sources.json of one checked agent.
   file =

@@ -67,6 +67,13 @@ rec {
     else
       fail path "must be a whole number, 0 or more, not ${show value}";
 
+  number =
+    path: value:
+    if isInt value || builtins.isFloat value then
+      value
+    else
+      fail path "must be a number, not ${show value}";
+
   bool =
     path: value:
     if builtins.isBool value then value else fail path "must be true or false, not ${show value}";

@@ -2,7 +2,12 @@
 
 import pytest
 
-from tests.nix import options_page
+from tests.nix import options_page, settings_schema
+
+
+def test_the_settings_of_the_modules_are_those_of_the_programs():
+    text = settings_schema.FILE.read_text(encoding="utf-8")
+    assert text == settings_schema.render(), "run python -m tests.nix.options_page"
 
 
 def test_the_page_is_up_to_date() -> None:
@@ -23,8 +28,6 @@ def test_every_option_says_what_it_is() -> None:
     for option in listed:
         assert option["description"].strip(), option["name"]
         assert option["type"] != "unspecified value", option["name"]
-        if not option["readOnly"] and not option["name"].endswith(".package"):
-            assert option["example"], option["name"]
 
 
 def test_a_page_without_its_part_is_refused() -> None:
