@@ -1,64 +1,53 @@
-"""Parse when a schedule runs, and compute its instants. No I/O but the time zone database.
+"""Compute when a schedule runs, and put that in words. No I/O but the time zone database.
 
 Instants are whole seconds in UTC. Calendar rules follow the wall clock of an IANA time zone, and
 intervals are elapsed time.
 """
 
+import contextlib
 import functools
 import os
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, tzinfo
-from itertools import islice, pairwise
+from itertools import islice, pairwise, product
 from typing import Final
-from zoneinfo import ZoneInfo, available_timezones
+from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 
-ONCE: Final = "once"
-FORMS: Final = (
-    "`in 20m`, `at 09:00`, `at tomorrow 9am`, `at 2030-01-31 09:00`, `every 2h`, "
-    "`every weekday at 09:00` or `cron 0 9 * * 1-5`"
+from corral.core.time_phrases import AHEAD_MAX as AHEAD_MAX  # noqa: PLC0414  re-exported
+from corral.core.time_phrases import FORMS as FORMS  # noqa: PLC0414  re-exported
+from corral.core.time_phrases import (
+    UNITS_S,
+    WEEKDAYS,
+    ZONE_HINT,
+    Phrase,
+    parse_clock,
+    parse_span,
+    split_phrase,
 )
-AHEAD_MAX: Final = timedelta(days=3_660)
+from corral.core.time_phrases import RecurrenceError as RecurrenceError  # noqa: PLC0414  re-exported
+
+ONCE: Final = "once"
 GAPS_CHECKED: Final = 130  # more than two hours of a rule that fires every minute
 
-_UNITS: Final = {"w": 604_800, "d": 86_400, "h": 3_600, "m": 60, "s": 1}
-_DAYS: Final = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-_CRON_DAYS: Final = {"day": "*", "weekday": "1-5"} | {day: day[:3] for day in _DAYS}
+_UNIT_NAMES: Final = {"w": "week", "d": "day", "h": "hour", "m": "minute", "s": "second"}
 _ALIASES: Final = {
     "@hourly": "0 * * * *", "@daily": "0 0 * * *", "@weekly": "0 0 * * 0",
     "@monthly": "0 0 1 * *", "@yearly": "0 0 1 1 *",
 }  # fmt: skip
-
-_UNIT = r"(?:weeks?|days?|hours?|hrs?|minutes?|mins?|seconds?|secs?|[wdhms])(?![a-z])"
-_SPAN = rf"(?P<span>\d{{1,9}} ?{_UNIT}(?:(?: and | ?)\d{{1,9}} ?{_UNIT}){{0,4}})"
-_CLOCK = r"(?P<hour>\d\d?)(?=:| ?[ap]m\b)(?::(?P<minute>\d\d)(?::(?P<second>\d\d))?)?"
-_CLOCK += r"(?: ?(?P<half>[ap]m))?"
-_DAY = rf"(?P<day>\d{{4}}-\d\d-\d\d|today|tomorrow|{'|'.join(_DAYS)})"
-_FIELD = r"[\w*,/#-]{1,200}"
-_PATTERNS: Final = [
-    re.compile(rf"\s*{form}[,:]?(?:\s+|\Z)", re.IGNORECASE | re.ASCII)
-    for form in (
-        rf"(?P<kind>in|every)\s+{_SPAN}",
-        r"(?P<kind>every)\s+(?P<span>hour|minute)",
-        rf"every\s+(?P<days>{'|'.join(_CRON_DAYS)})\s+(?:at\s+)?{_CLOCK}",
-        rf"(?:at\s+|on\s+)?{_DAY}(?:T|\s+(?:at\s+)?){_CLOCK}",
-        rf"at\s+{_CLOCK}(?:\s+(?:on\s+)?{_DAY})?",
-        rf"""cron\s+(?P<quote>["'`]?)(?P<cron>@\w+|(?:{_FIELD}\s+){{4}}{_FIELD})(?P=quote)""",
-    )
-]
-_SIXTH_FIELD: Final = re.compile(r"(?:[*?][\d/]*|\d(?:[-,]\d)+|mon-fri)(?:\s|\Z)", re.IGNORECASE)
-_MORE_TIME: Final = re.compile(rf"(?:at|and)\s+{_CLOCK}|and a half\b", re.IGNORECASE)
-_ZONE_LIKE: Final = re.compile(
-    r"(?:africa|america|asia|atlantic|australia|europe|pacific|etc)/[\w/+-]+|(?:utc|gmt)[+-].*"
-    r"|cest|bst|ist|jst|[ecmp][sd]t"
+# The fields of a phrase that say which days, for each period that it can repeat with.
+_REPEATING_DAYS: Final[dict[str | None, set[str]]] = {
+    None: {"weekdays"},
+    "day": set(),
+    "week": {"weekday"},
+    "month": {"day"},
+    "year": {"month", "day"},
+}
+_MIXED: Final = (
+    f"write one time, like {FORMS}. If the text starts with a time, put a colon before it"
 )
-
-
-class RecurrenceError(ValueError):
-    """The text does not say when to run. The message is for its author, and quotes nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +67,7 @@ class Recurrence:
                     instant = local.astimezone(UTC)
                     yield instant
         elif kind == "every":
-            interval = _parse_span(value)
+            interval = parse_span(value)
             while True:
                 instant += interval
                 yield instant
@@ -87,6 +76,20 @@ class Recurrence:
         """Return the shortest time between two runs, or None if there is only one."""
         instants = [first, *islice(self.following(first), GAPS_CHECKED)]
         return min(((b - a).total_seconds() for a, b in pairwise(instants)), default=None)
+
+    def describe(self) -> str:
+        """Return the rule in words, such as `every 2 hours` or `at 09:00 every day`."""
+        kind, _, value = self.rule.partition(" ")
+        if kind == "cron":
+            words = CronSim(value, datetime.now(UTC)).explain()
+            return words[0].lower() + words[1:]
+        if kind != "every":
+            return self.rule
+        pieces = [
+            f"{count} {_UNIT_NAMES[unit]}{'' if count == 1 else 's'}"
+            for count, unit in _split_span(parse_span(value))
+        ]
+        return f"every {pieces[0].removeprefix('1 ') if len(pieces) == 1 else ' '.join(pieces)}"
 
     def format_instant(self, instant: datetime) -> str:
         local = instant.astimezone(find_zone(self.time_zone))
@@ -97,31 +100,18 @@ class Recurrence:
 def parse_when(text: str, now: datetime, time_zone: str) -> tuple[Recurrence, datetime, str]:
     """Read the start of `text`. Return its recurrence, its first instant and the remaining text.
 
-    A time zone may follow the time. Raises `RecurrenceError`. Blocking: it may load time zones.
+    The time may name another zone. Raises `RecurrenceError`. Blocking: it may load time zones.
     """
-    match = next(filter(None, (pattern.match(text) for pattern in _PATTERNS)), None)
-    if match is None:
-        raise RecurrenceError(f"write the time like {FORMS}")
-    parts = {key: value.lower() for key, value in match.groupdict().items() if value}
-    named, rest = _split_zone(text[match.end() :])
-    if "cron" in parts and "quote" not in parts and _SIXTH_FIELD.match(rest):
-        raise RecurrenceError("a cron rule has five fields: minute, hour, day, month and weekday")
-    if _MORE_TIME.match(rest) and not text.removesuffix(rest).rstrip().endswith(":"):
-        raise RecurrenceError(
-            f"write one time, like {FORMS}. If the text starts with a time, put a colon before it"
-        )
-    time_zone, now = named or time_zone, now.astimezone(UTC)
-    zone = find_zone(time_zone)
-    if "span" in parts:
-        span = _parse_span(parts["span"])
-        rule = ONCE if parts["kind"] == "in" else f"every {_format_span(span)}"
-        first = (now + span + timedelta(seconds=0.5)).replace(microsecond=0)
-    elif "cron" in parts or "days" in parts:
-        rule = f"cron {_build_cron(parts)}"
+    phrase, rest = split_phrase(text)
+    time_zone, now = phrase.zone or time_zone, now.astimezone(UTC)
+    zone, rule = find_zone(time_zone), _build_rule(phrase)
+    if rule.startswith("cron"):
         first = _find_first(Recurrence(rule, time_zone), now)
+    elif phrase.clocks is None and (span := phrase.delay or phrase.interval):
+        first = (now + span + timedelta(seconds=0.5)).replace(microsecond=0)
     else:
-        rule, first = ONCE, _find_clock_time(parts, now, zone)
-    return Recurrence(rule, time_zone), first, rest.strip()
+        first = _find_clock_time(phrase, now, zone)
+    return Recurrence(rule, time_zone), first, rest
 
 
 def parse_whole(text: str, now: datetime, time_zone: str) -> tuple[Recurrence, datetime]:
@@ -137,7 +127,7 @@ def find_zone(name: str) -> tzinfo:
     try:
         return UTC if name == "UTC" else ZoneInfo(name)
     except (KeyError, ValueError, OSError):
-        raise RecurrenceError("write the time zone like Europe/Berlin or UTC") from None
+        raise RecurrenceError(ZONE_HINT) from None
 
 
 def find_local_zone() -> str:
@@ -151,54 +141,59 @@ def find_local_zone() -> str:
     return "UTC" if name == "Etc/UTC" else name
 
 
-@functools.cache
-def _list_zones() -> dict[str, str]:
-    """Names without an area, such as `Japan`, could be the first word of a text."""
-    return {name.lower(): name for name in available_timezones() if "/" in name} | {"utc": "UTC"}
+def _build_rule(phrase: Phrase) -> str:
+    """Raises `RecurrenceError` unless the rule accounts for every clause."""
+    if phrase.cron or phrase.interval:
+        if len(phrase.given) > 1:
+            raise RecurrenceError(_MIXED)
+        if phrase.interval:
+            return "every " + "".join(f"{n}{unit}" for n, unit in _split_span(phrase.interval))
+        return f"cron {_ALIASES.get(phrase.cron or '', phrase.cron)}"
+    if phrase.given == {"delay"}:
+        return ONCE
+    if phrase.clocks is None:
+        raise RecurrenceError(f"add a time of day, or write the time like {FORMS}")
+    if phrase.period or phrase.weekdays:
+        return f"cron {_build_cron_clock(phrase)} {_build_cron_days(phrase)}"
+    return ONCE
 
 
-def _split_zone(text: str) -> tuple[str | None, str]:
-    word = re.split(r"\s", text[:100], maxsplit=1)[0]
-    key = word.rstrip(",:").lower()
-    if (key == "utc" or "/" in key) and key in _list_zones():
-        return _list_zones()[key], text[len(word) :].lstrip()
-    if _ZONE_LIKE.fullmatch(key) or word in ("CET", "GMT"):
-        raise RecurrenceError("write the time zone like Europe/Berlin or UTC")
-    return None, text
-
-
-def _parse_span(text: str) -> timedelta:
-    pieces = re.findall(r"(\d*) ?([a-z])[a-z]*", text.replace(" and ", " "))
-    seconds = sum(int(count or 1) * _UNITS[unit] for count, unit in pieces)
-    if not 0 < seconds <= AHEAD_MAX.total_seconds():
-        raise RecurrenceError("a duration must be between one second and ten years")
-    return timedelta(seconds=seconds)
-
-
-def _format_span(span: timedelta) -> str:
-    left_s, text = int(span.total_seconds()), ""
-    for unit, size_s in _UNITS.items():
+def _split_span(span: timedelta) -> Iterator[tuple[int, str]]:
+    left_s = int(span.total_seconds())
+    for unit, size_s in UNITS_S.items():
         count, left_s = divmod(left_s, size_s)
-        text += f"{count}{unit}" if count else ""
-    return text
+        if count:
+            yield count, unit
 
 
-def _parse_clock(parts: dict[str, str]) -> time:
-    hour, minute, second = (int(parts.get(key, 0)) for key in ("hour", "minute", "second"))
-    if "half" in parts and 1 <= hour <= 12:
-        hour = hour % 12 + 12 * (parts["half"] == "pm")
-    elif "half" in parts or hour > 23:
-        raise RecurrenceError("there is no such time of day")
-    if minute > 59 or second > 59:
-        raise RecurrenceError("there is no such time of day")
-    return time(hour, minute, second)
+def _parse_clocks(phrase: Phrase) -> list[time]:
+    clocks = sorted({parse_clock(text, phrase.day_part) for text in phrase.clocks or ()})
+    names_day = phrase.given - {"clocks", "day_part"} and phrase.period != "day"
+    is_night = phrase.day_part == "night" and clocks[0].hour < 12
+    if names_day and (is_night or "midnight" in " ".join(phrase.clocks or ())):
+        raise RecurrenceError("that could mean either of two days. Write `23:59`, or `00:00`")
+    return clocks
 
 
-def _build_cron(parts: dict[str, str]) -> str:
-    if "days" in parts:
-        clock = _parse_clock(parts)
-        return f"{clock.minute} {clock.hour} * * {_CRON_DAYS[parts['days']]}"
-    return _ALIASES.get(parts["cron"]) or " ".join(parts["cron"].split())
+def _build_cron_clock(phrase: Phrase) -> str:
+    clocks = _parse_clocks(phrase)
+    if any(clock.second for clock in clocks):
+        raise RecurrenceError("a time of day that repeats cannot have seconds")
+    if len({clock.minute for clock in clocks}) > 1:
+        raise RecurrenceError("these times of day have different minutes. Make a schedule for each")
+    return f"{clocks[0].minute} {','.join(str(clock.hour) for clock in clocks)}"
+
+
+def _build_cron_days(phrase: Phrase) -> str:
+    if phrase.given - {"clocks", "day_part", "period"} != _REPEATING_DAYS[phrase.period]:
+        raise RecurrenceError(
+            "write the days like `every day`, `every monday and friday`, `every month on the 1st` "
+            "or `every year on March 3`"
+        )
+    days = sorted(phrase.weekdays or ()) if phrase.weekday is None else [phrase.weekday]
+    names = "1-5" if days == [0, 1, 2, 3, 4] else ",".join(WEEKDAYS[day][:3] for day in days)
+    day = "*" if phrase.day is None else phrase.day
+    return f"{day} {phrase.month or '*'} {names or '*'}"
 
 
 def _find_first(recurrence: Recurrence, now: datetime) -> datetime:
@@ -210,23 +205,44 @@ def _find_first(recurrence: Recurrence, now: datetime) -> datetime:
         raise RecurrenceError("the cron rule matches no date") from None
 
 
-def _find_clock_time(parts: dict[str, str], now: datetime, zone: tzinfo) -> datetime:
-    """Without a date, the next such time. A time that occurs twice means its first pass."""
-    today, named = now.astimezone(zone).date(), parts.get("day")
-    days = [today + timedelta(days=ahead) for ahead in range(8)]
-    if named in _DAYS:
-        days = [day for day in days if _DAYS[day.weekday()] == named]
-    elif named in ("today", "tomorrow"):
-        days = [days[named == "tomorrow"]]
-    elif named is not None:
-        try:
-            days = [date.fromisoformat(named)]
-        except ValueError:
-            raise RecurrenceError("there is no such date") from None
-        if days[0] - today > AHEAD_MAX:
+def _find_clock_time(phrase: Phrase, now: datetime, zone: tzinfo) -> datetime:
+    """Without a full date, the next such time. A time that occurs twice means its first pass."""
+    today, clocks = now.astimezone(zone).date(), _parse_clocks(phrase)
+    if len(clocks) > 1:
+        raise RecurrenceError(_MIXED)
+    for day in _list_days(phrase, today):
+        if day - today > AHEAD_MAX:
             raise RecurrenceError("that date is more than ten years away")
-    clock = _parse_clock(parts)
-    for day in days:
-        if day >= today and (instant := datetime.combine(day, clock, zone).astimezone(UTC)) > now:
-            return instant
+        if (
+            day < today
+            or (instant := datetime.combine(day, clocks[0], zone).astimezone(UTC)) <= now
+        ):
+            continue
+        if phrase.weekday not in (None, day.weekday()):
+            raise RecurrenceError("that date falls on another day of the week")
+        return instant
     raise RecurrenceError("that time is in the past")
+
+
+def _list_days(phrase: Phrase, today: date) -> list[date]:
+    """Return the days that the phrase can mean, in order."""
+    if len(phrase.given & {"delay", "days_ahead", "day"}) > 1:
+        raise RecurrenceError(_MIXED)
+    if phrase.delay is not None:
+        if phrase.delay.seconds:
+            raise RecurrenceError(_MIXED)
+        return [today + phrase.delay]
+    if phrase.days_ahead is not None:
+        return [today + timedelta(days=phrase.days_ahead)]
+    if phrase.day is None:
+        week = [today + timedelta(days=ahead) for ahead in range(8)]
+        return [day for day in week if phrase.weekday in (None, day.weekday())]
+    years = range(today.year, today.year + 9) if phrase.year is None else [phrase.year]
+    months = range(1, 13) if phrase.month is None else [phrase.month]
+    days = []
+    for year, month in product(years, months):
+        with contextlib.suppress(ValueError):
+            days.append(date(year, month, phrase.day))
+    if not days:
+        raise RecurrenceError("there is no such date")
+    return days

@@ -1,66 +1,132 @@
 """When a schedule runs: the forms that people write, and both clock changes."""
 
+import re
 from datetime import UTC, datetime, timedelta
 from itertools import islice
+from pathlib import Path
 
 import pytest
+from hypothesis import assume, given, settings
+from hypothesis import strategies as st
 
-from corral.core.recurrence import Recurrence, RecurrenceError, parse_when
+from corral.core.recurrence import Recurrence, RecurrenceError, find_zone, parse_when
 
 BERLIN = "Europe/Berlin"
 NOW = datetime(2026, 3, 27, 11, 0, 0, 200_000, UTC)  # Friday noon in Berlin, before the change
+LINES = Path(__file__).with_name("typed_times.txt").read_text().splitlines()
+TABLE = [line.split(" | ") for line in LINES if line and not line.startswith("#")]
+UNDERSTOOD = [row for row in TABLE if row[1] != "refused"]
+REFUSED = [(typed, words) for typed, rule, words in TABLE if rule == "refused"]
+# Suffixes that can repeat what a time already says, each with the check of that.
+AGREES = {
+    "tomorrow": lambda local: local.day == 28,
+    "on Friday": lambda local: local.weekday() == 4,
+    "in the evening": lambda local: local.hour >= 16,
+    "tonight": lambda local: local.day == 27 and local.hour >= 18,
+    "on March 3": lambda local: (local.month, local.day) == (3, 3),
+    "2027": lambda local: local.year == 2027,
+    "Europe/Berlin": lambda local: str(local.tzinfo) == BERLIN,
+    "p.m.": lambda local: local.hour >= 12,
+    "o'clock": lambda local: local.minute == 0,
+    "am": lambda local: local.hour < 12,
+}
+LEADS = ["", "and ", "or ", "on ", "at ", "for ", "until ", "from ", "every ", "and then ", "not "]
+ENDS = [
+    "17:45", "4pm", "7 minutes", "45", "three days", "a week", "half an hour", "Sundays", "June 5",
+    "the 12th", "5/6", "weekends", "next month", "the rest of the year", "business days",
+    "Thursdya",
+]  # fmt: skip
+PLACES = ["Sydney", "India time"]
+ZONES = ["PT", "EST", "gmt+1", "Asia/Seoul", "local time", "Pacific Time", "-0500", *PLACES]
+SUFFIXES = st.one_of(
+    st.sampled_from([*AGREES, *ZONES, "daily", "weekly", "twice", "and a half"]),
+    st.builds(str.__add__, st.sampled_from(LEADS), st.sampled_from(ENDS)),
+)
 
 
 def utc(text):
     return datetime.fromisoformat(text).replace(tzinfo=UTC)
 
 
+def read(text):
+    """Return the rule in words, the first run and the remaining text."""
+    recurrence, instant, rest = parse_when(text, NOW, BERLIN)
+    return (
+        recurrence.describe(),
+        recurrence.format_instant(instant).removesuffix(f" {BERLIN}"),
+        rest,
+    )
+
+
+@pytest.mark.parametrize(("typed", "rule", "first"), UNDERSTOOD, ids=lambda text: text)
+def test_a_typed_time_is_understood(typed, rule, first):
+    for gap in (" ", ", ", ": ", "\n"):
+        assert read(f"{typed}{gap}call Ada") == (rule, first, "call Ada")
+    assert read(typed.replace(" ", "\u202f")) == (rule, first, "")
+
+
+@pytest.mark.parametrize(("typed", "words"), REFUSED, ids=lambda text: text)
+def test_an_unclear_or_impossible_time_is_refused(typed, words):
+    with pytest.raises(RecurrenceError, match=re.escape(words)):
+        read(f"{typed} go")
+
+
 @pytest.mark.parametrize(
-    ("text", "rule", "first", "rest"),
+    ("typed", "text"),
     [
-        ("in 20s tea", "once", "Fri 2026-03-27 12:00:20", "tea"),
-        ("in 1h30m make tea", "once", "Fri 2026-03-27 13:30", "make tea"),
-        ("in 1 hour and 30 minutes go", "once", "Fri 2026-03-27 13:30", "go"),
-        ("in 1h: at 14:00 we meet", "once", "Fri 2026-03-27 13:00", "at 14:00 we meet"),
-        ("In 2 days, 3 more things", "once", "Sun 2026-03-29 13:00", "3 more things"),
-        ("at 09:00 a\nb", "once", "Sat 2026-03-28 09:00", "a\nb"),
-        ("at 9:15 pm go", "once", "Fri 2026-03-27 21:15", "go"),
-        ("at 12am go", "once", "Sat 2026-03-28 00:00", "go"),
-        ("at 13:00 tomorrow go", "once", "Sat 2026-03-28 13:00", "go"),
-        ("tomorrow at 9am go", "once", "Sat 2026-03-28 09:00", "go"),
-        ("at friday 08:00 go", "once", "Fri 2026-04-03 08:00", "go"),
-        ("at 2026-03-29 02:30 go", "once", "Sun 2026-03-29 03:30", "go"),
-        ("every 120 minutes src/a.py", "every 2h", "Fri 2026-03-27 14:00", "src/a.py"),
-        ("every weekday at 9:00 go", "cron 0 9 * * 1-5", "Mon 2026-03-30 09:00", "go"),
-        ("cron 0 9 * * 1-5 5 things", "cron 0 9 * * 1-5", "Mon 2026-03-30 09:00", "5 things"),
-        ("cron @daily Japan news", "cron 0 0 * * *", "Sat 2026-03-28 00:00", "Japan news"),
+        ("in 1h:", "at 14:00 we meet"),
+        ("at 9am:", "every day counts"),
+        ("In 2 days,", "3 more things"),
+        ("cron 0 9 * * 1-5", "5 things"),
+        ("cron @daily", "Japan news"),
+        ("at 09:00", "a\nb"),
+        ("every 2h", "src/a.py"),
+        ("every 10m", "if the build fails, say so"),
+        ("in 20m", "to call Ada"),
+        ("in 20m", "tea time"),
+        ("in 20m", "time to stretch"),
+        ("at 9am", "the build: is it green?"),
+        ("at 9am", "today's agenda"),
+        ("at 9am", "meet Ada"),
+        ("at 9am", "wake me"),
+        ("at 9am", "check the time"),
+        ("at 9am", "may I have the news"),
+        ("at 9am", "- Summarise what changed since yesterday."),
+        ("at 9am", "word " * 200 + "end"),
     ],
 )
-def test_a_time_is_read_and_the_rest_is_kept(text, rule, first, rest):
-    recurrence, instant, remaining = parse_when(text, NOW, BERLIN)
-    assert (recurrence.rule, remaining) == (rule, rest)
-    assert recurrence.format_instant(instant) == f"{first} {BERLIN}"
+def test_the_text_after_a_time_is_kept_whole(typed, text):
+    assert read(f"{typed} {text}") == (*read(typed)[:2], text)
 
 
-def test_a_time_zone_may_follow():
-    recurrence, instant, rest = parse_when("at 09:00 asia/tokyo go", NOW, BERLIN)
-    assert (recurrence.time_zone, instant, rest) == ("Asia/Tokyo", utc("2026-03-28T00:00"), "go")
+@settings(derandomize=True, max_examples=600, deadline=None)
+@given(st.sampled_from(UNDERSTOOD), st.sampled_from([" ", ", ", " - ", " (", "\n"]), SUFFIXES)
+def test_no_suffix_of_a_time_is_dropped_or_taken_as_text(row, gap, suffix):
+    # After a duration, where no zone matters, these are text.
+    assume(suffix not in PLACES or re.search(r"\d:|[ap]m|at |cron", row[0]))
+    typed = f"{row[0]}{gap}{suffix}"
+    try:
+        recurrence, first, rest = parse_when(f"{typed} call Ada", NOW, BERLIN)
+    except RecurrenceError:
+        return
+    assert rest == "call Ada"
+    # Either the suffix changes the time, or the time already agrees with it.
+    if (recurrence, first) == parse_when(row[0], NOW, BERLIN)[:2]:
+        local = first.astimezone(find_zone(recurrence.time_zone))
+        assert AGREES[suffix](local)
 
 
 @pytest.mark.parametrize(
-    "text",
+    ("text", "rule"),
     [
-        "soon go", "in 0s go", "in 5 months go", "in 999999999w go", "at 24:00 go", "at 13pm go",
-        "at 9 go", "at today 09:00 go", "at 2026-02-30 09:00 go", "at 0001-01-01 00:00 go",
-        "at 9999-12-31 23:59 go", "at 09:00 Europe/Berln go", "at 09:00 PST go", "cron 0 9 * go",
-        "cron 0 0 30 2 * go", "cron */5 * * * * * go", "cron 0 0 9 * * 1-5 go", "cron @reboot go",
-        "in 2 days at 9am go", "every 1d at 09:00 go", "every day at 9am and 5pm go",
-        "in 1 hour and a half go",
+        ("every 120 minutes", "every 2h"),
+        ("every day at 9am", "cron 0 9 * * *"),
+        ("every weekday at 9:00", "cron 0 9 * * 1-5"),
+        ("every monday at 08:30", "cron 30 8 * * mon"),
     ],
-)  # fmt: skip
-def test_an_unclear_or_impossible_time_is_refused(text):
-    with pytest.raises(RecurrenceError):
-        parse_when(text, NOW, BERLIN)
+)
+def test_a_declared_rule_keeps_the_form_that_earlier_releases_stored(text, rule):
+    assert parse_when(text, NOW, BERLIN)[0].rule == rule
 
 
 @pytest.mark.parametrize(
