@@ -41,6 +41,12 @@ rec {
   inherit (cowboy) redisClient;
   turnTimeout = agent: cowboy.turnTimeout agent.name agent.source;
   isLiveSession = agent: cowboy.isLiveSession agent.name agent.source;
+  hasScheduleTool =
+    agent:
+    let
+      source = cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
+    in
+    (source.schedule_tool or null) == true && (source.runner.kind or null) == "acp";
 
   # The URLs at which a bridge can reach an agent.
   urls =
@@ -57,6 +63,7 @@ rec {
       password_file = credential (identity agent options);
       skills = lib.mapNullable (map (skill: removeAttrs skill [ "_module" ])) options.skills;
       turn_timeout_s = turnTimeout options;
+      schedule_tool = if hasScheduleTool options then true else null;
     };
 
   metricsDirectory = config.services.cowboy.metrics.directory;

@@ -82,6 +82,7 @@ def test_the_bridge_waits_longer_than_the_turn(runner):
     bridge, gateway, source = files(runner)
     assert gateway["agents"]["a"]["turn_timeout_s"] == source.runner.turn_timeout_s
     assert bridge["agents"]["a"]["task_timeout_s"] == source.runner.turn_timeout_s + 60
+    assert gateway["agents"]["a"].get("schedule_tool", False) == (source.runner.kind == "acp")
 
 
 @pytest.mark.parametrize("scope", ["settings", "agents.a"])

@@ -165,9 +165,11 @@ def test_every_setting_of_the_program_has_an_option() -> None:
     assert typed | ours == set(GatewaySettings.model_fields)
     assert not typed & ours
     agent = {one.removeprefix("agents.<name>.") for one in names if one.startswith("agents.<name>")}
-    assert {one for one in agent if "." not in one} | {"password_file", "turn_timeout_s"} == set(
-        AgentEntry.model_fields
-    )
+    assert {one for one in agent if "." not in one} | {
+        "password_file",
+        "turn_timeout_s",
+        "schedule_tool",
+    } == set(AgentEntry.model_fields)
 
 
 def test_settings_that_the_program_refuses_fail_the_build(tmp_path: Path) -> None:

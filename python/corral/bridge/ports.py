@@ -66,6 +66,7 @@ class Submission:
     files: tuple[Artifact, ...] = ()
     question_id: str | None = None  # the status message that this message answers
     timeout_s: float | None = field(default=None, compare=False)  # extends the request timeout
+    schedule_context: Mapping[str, object] | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +168,7 @@ class Card:
     idempotent_for_s: float | None = None
     lists_tasks: bool = False
     streams: bool = field(default=False, compare=False)  # `Subscriptions.watch` can be used
+    schedule_context: bool = field(default=False, compare=False)  # it wants one with each message
 
 
 CardResult = Card | Unreachable | AuthFailed | Refused

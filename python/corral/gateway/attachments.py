@@ -50,6 +50,11 @@ def from_outbox(field: bytes) -> tuple[bytes, str]:
     return _encode(valid), "\n".join(notes)
 
 
+def join_encoded(first: bytes, second: bytes) -> bytes:
+    """Concatenate two results of `from_parts`."""
+    return first[:-1] + b"," + second[1:] if first and second else first or second
+
+
 def decode(encoded: bytes) -> list[Item]:
     """Parse the result of `from_parts` or `from_outbox`."""
     return json.loads(encoded) if encoded else []

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from corral import __version__
 from corral.core import a2a
+from corral.core.schedule_requests import CONTEXT_KEY
 
 _BEARER: Final = {"httpAuthSecurityScheme": {"scheme": "Bearer"}}
 _OLD_BEARER: Final = {"type": "http", "scheme": "bearer"}
@@ -18,6 +19,7 @@ class Profile:
     skills: Sequence[Mapping[str, Any]] = ()
     turn_timeout_s: float | None = None
     input_modes: Sequence[str] = ("text/plain", "application/json", "*/*")
+    schedule_tool: bool = False
 
 
 def build_card(
@@ -43,6 +45,9 @@ def build_card(
         extensions.append(
             _build_extension(a2a.TURN_TIMEOUT_URI, about, {a2a.TURN_TIMEOUT_PARAMETER: limit})
         )
+    if profile.schedule_tool:
+        about = "The agent uses the sender's time zone and schedules, from a message's metadata."
+        extensions.append(_build_extension(CONTEXT_KEY, about, {}))
     return {
         "name": agent,
         "description": text,

@@ -122,6 +122,8 @@ class Send:
     traceparent: str = ""
     attachments: bytes = b""
     in_reply_to: str = ""  # message id of the question that the user saw
+    # An encoded attachment that follows the others. It may differ when the message is resent.
+    schedule_context: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

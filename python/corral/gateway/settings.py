@@ -51,6 +51,9 @@ class AgentEntry(BaseModel):
     turn_timeout_s: float | None = Field(
         default=None, gt=0, le=YEAR_S, description="The agent's turn timeout, stated in the card."
     )
+    schedule_tool: bool = Field(
+        default=False, description="Ask the bridge for the sender's time zone and schedules."
+    )
 
 
 class GatewaySettings(RedisSettings):
@@ -171,7 +174,7 @@ class GatewaySettings(RedisSettings):
             skill.model_dump() | {"tags": skill.tags or (skill.id,)} for skill in entry.skills
         ]
         if self.attachments_max_bytes:
-            return Profile(skills, entry.turn_timeout_s)
+            return Profile(skills, entry.turn_timeout_s, schedule_tool=entry.schedule_tool)
         return Profile(skills, entry.turn_timeout_s, input_modes=("text/plain",))
 
     def stream(self, agent: str) -> Stream:

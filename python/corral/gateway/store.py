@@ -15,6 +15,7 @@ from corral.core.errors import CorralError, GuardError
 from corral.core.sqlite import SqliteReader, SqliteWriter, load_sql, migrations
 from corral.core.sqlite.files import Schema
 from corral.gateway import domain
+from corral.gateway.attachments import join_encoded
 from corral.gateway.domain import Answer, Delivery, Limits, Message, Send, State, Task
 from corral.gateway.errors import (
     InvalidParamsError,
@@ -104,7 +105,9 @@ def send(
         "user": message.user, "traceparent": message.traceparent, "approval": row["approval"],
         "now_ms": now_ms,
     }  # fmt: skip
-    message_row = _insert_message(conn, values, message.attachments)
+    message_row = _insert_message(
+        conn, values, join_encoded(message.attachments, message.schedule_context)
+    )
     delivery = {"task": row["id"], "kind": "message", "message": message_row}
     conn.execute(_SQL["insert_delivery"], delivery)
     return str(row["task_id"])

@@ -11,10 +11,13 @@ from typing import Any, Final
 
 from corral.core import a2a
 from corral.core.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
+from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import has_control, is_storable
 from corral.gateway import attachments, domain
 from corral.gateway.domain import LateTask, Limits, Message, Send, State, Task
 from corral.gateway.errors import (
+    AttachmentsTooLargeError,
+    ContentTypeError,
     ExtendedCardError,
     GatewayError,
     InvalidParamsError,
@@ -194,11 +197,25 @@ def _parse_send(given: Envelope, method: Method, limits: Limits, *, old: bool) -
         text=text,
         attachments=attached,
         in_reply_to=question,
+        schedule_context=_parse_schedule_context(metadata, message["parts"], attached, limits),
         context_id=_read_id(message, "contextId", limits) if message.get("contextId") else None,
         task_id=_read_id(message, "taskId", limits) if message.get("taskId") else None,
     )
     history = _read_count(configuration, "historyLength", limits.history_max)
     return Call(given.request_id, method, old, send=send, wait=wait, history=history)
+
+
+def _parse_schedule_context(
+    metadata: dict[str, Any], parts: list[Any], attached: bytes, limits: Limits
+) -> bytes:
+    """Encode the context as an attachment. It is left out if the message has no room for it."""
+    if CONTEXT_KEY not in metadata or len(parts) > attachments.COUNT_MAX - 1:
+        return b""
+    part = {"data": {CONTEXT_KEY: metadata[CONTEXT_KEY]}}
+    try:
+        return attachments.from_parts([part], limits.attachments_max_bytes - len(attached))
+    except (AttachmentsTooLargeError, ContentTypeError):
+        return b""
 
 
 def _camel_case(fields: dict[str, Any]) -> dict[str, Any]:

@@ -43,6 +43,13 @@ def count(folder: Path, table: str) -> int:
     return found
 
 
+async def test_a_resent_message_may_have_another_schedule_context(tmp_path: Path) -> None:
+    async with gateway(tmp_path) as found:
+        first = await found.send(ANN, replace(SAY, schedule_context=b'[{"data":1}]'))
+        again = await found.send(ANN, replace(SAY, schedule_context=b'[{"data":2}]'))
+        assert first.task_id == again.task_id
+
+
 async def test_same_message_is_one_task(tmp_path: Path) -> None:
     async with gateway(tmp_path) as found:
         answers = await asyncio.gather(*(found.send(ANN, SAY) for _ in range(20)))

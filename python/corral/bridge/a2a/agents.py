@@ -54,6 +54,7 @@ class HttpAgents:
                 idempotent_for_s=endpoint.card.idempotent_for_s if enabled else None,
                 lists_tasks=endpoint.version is Version.V1_0,
                 streams=endpoint.card.streaming and subscribe,
+                schedule_context=endpoint.card.schedule_context,
             )
         refused = endpoint.kind is Kind.REFUSED
         return Refused(endpoint.code) if refused else _classify_read_fault(endpoint)

@@ -16,6 +16,7 @@ from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.responses import BadResponseError, iter_objects
 from corral.bridge.matrix.fields import as_dict, as_list
 from corral.core import a2a
+from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import storable
 
 RETENTION_MAX_S: Final = 10 * 365 * 86_400
@@ -62,6 +63,7 @@ class AgentCard:
     alphabetical: bool = field(default=False, compare=False)  # unused; a released field
     security: Security = Security()
     late_output: bool = False
+    schedule_context: bool = False
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -97,6 +99,7 @@ def parse(body: bytes) -> AgentCard:
         turn_timeout_s=_read_seconds(extensions, a2a.TURN_TIMEOUT_URI, a2a.TURN_TIMEOUT_PARAMETER),
         security=_parse_security(card),
         late_output=any(extension["uri"] == a2a.LATE_OUTPUT_URI for extension in extensions),
+        schedule_context=any(extension["uri"] == CONTEXT_KEY for extension in extensions),
         required=tuple(
             extension["uri"]
             for extension in extensions

@@ -9,6 +9,7 @@ from typing import Any, Final
 from corral.bridge.ports import Artifact, Submission
 from corral.core import a2a
 from corral.core.a2a import IN_REPLY_TO_KEY
+from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import storable
 
 OUTPUT_MODES: Final = ("text/plain", "text/markdown", "application/json", "image/*", "*/*")
@@ -52,6 +53,9 @@ def build_send(
         message["taskId"] = submission.task_id
     if submission.question_id:
         message["metadata"] = {IN_REPLY_TO_KEY: submission.question_id}
+    if submission.schedule_context is not None:
+        message.setdefault("metadata", {})[CONTEXT_KEY] = submission.schedule_context
+        extensions = (*extensions, CONTEXT_KEY)
     message["parts"] = [a2a.to_text_part(storable(submission.text), old=old)]
     message |= {"role": "user", "kind": "message"} if old else {"role": "ROLE_USER"}
     configuration: dict[str, Any] = {"acceptedOutputModes": list(OUTPUT_MODES)}

@@ -1,5 +1,6 @@
 """Configure and start the gateway of a local deployment."""
 
+import json
 import secrets
 import sys
 from collections.abc import Mapping
@@ -9,6 +10,7 @@ from urllib.parse import quote
 
 import aiohttp
 
+from corral.cowboy.config import parse_sources
 from corral.local.servers import config_files
 from corral.local.servers.redis import check_socket_path, write_private
 from corral.local.servers.supervisor import Service
@@ -40,13 +42,16 @@ class Front:
 
     def _config(self, deployment: Deployment) -> dict[str, Any]:
         topology = deployment.topology
-        agents = {}
+        agents: dict[str, dict[str, Any]] = {}
         for agent, description in self.agents.items():
             identity = topology.rendered["identities"][f"source.{agent}.{SOURCE}"]
             file = topology.credential_file(identity["credential"])
             agents[agent] = {
                 "password_file": str(file), "source": SOURCE, "description": description,
             }  # fmt: skip
+            sources = parse_sources(json.dumps(topology.sources[agent])).sources
+            if sources[SOURCE].schedule_tool and sources[SOURCE].runner.kind == "acp":
+                agents[agent]["schedule_tool"] = True
         return {
             "socket": str(self.socket),
             "socket_mode": 0o600,

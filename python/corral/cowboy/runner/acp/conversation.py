@@ -31,7 +31,7 @@ from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.process import AgentProcess
-from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool
+from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool, split_context
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
 from corral.cowboy.runner.directories import Channel, remove_tree
@@ -263,6 +263,7 @@ class Conversation:
 
     async def _serve(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> str:
         """Run a command or a prompt, and return the stop reason."""
+        request, schedule_context = split_context(request)
         clears, text = session.split_clear(request.prompt)
         command, argument = session.parse_command(text)
         if clears:  # the pool has retired the channel's process
@@ -289,7 +290,7 @@ class Conversation:
             return "cancelled"
         self.late.flush()
         if self._plan.schedule_tool:
-            self.schedules.open()
+            self.schedules.open(schedule_context)
         stop_reason = await self._send_prompt(replace(request, prompt=text))
         while (follow_up := self._follow_up) is not None:
             self._follow_up, self.denied = None, False

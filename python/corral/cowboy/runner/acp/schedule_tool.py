@@ -5,12 +5,30 @@ import json
 import os
 import stat
 import sys
+from dataclasses import replace
 from typing import Final
 
+from corral.core.schedule_requests import CONTEXT_KEY, CONTEXT_SUFFIX
+from corral.cowboy import attachments
 from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.protocol import PrepareRequest
 
 SERVER_NAME: Final = "corral"
 SPOOL_MAX_BYTES: Final = 512 * 1024
+
+
+def split_context(request: PrepareRequest) -> tuple[PrepareRequest, object]:
+    """Return the request without the bridge's context, which is not for the model, and that."""
+    if CONTEXT_KEY.encode() not in (request.attachments or b""):
+        return request, None
+    context, others = None, []
+    for attachment in attachments.decode(request.attachments):
+        match json.loads(attachment.body) if attachment.kind == "data" else None:
+            case dict(part) if CONTEXT_KEY in part:
+                context = part[CONTEXT_KEY]
+            case _:
+                others.append(attachment)
+    return replace(request, attachments=attachments.encode(others) or None), context
 
 
 class ScheduleTool:
@@ -18,6 +36,7 @@ class ScheduleTool:
 
     def __init__(self, channel: Channel) -> None:
         self._spool = channel.directory.with_suffix(".schedules")
+        self._context = self._spool.with_suffix(CONTEXT_SUFFIX)
 
     def describe_server(self) -> dict[str, object]:
         """Return an entry of `mcpServers`."""
@@ -39,18 +58,29 @@ class ScheduleTool:
         with contextlib.suppress(OSError):
             self._spool.unlink()
 
-    def open(self) -> None:
+    def open(self, context: object = None) -> None:
         """Accept requests. Those of an interrupted attempt stay: the agent may know them."""
+        self._remove_context()
         with contextlib.suppress(OSError):  # the tool then refuses
             self._spool.touch(0o600)
+            if context is not None:
+                handle = os.open(self._context, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+                with os.fdopen(handle, "w") as file:
+                    json.dump(context, file)
+
+    def _remove_context(self) -> None:
+        with contextlib.suppress(OSError):
+            self._context.unlink()
 
     def close(self) -> None:
+        self._remove_context()
         with contextlib.suppress(OSError):
             if not self._spool.lstat().st_size:
                 self._spool.unlink()
 
     def collect(self) -> list[object]:
         """Stop accepting requests, and return them."""
+        self._remove_context()
         lines: list[bytes] = []
         with contextlib.suppress(OSError):  # the agent can replace the file with anything
             handle = os.open(self._spool, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
