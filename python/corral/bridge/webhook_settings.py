@@ -1,13 +1,14 @@
 """The settings of one webhook."""
 
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Any, Final, Literal
 
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints
+from pydantic import BaseModel, ConfigDict, Field, StringConstraints, field_validator
 
-Scheme = Literal["standard", "github", "gitea", "bearer"]
+Scheme = Literal["standard", "github", "gitea", "bearer", "basic"]
 BODY_MAX_BYTES: Final = 4 * 1024 * 1024
 HookName = Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}$")]
+FieldValue = bool | int | str
 
 
 class HookSettings(BaseModel):
@@ -27,9 +28,17 @@ class HookSettings(BaseModel):
         description="What the agent is asked; the payload follows.",
     )
     auth: Scheme = Field(description="How the sender proves that it knows the secret.")
-    secret_file: Path = Field(description="File with the secret or token, at least 16 characters.")
+    secret_file: Path = Field(
+        description="File with the secret, token or password, at least 16 characters."
+    )
     events: tuple[str, ...] = Field(
         default=(), description="Event types that run; `*` is a wildcard. Empty: all but `ping`."
+    )
+    match: dict[str, FieldValue | tuple[FieldValue, ...]] = Field(
+        default_factory=dict,
+        examples=[{"workflow_run.conclusion": "failure"}],
+        description="Paths in the JSON payload, each with the value that it must have, or a list "
+        "of such values.",
     )
     approver: str | None = Field(
         default=None,
@@ -53,3 +62,19 @@ class HookSettings(BaseModel):
         description="How long the same body is a redelivery, unless its id can be "
         "trusted. Unset: 30 days with `github` and `gitea`, otherwise 5 minutes.",
     )
+
+    @field_validator("match", mode="before")
+    @classmethod
+    def _flatten_match(cls, value: Any) -> Any:
+        """TOML and `--bridge-setting` turn an unquoted path into nested tables."""
+        if not isinstance(value, dict):
+            return value
+        flat = {}
+        for key, wanted in value.items():
+            if wanted in ([], {}):
+                raise ValueError("each path needs a value")
+            if isinstance(wanted, dict):
+                flat |= {f"{key}.{path}": one for path, one in cls._flatten_match(wanted).items()}
+            else:
+                flat[key] = wanted
+        return flat

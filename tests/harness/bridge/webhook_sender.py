@@ -9,6 +9,10 @@ from standardwebhooks import Webhook
 SECRET = "whsec_" + base64.b64encode(b"the secret of the tests").decode()
 
 
+def encode_basic(user, password):
+    return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
+
+
 def sign(auth, body, delivery_id="", *, event="push", secret=SECRET, at=None):
     """Return the headers of a delivery."""
     digest = hmac.digest(secret.encode(), body, "sha256").hex()
@@ -22,6 +26,9 @@ def sign(auth, body, delivery_id="", *, event="push", secret=SECRET, at=None):
     if auth == "bearer":
         key = {"Idempotency-Key": delivery_id} if delivery_id else {}
         return {"Authorization": f"Bearer {secret}", **key}
+    if auth == "basic":
+        key = {"Idempotency-Key": delivery_id} if delivery_id else {}
+        return {"Authorization": encode_basic("sender", secret), **key}
     forge = "X-GitHub" if auth == "github" else "X-Gitea"
     headers = {f"{forge}-Delivery": delivery_id, f"{forge}-Event": event}
     if auth == "github":

@@ -19,7 +19,8 @@ LISTED_MAX: Final = 50
 EXCERPT_MAX_CHARS: Final = 80
 USAGE: Final = (
     f"Write `!schedule WHEN TEXT`. WHEN is like {FORMS}. A time zone such as Europe/Berlin may "
-    "follow it. `!schedule quiet WHEN TEXT` posts only when there is something to report.\n\n"
+    "follow it, and a colon may end it. `!schedule quiet WHEN TEXT` posts only when there is "
+    "something to report.\n\n"
     "`!schedules` lists this room's schedules. `!schedule pause ID`, `!schedule resume ID` and "
     "`!unschedule ID` change yours."
 )
@@ -27,25 +28,29 @@ USAGE: Final = (
 
 def build_prompt(schedule: Schedule) -> str:
     """A person's text is sent as they wrote it. An agent's must not pass for a `!mode` command."""
-    lead = f"Your schedule {schedule.schedule_id} is due. Your reply is posted to the user."
-    parts = [lead] * (schedule.source == Source.AGENT) + [schedule.prompt or ""]
-    return "\n\n".join(parts + [QUIET_INSTRUCTION] * schedule.quiet)
+    parts = [schedule.prompt or ""]
+    if schedule.source == Source.AGENT:
+        lead = f"Your schedule {schedule.schedule_id} is due. Your reply is posted to the user."
+        parts.insert(0, lead)
+    if schedule.quiet:
+        parts.append(QUIET_INSTRUCTION)
+    return "\n\n".join(parts)
 
 
 def format_created(schedule: Schedule) -> str:
-    name = schedule.schedule_id
-    text = f"Schedule `{name}` for {schedule.ghost}: {_format_timing(schedule)}."
+    """Confirm a schedule with its rule in words, and the text that will be sent."""
+    name, prompt = schedule.schedule_id, schedule.prompt or ""
+    text = f"Schedule `{name}` for {schedule.ghost}: {format_timing(schedule)}."
     text += f" `!unschedule {name}` removes it."
-    if schedule.source != Source.AGENT:
-        return text
-    prompt = schedule.prompt or ""
+    lead = "It sends this text:"
+    if schedule.source == Source.AGENT:
+        lead = f"The agent made it for {_format_code(schedule.owner or '')}, with this text:"
     fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", prompt))])
-    lead = f"The agent made it for {_format_code(schedule.owner or '')}, with this text:"
     return f"{text} {lead}\n\n{fence}\n{prompt}\n{fence}"
 
 
 def format_resumed(schedule: Schedule) -> str:
-    return f"Resumed schedule `{schedule.schedule_id}`: {_format_timing(schedule)}."
+    return f"Resumed schedule `{schedule.schedule_id}`: {format_timing(schedule)}."
 
 
 def format_list(schedules: Sequence[Schedule], reader: str) -> str:
@@ -54,7 +59,7 @@ def format_list(schedules: Sequence[Schedule], reader: str) -> str:
     for schedule in schedules[:LISTED_MAX]:
         owner = _format_code(schedule.owner) if schedule.owner else "the operator"
         line = f"- `{schedule.schedule_id}` of {owner} for {schedule.ghost}: "
-        line += _format_timing(schedule)
+        line += format_timing(schedule)
         line += f"; {schedule.skips} skipped" * bool(schedule.skips)
         line += f"; {schedule.failures} failed in a row" * bool(schedule.failures)
         lines.append(f"{line}: {_format_excerpt(schedule)}" if schedule.owner == reader else line)
@@ -83,8 +88,8 @@ def format_paused(schedule: Schedule) -> str:
     return f"Schedule `{name}` is paused{why}. {how}{limit}."
 
 
-def _format_timing(schedule: Schedule) -> str:
-    rule = "once" if schedule.rule == ONCE else _format_code(schedule.rule)
+def format_timing(schedule: Schedule) -> str:
+    rule = schedule.recurrence.describe()
     rule += ", quiet" * schedule.quiet
     if schedule.state != ScheduleState.ACTIVE or schedule.next_at is None:
         return f"{rule}, {schedule.state}"

@@ -2,7 +2,6 @@
 
 import hashlib
 import hmac
-import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,7 +11,7 @@ from typing import Any, Final
 from corral.bridge.domain import QUIET_INSTRUCTION, storable
 from corral.bridge.limits import AllowList
 from corral.bridge.webhook_settings import HookSettings
-from corral.bridge.webhooks import signatures
+from corral.bridge.webhooks import filters, signatures
 from corral.core import files
 from corral.core.errors import ConfigError
 from corral.core.ids import new_uuid
@@ -21,10 +20,10 @@ FORGES: Final = ("github", "gitea")
 FORGE_DEDUPLICATE_S: Final = 30 * 86_400.0
 DEDUPLICATE_S: Final = 300.0  # Alertmanager repeats an unchanged alert on purpose, after hours
 _ID_HEADERS: Final = {
-    "standard": ("webhook-id",),
     "github": ("X-GitHub-Delivery",),
     "gitea": ("X-Gitea-Delivery", "X-Forgejo-Delivery"),
-    "bearer": ("Idempotency-Key", "webhook-id"),
+    "bearer": ("Idempotency-Key", "webhook-id", "svix-id"),
+    "basic": ("Idempotency-Key", "webhook-id", "svix-id"),
 }
 _EVENT_HEADERS: Final = {
     "github": ("X-GitHub-Event",),
@@ -60,7 +59,7 @@ class Delivery:
 
     delivery_id: str
     event: str  # empty if the sender names none
-    prompt: str | None  # None: the event type is filtered out
+    prompt: str | None  # None: it is filtered out
     fingerprint: bytes
     deduplicate_s: float
 
@@ -75,7 +74,7 @@ class Hook:
     def parse(self, headers: Mapping[str, str], body: bytes) -> Delivery:
         """Call this only after the signature is verified."""
         auth = self.settings.auth
-        given_id = _find_header(headers, _ID_HEADERS[auth])
+        given_id = _find_id(auth, headers)
         body = signatures.unwrap_form(body) if auth in FORGES else body
         # Keyed, so that a reader of the ledger cannot confirm a guess at the body.
         fingerprint = hmac.digest(b"fingerprint" + self.key, body, "sha256")
@@ -85,11 +84,13 @@ class Hook:
         elif window_s is None:
             window_s = FORGE_DEDUPLICATE_S if auth in FORGES else DEDUPLICATE_S
         payload = body.decode("utf-8-sig", "backslashreplace")
-        names = _name_event(auth, headers, payload)
+        parsed = filters.parse_payload(payload)
+        names = _name_event(auth, headers, parsed if isinstance(parsed, dict) else {})
         event = names[-1] if names else ""
         wanted = any(map(self._events.allows, names or [""]))
         if event == "ping" and not self.settings.events:
             wanted = False
+        wanted = wanted and filters.matches(parsed, self.settings.match)
         prompt = self._build_prompt(event, payload, fingerprint.hex()[:16]) if wanted else None
         return Delivery(_clean_id(given_id), event, prompt, fingerprint, window_s)
 
@@ -122,6 +123,12 @@ def _find_header(headers: Mapping[str, str], names: tuple[str, ...]) -> str:
     return next(filter(None, map(headers.get, names)), "")
 
 
+def _find_id(auth: str, headers: Mapping[str, str]) -> str:
+    if auth == "standard":  # only the id that is signed counts
+        return headers.get(f"{signatures.find_standard_prefix(headers)}-id", "")
+    return _find_header(headers, _ID_HEADERS[auth])
+
+
 def _clean_id(given: str) -> str:
     """The id is stored and logged, so an unusual one is replaced with its digest."""
     if not given:
@@ -131,9 +138,8 @@ def _clean_id(given: str) -> str:
     return hashlib.sha256(given.encode("utf-8", "surrogateescape")).hexdigest()
 
 
-def _name_event(auth: str, headers: Mapping[str, str], payload: str) -> list[str]:
+def _name_event(auth: str, headers: Mapping[str, str], fields: Mapping[str, Any]) -> list[str]:
     """Return the names that a filter can match, such as `issues` and `issues.opened`."""
-    fields = _parse_object(payload)
     names: list[Any]
     if auth in FORGES:
         kind = _find_header(headers, _EVENT_HEADERS[auth])
@@ -142,11 +148,3 @@ def _name_event(auth: str, headers: Mapping[str, str], payload: str) -> list[str
     else:  # Standard Webhooks, GitLab and Alertmanager
         names = [fields[key] for key in ("type", "object_kind", "status") if key in fields][:1]
     return [name for name in names if isinstance(name, str) and _EVENT.fullmatch(name)]
-
-
-def _parse_object(payload: str) -> dict[str, Any]:
-    try:
-        fields = json.loads(payload, parse_int=float)  # an integer's digits are limited
-    except (ValueError, RecursionError):
-        return {}
-    return fields if isinstance(fields, dict) else {}

@@ -36,7 +36,7 @@ def verify(
     """Return why the delivery is not authentic, or None. `headers` must ignore case."""
     if scheme == "standard":
         return _verify_standard(key, headers, body, now_s)
-    if scheme == "bearer":
+    if scheme in ("bearer", "basic"):
         return _verify_token(key, headers)
     if scheme == "github":
         prefix, given = "sha256=", headers.get("X-Hub-Signature-256")
@@ -62,17 +62,34 @@ def unwrap_form(body: bytes) -> bytes:
 def _verify_token(key: bytes, headers: Mapping[str, str]) -> str | None:
     """GitLab sends the token in a header of its own."""
     kind, _, token = headers.get("Authorization", "").partition(" ")
+    if kind.lower() == "basic" and "X-Gitlab-Token" not in headers:
+        return _verify_basic(key, token.strip())
     given = token.strip() if kind.lower() == "bearer" else headers.get("X-Gitlab-Token")
     if not given:
         return MISSING
     return None if _is_equal(given, key) else WRONG
 
 
+def _verify_basic(key: bytes, encoded: str) -> str | None:
+    """The secret is `USER:PASSWORD`, or a password that goes with any user name."""
+    try:
+        pair = base64.b64decode(encoded, validate=True).decode("utf-8", "surrogateescape")
+    except ValueError:
+        return WRONG
+    return None if _is_equal(pair.partition(":")[2], key) | _is_equal(pair, key) else WRONG
+
+
+def find_standard_prefix(headers: Mapping[str, str]) -> str:
+    """Svix sends the headers of Standard Webhooks under its own name."""
+    return "webhook" if headers.get("webhook-signature") else "svix"
+
+
 def _verify_standard(
     key: bytes, headers: Mapping[str, str], body: bytes, now_s: float
 ) -> str | None:
+    prefix = find_standard_prefix(headers)
     delivery_id, timestamp, signatures = (
-        headers.get(f"webhook-{name}", "") for name in ("id", "timestamp", "signature")
+        headers.get(f"{prefix}-{name}", "") for name in ("id", "timestamp", "signature")
     )
     if not (delivery_id and timestamp and signatures):
         return MISSING

@@ -37,7 +37,7 @@ async def test_a_reminder_arrives_once_across_a_kill(bridge, alice, direct, poin
     await bridge.settled(alice.timeline[direct][-1]["event_id"])
     await bridge.killed.arm(point)
     asked = await alice.say(direct, "!schedule in 1s Asia/Tokyo stretch")
-    await alice.sees(direct, ECHO, "stretch")
+    await alice.sees(direct, ECHO, ": stretch")
     await bridge.settled(asked)
     await alice.sync(0)
     assert point in bridge.killed.kills()

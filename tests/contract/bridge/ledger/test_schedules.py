@@ -70,6 +70,13 @@ async def test_a_reminder_runs_once_and_leaves_no_text(bridge):
     assert "sesame" not in str(await bridge.pool.fetch("SELECT * FROM bridge_schedules"))
 
 
+async def test_the_confirmation_has_the_rule_in_words_and_the_text(bridge):
+    reply = await command(bridge, "!schedule at 9:00 p.m. every weekday water the plants")
+    assert "at 21:00 on Monday through Friday, next run" in reply
+    assert reply.endswith("\n```\nwater the plants\n```")
+    assert "Not scheduled: write the time zone" in await command(bridge, "!schedule at 9am ET go")
+
+
 async def test_after_downtime_only_the_latest_instant_runs(bridge):
     await command(bridge, "!schedule every 2h reply hello")
     await tick(bridge, hours=6, minutes=10)

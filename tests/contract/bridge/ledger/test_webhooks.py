@@ -28,7 +28,7 @@ from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 from tests.harness.bridge.webhook_sender import SECRET, sign
 
-SCHEMES = ("standard", "github", "gitea", "bearer")
+SCHEMES = ("standard", "github", "gitea", "bearer", "basic")
 OTHER = "whsec_" + base64.b64encode(b"another secret entirely").decode()
 HOOK = {"agent": "scout", "room": ROOM, "prompt": "task 0 Look.", "secret_file": "unused"}
 # With an agent budget, every delivery takes the admission path that reads the ledger first.
@@ -79,7 +79,7 @@ async def test_only_an_authentic_delivery_runs_and_only_once(one_target, auth):
     async with listening(one_target, auth) as sender:
         assert await sender.post(b"{}", {}) == (401, "signature_missing")
         assert await sender.send(b"{}", "1", secret=OTHER) == (401, "signature_wrong")
-        if auth != "bearer":
+        if auth not in ("bearer", "basic"):
             assert await sender.post(b"[]", sign(auth, b"{}", "1")) == (401, "signature_wrong")
         assert await sender.prompts() == []
         assert await sender.send(b'{"n": 1}', "1") == (202, "accepted")
