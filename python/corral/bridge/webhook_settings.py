@@ -69,7 +69,7 @@ class HookSettings(BaseModel):
         """TOML and `--bridge-setting` turn an unquoted path into nested tables."""
         if not isinstance(value, dict):
             return value
-        flat = {}
+        flat: dict[str, Any] = {}
         for key, wanted in value.items():
             if wanted in ([], {}):
                 raise ValueError("each path needs a value")
