@@ -5,15 +5,13 @@ The directory keeps accounts, rooms, jobs and tasks for the next start.
 
 import argparse
 import asyncio
-import json
 import shlex
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Any
 
-from corral.core.recurrence import find_local_zone
 from corral.local import hints, up_options
+from corral.local.config import file
 from corral.local.servers.supervisor import Supervisor
 from corral.local.stack import agent_host, own_agent
 from corral.local.stack.bridge import (
@@ -21,12 +19,9 @@ from corral.local.stack.bridge import (
     AGENT_NAME,
     BRIDGE,
     PERSON,
-    PROCESSES,
-    SERVER_NAME,
     START_TIMEOUT_S,
     BridgeStack,
     Options,
-    room_alias,
 )
 from corral.local.stack.console import run_console
 from corral.local.stack.crash_loops import run_watched
@@ -38,61 +33,39 @@ def parse(argv: Sequence[str]) -> Options:
 
 
 def options_from(given: argparse.Namespace) -> Options:
-    a2a = {"url": given.a2a, "display_name": A2A_NAME.capitalize()} if given.a2a else {}
-    if given.a2a_token_file:
-        a2a["token_file"] = str(given.a2a_token_file.absolute())
-    for name, _, value in (setting.partition("=") for setting in given.a2a_setting):
-        text = str(Path(value).absolute()) if name.endswith("_file") else value
-        a2a[name] = text.split() if name == "oauth_scopes" else text
-    settings: dict[str, Any] = {
-        "order": "conversation",
-        "agent_share": 0.75,
-        "encryption": True,
-        "time_zone": find_local_zone(),
-        "merge_messages": _merges(given.dir),
-        "unprompted_budget": {"runs": 100, "run_time_s": 7_200, "cost": 10},
-    }
-    options = Options(
-        given.dir, given.synapse_database, settings, gateway=True, own=given.own, a2a=a2a
+    configuration = getattr(given, "configuration", None) or file.configure_agent(given, given.own)
+    described, directory = configuration.description, given.dir
+    settings = {"merge_messages": _merges(directory), **(described.bridge or {})}
+    return Options(
+        directory,
+        described.synapse_database or file.find_synapse_database(directory),
+        settings,
+        agents=None if AGENT_NAME in described.demo_agents else {},
+        gateway=bool(described.agents) or agent_host.AGENT_NAME in described.demo_agents,
+        own=described.agents.get(agent_host.AGENT_NAME),
+        a2a=settings["agents"][A2A_NAME] if A2A_NAME in described.remote_agents else {},
+        own_agents=described.agents,
+        gateway_settings=described.gateway,
+        synapse_settings=described.synapse,
+        default_agent=described.default_agent,
     )
-    place = {"agent": _default_agent(options), "room": room_alias(PERSON)}
-    hook, user = place | {"auth": "bearer"}, f"@{PERSON}:{SERVER_NAME}"
-    for name, schedule in getattr(given, "schedule", ()):
-        settings.setdefault("schedules", {})[name] = place | schedule | {"owner": user}
-    for name, _, prompt in (pair.partition("=") for pair in getattr(given, "webhook", ())):
-        hooks = settings.setdefault("webhooks", {})
-        hooks[name] = hook | {"prompt": prompt, "approver": user}
-    for name, _, value in (pair.partition("=") for pair in getattr(given, "bridge_setting", ())):
-        _set_nested(settings, name.split("."), value)
-    return options
-
-
-def _set_nested(settings: dict[str, Any], path: Sequence[str], text: str) -> None:
-    for key in path[:-1]:
-        if not isinstance(settings.get(key), dict):
-            settings[key] = {}
-        settings = settings[key]
-    try:
-        settings[path[-1]] = json.loads(text)
-    except ValueError:
-        settings[path[-1]] = str(Path(text).absolute()) if path[-1].endswith("_file") else text
 
 
 def _merges(directory: Path) -> bool:
     """Merging is on for a new deployment. An existing one keeps its setting."""
-    config = directory / "bridge.json"
-    return not config.exists() or bool(json.loads(config.read_bytes()).get("merge_messages"))
+    config = file.read_generated(directory / "bridge.json")
+    return not config or bool(config.get("merge_messages"))
 
 
 def _default_agent(options: Options) -> str:
+    if options.default_agent:
+        return options.default_agent
     return A2A_NAME if options.a2a else agent_host.AGENT_NAME if options.own else AGENT_NAME
 
 
 async def up(options: Options) -> None:
     """Run all services until cancelled."""
     async with BridgeStack(options) as stack, run_console(options.directory) as describe_console:
-        if options.own:
-            own_agent.save(options.own, options.directory)
         supervisors = [stack.supervisor, *([stack.side.supervisor] if stack.side else [])]
         await run_watched(_serve(stack, supervisors, describe_console), *supervisors)
 
@@ -105,7 +78,7 @@ async def _serve(
     if stack.side is not None:
         print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
         await stack.side.start(START_TIMEOUT_S)
-    for name in PROCESSES:
+    for name in stack.processes:
         print(f"up: starting {name} …", file=sys.stderr, flush=True)
         await stack.start(name)
     person = await stack.person()
@@ -143,16 +116,25 @@ def print_usage(stack: BridgeStack, console: str = "") -> None:
 
 def main(argv: Sequence[str]) -> int:
     try:
-        return run(parse(argv))
+        return run_given(up_options.parse(["--bridge", *argv]))
     except SystemExit as error:
         return 64 if error.code else 0
 
 
-def run(options: Options) -> int:
+def run_given(given: argparse.Namespace) -> int:
+    return run(options_from(given), lambda: given.configuration.store(save=given.save))
+
+
+def run(options: Options, store: Callable[[], None] | None = None) -> int:
+    """`store` writes the configuration, once the directory is locked."""
     logs = options.directory / "logs"
 
     async def work() -> None:
         options.directory.chmod(0o711)
+        if store is not None:
+            store()
+        elif options.own:
+            own_agent.save(options.own, options.directory)
         await up(options)
 
     return run_until_interrupted(

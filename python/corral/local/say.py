@@ -195,7 +195,10 @@ async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) 
     if given.cancel:
         raise UsageError("--cancel needs `corral up --bridge`", hint="use `cowboy turns cancel`")
     topology = load_rendered()
-    config = files.read_config(directory / topology["paths"]["config"] / agent / "sources.json")
+    file = directory / topology["paths"]["config"] / agent / "sources.json"
+    if not file.exists():
+        raise UsageError(f"this deployment has no agent {agent}")
+    config = files.read_config(file)
     source = next(iter(config["sources"].values()))
     credential = directory / "credentials" / topology["identities"][OPERATOR]["credential"]
     socket = directory / topology["redis"]["socket"]
@@ -219,8 +222,8 @@ async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) 
                 _print_trace_command(directory, entry.decode())
                 raise
             _print(reply[b"slot"].decode(), reply[b"content"].decode(errors="replace"))
-            for file in attachments.decode(reply.get(attachments.FIELD.encode())):
-                _print("attachment", file.name if file.kind == "base64" else file.body.decode())
+            for sent in attachments.decode(reply.get(attachments.FIELD.encode())):
+                _print("attachment", sent.name if sent.kind == "base64" else sent.body.decode())
             if reply[b"slot"] == b"notice":
                 _print_trace_command(directory, reply[b"turn_id"].decode())
             if approval and approval == reply.get(b"corral_approval"):

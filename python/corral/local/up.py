@@ -7,13 +7,13 @@ import argparse
 import asyncio
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from corral.core.errors import CorralError
-from corral.local import hints, up_options
+from corral.local import bridge_up, hints, up_options
 from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
 from corral.local.stack.console import run_console
@@ -21,6 +21,7 @@ from corral.local.stack.cowboy import REDIS, Deployment, Options
 from corral.local.stack.crash_loops import run_watched
 from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
 from corral.local.stack.operator_env import leave_only, write_environment
+from corral.local.stack.workload import Reader
 from corral.local.up_options import PROCESSES
 
 
@@ -33,6 +34,7 @@ class Settings:
     agent: str
     server: str | None
     own: own_agent.OwnAgent | None = None
+    agents: Mapping[str, own_agent.OwnAgent] = field(default_factory=dict)  # instead of `own`
 
 
 def parse(argv: Sequence[str]) -> Settings:
@@ -42,7 +44,8 @@ def parse(argv: Sequence[str]) -> Settings:
 def _settings(given: argparse.Namespace) -> Settings:
     chosen = set(given.processes or PROCESSES) | {REDIS}
     ordered = tuple(name for name in PROCESSES if name in chosen)
-    return Settings(ordered, given.dir, given.agent, given.server, given.own)
+    agents = given.configuration.description.agents
+    return Settings(ordered, given.dir, given.agent, given.server, given.own, agents)
 
 
 def show(seen: Seen) -> None:
@@ -60,12 +63,14 @@ async def up(settings: Settings) -> None:
             base=settings.directory,
             sweep=False,
             own=settings.own,
+            agents=settings.agents,
         )
     )
     deployment.keep = True
-    if settings.own:
+    if settings.own and not settings.agents:
         own_agent.save(settings.own, settings.directory)
-    leave_only(settings.agent, deployment.topology)
+    first, *others = deployment.agents
+    leave_only(first, deployment.topology, *others)
     await run_watched(_serve(settings, deployment), deployment.supervisor)
 
 
@@ -75,11 +80,15 @@ async def _serve(settings: Settings, deployment: Deployment) -> None:
         describe_console = await closing.enter_async_context(run_console(settings.directory))
         rest = [name for name in settings.processes if name != REDIS]
         if rest:
-            await deployment.start(*rest)
+            await deployment.start(*deployment.name_processes(*rest))
         console = await describe_console()
-        announce(settings.directory, settings.agent)
+        announce(settings.directory, deployment.agents[0])
         _print_usage(settings, deployment, environment, console)
-        readers = [deployment.reader(source, on_seen=show) for source in deployment.sources]
+        readers = [
+            Reader(deployment.topology, agent, source, deployment.board, on_seen=show)
+            for agent in deployment.agents
+            for source in deployment.topology.sources[agent]["sources"]
+        ]
         try:
             await asyncio.gather(
                 *(reader.run() for reader in readers),
@@ -95,11 +104,13 @@ async def _serve(settings: Settings, deployment: Deployment) -> None:
 def _print_usage(
     settings: Settings, deployment: Deployment, environment: Path, console: str
 ) -> None:
-    agent, sources = settings.agent, " ".join(deployment.sources)
-    quick = "echo" if "echo" in deployment.sources else next(iter(deployment.sources))
+    agent = deployment.agents[0]
+    sources = deployment.topology.sources[agent]["sources"]
+    quick = "echo" if "echo" in sources else next(iter(sources))
     print(
-        f"up: {' '.join(settings.processes)} ({deployment.server_kind}), agent {agent}, "
-        f"sources {sources}; logs in {deployment.supervisor.logs}; Ctrl-C ends it\n"
+        f"up: {' '.join(settings.processes)} ({deployment.server_kind}), "
+        f"agent {', '.join(deployment.agents)}, sources {' '.join(sources)}; "
+        f"logs in {deployment.supervisor.logs}; Ctrl-C ends it\n"
         f"{console}\n"
         "in another shell:\n"
         f"  {hints.program()} say --dir {shlex.quote(str(settings.directory))} hello\n"
@@ -118,14 +129,18 @@ def main(argv: Sequence[str]) -> int:
     except CorralError as error:
         print(f"up: {error}", file=sys.stderr)
         return error.exit_code
+    if given.check:
+        text = f"# {given.configuration.file.path}\n{given.configuration.text}"
+        sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
+        return 0
     if given.bridge:
-        from corral.local import bridge_up  # slow to import
+        return bridge_up.run_given(given)
 
-        return bridge_up.run(bridge_up.options_from(given))
-    settings = _settings(given)
-    return run_until_interrupted(
-        settings.directory, lambda: up(settings), str(settings.directory / "logs")
-    )
+    async def work() -> None:
+        given.configuration.store(save=given.save)
+        await up(_settings(given))
+
+    return run_until_interrupted(given.dir, work, str(given.dir / "logs"))
 
 
 if __name__ == "__main__":

@@ -7,6 +7,8 @@ from pathlib import Path
 
 from corral.core.recurrence import RecurrenceError, parse_when
 from corral.local import hints
+from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge
+from corral.local.config.file import ConfigFile, configure
 from corral.local.stack import location, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
@@ -14,8 +16,8 @@ from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 PROCESSES = (REDIS, RUNNER, DAEMON)
 
 
-def parse(argv: Sequence[str]) -> argparse.Namespace:
-    """Parse the options. `own` in the result is the user's agent, or None."""
+def parse(argv: Sequence[str], *, check_agents: bool = True) -> argparse.Namespace:
+    """Parse the options. The result also has `configuration`, and `own`: the agent `scout`."""
     end = argv.index("--") if "--" in argv else len(argv)
     parser, command = _parser(), argv[end + 1 :]
     given = parser.parse_args(argv[:end])
@@ -29,9 +31,40 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
                 f"no process {name}; there are: {' '.join(PROCESSES)}. "
                 "Put -- before an agent's command"
             )
-    given.bridge |= bool(given.a2a)
-    if given.bridge and (given.processes or given.server or given.agent != AGENT_NAME):
+    file = _read_given_file(given)
+    given.bridge |= bool(given.a2a) or (file is not None and needs_bridge(file.tables))
+    kind = location.BRIDGE if given.bridge else location.UP
+    given.dir = (given.dir or location.default_directory(kind)).resolve()
+    if given.print_dir:
+        print(given.dir)
+        parser.exit()
+    file = file or ConfigFile.find(given.dir)
+    is_plain = given.processes or given.server or given.agent != AGENT_NAME
+    given.bridge |= needs_bridge(file.tables)
+    given.bridge |= not is_plain and location.has_only_bridge(given.dir)
+    if given.bridge and is_plain:
         parser.error("PROCESS, --agent and --server cannot be combined with --bridge")
+    _check_bridge_flags(parser, given)
+    given.configuration = configure(given, command, file)
+    agents = given.configuration.description.agents
+    if agents and given.agent != AGENT_NAME:
+        parser.error(f"your own agent runs as {next(iter(agents))}; leave out --agent")
+    given.own = agents.get(AGENT_NAME)
+    if check_agents:
+        given.configuration.check_agents()
+    for directory in {agent.directory for agent in agents.values()}:
+        location.warn_if_inside(given.dir, directory)
+    return given
+
+
+def _read_given_file(given: argparse.Namespace) -> ConfigFile | None:
+    if given.config is None:
+        return None
+    path = given.config.parent.resolve() / given.config.name
+    return ConfigFile.read(path, may_be_missing=given.save)
+
+
+def _check_bridge_flags(parser: argparse.ArgumentParser, given: argparse.Namespace) -> None:
     if given.a2a_token_file and not given.a2a:
         parser.error("--a2a-token-file needs --a2a")
     if not all(given.a2a and "=" in setting for setting in given.a2a_setting):
@@ -40,17 +73,6 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
         parser.error("--webhook and --bridge-setting need --bridge, and the form NAME=VALUE")
     if given.schedule and not given.bridge:
         parser.error("--schedule needs --bridge")
-    kind = location.BRIDGE if given.bridge else location.UP
-    given.dir = (given.dir or location.default_directory(kind)).resolve()
-    if given.print_dir:
-        print(given.dir)
-        parser.exit()
-    given.own = own_agent.from_options(given, command)
-    if given.own and given.agent != AGENT_NAME:
-        parser.error(f"your own agent runs as {AGENT_NAME}; leave out --agent")
-    if given.own:
-        location.warn_if_inside(given.dir, given.own.directory)
-    return given
 
 
 def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:
@@ -74,6 +96,9 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--dir", type=Path, help="where the data is kept (default: under ~/.local/state/corral)")
     add("--print-dir", action="store_true", help="print that directory and exit")
+    add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
+    add("--save", action="store_true", help="write these options to the deployment's corral.toml")
+    add("--check", action="store_true", help="validate and print the configuration, and exit")
     own_agent.add_options(parser)
     add = parser.add_argument_group("with Matrix").add_argument
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")
@@ -109,12 +134,7 @@ def _parser() -> argparse.ArgumentParser:
         help="a bridge setting as JSON or text, such as unprompted_budget.runs=500 or "
         "webhooks.NAME.auth=gitea",
     )
-    add(
-        "--synapse-database",
-        choices=["sqlite", "postgres"],
-        default="sqlite",
-        help="default: sqlite",
-    )
+    add("--synapse-database", choices=SYNAPSE_DATABASES, help="default: the last one, or sqlite")
     add = parser.add_argument_group("without Matrix").add_argument
     add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
     add("--agent", default=AGENT_NAME, help="an agent of the demo topology (default: %(default)s)")

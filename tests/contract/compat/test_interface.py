@@ -66,7 +66,11 @@ def test_released_commands_and_flags_are_accepted(released):
     assert bridge_up.parse(["--bridge", "--dir=d", "--synapse-database=postgres"]).gateway
     flags = "--seed 1 --messages 9 --json --server redis --keep k --report r --no-rooms"
     assert demo.parse(flags.split()).messages == 9
-    unattended = ["--webhook=ci=Look", "--schedule=news=every 1h Read", "--bridge-setting=a=1"]
+    unattended = [
+        "--webhook=ci=Look",
+        "--schedule=news=every 1h Read",
+        "--bridge-setting=lease_s=9",
+    ]
     assert up_options.parse(["--bridge", *unattended]).webhook == ["ci=Look"]
 
 

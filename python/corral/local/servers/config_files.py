@@ -33,9 +33,22 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
         if not copy.exists():  # from an older release: it may name programs that moved
             path.replace(f"{path}.old")
             _note(f"regenerating {path}; the previous file is kept as {path.name}.old")
-    write_private(path, text)
-    write_private(copy, text)
+    write_generated(path, text)
     return dict(config)
+
+
+def write_generated(path: Path, text: str) -> None:
+    write_private(path, text)
+    write_private(_copy(path), text)
+
+
+def is_generated(path: Path) -> bool:
+    return _copy(path).exists() and not edited(path)
+
+
+def hand_over(path: Path) -> None:
+    """Treat the file as the user's own from now on."""
+    _copy(path).unlink(missing_ok=True)
 
 
 def _copy(path: Path) -> Path:

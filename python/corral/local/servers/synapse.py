@@ -55,7 +55,8 @@ class Options:
 
     `database` is Synapse's own setting; None means SQLite in its directory. `registrations` are the
     appservice registrations. `settings` override the generated configuration. `retry_first_ms` and
-    `retry_max_ms` limit the backoff before a transaction is resent.
+    `retry_max_ms` limit the backoff before a transaction is resent. `overrides` also override a
+    configuration that the user edited.
     """
 
     server_name: str = "corral.test"
@@ -65,6 +66,7 @@ class Options:
     retry_first_ms: int = 100
     retry_max_ms: int = 500
     settings: Mapping[str, Any] = field(default_factory=dict)
+    overrides: Mapping[str, Any] = field(default_factory=dict)
 
 
 class Synapse(ServerProcess):
@@ -78,6 +80,7 @@ class Synapse(ServerProcess):
         self.python = python or find_python()
         self.port = options.port or free_port()
         self.config_file = directory / "homeserver.json"
+        self.overrides_file = directory / "overrides.json"
         self.log_file = directory / "synapse.log"
 
     @property
@@ -104,6 +107,8 @@ class Synapse(ServerProcess):
             files.append(str(file))
         write_private(self.directory / "log.json", json.dumps(_logging(self.log_file)))
         config_files.write(self.config_file, self._settings(files))
+        if self.options.overrides:
+            write_private(self.overrides_file, json.dumps(self.options.overrides, default=str))
 
     def _settings(self, registration_files: list[str]) -> dict[str, Any]:
         listener = {
@@ -154,9 +159,8 @@ class Synapse(ServerProcess):
     # ------------------------------------------------------------ lifecycle
 
     def argv(self) -> list[str]:
-        return [
-            str(self.python), "-P", "-m", "synapse.app.homeserver", "-c", str(self.config_file),
-        ]  # fmt: skip
+        argv = [str(self.python), "-P", "-m", "synapse.app.homeserver", "-c", str(self.config_file)]
+        return [*argv, "-c", str(self.overrides_file)] if self.options.overrides else argv
 
     def environment(self) -> dict[str, str]:
         """Synapse's environment, with our module on its path."""

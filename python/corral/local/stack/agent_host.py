@@ -1,10 +1,11 @@
-"""Run Redis, cowboy and a gateway for one agent behind the local bridge.
+"""Run Redis, cowboy and a gateway for the agents behind the local bridge.
 
-They share one persistent directory. The gateway uses the agent's source `a2a`.
+They share one persistent directory. The gateway uses each agent's source `a2a`.
 """
 
 import json
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,19 +20,32 @@ PROCESSES: Final = (REDIS, RUNNER, DAEMON, GATEWAY)
 
 
 class GatewaySide:
-    """A context manager that starts all of the agent's services. `base` may be reused."""
+    """Starts the agents' services. `base` may be reused. Without an agent, the demo's runs."""
 
-    def __init__(self, base: Path, own: OwnAgent | None = None) -> None:
+    def __init__(
+        self,
+        base: Path,
+        own: OwnAgent | None = None,
+        agents: Mapping[str, OwnAgent] | None = None,
+        settings: Mapping[str, Any] | None = None,
+    ) -> None:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
-        edit = _serve_rooms if own else _use_uppercase_agent
-        options = Options(agent=AGENT_NAME, base=base, sweep=False, edit=edit, own=own)
+        self.own_agents = dict(agents or {}) | ({AGENT_NAME: own} if own else {})
+        edit = self._serve_rooms if self.own_agents else _use_uppercase_agent
+        options = Options(AGENT_NAME, base=base, sweep=False, edit=edit, agents=self.own_agents)
         self.deployment = Deployment(options)
         self.deployment.keep = True
-        leave_only(AGENT_NAME, self.deployment.topology)
+        first, *others = self.deployment.agents
+        leave_only(first, self.deployment.topology, *others)
         self.supervisor = self.deployment.supervisor
-        description = "Your agent." if own else "Answers in capitals."
-        self.front = Front(self.deployment, base, {AGENT_NAME: description})
+        description = "Your agent." if self.own_agents else "Answers in capitals."
+        descriptions = dict.fromkeys(self.deployment.agents, description)
+        self.front = Front(self.deployment, base, descriptions, settings)
         self.supervisor.add(self.front.service())
+
+    def _serve_rooms(self, sources: dict[str, Any]) -> None:
+        sources["sources"][SOURCE] |= {"progress": True, "late_output": True, "schedule_tool": True}
+        sources["sources"][SOURCE] |= self.own_agents[sources["agent"]].source
 
     def variables(self) -> dict[str, str]:
         """Return the operator's environment for `corral-gateway` and `cowboy`.
@@ -40,24 +54,21 @@ class GatewaySide:
         """
         return {**self.front.variables(), **operator_variables(self.deployment)}
 
-    def read_prompt_limit(self) -> int:
+    def read_prompt_limit(self, agent: str = AGENT_NAME) -> int:
         """Return the size of the largest message that the agent accepts, in bytes."""
-        sources = parse_sources(json.dumps(self.deployment.topology.sources[AGENT_NAME])).sources
+        sources = parse_sources(json.dumps(self.deployment.topology.sources[agent])).sources
         return sources[SOURCE].content_limit_bytes
 
     async def start(self, timeout_s: float) -> None:
         """Start the services in order, each once the previous one is ready."""
         await self.deployment.__aenter__()
-        await self.deployment.start(RUNNER, DAEMON, GATEWAY, timeout_s=timeout_s)
+        names = self.deployment.name_processes(RUNNER, DAEMON)
+        await self.deployment.start(*names, GATEWAY, timeout_s=timeout_s)
 
     async def stop(self) -> None:
         """Stop the running services, even after a partial start."""
-        await self.supervisor.stop(GATEWAY, DAEMON, RUNNER)
+        await self.supervisor.stop(GATEWAY, *self.deployment.name_processes(DAEMON, RUNNER))
         await self.deployment.__aexit__(None, None, None)
-
-
-def _serve_rooms(sources: dict[str, Any]) -> None:
-    sources["sources"][SOURCE] |= {"progress": True, "late_output": True, "schedule_tool": True}
 
 
 def _use_uppercase_agent(sources: dict[str, Any]) -> None:

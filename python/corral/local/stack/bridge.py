@@ -76,6 +76,10 @@ class Options:
     gateway: bool = False
     own: OwnAgent | None = None  # runs behind the gateway
     a2a: Mapping[str, Any] = field(default_factory=dict)  # the settings of an external A2A agent
+    own_agents: Mapping[str, OwnAgent] = field(default_factory=dict)  # more behind the gateway
+    gateway_settings: Mapping[str, Any] = field(default_factory=dict)
+    synapse_settings: Mapping[str, Any] = field(default_factory=dict)
+    default_agent: str = ""
 
 
 class BridgeStack:
@@ -94,7 +98,11 @@ class BridgeStack:
         self.config_file = self.base / "bridge.json"
         self.key_file = self.base / "encryption_key"
         self.effects = self.base / "agent-starts.log"
-        self.side = GatewaySide(self.base / "agents", options.own) if options.gateway else None
+        self.side: GatewaySide | None = None
+        if options.gateway:
+            self.side = GatewaySide(
+                self.base / "agents", options.own, options.own_agents, options.gateway_settings
+            )
         self._write_config()
         self.settings = self._load_settings()
         self.homeserver = Synapse(self.base / SYNAPSE, self._synapse_options())
@@ -135,8 +143,10 @@ class BridgeStack:
         agents = dict({AGENT_NAME: echo} if self.options.agents is None else self.options.agents)
         if self.side is not None:
             for name, entry in self.side.front.agent_entries().items():
-                agents[name] = entry | {"task_timeout_s": TURN_TIMEOUT_S + 60}
-                if (limit := self.side.read_prompt_limit()) < PROMPT_DEFAULT_BYTES:
+                own = self.side.own_agents.get(name)
+                turn_timeout_s = own.turn_timeout_s if own else TURN_TIMEOUT_S
+                agents[name] = entry | {"task_timeout_s": turn_timeout_s + 60}
+                if (limit := self.side.read_prompt_limit(name)) < PROMPT_DEFAULT_BYTES:
                     agents[name] = {**agents[name], "prompt_max_bytes": limit}
         if self.options.a2a:
             agents[A2A_NAME] = self.options.a2a
@@ -218,6 +228,7 @@ class BridgeStack:
             port=self.facts["synapse_port"],
             database=database,
             registrations=[registration.build_document(registration.from_settings(self.settings))],
+            overrides=self.options.synapse_settings,
         )
 
     # ------------------------------------------------------------ processes
@@ -248,9 +259,14 @@ class BridgeStack:
         for name in self.processes:
             ready: Callable[[], Awaitable[bool]] = self._postgres_ready
             if name in paths:
-                port = self.facts[f"{name}_port"]
-                ready = partial(responds, f"http://{LOOPBACK}:{port}/{paths[name]}")
+                ready = partial(responds, f"http://{self._address(name)}/{paths[name]}")
             self.supervisor.add(Service(name, lines[name], environments[name], self.base, ready))
+
+    def _address(self, name: str) -> str:
+        if name != BRIDGE:
+            return f"{LOOPBACK}:{self.facts[f'{name}_port']}"
+        host, port = self.settings.listen_host, self.settings.listen_port
+        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     async def start(self, *names: str) -> None:
         """Start processes in order, each once the previous is ready. The gateway side is first."""
@@ -302,7 +318,7 @@ class BridgeStack:
 
     @property
     def ghosts(self) -> list[str]:
-        return [ghost_of(agent) for agent in self.settings.agents]
+        return [ghost_of(self.settings.localpart(agent)) for agent in self.settings.agents]
 
     async def person(self, localpart: str = PERSON) -> Person:
         """Log in with the directory's password, registering if needed.

@@ -1,6 +1,7 @@
 """A local deployment of Redis and one agent's daemon and runner, under a supervisor."""
 
 import asyncio
+import copy
 import json
 import os
 import shlex
@@ -26,9 +27,11 @@ from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.plan import SECRET_WORD
 from corral.local.stack.topology import (
     IMPORT_ROOT,
+    TEMPLATE,
     Rendered,
     SourcesEdit,
     Topology,
+    add_agent,
     base_environment,
     load_rendered,
     private_base,
@@ -63,6 +66,7 @@ class Options:
     through: str | None = None  # a socket in `base` through which the daemon reaches Redis
     sweep: bool = True  # on exit, kill processes with `base` in their environment
     own: OwnAgent | None = None  # replaces the demo's program
+    agents: Mapping[str, OwnAgent] = field(default_factory=dict)  # all that run, instead of `own`
 
 
 def plain_launch(agent: str) -> Launch:
@@ -84,12 +88,17 @@ class Deployment:
         self.base = options.base or private_base()
         self.keep = False
         self.effects_file = self.base / "effects.jsonl"
-        others = {name: partial(edit, self.base) for name, edit in options.others.items()}
-        self.topology = Topology.materialise(
-            options.rendered or load_rendered(),
-            self.base,
-            edits={**others, self.agent: self._edit},
-        )
+        self.own_agents = dict(options.agents or ({self.agent: options.own} if options.own else {}))
+        self.agents = list(self.own_agents) or [self.agent]
+        rendered = copy.deepcopy(dict(options.rendered or load_rendered()))
+        for name in options.agents:
+            if name != TEMPLATE:
+                add_agent(rendered, name)
+        edits: dict[str, SourcesEdit] = {
+            name: partial(edit, self.base) for name, edit in options.others.items()
+        }
+        edits |= dict.fromkeys(self.agents, self._edit)
+        self.topology = Topology.materialise(rendered, self.base, edits=edits)
         self.server_kind, binary = find_server(options.server)
         self.server = RedisServer(
             self.base / "redis",
@@ -115,8 +124,8 @@ class Deployment:
             if runner["kind"] == "exec" and Path(runner["command"][0]).name == AGENT_PROGRAM:
                 runner["command"] = [str(program), *runner["command"][1:]]
                 runner.setdefault("environment", {})["DEMO_EFFECTS"] = str(self.effects_file)
-        if self.options.own is not None:
-            self.options.own.configure(sources)
+        if own := self.own_agents.get(sources["agent"]):
+            own.configure(sources)
         if self.options.edit is not None:
             self.options.edit(sources)
 
@@ -124,12 +133,23 @@ class Deployment:
         server = Service(
             REDIS, lambda _: self.server.argv(), base_environment(), self.base, self._redis_ready
         )
-        for service in (server, *self.cowboy(self.agent, launch)):
-            self.supervisor.add(service)
-        if self.options.own is not None:
-            self._run_as_user(self.supervisor.services[RUNNER], self.options.own)
+        self.supervisor.add(server)
+        for agent in self.agents:
+            command = launch if agent == self.agent else plain_launch(agent)
+            runner, daemon = self.cowboy(agent, command, self._prefix(agent))
+            if own := self.own_agents.get(agent):
+                self._run_as_user(runner, agent, own)
+            self.supervisor.add(runner)
+            self.supervisor.add(daemon)
 
-    def _run_as_user(self, runner: Service, own: OwnAgent) -> None:
+    def _prefix(self, agent: str) -> str:
+        return "" if agent == self.agent else f"{agent}-"
+
+    def name_processes(self, *kinds: str) -> list[str]:
+        """Return the names of all agents' processes of these kinds, `runner` or `daemon`."""
+        return [self._prefix(agent) + kind for kind in kinds for agent in self.agents]
+
+    def _run_as_user(self, runner: Service, agent: str, own: OwnAgent) -> None:
         """Give the runner the user's environment and directory, which its runs inherit.
 
         The runner starts isolated (-I), so that the agent's Python settings and ours stay apart.
@@ -146,7 +166,7 @@ class Deployment:
         ours = {
             key: value for key, value in runner.environment.items() if key.startswith("COWBOY_")
         }
-        runner.command = lambda _: [*cowboy, "runner", self.agent]
+        runner.command = lambda _: [*cowboy, "runner", agent]
         variables = own.environment()
         ours["PATH"] = f"{variables.get('PATH', os.defpath)}:{program.parent.absolute()}"
         runner.environment = variables | ours | {"COWBOY_RUNS_INHERIT": "true"}
@@ -190,11 +210,12 @@ class Deployment:
 
     async def start(self, *names: str, timeout_s: float = 30.0) -> None:
         """Starts processes, by default runner and daemon, and waits until they are ready."""
-        await self.supervisor.start(*(names or (RUNNER, DAEMON)), timeout_s=timeout_s)
+        chosen = names or self.name_processes(RUNNER, DAEMON)
+        await self.supervisor.start(*chosen, timeout_s=timeout_s)
 
     async def stop(self) -> None:
         """Stop the daemon and runner gracefully. Redis keeps running, for later queries."""
-        await self.supervisor.stop(DAEMON, RUNNER)
+        await self.supervisor.stop(*self.name_processes(DAEMON, RUNNER))
 
     def down(self) -> bool:
         """Whether neither daemon nor runner is running."""

@@ -28,7 +28,13 @@ class Front:
     `agents` maps names to descriptions. An existing token and tasks in `base` are kept.
     """
 
-    def __init__(self, deployment: Deployment, base: Path, agents: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        deployment: Deployment,
+        base: Path,
+        agents: Mapping[str, str],
+        settings: Mapping[str, Any] | None = None,
+    ) -> None:
         self.folder = base / GATEWAY
         self.folder.mkdir(exist_ok=True, mode=0o700)
         self.agents = dict(agents)
@@ -38,7 +44,7 @@ class Front:
         if not self.token_file.exists():
             write_private(self.token_file, secrets.token_urlsafe(24) + "\n")
         self.config_file = self.folder / "gateway.json"
-        config_files.write(self.config_file, self._config(deployment))
+        config_files.write(self.config_file, self._config(deployment) | dict(settings or {}))
 
     def _config(self, deployment: Deployment) -> dict[str, Any]:
         topology = deployment.topology

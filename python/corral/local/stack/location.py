@@ -32,6 +32,12 @@ def candidates(*kinds: str) -> list[Path]:
     return [parent / kind for kind in kinds for parent in (_new_parent(), OLD_PARENT)]
 
 
+def has_only_bridge(directory: Path) -> bool:
+    """Whether the directory was used with --bridge, and never without."""
+    has_bridge = os.access(directory / "bridge.json", os.F_OK)
+    return has_bridge and not os.access(directory / "credentials", os.F_OK)
+
+
 def _new_parent() -> Path:
     state_home = Path(os.environ.get("XDG_STATE_HOME", ""))
     if state_home.is_absolute():

@@ -37,8 +37,9 @@ def write_exports(path: Path, variables: dict[str, str]) -> Path:
     return path
 
 
-def leave_only(agent: str, topology: Topology) -> None:
+def leave_only(agent: str, topology: Topology, *others: str) -> None:
     """Delete other agents' configuration, so that status and doctor do not report them down."""
-    for other in topology.agents:
-        if other != agent and not config_files.edited(topology.config_dir / other / "sources.json"):
-            shutil.rmtree(topology.config_dir / other)
+    for file in topology.config_dir.glob("*/sources.json"):
+        is_unused = file.parent.name not in (agent, *others)
+        if is_unused and config_files.is_generated(file):
+            shutil.rmtree(file.parent)

@@ -6,8 +6,8 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -38,6 +38,16 @@ class OwnAgent:
     env: Sequence[str] = ()
     env_files: Sequence[str] = ()
     late_output: bool = False  # on every source; the gateway's always has it
+    source: Mapping[str, Any] = field(default_factory=dict)  # settings of its sources
+
+    @property
+    def is_chat(self) -> bool:
+        command = self.runner.get("command", ())
+        return any(word.endswith("local/agents/chat.py") for word in command)
+
+    @property
+    def turn_timeout_s(self) -> int:
+        return int(self.runner.get("turn_timeout_s", TURN_TIMEOUT_S))
 
     def environment(self) -> dict[str, str]:
         """Read the variables that the user passed on. `--env` overrides `--env-file`."""
@@ -56,18 +66,22 @@ class OwnAgent:
         """Replace the demo's program in a sources.json."""
         for source in sources["sources"].values():
             if source["runner"]["kind"] == "exec":
-                source["runner"] = {**self.runner, "turn_timeout_s": TURN_TIMEOUT_S}
+                source["runner"] = dict(self.runner)
+                if self.runner["kind"] != "echo":
+                    source["runner"]["turn_timeout_s"] = self.turn_timeout_s
                 source["on_interrupt"] = "notify"  # an unknown program is never started twice
                 if self.late_output:
                     source["late_output"] = True
-                if any(word.endswith("local/agents/chat.py") for word in self.runner["command"]):
-                    # The built-in chat agent has no side effects.
+                if self.is_chat:  # which has no side effects
                     source |= {"on_interrupt": "resume", "dispatch_attempts_max": 10}
+                source.update(self.source)
 
     def check(self) -> None:
         """Raise an error before anything starts if the agent cannot run."""
         if not Path(self.directory).is_dir():
             raise ConfigError(f"the agent's working directory {self.directory} does not exist")
+        if "command" not in self.runner:
+            return
         program = self.runner["command"][0]
         variables = {**self.environment(), **self.runner.get("environment", {})}
         has_rules = Path(program).name == "gemini" and Path(self.directory, "GEMINI.md").exists()
@@ -102,12 +116,22 @@ def _read_env_file(path: Path) -> dict[str, str]:
 
 def http_url(text: str) -> str:
     """Validate a URL option."""
-    url = urlsplit(text)
-    if url.scheme not in {"http", "https"} or not url.hostname:
-        raise argparse.ArgumentTypeError("expected a URL such as http://127.0.0.1:11434")
-    if url.username or url.password:
-        raise argparse.ArgumentTypeError("the URL must not contain a user name or password")
+    if problem := find_url_problem(text):
+        raise argparse.ArgumentTypeError(problem)
     return text
+
+
+def find_url_problem(text: str) -> str:
+    expected = "expected a URL such as http://127.0.0.1:11434"
+    try:
+        url = urlsplit(text)
+    except ValueError:
+        return expected
+    if url.scheme not in {"http", "https"} or not url.hostname:
+        return expected
+    if url.username or url.password:
+        return "the URL must not contain a user name or password"
+    return ""
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -133,13 +157,27 @@ def add_options(parser: argparse.ArgumentParser) -> None:
 
 def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent | None:
     """Return the agent on the command line, else the one saved in `--dir`, else None."""
+    agent = read_options(given, command, lambda: load(given.dir))
+    if agent is not None:
+        agent.check()
+    return agent
+
+
+def names_program(given: argparse.Namespace, command: Sequence[str]) -> bool:
+    return bool(_runner(given, command))
+
+
+def read_options(
+    given: argparse.Namespace, command: Sequence[str], saved: Callable[[], OwnAgent | None]
+) -> OwnAgent | None:
+    """Return the agent on the command line, else the `saved` one with the options applied."""
     if any("=" in name for name in given.env):
         raise UsageError(
             "--env takes a name, not NAME=value: other users can read command lines",
             hint="export the variable, or use --env-file",
         )
     runner = _runner(given, command)
-    agent = OwnAgent(runner, str(Path.cwd())) if runner else _load(given.dir)
+    agent = OwnAgent(runner, str(Path.cwd())) if runner else saved()
     if given.env or given.env_file:
         if agent is None:
             raise UsageError("--env and --env-file need an agent", hint="add: -- COMMAND")
@@ -156,8 +194,6 @@ def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent 
             )
             raise UsageError(f"each of {flags} needs --acp or --preset")
         agent.runner.update(settings)
-    if agent is not None:
-        agent.check()
     return agent
 
 
@@ -175,28 +211,29 @@ def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
         servers = config.get("mcpServers", config)
         if not isinstance(servers, dict):
             raise ConfigError(f"{given.mcp_config}: mcpServers must be an object")
+        folder = given.mcp_config.absolute().parent
         settings["mcp_servers"] = {
-            name: _read_mcp_server(given.mcp_config, name, server)
+            name: read_mcp_server(folder, f"{given.mcp_config}: server {name}", server)
             for name, server in servers.items()
         }
     return settings
 
 
-def _read_mcp_server(config: Path, name: str, server: Any) -> dict[str, Any]:
-    """Validate a server, and make its paths absolute from the configuration's directory."""
+def read_mcp_server(folder: Path, label: str, server: Any) -> dict[str, Any]:
+    """Validate a server, and make its paths absolute from `folder`. Errors begin with `label`."""
 
     def locate(path: str) -> str:
-        return str(config.absolute().parent / os.path.expanduser(path))  # noqa: PTH111  never raises
+        return str(folder / os.path.expanduser(path))  # noqa: PTH111  never raises
 
     if isinstance(server, dict) and "/" in str(server.get("command")):
-        server["command"] = locate(str(server["command"]))
+        server = server | {"command": locate(str(server["command"]))}
     try:
         checked = strictjson.parse(McpServer, json.dumps(server, default=str))
     except ConfigError as error:
-        raise ConfigError(f"{config}: server {name}: {error}") from None
+        raise ConfigError(f"{label}: {error}") from None
     settings = checked.model_dump(mode="json", exclude_unset=True)
     for key in settings.keys() & {"env_files", "header_files"}:
-        settings[key] = {label: locate(path) for label, path in settings[key].items()}
+        settings[key] = {name: locate(path) for name, path in settings[key].items()}
     if checked.token_file:
         settings["token_file"] = locate(checked.token_file)
     return settings
@@ -208,8 +245,7 @@ def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]
             raise UsageError("--model-url and --model go together")
         if command or given.preset or given.acp:
             raise UsageError("--model-url cannot be combined with COMMAND, --acp or --preset")
-        chat = str(Path(__file__).parents[1] / "agents" / "chat.py")
-        command = [sys.executable, "-IS", chat, "--url", given.model_url, "--model", given.model]
+        command = build_chat_command(given.model_url, given.model)
     runner: dict[str, Any] = {}
     if given.preset:
         runner = presets.load()[given.preset].runner.model_dump(mode="json", exclude_unset=True)
@@ -223,12 +259,19 @@ def _runner(given: argparse.Namespace, command: Sequence[str]) -> dict[str, Any]
     return runner
 
 
+def build_chat_command(url: str, model: str) -> list[str]:
+    chat = str(Path(__file__).parents[1] / "agents" / "chat.py")
+    return [sys.executable, "-IS", chat, "--url", url, "--model", model]
+
+
 def save(agent: OwnAgent, directory: Path) -> None:
     """Remember the agent, so that messages still queued at the next start reach the same one."""
-    write_private(directory / FILE_NAME, json.dumps(asdict(agent), indent=2) + "\n")
+    fields = asdict(agent)
+    fields["late_output"] |= bool(fields.pop("source").get("late_output"))  # as 0.3 reads it
+    write_private(directory / FILE_NAME, json.dumps(fields, indent=2) + "\n")
 
 
-def _load(directory: Path) -> OwnAgent | None:
+def load(directory: Path) -> OwnAgent | None:
     path = directory / FILE_NAME
     if not os.access(path, os.F_OK):
         return None

@@ -30,6 +30,7 @@ Rendered = Mapping[str, Any]
 SourcesEdit = Callable[[dict[str, Any]], None]
 SECRET = re.compile(r"[0-9a-f]{48}")
 PLACEHOLDER = re.compile(r"@([a-z0-9.-]+)@")
+TEMPLATE = "scout"
 IMPORT_ROOT = Path(corral.__file__).parents[1]
 
 
@@ -42,6 +43,26 @@ def load_rendered(path: Path | None = None) -> dict[str, Any]:
         )
     loaded: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
     return loaded
+
+
+def add_agent(rendered: dict[str, Any], name: str) -> None:
+    """Add an agent with the source `a2a`. It is a copy of the demo's `scout`, ACL included."""
+    identities = (f"agent-{TEMPLATE}", f"source.{TEMPLATE}.a2a")
+    credentials = [rendered["identities"][identity]["credential"] for identity in identities]
+    template = {
+        "agents": {TEMPLATE: rendered["agents"][TEMPLATE]},
+        "identities": {key: rendered["identities"][key] for key in identities},
+        "credentials": {key: rendered["credentials"][key] for key in credentials},
+        "acl": [line for line in rendered["redis"]["acl"] if line.split()[1] in identities],
+    }
+    added = json.loads(json.dumps(template).replace(TEMPLATE, name))
+    sources = added["agents"][name]["sources_json"]
+    sources["sources"] = {"a2a": sources["sources"]["a2a"]}
+    # The demo may have an agent of this name.
+    kept = [line for line in rendered["redis"]["acl"] if line.split()[1] not in added["identities"]]
+    rendered["redis"]["acl"] = kept + added.pop("acl")
+    for key, entries in added.items():
+        rendered[key] |= entries
 
 
 def private_base(prefix: str = "corral-") -> Path:

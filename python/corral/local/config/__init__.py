@@ -1,0 +1,1 @@
+"""`corral.toml`, which describes a deployment of `corral up`."""

@@ -1,0 +1,151 @@
+"""An `[agents.NAME]` table of `corral.toml`.
+
+The table is flat. Each key goes to the model that has a field of that name: the runner's, the
+source's, or the bridge's settings for the agent. A new field of those models needs no change here.
+"""
+
+import difflib
+import json
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
+from typing import Any, Final, get_args
+
+from pydantic import BaseModel, ConfigDict
+
+from corral.bridge.settings import AgentSettings
+from corral.core.errors import ConfigError
+from corral.cowboy import presets, strictjson
+from corral.cowboy.config import Runner, SourceConfig
+from corral.local.config.paths import locate, locate_files
+from corral.local.stack import own_agent
+from corral.local.stack.own_agent import OwnAgent
+from corral.local.stack.topology import load_rendered
+
+
+class LocalKeys(BaseModel):
+    """The keys that only `corral up` has. They are named like its flags."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
+
+    preset: str | None = None
+    model_url: str | None = None
+    model: str | None = None
+    working_directory: str | None = None
+    env: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
+
+
+RUNNERS: Final[Mapping[str, type[BaseModel]]] = {
+    get_args(model.model_fields["kind"].annotation)[0]: model for model in get_args(Runner)
+}
+_DERIVED: Final = {"stream", "outbox", "group", "consumer", "runner"}
+LOCAL_KEYS: Final = frozenset(LocalKeys.model_fields)
+RUNNER_KEYS: Final = frozenset(key for model in RUNNERS.values() for key in model.model_fields)
+SOURCE_KEYS: Final = frozenset(SourceConfig.model_fields.keys() - _DERIVED)
+BRIDGE_KEYS: Final = frozenset(AgentSettings.model_fields)
+PROGRAM_KEYS: Final = LOCAL_KEYS | RUNNER_KEYS | SOURCE_KEYS
+
+
+def check_keys(table: Iterable[str], known: Collection[str]) -> None:
+    for key in table:
+        if key not in known:
+            similar = difflib.get_close_matches(key, known, 1)
+            guess = f"; did you mean {similar[0]}?" if similar else ""
+            raise ConfigError(f"{key}: there is no such setting{guess}")
+
+
+def runs_here(table: Mapping[str, Any]) -> bool:
+    return bool(table.keys() & {"command", "preset", "model_url", "model", "kind"})
+
+
+def read_bridge_settings(table: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+    return locate_files(_select(table, BRIDGE_KEYS), folder)
+
+
+def read_agent(table: Mapping[str, Any], folder: Path, default_directory: Path) -> OwnAgent:
+    """Read an agent that runs here. Raises `ConfigError`, which begins with the key."""
+    local = strictjson.parse(LocalKeys, _to_json(_select(table, LOCAL_KEYS)))
+    if any("=" in name for name in local.env):
+        raise ConfigError("env: takes names, not NAME=value; put values in a file of env_files")
+    directory = locate(local.working_directory or str(default_directory), folder)
+    runner = _read_runner(_select(table, RUNNER_KEYS - LOCAL_KEYS), local, folder)
+    if runner["kind"] == "acp":
+        runner["working_directory"] = directory
+    strictjson.parse(RUNNERS[runner["kind"]], _to_json(runner))
+    source = _select(table, SOURCE_KEYS)
+    template = load_rendered()["agents"]["scout"]["sources_json"]["sources"]["a2a"]
+    strictjson.parse(SourceConfig, _to_json(template | source | {"runner": runner}))
+    env_files = [locate(file, folder) for file in local.env_files]
+    return OwnAgent(runner, directory, list(local.env), env_files, source=source)
+
+
+def _read_runner(given: dict[str, Any], local: LocalKeys, folder: Path) -> dict[str, Any]:
+    runner: dict[str, Any] = {"kind": "exec"}
+    if local.preset is not None:
+        if local.preset not in presets.load():
+            raise ConfigError(f"preset: must be one of {', '.join(sorted(presets.load()))}")
+        runner = _read_preset(local.preset)
+    if local.model_url or local.model:
+        if not (local.model_url and local.model) or local.preset or "command" in given:
+            raise ConfigError("model_url: needs model, and neither command nor preset")
+        if problem := own_agent.find_url_problem(local.model_url):
+            raise ConfigError(f"model_url: {problem}")
+        runner["command"] = own_agent.build_chat_command(local.model_url, local.model)
+    if isinstance(given.get("environment"), dict):
+        given["environment"] = runner.get("environment", {}) | given["environment"]
+    runner |= given
+    if not isinstance(runner["kind"], str) or runner["kind"] not in RUNNERS:
+        raise ConfigError(f"kind: must be one of {', '.join(RUNNERS)}")
+    for key in given:
+        if key not in RUNNERS[runner["kind"]].model_fields:
+            kind = next(kind for kind, model in RUNNERS.items() if key in model.model_fields)
+            raise ConfigError(f'{key}: needs kind = "{kind}"')
+    return _locate_programs(runner, folder)
+
+
+def _locate_programs(runner: dict[str, Any], folder: Path) -> dict[str, Any]:
+    match runner.get("command"):
+        case str():
+            raise ConfigError('command: must be a list of words, such as ["tr", "a-z", "A-Z"]')
+        case [str(program), *arguments] if "/" in program:
+            runner["command"] = [locate(program, folder), *arguments]
+    if isinstance(servers := runner.get("mcp_servers"), dict):
+        runner["mcp_servers"] = {
+            name: own_agent.read_mcp_server(folder, f"mcp_servers.{name}", server)
+            for name, server in servers.items()
+        }
+    return runner
+
+
+def describe_agent(agent: OwnAgent) -> dict[str, Any]:
+    """Return the shortest table that `read_agent` turns into this agent."""
+    table: dict[str, Any] = {}
+    implied: dict[str, Any] = {"kind": "exec"}
+    for name in presets.load():
+        preset = _read_preset(name)
+        if all(agent.runner.get(key) == value for key, value in preset.items()):
+            table["preset"], implied = name, preset
+    match agent.runner.get("command"):
+        case [_, "-IS", _, "--url", url, "--model", model] as command if agent.is_chat:
+            table |= {"model_url": url, "model": model}
+            implied["command"] = command
+    table |= {key: value for key, value in agent.runner.items() if implied.get(key) != value}
+    table["working_directory"] = agent.directory
+    optional = {
+        "env": list(agent.env),
+        "env_files": list(agent.env_files),
+        "late_output": agent.late_output,
+    }
+    return table | dict(agent.source) | {key: value for key, value in optional.items() if value}
+
+
+def _read_preset(name: str) -> dict[str, Any]:
+    return presets.load()[name].runner.model_dump(mode="json", exclude_unset=True)
+
+
+def _select(table: Mapping[str, Any], keys: Collection[str]) -> dict[str, Any]:
+    return {key: value for key, value in table.items() if key in keys}
+
+
+def _to_json(table: Mapping[str, Any]) -> str:
+    return json.dumps(table, default=str)  # TOML has dates

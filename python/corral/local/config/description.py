@@ -1,0 +1,231 @@
+"""Read and validate the tables of a `corral.toml`. Nothing is written or started."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from corral.bridge.settings import BridgeSettings
+from corral.core.errors import ConfigError
+from corral.core.recurrence import find_local_zone
+from corral.core.settings import load
+from corral.cowboy.config import is_name
+from corral.gateway.settings import GatewaySettings
+from corral.local.config import agents
+from corral.local.config.paths import locate_files
+from corral.local.config.toml_text import Tables
+from corral.local.stack import agent_host
+from corral.local.stack.bridge import AGENT_NAME as ECHO
+from corral.local.stack.bridge import PERSON, SERVER_NAME, room_alias
+from corral.local.stack.own_agent import OwnAgent
+
+NAMED_TABLES: Final = ("agents", "schedules", "webhooks")
+SERVICE_TABLES: Final = ("bridge", "gateway", "synapse")
+TOP_KEYS: Final = ("demo", "synapse_database", *SERVICE_TABLES, *NAMED_TABLES)
+SYNAPSE_DATABASES: Final = ("sqlite", "postgres")
+USER: Final = f"@{PERSON}:{SERVER_NAME}"
+WORK_FOLDER: Final = "work"
+
+BRIDGE_DEFAULTS: Final[Mapping[str, Any]] = {
+    "order": "conversation",
+    "agent_share": 0.75,
+    "encryption": True,
+    "unprompted_budget": {"runs": 100, "run_time_s": 7_200, "cost": 10},
+}
+# A schedule or webhook also defaults to the first agent and the trial room.
+SCHEDULE_DEFAULTS: Final[Mapping[str, Any]] = {"owner": USER}
+HOOK_DEFAULTS: Final[Mapping[str, Any]] = {"auth": "bearer", "approver": USER}
+# TOML has no null, so `false` removes these defaults.
+REMOVABLE: Final = ("unprompted_budget", "runs", "run_time_s", "cost", "owner", "approver")
+# Settings that connect the services to each other. Another value would keep them from starting.
+MANAGED: Final[Mapping[str, tuple[str, ...]]] = {
+    "bridge": (
+        "server_name", "homeserver_url", "as_token", "hs_token", "database", "encryption_key",
+        "takes_transactions", *NAMED_TABLES,
+    ),
+    "gateway": ("socket", "state_dir", "redis_url", "agents", "clients"),
+    "synapse": (
+        "server_name", "listeners", "database", "app_service_config_files", "signing_key_path",
+        "media_store_path", "registration_shared_secret", "daemonize",
+    ),
+}  # fmt: skip
+_GENERATED: Final = "generated at the first start of the deployment"
+
+
+@dataclass(frozen=True)
+class Description:
+    """A deployment. `bridge` has the bridge's settings, or is None without Matrix."""
+
+    agents: Mapping[str, OwnAgent]  # those that run here
+    default_agent: str
+    demo: bool = False
+    bridge: Mapping[str, Any] | None = None
+    gateway: Mapping[str, Any] = field(default_factory=dict)
+    synapse: Mapping[str, Any] = field(default_factory=dict)
+    synapse_database: str | None = None
+
+    @property
+    def remote_agents(self) -> list[str]:
+        entries = (self.bridge or {}).get("agents", {})
+        return [name for name, entry in entries.items() if "url" in entry]
+
+    @property
+    def demo_agents(self) -> list[str]:
+        names = [ECHO] if self.agents else [ECHO, agent_host.AGENT_NAME]
+        taken = [*self.agents, *self.remote_agents]
+        return [name for name in names if self.demo and name not in taken]
+
+
+def needs_bridge(tables: Mapping[str, Any]) -> bool:
+    if tables.keys() & {*SERVICE_TABLES, "schedules", "webhooks", "synapse_database"}:
+        return True
+    return any("url" in table for table in tables.get("agents", {}).values())
+
+
+def check_shape(tables: Tables) -> None:
+    """Check the top-level keys, and that tables are tables."""
+    agents.check_keys(tables, TOP_KEYS)
+    for key in (*SERVICE_TABLES, *NAMED_TABLES):
+        if not isinstance(tables.get(key, {}), dict):
+            header = f"[{key}.NAME]" if key in NAMED_TABLES else f"[{key}]"
+            raise ConfigError(f"{key}: must be a table, written {header}")
+    for key in NAMED_TABLES:
+        for name, table in tables.get(key, {}).items():
+            if not isinstance(table, dict):
+                raise ConfigError(f"{key}.{name}: must be in a table, written [{key}.NAME]")
+    if not isinstance(tables.get("demo", False), bool):
+        raise ConfigError("demo: must be true or false")
+    if tables.get("synapse_database", "sqlite") not in SYNAPSE_DATABASES:
+        raise ConfigError(f"synapse_database: must be one of {', '.join(SYNAPSE_DATABASES)}")
+
+
+def describe(tables: Tables, folder: Path, directory: Path) -> Description:
+    """`folder` holds the file, and `directory` the deployment. Raises `ConfigError`."""
+    check_shape(tables)
+    declared = tables.get("agents", {})
+    local = read_local_agents(tables, folder, directory)
+    names = [name for name, table in declared.items() if name in local or "url" in table]
+    if not needs_bridge(tables):
+        _check_agents_exist(declared, names)
+        return Description(local, next(iter(names), agent_host.AGENT_NAME))
+    _refuse_managed_settings(tables)
+    default_agent = next(iter(names), ECHO)
+    description = Description(
+        local,
+        default_agent,
+        demo=tables.get("demo", False) or not names,
+        bridge=_read_bridge_settings(tables, folder, default_agent),
+        gateway=tables.get("gateway", {}),
+        synapse=tables.get("synapse", {}),
+        synapse_database=tables.get("synapse_database"),
+    )
+    _check_agents_exist(declared, [*names, *description.demo_agents])
+    _validate_services(description)
+    return description
+
+
+def read_local_agents(tables: Tables, folder: Path, directory: Path) -> dict[str, OwnAgent]:
+    local = {}
+    for name, table in tables.get("agents", {}).items():
+        with _errors_below(f"agents.{name}"):
+            agents.check_keys(table, agents.PROGRAM_KEYS | agents.BRIDGE_KEYS)
+        if table.get("localpart", name) == PERSON:
+            raise ConfigError(f"agents.{name}: {PERSON} is the name of your own account")
+        if not agents.runs_here(table):
+            continue
+        if not is_name(name):
+            raise ConfigError(f"agents.{name}: a name is a letter and up to 30 of a-z, 0-9 and -")
+        if "url" in table:
+            raise ConfigError(f"agents.{name}.url: an agent has either a url or a program")
+        # The deployment's own folder has its secrets, so it is no place for an agent to work.
+        default = directory / WORK_FOLDER / name if folder == directory else folder
+        with _errors_below(f"agents.{name}"):
+            local[name] = agents.read_agent(table, folder, default)
+    return local
+
+
+def _check_agents_exist(declared: Mapping[str, Any], names: list[str]) -> None:
+    for name, table in declared.items():
+        stray = not agents.runs_here(table) and table.keys() & agents.PROGRAM_KEYS
+        if stray and "url" in table:
+            raise ConfigError(f"agents.{name}.{min(stray)}: does not apply to an agent with a url")
+        if stray or name not in names:
+            raise ConfigError(f"agents.{name}: needs command, preset, model_url or url")
+
+
+def _refuse_managed_settings(tables: Tables) -> None:
+    for service, keys in MANAGED.items():
+        for key, value in tables.get(service, {}).items():
+            if service == "bridge" and key in NAMED_TABLES:
+                raise ConfigError(f"bridge.{key}: write [{key}.NAME] instead")
+            if key in keys and (key, value) != ("server_name", SERVER_NAME):
+                raise ConfigError(
+                    f"{service}.{key}: `corral up` sets this itself; for another value, "
+                    "use NixOS or run the services yourself"
+                )
+
+
+def _read_bridge_settings(tables: Tables, folder: Path, default_agent: str) -> dict[str, Any]:
+    defaults = {**BRIDGE_DEFAULTS, "time_zone": find_local_zone()}
+    settings = _apply_defaults(defaults, tables.get("bridge", {}))
+    place = {"agent": default_agent, "room": room_alias(PERSON)}
+    for key, own_defaults in (("schedules", SCHEDULE_DEFAULTS), ("webhooks", HOOK_DEFAULTS)):
+        for name, table in tables.get(key, {}).items():
+            entry = _apply_defaults({**place, **own_defaults}, locate_files(table, folder))
+            settings.setdefault(key, {})[name] = entry
+    for name, table in tables.get("agents", {}).items():
+        if entry := agents.read_bridge_settings(table, folder):
+            settings.setdefault("agents", {})[name] = entry
+    return settings
+
+
+def _apply_defaults(defaults: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
+    settings = dict(defaults)
+    for key, value in given.items():
+        if value is False and key in REMOVABLE:
+            settings.pop(key, None)
+        elif isinstance(value, dict):
+            inner = defaults.get(key)
+            settings[key] = _apply_defaults(inner if isinstance(inner, dict) else {}, value)
+        else:
+            settings[key] = value
+    return settings
+
+
+def _validate_services(description: Description) -> None:
+    """Validate with the services' own models, and placeholders for what is generated."""
+    bridge = dict(description.bridge or {})
+    entries = {
+        name: {"url": "http://localhost"} | bridge.get("agents", {}).get(name, {})
+        for name in (*description.agents, *description.remote_agents, *description.demo_agents)
+    }
+    hooks = {
+        name: {"secret_file": _GENERATED} | hook
+        for name, hook in bridge.get("webhooks", {}).items()
+    }
+    bridge |= dict.fromkeys(("as_token", "hs_token", "encryption_key"), _GENERATED)
+    bridge |= {"homeserver_url": "http://localhost", "server_name": SERVER_NAME}
+    bridge |= {"database": "postgresql:///bridge", "agents": entries, "webhooks": hooks}
+    if bridge.get("sender_localpart") == PERSON:
+        raise ConfigError(f"bridge.sender_localpart: {PERSON} is the name of your own account")
+    with _errors_below("bridge"):
+        agents.check_keys(bridge, BridgeSettings.model_fields)
+        load(BridgeSettings, **bridge)
+    gateway = {"socket": "/socket", "state_dir": "/", "redis_url": "unix:///socket"}
+    parties = {"agents": {"agent": {"password_file": "/"}}, "clients": {"client": "/"}}
+    with _errors_below("gateway"):
+        agents.check_keys(description.gateway, GatewaySettings.model_fields)
+        load(GatewaySettings, **gateway, **parties, **description.gateway)
+
+
+@contextmanager
+def _errors_below(table: str) -> Iterator[None]:
+    """Put the table's name before the key that begins an error's message."""
+    try:
+        yield
+    except ConfigError as error:
+        message = error.message.removeprefix("settings: ").replace("Value error, ", "")
+        if table == "bridge" and message.startswith(NAMED_TABLES):
+            raise ConfigError(message) from None
+        raise ConfigError(f"{table}.{message}") from None

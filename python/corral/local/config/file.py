@@ -1,0 +1,219 @@
+"""Find, read and save a deployment's `corral.toml`, and combine it with the command line.
+
+Until a person edits the file or uses `--save`, each start generates it from what a deployment
+remembers anyway: its last agent, and whether it has the demo agent. After that only `--save`
+changes it.
+"""
+
+import argparse
+import copy
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any, Final, Self
+
+from corral.core import files
+from corral.core.errors import ConfigError
+from corral.local.config import description, flags, toml_text
+from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
+from corral.local.config.toml_text import Tables
+from corral.local.servers import config_files
+from corral.local.servers.redis import write_private
+from corral.local.stack import agent_host, own_agent
+from corral.local.stack.bridge import A2A_NAME
+from corral.local.stack.bridge import AGENT_NAME as ECHO
+from corral.local.stack.own_agent import OwnAgent
+
+FILE_NAME: Final = "corral.toml"
+LINK_NAME: Final = "config-path"  # names the file of the last --config
+HEADER: Final = "# This deployment of `corral up`. Edit it and restart. Keep secrets in files.\n\n"
+
+
+@dataclass(frozen=True)
+class ConfigFile:
+    """A file and its tables. `generated` ones have no tables of their own."""
+
+    path: Path
+    tables: Tables
+    generated: bool = False
+
+    @classmethod
+    def read(cls, path: Path, *, may_be_missing: bool = False) -> Self:
+        if may_be_missing and not os.access(path, os.F_OK):
+            return cls(path, {})
+        tables = files.read_toml(path)
+        with _naming_file(path):
+            description.check_shape(tables)
+        return cls(path, tables)
+
+    @classmethod
+    def find(cls, directory: Path) -> Self:
+        """Return the file that the deployment used last."""
+        path = find_path(directory)
+        if path.parent != directory and not os.access(path, os.F_OK):
+            raise ConfigError(
+                f"{path}, which describes this deployment, is gone",
+                hint=f"name its new place with --config, or delete {directory / LINK_NAME}",
+            )
+        if not os.access(path, os.F_OK) or config_files.is_generated(path):
+            return cls(path, {}, generated=True)
+        return cls.read(path)
+
+
+def find_path(directory: Path) -> Path:
+    link = directory / LINK_NAME
+    if os.access(link, os.F_OK):
+        return Path(os.fsdecode(link.read_bytes()).removesuffix("\n"))
+    return directory / FILE_NAME
+
+
+@dataclass(frozen=True)
+class Configuration:
+    """What one start runs. `stored` are the tables without that start's unsaved flags."""
+
+    directory: Path
+    file: ConfigFile
+    stored: Tables
+    tables: Tables
+    description: Description
+
+    @property
+    def text(self) -> str:
+        return toml_text.format_tables(_order(self.tables), NAMED_TABLES)
+
+    def check_agents(self) -> None:
+        """Raise an error if an agent cannot run."""
+        for name, agent in self.description.agents.items():
+            if self._has_work_folder(name):  # which the start creates
+                replace(agent, directory="/").check()
+            else:
+                agent.check()
+
+    def _has_work_folder(self, name: str) -> bool:
+        folder = self.directory / description.WORK_FOLDER / name
+        return self.description.agents[name].directory == str(folder)
+
+    def store(self, *, save: bool) -> None:
+        """Write what the next start needs. The caller holds the deployment's lock."""
+        path, link = self.file.path, self.directory / LINK_NAME
+        for name, agent in self.description.agents.items():
+            if self._has_work_folder(name):
+                Path(agent.directory).mkdir(parents=True, exist_ok=True, mode=0o700)
+        if self.file.generated and (own := self.description.agents.get(agent_host.AGENT_NAME)):
+            own_agent.save(own, self.directory)
+        if save:
+            _save(path, self.tables)
+        elif self.file.generated:
+            text = toml_text.format_tables(_order(self.stored), NAMED_TABLES)
+            config_files.write_generated(path, HEADER + text)
+        if not save and self.stored != self.tables:
+            _note(f"these options apply to this start only; --save writes them to {path}")
+        if path == self.directory / FILE_NAME:
+            link.unlink(missing_ok=True)
+        else:
+            write_private(link, f"{path}\n")
+
+
+def configure(given: argparse.Namespace, command: Sequence[str], file: ConfigFile) -> Configuration:
+    """Apply the command line to the file. Raises `ConfigError` or `UsageError`."""
+    tables, folder = copy.deepcopy(file.tables), file.path.parent
+    with _naming_file(file.path):
+        local = description.read_local_agents(tables, folder, given.dir)
+    name = agent_host.AGENT_NAME
+    if file.generated:
+        agent = own_agent.read_options(given, command, lambda: own_agent.load(given.dir))
+    else:
+        if local and name not in local and not own_agent.names_program(given, command):
+            name = next(iter(local))  # flags such as --env change the first agent
+        agent = own_agent.read_options(given, command, lambda: copy.deepcopy(local.get(name)))
+    if agent:
+        flags.set_agent(tables, name, agent, local.get(name))
+    is_named = own_agent.names_program(given, command)
+    return combine(given, file, tables, name if is_named else None)
+
+
+def combine(
+    given: argparse.Namespace, file: ConfigFile, tables: Tables, agent: str | None
+) -> Configuration:
+    """`tables` already have the user's own agent. `agent` is its name, if the flags named it."""
+    if file.generated and given.bridge:
+        tables |= _recall_tables(given.dir)
+    stored = copy.deepcopy(tables if file.generated else file.tables)
+    agent = A2A_NAME if given.a2a else agent
+    if given.bridge:
+        stored.setdefault("bridge", {})
+        flags.apply_bridge_flags(tables, given, agent)
+    if file.generated and "synapse_database" in tables:
+        stored["synapse_database"] = tables["synapse_database"]
+    if file.generated or stored != tables:
+        described = description.describe(tables, file.path.parent, given.dir)
+    else:
+        with _naming_file(file.path):
+            described = description.describe(tables, file.path.parent, given.dir)
+    if agent:
+        described = replace(described, default_agent=agent)
+    return Configuration(given.dir, file, stored, tables, described)
+
+
+def configure_agent(given: argparse.Namespace, agent: OwnAgent | None) -> Configuration:
+    """Like `configure`, for options that a program built without the command line."""
+    tables: Tables = {}
+    if agent:
+        flags.set_agent(tables, agent_host.AGENT_NAME, agent, None)
+    file = ConfigFile(given.dir / FILE_NAME, {}, generated=True)
+    return combine(argparse.Namespace(**vars(given) | {"bridge": True}), file, tables, None)
+
+
+def _recall_tables(directory: Path) -> Tables:
+    """A deployment keeps its demo agent, and Synapse its database."""
+    tables: Tables = {}
+    if ECHO in read_generated(directory / "bridge.json").get("agents", ()):
+        tables["demo"] = True
+    if find_synapse_database(directory) == "postgres":
+        tables["synapse_database"] = "postgres"
+    return tables | {"bridge": {}}
+
+
+def find_synapse_database(directory: Path) -> str:
+    database = read_generated(directory / "synapse/homeserver.json").get("database", {})
+    return "postgres" if database.get("name") == "psycopg2" else "sqlite"
+
+
+def read_generated(path: Path) -> dict[str, Any]:
+    """Read a service's configuration from an earlier start, if there was one."""
+    return files.read_config(path) if os.access(path, os.F_OK) else {}
+
+
+def _save(path: Path, tables: Tables) -> None:
+    is_new = not path.exists() or config_files.is_generated(path)
+    old = "" if is_new else files.read_text(path)
+    body = toml_text.update_text(old.removeprefix(HEADER), _order(tables), NAMED_TABLES)
+    text = HEADER + body if is_new or old.startswith(HEADER) else body
+    try:
+        if any("#" in line and line not in text for line in old.splitlines()):
+            write_private(Path(f"{path}.old"), old)
+            _note(f"comments in the changed tables are kept only in {path}.old")
+        write_private(path.resolve(), text)
+    except OSError as error:
+        raise ConfigError(f"cannot write {path}: {error.strerror}") from None
+    config_files.hand_over(path)
+    _note(f"saved {path}")
+
+
+def _order(tables: Tables) -> Tables:
+    return {key: tables[key] for key in TOP_KEYS if key in tables}
+
+
+@contextmanager
+def _naming_file(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except ConfigError as error:
+        raise ConfigError(error.message, hint=f"in {path}") from None
+
+
+def _note(message: str) -> None:
+    print(f"up: {message}", file=sys.stderr, flush=True)

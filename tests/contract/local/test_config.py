@@ -1,0 +1,227 @@
+"""`corral.toml`: what it accepts, how flags are saved to it, and deployments that it describes."""
+
+import shlex
+import tomllib
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from corral.local import bridge_up, up, up_options
+from corral.local.config import agents, toml_text
+from corral.local.stack.bridge import BridgeStack
+from tests.contract.compat.test_stores import release  # noqa: F401
+from tests.contract.local.kit import Shell
+from tests.harness.bridge.homeserver import ready_to_start
+
+TWO_AGENTS = """\
+[agents.mirror]
+command = ["rev"]
+
+# The loud one.
+[agents.pilot]
+command = ["sh", "-c", "tr a-z A-Z; echo $WORD"]  # shouts
+env = ["WORD"]
+"""
+
+
+@pytest.fixture
+def folder(reachable, monkeypatch):
+    (reachable / "project").mkdir()
+    monkeypatch.chdir(reachable / "project")
+    monkeypatch.setenv("XDG_STATE_HOME", str(reachable))
+    monkeypatch.setenv("WORD", "s3cret")
+    return reachable / "project"
+
+
+def start(line):
+    """Do what a start does before it runs any process."""
+    options = up_options.parse(shlex.split(line))
+    options.dir.mkdir(parents=True, exist_ok=True)
+    options.configuration.store(save=options.save)
+    return options
+
+
+def bridge_settings(line):
+    return BridgeStack(bridge_up.options_from(start(line))).settings
+
+
+@pytest.mark.quick
+def test_no_key_of_an_agent_has_two_meanings():
+    groups = (agents.LOCAL_KEYS | agents.RUNNER_KEYS, agents.SOURCE_KEYS, agents.BRIDGE_KEYS)
+    assert sum(map(len, groups)) == len(frozenset().union(*groups))
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--env WORD --late-output -- rev",
+        "--model-url http://127.0.0.1:1 --model 'a \"b\"'",
+        "--preset claude --permissions deny --allow-mode x -- cat",
+        "--a2a http://127.0.0.1:1 --a2a-setting history_messages=3 --webhook 'ci=Why?' -- rev",
+        "--schedule 'news=every day at 08:00 Summarise' --bridge-setting schedules.news.owner=null",
+        "--bridge-setting unprompted_budget.runs=5 --bridge-setting agents.scout.budget.runs=1",
+        "--bridge-setting unprompted_budget=null --synapse-database postgres",
+    ],
+)
+def test_saved_flags_give_the_same_deployment(folder, flags):
+    first = start(f"--bridge --save {flags}").configuration
+    again = start("--bridge").configuration
+    assert again.description.agents == first.description.agents
+    assert again.description.bridge == first.description.bridge
+    assert again.description.synapse_database == first.description.synapse_database
+    assert "s3cret" not in first.file.path.read_text()
+
+
+def test_only_the_agent_is_remembered_without_save(folder, capsys):
+    assert bridge_settings("--bridge --webhook ci=Why? -- rev").webhooks["ci"].agent == "scout"
+    assert "--save writes them" in capsys.readouterr().err
+    again = start("--bridge")
+    assert tomllib.loads(again.configuration.file.path.read_text()) == {
+        "bridge": {},
+        "agents": {"scout": {"command": ["rev"], "working_directory": str(folder)}},
+    }
+    assert not bridge_settings("--bridge").webhooks
+
+
+@pytest.mark.parametrize(
+    ("setting", "budget"),
+    [
+        ("unprompted_budget.runs=5", {"runs": 5, "run_time_s": 7_200, "cost": 10}),
+        ("""'unprompted_budget={"runs": 5}'""", {"runs": 5, "run_time_s": None, "cost": None}),
+        ("unprompted_budget=null", {}),
+    ],
+)
+def test_a_setting_changes_replaces_or_removes_its_default(folder, setting, budget):
+    found = bridge_settings(f"--bridge --bridge-setting {setting}").unprompted_budget
+    assert dict(found or {}) == budget
+
+
+def test_only_a_deployment_that_had_the_demo_agent_has_it(folder):
+    assert list(bridge_settings("--bridge --dir ../new -- rev").agents) == ["scout"]
+    assert list(bridge_settings("--a2a http://127.0.0.1:1 --dir ../a2a").agents) == ["agent"]
+    assert list(bridge_settings("--bridge --dir ../old").agents) == ["echo", "scout"]
+    assert list(bridge_settings("--dir ../old -- rev").agents) == ["echo", "scout"]
+
+
+@pytest.mark.quick
+def test_flags_change_a_persons_file_only_with_save_and_keep_its_comments(folder):
+    file = folder / "corral.toml"
+    file.write_text(TWO_AGENTS)
+    assert list(start("--config corral.toml -- cat").configuration.description.agents) == [
+        "mirror", "pilot", "scout",
+    ]  # fmt: skip
+    assert file.read_text() == TWO_AGENTS
+    start("--save --env WORD")
+    assert file.read_text() == TWO_AGENTS.replace('["rev"]\n', '["rev"]\nenv = ["WORD"]\n')
+
+
+@pytest.mark.quick
+def test_paths_are_relative_to_the_file(folder, monkeypatch):
+    monkeypatch.setenv("HOME", str(folder))
+    (folder / "etc").mkdir()
+    (folder / "etc/c.toml").write_text(
+        '[agents.a]\ncommand = ["./a"]\nenv_files = ["~/keys"]\n'
+        '[agents.b]\nurl = "http://127.0.0.1:1"\ntoken_file = "token"\n'
+    )
+    options = up_options.parse(["--config", "etc/c.toml"], check_agents=False)
+    described = options.configuration.description
+    agent = described.agents["a"]
+    assert (agent.runner["command"], agent.directory) == ([f"{folder}/etc/a"], f"{folder}/etc")
+    assert agent.env_files == [f"{folder}/keys"]
+    assert described.bridge["agents"]["b"]["token_file"] == f"{folder}/etc/token"
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("[agent.a]", "agent: there is no such setting; did you mean agents?"),
+        ("[[agents]]", "agents: must be a table, written [agents.NAME]"),
+        ("[agents]\ncommand = ['rev']", "agents.command: must be in a table"),
+        ("[agents.a]", "agents.a: needs command, preset, model_url or url"),
+        ("[agents.A]\ncommand = ['rev']", "agents.A: a name is"),
+        ("[agents.you]\ncommand = ['rev']", "your own account"),
+        ("[agents.a]\ncommand = 'rev'", "agents.a.command: must be a list"),
+        ("[agents.a]\ncomand = ['rev']", "agents.a.comand: there is no such setting; did you"),
+        ("[agents.a]\ncommand = ['rev']\npermissions = 'deny'", 'needs kind = "acp"'),
+        ("[agents.a]\ncommand = ['rev']\non_interrupt = 'x'", "agents.a.on_interrupt: "),
+        ("[agents.a]\ncommand = ['rev']\nenv = ['K=s3cret']", "agents.a.env: takes names"),
+        ("[agents.a]\ncommand = ['rev']\nenv = {K = 's3cret'}", "agents.a.env: must be a list"),
+        ("[agents.a]\nurl = 'http://a'\nhistory_messages = -1", "agents.a.history_messages: "),
+        ("[schedules.s]\nwhen = 'soon'\nprompt = 'p'", "schedules.s.when: "),
+        ("[webhooks.w]\nprompt = 'p'\nagent = 'a'", "webhooks.w.agent: must be one of"),
+        ("[bridge]\nconcurrency = 0", "bridge.concurrency: "),
+        ("[bridge]\nas_token = 's3cret'", "bridge.as_token: `corral up` sets this itself"),
+        ("[gateway]\ntasks_max = 0", "gateway.tasks_max: "),
+        ("[synapse]\nserver_name = 'a'", "synapse.server_name: `corral up` sets this itself"),
+        ("[agents.a\n", "not valid TOML"),
+    ],
+)
+def test_a_mistake_names_its_key_and_file_before_anything_starts(folder, capsys, text, error):
+    (folder / "c.toml").write_text(text)
+    assert up.main(["--config", "c.toml", "--dir", "state"]) == 78
+    printed = capsys.readouterr().err
+    assert error in printed
+    assert "c.toml" in printed
+    assert "s3cret" not in printed
+    assert not (folder / "state").exists()
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("setting", ["server_name=example.org", "homeserver_url=http://a"])
+def test_a_setting_that_cannot_work_is_refused_at_once(folder, capsys, setting):
+    assert up.main(["--bridge", "--save", "--dir", "state", "--bridge-setting", setting]) == 78
+    assert "`corral up` sets this itself" in capsys.readouterr().err
+    assert not (folder / "state").exists()
+
+
+VALUES = st.recursive(
+    st.text() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.text(), inner, max_size=2),
+    max_leaves=4,
+)
+TABLES = st.dictionaries(st.text(), st.dictionaries(st.text(), VALUES, max_size=2), max_size=2)
+
+
+@pytest.mark.quick
+@settings(max_examples=40, deadline=None, derandomize=True)
+@given(TABLES, TABLES)
+def test_written_toml_reads_back(old, new):
+    text = toml_text.format_tables({"a": old}, ["a"])
+    updated = toml_text.update_text(text, {"a": old | new}, ["a"])
+    assert tomllib.loads(updated).get("a", {}) == old | new
+
+
+def test_agents_run_side_by_side_without_matrix(reachable):
+    shell = Shell(reachable)
+    shell.env["WORD"] = "!"
+    (reachable / "corral.toml").write_text(TWO_AGENTS)
+    with shell.up("--config", "corral.toml"):
+        assert shell.say("stressed") == "desserts"
+        assert shell.say("--agent", "pilot", "hi") == "HI!"
+        assert shell.run("status").stdout.endswith("2 ok, 0 with warnings, 0 failed\n")
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", ["0.3"], indirect=True)
+def test_a_deployment_of_0_3_gets_its_file_and_a_second_agent(release, reachable):  # noqa: F811
+    ready_to_start()
+    new = Shell(reachable)
+    old = Shell(reachable, new.env | {"PYTHONPATH": release})
+    with old.up("--bridge", "--", "rev"):
+        assert old.say("stressed") == "desserts"
+    file = new.deployment("--bridge") / "corral.toml"
+    assert not file.exists()
+    with new.up("--bridge"):
+        assert new.say("live") == "evil"
+        assert new.say("--agent", "echo", "still here") == "still here"
+    assert tomllib.loads(file.read_text())["agents"]["scout"]["command"] == ["rev"]
+    added = '[agents.where]\ncommand = ["pwd"]\ndisplay_name = "Where"\n'
+    file.write_text(file.read_text().replace("demo = true", "") + added)
+    with new.up("--bridge"):
+        assert "agents: @scout:corral.test, @where:corral.test\n" in new.printed
+        assert new.say("--agent", "where", "?") == str(file.parent / "work/where")
+        assert new.say("drawer") == "reward"
+        assert new.run("doctor").stdout.endswith(" 0 failed\n")
