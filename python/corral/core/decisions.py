@@ -11,6 +11,7 @@ YES: Final = frozenset(
 )
 NO: Final = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
 ALWAYS: Final = "always"
+FORM_SUFFIX: Final = ".form"  # ends the id of a question that takes free text and runs no tool
 COURTESIES: Final = frozenset({"please", "pls", "thanks"})
 
 _EMOJI_MODIFIERS: Final = re.compile("[\ufe0f\U0001f3fb-\U0001f3ff]")

@@ -136,6 +136,19 @@ async def test_a_form_is_asked_field_by_field(chat):
     assert json.loads((await chat.answer(required, "skip")).content) == {"action": "decline"}
 
 
+async def test_a_file_is_no_answer_and_its_sender_is_told(chat):
+    picture = json.dumps([{"base64": PIXEL_PNG, "name": "a.png", "media_type": "image/png"}])
+    form = await chat.say("form")
+    assert form.fields[b"corral_approval"].endswith(b".form")
+    again = await chat.answer(form, "like this", corral_attachments=picture)
+    assert again.content.startswith(b"A file cannot answer this question")
+    assert b"(1 of 3)" in again.content
+    await chat.answer(await chat.answer(again, "skip"), "skip")
+    question = await chat.say("run paint")
+    assert not question.fields[b"corral_approval"].endswith(b".form")
+    assert b"a.png" in (await chat.answer(question, "no", corral_attachments=picture)).content
+
+
 @pytest.mark.quick
 async def test_the_explanation_comes_first_and_always_is_passed_on(chat, state):
     question = await chat.say("explain curl")

@@ -114,6 +114,28 @@ async def test_a_late_request_is_asked(chat, start, state, answer, reply, verdic
     assert lines(state / verdict).count(tool) == 1
 
 
+@pytest.mark.parametrize("meanwhile", ["!usage", "hello"])
+async def test_the_person_who_started_the_work_answers_its_question(chat, start, state, meanwhile):
+    tool = uuid.uuid4().hex
+    gate, _ = await start(chat, f"marked run {tool}", thread="t-ann")
+    await chat.say(meanwhile, sender="bob", thread="t-bob")
+    gate.touch()
+    (question,) = await chat.late(1)
+    assert (question.fields[b"sender"], question.fields[b"thread"]) == (b"ann", b"t-ann")
+    assert b"Only the person" in (await chat.answer(question, "yes", sender="bob")).content
+    assert tool not in lines(state / "ran")
+    assert (await chat.answer(question, "yes")).content == b"Approved."
+
+
+async def test_work_that_starts_beside_older_work_has_its_own_asker(chat, start):
+    server, _ = await start(chat, "marked stopped")
+    gate, _ = await start(chat, "marked run deploy", sender="bob")
+    gate.touch()
+    (question,) = await chat.late(1)
+    assert (await chat.answer(question, "no", sender="bob")).content == b"Denied."
+    server.touch()
+
+
 async def test_a_late_form_is_filled_in(chat, start):
     gate, _ = await start(chat, "marked form")
     gate.touch()

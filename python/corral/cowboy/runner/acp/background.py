@@ -19,6 +19,7 @@ class Background:
         self._record = record
         self._own = {_key(process) for process in self._list_processes().values()}
         self._commands: set[ProcessKey] = set()
+        self.leaders: set[ProcessKey] = set()  # commands that no other command has started
 
     def is_running(self) -> bool:
         """Whether a command from the last `scan` is still alive."""
@@ -29,11 +30,13 @@ class Background:
         """Return whether commands are running. Between turns, they are all in the background."""
         with contextlib.suppress(OSError):
             table = self._list_processes()
-            self._commands = {
-                _key(process)
+            found = {
+                process.pid: process
                 for process in table.values()
                 if _key(process) not in self._own and not self._is_in_server(process, table)
             }
+            self._commands = {_key(process) for process in found.values()}
+            self.leaders = {_key(one) for one in found.values() if one.ppid not in found}
         return bool(self._commands)
 
     def _list_processes(self) -> dict[int, Process]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.decisions import FORM_SUFFIX
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import (
     approvals,
@@ -91,6 +92,12 @@ class Question:
     explanation: str = ""
     late: bool = False  # no prompt waits for the answer
     reporter: asyncio.Task[None] | None = None
+    asker: bytes | None = None  # the only sender who may answer
+
+    @property
+    def approval_id(self) -> str:
+        """The id that an answer must name."""
+        return self.id + FORM_SUFFIX if isinstance(self.permission, Form) else self.id
 
 
 class Conversation:
@@ -289,6 +296,7 @@ class Conversation:
         if self._cancelled and self.late.enabled:
             return "cancelled"
         self.late.flush()
+        self.late.begin_prompt(request.sender)
         if self._plan.schedule_tool:
             self.schedules.open(schedule_context)
         stop_reason = await self._send_prompt(replace(request, prompt=text))

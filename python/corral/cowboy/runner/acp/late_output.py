@@ -15,7 +15,7 @@ from typing import Any
 from corral.core.clock import mono_s
 from corral.cowboy.late import RateLimit, Route
 from corral.cowboy.runner.acp.approvals import as_object
-from corral.cowboy.runner.acp.background import Background
+from corral.cowboy.runner.acp.background import Background, ProcessKey
 from corral.cowboy.runner.acp.content import Transcript
 from corral.cowboy.runner.outcome import notice, with_attachments
 from corral.cowboy.runner.plan import AcpPlan
@@ -67,6 +67,9 @@ class LateOutput:
         self._background: Background | None = None
         self._marks_end = False
         self._route, self._after = Route(), ("", 0)
+        self.starter: bytes | None = None  # whose request started the work, as far as is known
+        self._prompter: bytes | None = None
+        self._older: set[ProcessKey] | None = None  # None: there was no work before the prompt
         self._rate = RateLimit(plan.late_per_hour_max)
         self._reserved: Path | None = None
         self._began_s: float | None = None  # of the message in progress
@@ -89,13 +92,22 @@ class LateOutput:
     def start(self, background: Background, agent_name: str, request: PrepareRequest) -> None:
         """Call it before the first prompt. Earlier output is the replay of a loaded session."""
         self._background, self._marks_end = background, agent_name == CLAUDE
+        self.starter = request.sender
         self.follow(request)
 
     def follow(self, request: PrepareRequest) -> None:
-        """Address further output to the sender of this turn."""
-        self._route = Route(request.sender, request.channel, request.thread)
+        """Place further output after this turn. It goes to the starter's latest turn."""
+        if request.sender == self.starter:
+            self._route = Route(request.sender, request.channel, request.thread)
         self._after = request.turn, request.attempt
         self.turn_ended_s = mono_s()
+
+    def begin_prompt(self, sender: bytes | None) -> None:
+        self._prompter, self._older = sender, None
+        if self._background is not None and self.working:
+            self._older = self._background.leaders
+        else:
+            self.starter = sender
 
     def end_prompt(self, transcript: Transcript) -> None:
         """Take over from a prompt. The agent has had the chance to report on earlier work."""
@@ -103,6 +115,9 @@ class LateOutput:
         self._open_tools.clear()
         self._scan(0.0)
         self._update_reservation()
+        # Older work stays its starter's, unless this prompt has left a command of its own.
+        if self._background and self._older is not None and self._background.leaders - self._older:
+            self.starter = self._prompter
 
     def review(self) -> None:
         """Look for background commands. Call it only between turns."""

@@ -58,7 +58,7 @@ class Pool:
         if conversation.question is None or request.approval is not None:
             return None
         # A yes without the id decides nothing, but its sender should be told at once.
-        misplaced = request.sender == conversation.asker and approvals.is_bare(
+        misplaced = request.sender == conversation.question.asker and approvals.is_bare(
             request.prompt, self.agent
         )
         return None if misplaced else CHANNEL_BUSY
@@ -149,9 +149,8 @@ class Pool:
 
     def _is_stale_answer(self, request: PrepareRequest) -> bool:
         conversation = self._open.get(request.session)
-        open_id = (
-            conversation.question.id.encode() if conversation and conversation.question else None
-        )
+        question = conversation.question if conversation else None
+        open_id = question.approval_id.encode() if question else None
         return request.approval not in (None, open_id)
 
     def _list_stoppable(self) -> list[Conversation]:

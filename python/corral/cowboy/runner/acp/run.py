@@ -132,14 +132,14 @@ class AcpRun(BaseRun):
         if question is None or mono_s() >= question.expires_at_s or _has_exited(conversation):
             return notice(RunOutcome.APPROVAL_EXPIRED)
         pending = question.permission
-        if request.sender != conversation.asker:
+        if request.sender != question.asker:
             return self._show(question, "Only the person who made the request can answer.\n\n")
         if pending.allowed.done():
             conversation.question = None
             return _build_reply(questions.WITHDRAWN) if question.late else None
         if request.approval is None:
             return self._show(question, "Please answer by replying to this question.\n\n")
-        if problem := pending.answer(request.prompt, self._pool.agent):
+        if problem := questions.apply_answer(pending, request, self._pool.agent):
             return self._show(question, f"{problem}\n\n")
         conversation.question = None
         crashpoint(crashpoints.DECIDED)  # the agent gets the response in a later step of the loop
