@@ -16,7 +16,7 @@ in
 writeShellApplication {
   name = "corral-demo";
   runtimeInputs = [
-    (python3.withPackages (packages: [ (packages.toPythonModule corral) ]))
+    (corral.python.withPackages (packages: [ (packages.toPythonModule corral) ]))
     bash
     coreutils
     postgresql

@@ -1,119 +1,82 @@
 # The distribution with the programs `cowboy`, `tamq`, `a2a-bridge`, `corral-gateway`, `corral`, for
 # `pkgs.callPackage`.
-{ python3Packages }:
-python3Packages.callPackage (
-  {
-    lib,
-    python,
-    setuptools,
-    aiohttp,
-    aiosqlite,
-    asyncpg,
-    click,
-    cronsim,
-    hiredis,
-    markdown-it-py,
-    mautrix,
-    mcp,
-    prometheus-client,
-    pycryptodome,
-    pydantic,
-    pydantic-settings,
-    pyte,
-    redis,
-    rich,
-    structlog,
-    wcwidth,
-  }:
-  let
-    # Stated once, where the program itself reads it.
-    version = builtins.match ".*__version__ = \"([^\"]+)\".*" (
-      builtins.readFile ../../python/corral/__init__.py
-    );
+{
+  lib,
+  callPackage,
+  python3Packages,
+  python314Packages ? null,
+  python313Packages ? null,
+}:
+let
+  # Stated once, where the program itself reads it.
+  version = builtins.match ".*__version__ = \"([^\"]+)\".*" (
+    builtins.readFile ../../python/corral/__init__.py
+  );
 
-    # Prefers the package in nixpkgs if its version is in the range of pyproject.toml.
-    supported =
-      name: from: below:
-      let
-        found = python3Packages.${name}.version or "0";
-      in
-      if lib.versionAtLeast found from && lib.versionOlder found below then
-        python3Packages.${name}
-      else
-        python3Packages.callPackage (../python + "/${name}.nix") { };
-    agent-client-protocol = supported "agent-client-protocol" "1.1.0" "2";
-    vodozemac = supported "vodozemac" "0.10.0" "0.11";
-  in
-  python3Packages.buildPythonApplication {
-    pname = "corral";
-    version = builtins.head version;
-    pyproject = true;
+  librariesOf = packages: callPackage ../python/libraries.nix { inherit packages; };
 
-    src = ../../python;
-    # Both are symlinks that point outside src.
-    postPatch = ''
-      cp --remove-destination ${../../README.md} README.md
-      cp --remove-destination ${../../LICENSE} LICENSE
-    '';
+  # The default Python, unless a compiled library has no wheel for it.
+  packages =
+    lib.findFirst (set: set != null && (librariesOf set).areAvailable)
+      (throw "corral: no Python of this nixpkgs has a wheel in services/python/wheels.nix")
+      [
+        python3Packages
+        python314Packages
+        python313Packages
+      ];
+  inherit (packages) python;
+in
+packages.buildPythonApplication {
+  pname = "corral";
+  version = builtins.head version;
+  pyproject = true;
 
-    build-system = [ setuptools ];
-    dependencies = [
-      agent-client-protocol
-      aiohttp
-      aiosqlite
-      asyncpg
-      click
-      cronsim
-      hiredis
-      markdown-it-py
-      mautrix
-      mcp
-      prometheus-client
-      pycryptodome
-      pydantic
-      pydantic-settings
-      pyte
-      redis
-      rich
-      structlog
-      vodozemac
-      wcwidth
-    ];
+  src = ../../python;
+  # Both are symlinks that point outside src.
+  postPatch = ''
+    cp --remove-destination ${../../README.md} README.md
+    cp --remove-destination ${../../LICENSE} LICENSE
+  '';
 
-    # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
-    # operator's programs (operator.nix), and runs and sessions their own python3. It also gives the
-    # libraries only to the script, and not to children that are started with `sys.executable`. So
-    # the programs run in a virtual environment, which needs no environment variable.
-    dontWrapPythonPrograms = true;
-    postFixup = ''
-      buildPythonPath "$out"
-      venv=$out/libexec/corral
-      mkdir -p "$venv/bin" "$venv/${python.sitePackages}"
-      ln -s ${python.interpreter} "$venv/bin/python3"
-      printf '%s\n' "home = ${dirOf python.interpreter}" 'include-system-site-packages = false' \
-        >"$venv/pyvenv.cfg"
-      for directory in ''${program_PYTHONPATH//:/ }; do
-        echo "import site; site.addsitedir('$directory')"
-      done >"$venv/${python.sitePackages}/corral.pth"
-      sed -i "1c#!$venv/bin/python3" "$out"/bin/*
-    '';
+  build-system = [ packages.setuptools ];
+  dependencies = (librariesOf packages).all;
 
-    # The tests need servers and a terminal: `./corral test` runs them, from a checkout.
-    doCheck = false;
-    pythonImportsCheck = [
-      "corral.bridge.main"
-      "corral.cowboy.main"
-      "corral.cowboy.runner"
-      "corral.gateway.main"
-      "corral.overview.main"
-      "corral.tamq.main"
-    ];
+  # nixpkgs' wrapper would put this package and its Python first on PATH: `corral` would miss the
+  # operator's programs (operator.nix), and runs and sessions their own python3. It also gives the
+  # libraries only to the script, and not to children that are started with `sys.executable`. So
+  # the programs run in a virtual environment, which needs no environment variable.
+  dontWrapPythonPrograms = true;
+  postFixup = ''
+    buildPythonPath "$out"
+    venv=$out/libexec/corral
+    mkdir -p "$venv/bin" "$venv/${python.sitePackages}"
+    ln -s ${python.interpreter} "$venv/bin/python3"
+    printf '%s\n' "home = ${dirOf python.interpreter}" 'include-system-site-packages = false' \
+      >"$venv/pyvenv.cfg"
+    for directory in ''${program_PYTHONPATH//:/ }; do
+      echo "import site; site.addsitedir('$directory')"
+    done >"$venv/${python.sitePackages}/corral.pth"
+    sed -i "1c#!$venv/bin/python3" "$out"/bin/*
+  '';
 
-    meta = {
-      description = "Carries messages to AI agents and their replies back; loses none to a kill";
-      license = lib.licenses.asl20;
-      mainProgram = "cowboy";
-      platforms = lib.platforms.linux;
-    };
-  }
-) { }
+  # The tests need servers and a terminal: `./corral test` runs them, from a checkout.
+  doCheck = false;
+  pythonImportsCheck = [
+    "corral.bridge.main"
+    "corral.cowboy.main"
+    "corral.cowboy.runner"
+    "corral.gateway.main"
+    "corral.overview.main"
+    "corral.tamq.main"
+  ];
+
+  # For environments that import the package.
+  passthru = { inherit python; };
+
+  meta = {
+    description = "Carries messages to AI agents and their replies back; loses none to a kill";
+    license = lib.licenses.asl20;
+    mainProgram = "cowboy";
+    platforms = lib.platforms.linux;
+  };
+}

@@ -49,7 +49,7 @@ def edit(file: str, old: str, new: str) -> Callable[[Path], None]:
             id="an example's option",
         ),
         pytest.param(
-            edit("services/corral/package.nix", "structlog,", "structlog,\n    absent,"),
+            edit("services/corral/package.nix", "callPackage,", "callPackage,\n  absent,"),
             "absent",
             id="the package's dependencies",
         ),
@@ -154,6 +154,8 @@ def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path
     # `nix flake init` cannot read from a relocated store, so this one has its own store directory.
     own = f"local?store={tmp_path}/own/store&state={tmp_path}/own/state&log={tmp_path}/own/log"
     flake.run(new, store, "init", "--store", own, "--template", f"path:{pristine}#{template}")
+    # A named release would move a newer machine back.
+    assert '"github:NixOS/nixpkgs/CHANNEL"' in (new / "flake.nix").read_text()
 
     def evaluate():
         return flake.run(
@@ -173,7 +175,7 @@ def test_a_template_extends_the_machine_and_cannot_replace_it(pristine, tmp_path
 def test_packaged_wheels_are_the_pinned_ones():
     pins = (nix.ROOT / "python" / "requirements" / "runtime.txt").read_text()
     texts = "".join(file.read_text() for file in (nix.ROOT / "services" / "python").iterdir())
-    assert [digest in pins for digest in re.findall(r"[0-9a-f]{64}", texts)] == [True] * 3
+    assert {digest in pins for digest in re.findall(r"[0-9a-f]{64}", texts)} == {True}
 
 
 def test_the_apps_evaluate(pristine: Path, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The Nix package's programs, and the children that they start, find their libraries."""
+"""The Nix package picks a Python and libraries, and its programs and their children find them."""
 
 import os
 import re
@@ -17,6 +17,46 @@ FIXUP = f"(pkgs.callPackage {SERVICES}/corral/package.nix {{ }}).postFixup"
 SCRIPT = "#!/build/python\nimport sys\nfrom corral.overview.main import cli\nsys.exit(cli())\n"
 # The nixpkgs hook that lists the libraries. The interpreter itself has none of them.
 HOOK = 'buildPythonPath() { program_PYTHONPATH="$LIBRARIES"; }'
+PICKED = """
+  let
+    builders = import SHIM/pkgs/builders.nix { inherit lib; system = "x86_64-linux"; };
+    set = version: (import SHIM/pkgs/python.nix {
+      inherit lib builders pkgs version;
+      changed = { CHANGED };
+    }).pkgs;
+    corral = pkgs.callPackage SERVICES/corral/package.nix {
+      python3Packages = set "DEFAULT";
+      python314Packages = set "3.14";
+    };
+    wheels = lib.filter (library: library ? src) corral.dependencies;
+  in {
+    python = corral.python.pythonVersion;
+    wheels = lib.listToAttrs (map (one: lib.nameValuePair one.src.pname one.src.abi) wheels);
+  }
+"""
+
+
+def pick(default, changed=""):
+    text = PICKED.replace("SHIM", str(nix.SHIM)).replace("SERVICES", str(SERVICES))
+    return hosts.one("[ ]", text.replace("DEFAULT", default).replace("CHANGED", changed))
+
+
+@pytest.mark.parametrize(
+    ("default", "picked"), [("3.12", "3.12"), ("3.14", "3.14"), ("3.15", "3.15"), ("3.16", "3.14")]
+)
+def test_the_default_python_is_used_if_it_has_wheels(default, picked):
+    wheels = {"agent_client_protocol": "none", "vodozemac": f"cp{picked.replace('.', '')}"}
+    assert pick(default) == {"python": picked, "wheels": wheels}
+
+
+def test_a_wheel_replaces_each_library_that_is_old_new_broken_or_removed():
+    changed = """
+      mautrix.version = "0.20.8"; mcp.version = "2.0.0"; redis.disabled = true;
+      pyte.meta.broken = true; cronsim.version = throw "removed";
+    """
+    assert set(pick("3.14", changed)["wheels"]) == {
+        *("mautrix", "mcp", "redis", "pyte", "cronsim", "agent_client_protocol", "vodozemac")
+    }
 
 
 @pytest.mark.full

@@ -2,15 +2,15 @@
 # Debian machine of `./corral vm` tests/vm/payload.py does this.
 { config, pkgs, ... }:
 let
-  inherit (pkgs) python3;
+  inherit (config.services.cowboy.package) python;
 
   programs = pkgs.runCommand "corral-vm-programs" { } ''
-    site=$out/${python3.sitePackages}/tests/vm
+    site=$out/${python.sitePackages}/tests/vm
     mkdir -p "$site"
     cp -r ${./programs} "$site/programs"
   '';
 
-  environment = python3.withPackages (packages: [
+  environment = python.withPackages (packages: [
     (packages.toPythonModule config.services.cowboy.package)
     (packages.toPythonModule programs)
   ]);

@@ -1,7 +1,12 @@
 # A Python of nixpkgs: packages by name, and builders that keep what they are given.
-{ lib, builders, pkgs }:
+{
+  lib,
+  builders,
+  pkgs,
+  version ? "3.13",
+  changed ? { }, # attributes of single packages, such as their version
+}:
 let
-  version = "3.13";
   python =
     builders.package "python3" {
       version = "${version}.9";
@@ -20,18 +25,32 @@ let
           needs = map toString (select packages);
         };
     };
-  named = name: builders.package "python${version}-${name}" { version = "0"; };
-  packages = lib.genAttrs [
+  named =
+    name: release:
+    builders.package "python${version}-${name}" { version = release; } // changed.${name} or { };
+  # Only the versions that services/python/libraries.nix compares are real.
+  versions = {
+    aiosqlite = "0.21.0";
+    cronsim = "2.7";
+    mautrix = "0.21.0";
+    mcp = "1.27.0";
+    pyte = "0.8.2";
+    redis = "7.4.0";
+    structlog = "25.5.0";
+  };
+  others = lib.genAttrs [
     "aiohttp"
-    "aiosqlite"
+    "anyio"
     "asyncpg"
+    "attrs"
     "click"
-    "cronsim"
+    "cryptography"
     "hiredis"
+    "httpx"
+    "httpx-sse"
     "hypothesis"
+    "jsonschema"
     "markdown-it-py"
-    "mautrix"
-    "mcp"
     "mkdocs-material"
     "mypy"
     "prometheus-client"
@@ -39,19 +58,26 @@ let
     "pycryptodome"
     "pydantic"
     "pydantic-settings"
-    "pyte"
+    "pyjwt"
     "pytest"
-    "redis"
+    "python-multipart"
+    "pyyaml"
     "rich"
     "ruff"
     "setuptools"
-    "structlog"
+    "sse-starlette"
+    "starlette"
+    "typing-extensions"
+    "typing-inspection"
+    "uvicorn"
     "wcwidth"
-  ] named
+    "yarl"
+  ] (_: "0");
+  packages = lib.mapAttrs named (others // versions)
   // {
     inherit python;
     callPackage = lib.callPackageWith (pkgs // packages);
-    fetchPypi = args: builders.package args.pname { inherit (args) version; };
+    fetchPypi = args: builders.package args.pname { inherit (args) version; } // args;
     toPythonModule = lib.id;
     buildPythonPackage = built;
     buildPythonApplication = built;
@@ -65,6 +91,8 @@ let
     }
     // {
       meta = args.meta or { };
+      dependencies = args.dependencies or [ ];
+      src = args.src or null;
       postFixup = args.postFixup or "";
       passthru = args.passthru or { };
     }
