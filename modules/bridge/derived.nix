@@ -95,10 +95,17 @@ rec {
     // agentCredentials
     // hookCredentials;
 
+  # systemd does not start a unit that lacks a credential. With these fallbacks, a missing file
+  # stops only its webhook or its agent. corral-rotate restarts the bridge when the file is back.
+  blankCredentials = map (name: "${name}:\\n") (
+    lib.attrNames (lib.filterAttrs (_: isOperators) (agentCredentials // hookCredentials))
+  );
+  isOperators = file: file != null && !lib.hasPrefix "${gateway.tokens}/" file;
+
   # The encryption key is not watched: stored keys cannot be read with another one.
   watched = {
     ${registrationUnit} = lib.attrValues (removeAttrs given [ "encryption-key" ]);
-    ${unit} = lib.filter (file: file != null && !lib.hasPrefix "${gateway.tokens}/" file) (
+    ${unit} = lib.filter isOperators (
       [ cfg.database.urlFile ] ++ lib.attrValues (agentCredentials // hookCredentials)
     );
   };

@@ -44,6 +44,7 @@ let
     what = "bridge";
     variable = "BRIDGE_CONFIG";
     secrets = derived.loadCredentials derived.credentials;
+    fallbacks = derived.blankCredentials;
   };
 
   # The bridge restarts with the registration. It only wants that unit, so that each automatic
@@ -75,95 +76,74 @@ in
     };
     users.groups.${user} = { };
 
-    services.postgresql = lib.mkIf cfg.database.createLocally {
-      enable = true;
-      ensureDatabases = [ user ];
-      ensureUsers = [
+    services.corral.watchedSecrets = derived.watched;
+
+    systemd.services = {
+      ${derived.registrationUnit} = {
+        description = "Generate the bridge's tokens and registration";
+        # A restart propagates to dependent units. A stop and a start would leave them stopped.
+        stopIfChanged = false;
+        startLimitIntervalSec = 0;
+        restartTriggers = [ settingsFile ];
+        path = [ cfg.package ];
+        environment = {
+          BRIDGE_CONFIG = config';
+          # The registration does not depend on the database.
+          BRIDGE_DATABASE = "postgresql:///not-the-database";
+          TOKENS = lib.concatStringsSep " " derived.made;
+        }
+        // lib.mapAttrs' (name: lib.nameValuePair "BRIDGE_${variable name}_FILE") (
+          lib.genAttrs derived.made derived.tokenFile
+        );
+        unitConfig.RequiresMountsFor = [ derived.state ];
+        script = builtins.readFile ../common/make-tokens.sh + builtins.readFile ./registration.sh;
+        serviceConfig = hardening // {
+          Type = "oneshot";
+          RemainAfterExit = true;
+          User = user;
+          # Only this group can read the file.
+          Group = derived.registrationGroup;
+          LoadCredential = derived.loadCredentials derived.given;
+          StateDirectory = "a2a-bridge";
+          StateDirectoryMode = "0700";
+          RuntimeDirectory = derived.registrationUnit;
+          RuntimeDirectoryMode = "0750";
+          RuntimeDirectoryPreserve = "yes";
+          PrivateNetwork = true;
+          RestrictAddressFamilies = [ "AF_UNIX" ];
+        };
+      };
+
+      ${derived.unit} = lib.mkMerge [
+        (import ../common/unit.nix)
+        holder
         {
-          name = user;
-          ensureDBOwnership = true;
+          description = "Bridge from Matrix rooms to A2A agents";
+          # Ordered for shutdown, when the bridge still writes to the database.
+          after = [
+            "network.target"
+          ]
+          ++ lib.optional cfg.database.createLocally "postgresql.service";
+          restartTriggers = [ settingsFile ];
+          environment.BRIDGE_CONFIG = config';
+          serviceConfig = hardening // {
+            ExecStart = "${program} run";
+            User = user;
+            Group = user;
+            LoadCredential = derived.loadCredentials derived.credentials;
+            SetCredential = derived.blankCredentials;
+            # Leave time for a graceful shutdown.
+            TimeoutStopSec = lib.mkIf (cfg.settings.shutdown_timeout_s != null) (
+              lib.mkForce "${toString (cfg.settings.shutdown_timeout_s + 5)}s"
+            );
+            RestrictAddressFamilies = [
+              "AF_INET"
+              "AF_INET6"
+              "AF_UNIX"
+            ];
+          };
         }
       ];
     };
-
-    services.corral.watchedSecrets = derived.watched;
-
-    systemd.services = lib.mkMerge [
-      {
-        ${derived.registrationUnit} = {
-          description = "Generate the bridge's tokens and registration";
-          # A restart propagates to dependent units. A stop and a start would leave them stopped.
-          stopIfChanged = false;
-          startLimitIntervalSec = 0;
-          restartTriggers = [ settingsFile ];
-          path = [ cfg.package ];
-          environment = {
-            BRIDGE_CONFIG = config';
-            # The registration does not depend on the database.
-            BRIDGE_DATABASE = "postgresql:///not-the-database";
-            TOKENS = lib.concatStringsSep " " derived.made;
-          }
-          // lib.mapAttrs' (name: lib.nameValuePair "BRIDGE_${variable name}_FILE") (
-            lib.genAttrs derived.made derived.tokenFile
-          );
-          unitConfig.RequiresMountsFor = [ derived.state ];
-          script = builtins.readFile ../common/make-tokens.sh + builtins.readFile ./registration.sh;
-          serviceConfig = hardening // {
-            Type = "oneshot";
-            RemainAfterExit = true;
-            User = user;
-            # Only this group can read the file.
-            Group = derived.registrationGroup;
-            LoadCredential = derived.loadCredentials derived.given;
-            StateDirectory = "a2a-bridge";
-            StateDirectoryMode = "0700";
-            RuntimeDirectory = derived.registrationUnit;
-            RuntimeDirectoryMode = "0750";
-            RuntimeDirectoryPreserve = "yes";
-            PrivateNetwork = true;
-            RestrictAddressFamilies = [ "AF_UNIX" ];
-          };
-        };
-
-        ${derived.unit} = lib.mkMerge [
-          (import ../common/unit.nix)
-          holder
-          {
-            description = "Bridge from Matrix rooms to A2A agents";
-            # Ordered for shutdown, when the bridge still writes to the database.
-            after = [
-              "network.target"
-            ]
-            ++ lib.optional cfg.database.createLocally "postgresql.service";
-            restartTriggers = [ settingsFile ];
-            environment.BRIDGE_CONFIG = config';
-            serviceConfig = hardening // {
-              ExecStart = "${program} run";
-              User = user;
-              Group = user;
-              LoadCredential = derived.loadCredentials derived.credentials;
-              # Leave time for a graceful shutdown.
-              TimeoutStopSec = lib.mkIf (cfg.settings.shutdown_timeout_s != null) (
-                lib.mkForce "${toString (cfg.settings.shutdown_timeout_s + 5)}s"
-              );
-              RestrictAddressFamilies = [
-                "AF_INET"
-                "AF_INET6"
-                "AF_UNIX"
-              ];
-            };
-          }
-        ];
-      }
-      (lib.mkIf cfg.database.createLocally {
-        # nixpkgs stops restarting PostgreSQL after five starts in ten minutes. Priority 75
-        # overrides that, and mkForce overrides this.
-        postgresql = {
-          unitConfig.StartLimitIntervalSec = lib.mkOverride 75 0;
-          serviceConfig.Restart = lib.mkDefault "always";
-          serviceConfig.RestartSec = lib.mkDefault "1s";
-        };
-      })
-    ];
   };
 }

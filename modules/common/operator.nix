@@ -10,6 +10,7 @@
   what,
   variable,
   secrets ? [ ],
+  fallbacks ? [ ],
 }:
 let
   unit = config.systemd.services.${service};
@@ -30,6 +31,7 @@ pkgs.writeTextFile {
     VARIABLE=${variable}
     SETTINGS=${unit.environment.${variable}}
     SECRETS=(${lib.escapeShellArgs secrets})
+    FALLBACKS=(${lib.escapeShellArgs fallbacks})
     MEMBER_OF=(${lib.escapeShellArgs (has.SupplementaryGroups or [ ])})
     NAMESPACE=${has.NetworkNamespacePath or ""}
     ${builtins.readFile ./operator.sh}'';

@@ -2,8 +2,9 @@
 # Runs root's command as the service's user, with the service's settings, secrets and groups.
 #
 # PROGRAM, NAME: the program's path and name. SERVICE, WHAT: the unit and its label. VARIABLE: the
-# environment variable for the SETTINGS file. SECRETS: an array of NAME:FILE. MEMBER_OF: an array of
-# groups. NAMESPACE: the network namespace for `doctor`, if any.
+# environment variable for the SETTINGS file. SECRETS: an array of NAME:FILE. FALLBACKS: an array of
+# NAME:TEXT, for secrets whose file may be missing. MEMBER_OF: an array of groups. NAMESPACE: the
+# network namespace for `doctor`, if any.
 set -euo pipefail
 
 refuse() { # STATUS CODE MESSAGE HINT, in the program's own error format
@@ -46,6 +47,9 @@ for group in "${MEMBER_OF[@]}"; do
 done
 for secret in "${SECRETS[@]}"; do
   options+=("--property=LoadCredential=$secret")
+done
+for fallback in "${FALLBACKS[@]}"; do
+  options+=("--property=SetCredential=$fallback")
 done
 if [ -n "$NAMESPACE" ] && [ "$1" = doctor ]; then
   # Since systemd 254 this implies PrivateMounts=yes, which hides the service's credentials.

@@ -25,7 +25,7 @@ let
     };
 
   # One option serves every kind of runner that has the setting. The module derives `socket`.
-  runnerSettings = lib.zipAttrsWith (_: mergeKinds) (
+  runnerSettings = builtins.zipAttrsWith (_: mergeKinds) (
     lib.mapAttrsToList (
       kind: model:
       lib.mapAttrs (_: schema: schema // { inherit kind; }) (removeAttrs model [ "socket" ])

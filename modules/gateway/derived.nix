@@ -46,7 +46,7 @@ rec {
     let
       source = cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
     in
-    (source.schedule_tool or null) == true && (source.runner.kind or null) == "acp";
+    source.schedule_tool or false && (source.runner.kind or null) == "acp";
 
   # The URLs at which a bridge can reach an agent.
   urls =

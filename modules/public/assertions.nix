@@ -24,8 +24,35 @@ let
       "is the localpart of an agent or of the bridge"
     )
   ];
+
+  # Without a default server, nginx gives requests for unknown names to its first virtual host.
+  sites = services.nginx.virtualHosts;
+  ours = [ cfg.domain ] ++ lib.optional cfg.webClient.enable cfg.webClient.domain;
+  others = lib.attrNames (removeAttrs sites ours);
+  takesDefault =
+    others != [ ]
+    && lib.elem (lib.head (lib.attrNames sites)) ours
+    && !lib.any (site: site.default) (lib.attrValues sites);
+
+  webServers = lib.filter (name: services.${name}.enable or false) [
+    "caddy"
+    "httpd"
+    "traefik"
+  ];
 in
 {
+  config.warnings = lib.mkIf cfg.enable (
+    lib.optional takesDefault (
+      "services.nginx.virtualHosts.\"${lib.head others}\".default: set it to true if that site "
+      + "should answer requests for other names; they now reach services.corral.public"
+    )
+    ++ map (
+      name:
+      "services.${name}: services.corral.public runs nginx, which needs other ports than this "
+      + "server; see services.nginx.defaultHTTPListenPort and defaultSSLListenPort"
+    ) webServers
+  );
+
   config.assertions = lib.mkIf cfg.enable (
     [
       (require services.matrix-synapse.enable "matrix-synapse.enable"

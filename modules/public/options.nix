@@ -15,8 +15,9 @@ let
       type = optionTypes.secretPath;
       example = "/var/lib/secrets/alice";
       description = ''
-        File with the user's first password. It is needed only until the account exists. Change the
-        password in a client, not here.
+        File with the user's first password. It is needed only until the account exists, and a later
+        change to it has no effect. Users change their password in a client. To reset a password or
+        deactivate an account, see "Manage users" in `docs/how-to/nixos-host.md`.
       '';
     };
     admin = mkEnableOption "Synapse's admin API for this user, when the account is created";
@@ -44,7 +45,9 @@ in
       description = "Whether to open nginx's HTTP and HTTPS ports.";
     };
 
-    federation.enable = mkEnableOption "federation with other homeservers";
+    federation.enable = mkEnableOption ''
+      federation with other homeservers. If you enable Synapse yourself, it keeps its own federation
+      settings unless you set this option'';
     registration.enable = mkEnableOption ''
       registration with a token from Synapse's admin API. Registered users may use every agent,
       unless `services.a2a-bridge.settings.allowed_senders` excludes them'';
@@ -55,8 +58,8 @@ in
       example.alice.passwordFile = "/var/lib/secrets/alice";
       description = ''
         Matrix users, by localpart. Each is created once, and gets a direct chat with every agent
-        that they may use. Removing a user here does not deactivate the account. If Synapse already
-        has a registration secret, name its file in `settings.registration_shared_secret_path`.
+        that they may use. A user who was created here and is then removed loses access to the
+        agents, and keeps the account.
       '';
     };
 

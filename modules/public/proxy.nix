@@ -2,6 +2,7 @@
 {
   config,
   lib,
+  options,
   pkgs,
   ...
 }:
@@ -12,11 +13,20 @@ let
   synapse = import ../common/synapse.nix { inherit lib config; };
   bridge = config.services.a2a-bridge;
   inherit (import ../bridge/derived.nix { inherit lib config; }) webhookAddress;
+  inherit (import ./derived.nix { inherit lib config options; }) closesFederation ownSynapse;
 
-  tls = {
-    enableACME = lib.mkDefault true;
-    forceSSL = lib.mkDefault true;
-  };
+  # A virtual host that exists already keeps its certificate and its choice of ports.
+  withTls =
+    site:
+    { config, options, ... }:
+    {
+      config = site // {
+        enableACME = lib.mkDefault (
+          config.useACMEHost == null && !options.sslCertificate.isDefined
+        );
+        forceSSL = lib.mkDefault (!config.addSSL && !config.onlySSL);
+      };
+    };
 
   prefixes = [
     "/.well-known/matrix/client"
@@ -48,8 +58,34 @@ let
     '';
   };
 
+  unrecognized = {
+    return = "404 '${
+      builtins.toJSON {
+        errcode = "M_UNRECOGNIZED";
+        error = "Unrecognized request";
+      }
+    }'";
+    extraConfig = "default_type application/json;";
+  };
+  # The operator may forward more of their own Synapse, such as `/_matrix` as in the NixOS manual.
+  closedPrefixes =
+    if ownSynapse then
+      lib.optionals closesFederation [
+        "/_matrix/federation/"
+        "/_matrix/key/"
+      ]
+    else
+      [
+        "/_matrix/"
+        "/_synapse/"
+      ];
+
+  # There, the operator's location replaces ours. Merged, they could repeat a directive.
+  yielding = if ownSynapse then lib.mkDefault else lib.id;
+
   homeserver.locations =
-    lib.genAttrs prefixes forward
+    lib.genAttrs prefixes (prefix: yielding (forward prefix))
+    // lib.genAttrs closedPrefixes (_: yielding unrecognized)
     // {
       # The bridge applies each hook's own size limit, and counts what it refuses.
       "/hooks/" = lib.mkIf (bridge.enable && bridge.webhooks != { }) {
@@ -63,20 +99,11 @@ let
       "= /" = lib.mkIf cfg.webClient.enable {
         return = lib.mkDefault "302 https://${cfg.webClient.domain}/";
       };
-      "= /.well-known/matrix/server" = lib.mkIf cfg.federation.enable {
+      "= /.well-known/matrix/server" = lib.mkIf cfg.federation.enable (yielding {
         return = "200 '${builtins.toJSON { "m.server" = "${cfg.domain}:443"; }}'";
         extraConfig = "default_type application/json;";
-      };
-    }
-    // lib.genAttrs [ "/_matrix/" "/_synapse/" ] (_: {
-      return = "404 '${
-        builtins.toJSON {
-          errcode = "M_UNRECOGNIZED";
-          error = "Unrecognized request";
-        }
-      }'";
-      extraConfig = "default_type application/json;";
-    });
+      });
+    };
 
   clientSettings = lib.recursiveUpdate {
     default_server_config."m.homeserver" = {
@@ -105,8 +132,8 @@ in
     services.nginx = {
       enable = true;
       virtualHosts = lib.mkMerge [
-        { ${cfg.domain} = tls // homeserver; }
-        (lib.mkIf cfg.webClient.enable { ${cfg.webClient.domain} = tls // webClient; })
+        { ${cfg.domain} = withTls homeserver; }
+        (lib.mkIf cfg.webClient.enable { ${cfg.webClient.domain} = withTls webClient; })
       ];
     };
 

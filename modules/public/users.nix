@@ -13,6 +13,26 @@ let
   credential = name: "/run/credentials/corral-users.service/${name}";
   names = lib.attrNames cfg.users;
 
+  # In Synapse's runtime directory. registration_secret.py writes both before each start.
+  secretSettings = "/run/matrix-synapse/corral-registration-secret.yaml";
+  secretCopy = "/run/matrix-synapse/corral-registration-secret";
+  python = pkgs.python3.withPackages (packages: [ packages.pyyaml ]);
+  findSecret = pkgs.writeShellScript "corral-registration-secret" ''
+    exec ${python}/bin/python3 ${./registration_secret.py} ${
+      lib.escapeShellArgs (
+        [
+          "${matrix-synapse.dataDir}/registration-secret"
+          secretSettings
+          secretCopy
+        ]
+        ++ lib.remove secretSettings configFiles
+      )
+    }
+  '';
+  configFiles = map (file: "${file}") (
+    [ matrix-synapse.configFile ] ++ matrix-synapse.extraConfigFiles
+  );
+
   usersFile = pkgs.writeText "corral-users.json" (
     builtins.toJSON {
       registration_secret_file = credential "registration-secret";
@@ -25,9 +45,9 @@ let
 in
 {
   config = lib.mkIf (cfg.enable && cfg.users != { } && a2a-bridge.enable) {
-    # Synapse generates this file.
-    services.matrix-synapse.settings.registration_shared_secret_path =
-      lib.mkDefault "${matrix-synapse.dataDir}/registration-secret";
+    services.matrix-synapse.extraConfigFiles = lib.mkBefore [ secretSettings ];
+    # Last, because an earlier command may write one of the operator's files.
+    systemd.services.matrix-synapse.serviceConfig.ExecStartPre = lib.mkAfter [ "${findSecret}" ];
 
     systemd.services.corral-users = {
       description = "Create the declared Matrix users and their direct chats";
@@ -54,7 +74,7 @@ in
         DynamicUser = true;
         LoadCredential = [
           "as-token:${bridge.tokenFile "as-token"}"
-          "registration-secret:${matrix-synapse.settings.registration_shared_secret_path}"
+          "registration-secret:${secretCopy}"
         ]
         ++ map (name: "password-${name}:${cfg.users.${name}.passwordFile}") names;
         # A blank fallback, so that a password file can be deleted once its user exists.

@@ -47,6 +47,7 @@ let
         path = prefix ++ [ name ];
         # `<name>` and `*` are written the same way by both.
         below = builtins.tryEval (value.type.getSubOptions path);
+        hasOptions = below.success && builtins.isAttrs below.value;
       in
       if name == "_module" || name == "_freeformOptions" then
         [ ]
@@ -58,7 +59,8 @@ let
             default = simple value;
           }
         ]
-        ++ own.optionals (below.success && builtins.isAttrs below.value) (
+        # A specialisation has every option again, without end.
+        ++ own.optionals (name != "specialisation" && hasOptions) (
           described path below.value
         )
       else if builtins.isAttrs value then

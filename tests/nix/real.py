@@ -36,7 +36,7 @@ FOREIGN = ("matrix-synapse.service", "postgresql.service", "postgresql-setup.ser
 # Options that only hosts set, in tests; the stand-in takes less, or describes it otherwise.
 LOOSE = re.compile(
     r"(?:boot\.kernel\.sysctl|environment\.variables|fileSystems\..*|meta\.maintainers"
-    r"|networking\.hosts|nixpkgs\..*|time\.timeZone|users\.defaultUserShell)"
+    r"|networking\.hosts|nixpkgs\..*|specialisation|time\.timeZone|users\.defaultUserShell)"
 )
 
 

@@ -35,7 +35,7 @@ WANTED = """{
 # Their own modules make the units of Synapse and PostgreSQL; here they only must be units.
 ALL_HERE = f"""
   {{ imports = {refused_bridge.bridge("%s", more=refused_bridge.SYNAPSE_ON_SQLITE, server="")};
-    systemd.services = lib.genAttrs [ "matrix-synapse" "postgresql" ] (_: {{
+    systemd.services = lib.genAttrs [ "matrix-synapse" "postgresql" "postgresql-setup" ] (_: {{
       serviceConfig.ExecStart = "${{pkgs.coreutils}}/bin/true";
     }});
     users.users.matrix-synapse = {{ isSystemUser = true; group = "matrix-synapse"; }};
@@ -124,9 +124,11 @@ def test_a_database_of_this_host_is_made_and_needs_no_secret(tmp_path: Path) -> 
     host = evaluated(refused_bridge.bridge())
     assert host["postgresql"] == {
         "enable": True,
-        "ensureDatabases": ["a2a-bridge"],
-        "ensureUsers": [{"name": "a2a-bridge", "ensureDBOwnership": True}],
+        "ensureDatabases": [],  # it would copy template1, which can fail for every application
+        "ensureUsers": [{"name": "a2a-bridge", "ensureDBOwnership": False}],
     }
+    (create,) = host["services"]["postgresql-setup"]["serviceConfig"]["ExecStartPost"]
+    assert create.startswith("-/")
     loaded = host["services"]["a2a-bridge"]["serviceConfig"]["LoadCredential"]
     assert not [one for one in loaded if one.startswith("database:")]
     made = settings(rendered(tmp_path))
@@ -142,6 +144,23 @@ def test_the_database_is_found_where_its_module_puts_it() -> None:
         'config.environment.etc."a2a-bridge/settings.json".source.text',
     )
     assert json.loads(text)["database"] == "postgresql://a2a-bridge@/a2a-bridge?host=/a&port=5433"
+
+
+def test_postgresql_wants_what_the_operator_gave_it_but_not_its_target():
+    wants = 'systemd.services.postgresql.wants = [ "keys.target" "postgresql.target" ];'
+    wanted = "config.systemd.services.postgresql.unitConfig.Wants"
+    assert hosts.one(refused_bridge.bridge(more=wants), wanted) == "keys.target"
+
+
+def test_the_time_zone_is_the_hosts_unless_it_is_set():
+    tokyo = 'time.timeZone = "Asia/Tokyo";'
+    berlin = f'{tokyo} services.a2a-bridge.settings.time_zone = "Europe/Berlin";'
+    texts = hosts.evaluate(
+        {name: refused_bridge.bridge(more=more) for name, more in enumerate(("", tokyo, berlin))},
+        'config.environment.etc."a2a-bridge/settings.json".source.text',
+    )
+    zones = [json.loads(text).get("time_zone") for text in texts.values()]
+    assert zones == [None, "Asia/Tokyo", "Europe/Berlin"]
 
 
 def test_a_database_elsewhere_is_a_credential_and_nothing_is_made_here() -> None:

@@ -15,8 +15,8 @@ from tests.nix import hosts, nix
 from tests.nix.render import places
 
 # Each Python environment is named after its first package.
-SCRIPT = f"""(pkgs.callPackage {nix.ROOT}/services/demo.nix {{
-  corral.pname = "corral";
+SCRIPT = f"""(pkgs.callPackage {nix.ROOT}/services/demo.nix rec {{
+  corral = {{ pname = "corral"; python = python3; }};
   python3.withPackages = select:
     pkgs.writeText "python-${{(lib.head (select pkgs.python3.pkgs)).pname}}" "";
 }}).text"""

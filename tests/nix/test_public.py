@@ -11,6 +11,8 @@ ALICE = 'users.alice.passwordFile = "/run/secrets/alice";'
 SYNAPSE = "services.matrix-synapse.settings"
 WANTED = f"""{{
   refused = {hosts.FAILED};
+  inherit (config) warnings;
+  doctor = config.environment.etc."corral/public.json".text;
   ports = config.networking.firewall.allowedTCPPorts;
   synapse = lib.filterAttrs (name: _: name != "log_config") config.{SYNAPSE};
   sites = lib.mapAttrs (_: site: {{
@@ -39,7 +41,21 @@ def listener(options):
     return f"{SYNAPSE}.listeners = [ {{ port = 8008; {options} {resources} }} ];"
 
 
+IN_USE = f"""
+  services.matrix-synapse.enable = true;
+  services.nginx.virtualHosts = {{
+    "www.test".root = "/srv/www";
+    "{DOMAIN}" = {{
+      addSSL = true;
+      useACMEHost = "wildcard";
+      locations."/_matrix/".proxyPass = "http://[::1]:8008";
+      locations."/_matrix/media/".return = 410;
+    }};
+  }};
+"""
 HOSTS = {
+    "in use": host(ALICE, IN_USE),
+    "in use, closed": host("federation.enable = false;", IN_USE),
     "default": host(ALICE),
     "hooked": host(
         more="""services.a2a-bridge.webhooks.ci = {
@@ -125,6 +141,34 @@ def test_an_existing_synapse_keeps_its_name_and_database(evaluated):
     assert (existing["refused"], existing["ports"]) == ([], [])
     assert existing["synapse"]["server_name"] == "old.test"
     assert json.loads(existing["backup"])["database"] == "/var/lib/matrix-synapse/homeserver.db"
+
+
+def test_a_synapse_that_is_in_use_keeps_its_federation_registration_and_locations(evaluated):
+    synapse, site = evaluated["in use"]["synapse"], evaluated["in use"]["sites"][DOMAIN]
+    closing = {"federation_domain_whitelist", "trusted_key_servers", "registration_requires_token"}
+    assert not (closing | {"registration_shared_secret_path"}) & set(synapse)
+    assert "/_matrix/media/" not in site["forwarded"]
+    assert {path for path, reply in site["locations"].items() if reply} == {"/_matrix/media/"}
+
+    closed = evaluated["in use, closed"]
+    assert closed["synapse"]["federation_domain_whitelist"] == []
+    assert "404" in closed["sites"][DOMAIN]["locations"]["/_matrix/federation/"]
+
+
+def test_a_virtual_host_that_is_in_use_keeps_its_certificate(evaluated):
+    wanted = f'with config.services.nginx.virtualHosts."{DOMAIN}"; [ enableACME forceSSL ]'
+    assert hosts.one(HOSTS["in use"], wanted) == [False, False]
+    units = [json.loads(evaluated[name]["doctor"])["homeserver"] for name in ("in use", "default")]
+    assert [site["acme_unit"] for site in units] == [
+        "acme-order-renew-wildcard.service",
+        f"acme-order-renew-{DOMAIN}.service",
+    ]
+
+
+def test_taking_the_place_of_the_default_site_is_a_warning(evaluated):
+    (warning,) = evaluated["in use"]["warnings"]
+    assert warning.startswith('services.nginx.virtualHosts."www.test".default')
+    assert evaluated["open"]["warnings"] == []
 
 
 def test_each_refusal_names_its_option():

@@ -40,8 +40,17 @@ let
     else
       lib.mapAttrs' node (builtins.readDir host);
 
-  # Scenarios on the same host share its evaluation, which takes hundreds of megabytes.
-  evaluatedNodes = lib.genAttrs (map (name: baseNameOf (hostOf name)) names) (
+  specialisationsOf =
+    file:
+    let
+      modules = folder + "/specialisations/${lib.removeSuffix ".nix" file}";
+      named =
+        name: _:
+        lib.nameValuePair (lib.removeSuffix ".nix" name) { configuration = modules + "/${name}"; };
+    in
+    if builtins.pathExists modules then lib.mapAttrs' named (builtins.readDir modules) else { };
+
+  evaluateNodes =
     file:
     (pkgs.testers.runNixOSTest {
       name = "corral-host";
@@ -51,19 +60,42 @@ let
           host
           (folder + "/nixos.nix")
         ];
+        specialisation = specialisationsOf file;
       }) (nodesOf (folder + "/hosts/${file}"));
       testScript = "";
-    }).config.nodes
-  );
+    }).config.nodes;
 
   scenario =
-    name:
+    nodes: name:
     pkgs.testers.runNixOSTest {
-      options.nodes = lib.mkOption { apply = _: evaluatedNodes.${baseNameOf (hostOf name)}; };
+      options.nodes = lib.mkOption { apply = _: nodes; };
       config = {
         name = "corral-${name}";
         testScript = builtins.readFile (scripts + "/${name}.py");
       };
     };
+
+  # An evaluated host takes hundreds of megabytes. Its scenarios share it, and keep only the paths
+  # of their derivations, so that Nix can free it before it evaluates the next host.
+  pathsOn =
+    file:
+    let
+      nodes = evaluateNodes file;
+      paths = lib.genAttrs (builtins.filter (name: fileOf name == file) names) (name: {
+        inherit (scenario nodes name) drvPath outPath;
+      });
+    in
+    builtins.deepSeq (builtins.mapAttrs (_: one: one.drvPath + one.outPath) paths) paths;
+  fileOf = name: baseNameOf (hostOf name);
+  pathsByHost = lib.genAttrs (map fileOf names) pathsOn;
+
+  check = name: {
+    type = "derivation";
+    name = "vm-test-run-corral-${name}";
+    outputName = "out";
+    inherit (pkgs.stdenv.hostPlatform) system;
+    inherit (pathsByHost.${fileOf name}.${name}) drvPath outPath;
+    inherit (scenario (evaluateNodes (fileOf name)) name) driver driverInteractive;
+  };
 in
-lib.genAttrs names scenario
+lib.genAttrs names check

@@ -8,6 +8,7 @@
 }:
 let
   inherit (config.services) nginx;
+  port = toString nginx.defaultSSLListenPort;
   directive = name: value: lib.optionalString (value != null) "${name} ${toString value};";
 
   location = path: options: ''
@@ -20,7 +21,7 @@ let
   '';
   server = name: host: ''
     server {
-      listen ${toString nginx.defaultSSLListenPort} ssl;
+      listen ${port} ssl ${lib.optionalString host.default "default_server"};
       server_name ${name};
       ssl_certificate ${host.sslCertificate};
       ssl_certificate_key ${host.sslCertificateKey};

@@ -23,6 +23,7 @@ SYSTEM = "etc/systemd/system"
 FIRST_ID = 700  # of users and groups whose host leaves the choice to us; above Debian's own
 TOP = "payload/"
 CORRAL_VM = HERE / "programs" / "corral-vm.sh"
+SWITCH = HERE / "programs" / "switch.sh"
 WRAPPER = """#!/{prefix}/bin/python -I
 import sys
 
@@ -77,6 +78,7 @@ class Host(Described):
     links: dict[str, str] = Field(default_factory=dict)
     commands: dict[str, str] = Field(default_factory=dict)
     warnings: list[str] = Field(default_factory=list)
+    specialisations: dict[str, "Host"] = Field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -105,23 +107,39 @@ def initrd(image: Image, host: Host, cache: Path, target: Path, port: Port | Non
 
 
 def _add_host(archive: Archive, host: Host, ids: Ids) -> None:
-    for name, text in {**host.units, **host.dropins}.items():
-        archive.file(f"{TOP}{SYSTEM}/{name}", text.encode())
-    for name, link in host.unit_links.items():
-        archive.link(f"{TOP}{SYSTEM}/{name}", link)
-    for name, file in host.etc.items():
-        _add_file(archive, f"{TOP}etc/{name}", file, ids)
+    _add_etc(archive, TOP, host, ids)
+    profile = f"{TOP}{SYSTEM_PROFILE}/"
+    _add_system(archive, profile, host, ids)
+    for name, variant in host.specialisations.items():
+        _add_system(archive, f"{profile}specialisation/{name}/", variant, ids)
+    current_system = f"L /run/current-system - - - - /{SYSTEM_PROFILE}\n"
+    archive.file(f"{TOP}etc/tmpfiles.d/00-current-system.conf", current_system.encode())
+
+
+def _add_system(archive: Archive, folder: str, host: Host, ids: Ids) -> None:
+    """What /run/current-system can point to, and the store paths that it needs."""
+    _add_etc(archive, folder, host, ids)
     for path, file in host.files.items():
         _add_file(archive, f"{TOP}{path.lstrip('/')}", file, ids)
     for path, link in host.links.items():
         archive.link(f"{TOP}{path.lstrip('/')}", link)
     for name, link in (core_programs() | host.commands).items():
-        archive.link(f"{TOP}{SYSTEM_PROFILE}/sw/bin/{name}", link)
-    current_system = f"L /run/current-system - - - - /{SYSTEM_PROFILE}"
-    tmpfiles = "".join(f"{line}\n" for line in (current_system, *host.tmpfiles))
-    archive.file(f"{TOP}etc/tmpfiles.d/00-nixos.conf", tmpfiles.encode())
+        archive.link(f"{folder}sw/bin/{name}", link)
+    archive.file(f"{folder}sw/bin/corral-vm", CORRAL_VM.read_bytes(), 0o755)
+    archive.file(f"{folder}bin/switch-to-configuration", SWITCH.read_bytes(), 0o755)
+
+
+def _add_etc(archive: Archive, folder: str, host: Host, ids: Ids) -> None:
+    for name, text in {**host.units, **host.dropins}.items():
+        archive.file(f"{folder}{SYSTEM}/{name}", text.encode())
+    for name, link in host.unit_links.items():
+        archive.link(f"{folder}{SYSTEM}/{name}", link)
+    for name, file in host.etc.items():
+        _add_file(archive, f"{folder}etc/{name}", file, ids)
+    tmpfiles = "".join(f"{line}\n" for line in host.tmpfiles)
+    archive.file(f"{folder}etc/tmpfiles.d/00-nixos.conf", tmpfiles.encode())
     sysctl = "".join(f"{key} = {value}\n" for key, value in host.sysctl.items())
-    archive.file(f"{TOP}etc/sysctl.d/60-nixos.conf", sysctl.encode())
+    archive.file(f"{folder}etc/sysctl.d/60-nixos.conf", sysctl.encode())
 
 
 def _add_network(archive: Archive, port: Port) -> None:
@@ -140,7 +158,10 @@ def _add_file(archive: Archive, path: str, file: File, ids: Ids) -> None:
 
 
 def _add_accounts(archive: Archive, image: Image, host: Host) -> Ids:
-    """The host's users and groups, after those of the image."""
+    """The users and groups of the host and its specialisations, after those of the image."""
+    for variant in host.specialisations.values():
+        accounts = {"users": variant.users | host.users, "groups": variant.groups | host.groups}
+        host = host.model_copy(update=accounts)
     passwd, group, shadow = (
         (image.accounts / name).read_text(encoding="utf-8").splitlines()
         for name in ("passwd", "group", "shadow")
@@ -205,7 +226,6 @@ def _add_code(archive: Archive, image: Image, cache: Path) -> None:
         module, _, function = entry.partition(":")
         text = WRAPPER.format(prefix=PREFIX, module=module, function=function)
         archive.file(f"{TOP}{PREFIX}/bin/{name}", text.encode(), 0o755)
-    archive.file(f"{TOP}{SYSTEM_PROFILE}/sw/bin/corral-vm", CORRAL_VM.read_bytes(), 0o755)
 
 
 def _add_tree(archive: Archive, folder: Path, target: str) -> None:

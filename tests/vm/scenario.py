@@ -2,7 +2,8 @@
 
 A scenario is `scenarios/NAME.py`. Its host is `hosts/NAME.nix`, else the file named after the first
 word of NAME, else `hosts/standard.nix`. A folder in place of that file defines several networked
-VMs. When a scenario fails, its diagnostics are saved in one folder.
+VMs. A module in `specialisations/HOST/` is a specialisation of that host, to which a scenario can
+switch. When a scenario fails, its diagnostics are saved in one folder.
 """
 
 import contextlib
@@ -36,6 +37,7 @@ from tests.vm.shell import MachineError
 SCENARIOS = HERE / "scenarios"
 NONE_YET = SCENARIOS / "none.py"  # of a host without a script
 HOSTS = HERE / "hosts"
+SPECIALISATIONS = HERE / "specialisations"
 SERVERS = HERE / "servers.nix"
 REPORTS = ROOT / "reports" / "vm"
 STANDARD = "standard"
@@ -130,8 +132,15 @@ def own(file: Path) -> Scenario:
 @functools.cache
 def rendered(file: Path) -> Host:
     """The host of a Nix file, as text: units, users, files."""
+    modules = (SPECIALISATIONS / file.stem).glob("*.nix") if file.parent == HOSTS else ()
+    variants = {module.stem: _render(file, module) for module in sorted(modules)}
+    return _render(file).model_copy(update={"specialisations": variants})
+
+
+def _render(file: Path, *more: Path) -> Host:
     argv = [sys.executable, "-P", "-m", "tests.nix.render", str(file)]
-    argv += ["--with", str(SERVERS), "--with", str(HERE / "tools.nix")]
+    for module in (SERVERS, HERE / "tools.nix", *more):
+        argv += ["--with", str(module)]
     done = subprocess.run(argv, cwd=ROOT, stdout=subprocess.PIPE, check=True)
     return Host.model_validate_json(done.stdout)
 

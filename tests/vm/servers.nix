@@ -46,6 +46,9 @@ let
   words = map (word: " -c ${word}") (listening ++ given);
 
   state = "/var/lib/matrix-synapse";
+  configArguments = lib.concatMapStringsSep " " (file: "-c ${file}") (
+    [ "/etc/matrix-synapse/homeserver.json" ] ++ synapse.extraConfigFiles
+  );
   signingKey = synapse.settings.signing_key_path;
   # What nixpkgs' module sets, too.
   homeserver = {
@@ -124,7 +127,7 @@ in
                 >>${cluster}/postgresql.conf
             fi
           '';
-          # As nixpkgs has it.
+          # As nixpkgs has it, like the dependencies and the restart settings of both servers.
           unitConfig = {
             StartLimitBurst = 5;
             StartLimitIntervalSec = 605;
@@ -137,6 +140,7 @@ in
             RuntimeDirectory = "postgresql";
             KillSignal = "SIGINT";
             KillMode = "mixed";
+            TimeoutSec = 120;
             Restart = "always";
           };
         };
@@ -148,6 +152,10 @@ in
           path = [ pkgs.postgresql ];
           environment.PGPORT = toString postgresql.settings.port;
           script = ''
+            until pg_isready --quiet; do
+              systemctl is-active --quiet postgresql.service || exit 1
+              sleep 0.1
+            done
             psql --quiet --no-psqlrc --set=ON_ERROR_STOP=1 <<'SQL'
             ${lib.concatMapStrings database postgresql.ensureDatabases}
             ${lib.concatMapStrings role postgresql.ensureUsers}
@@ -175,7 +183,7 @@ in
       environment.systemPackages = [
         (pkgs.writeShellScriptBin "matrix-synapse-register_new_matrix_user" ''
           exec /opt/synapse/bin/python -I -m synapse._scripts.register_new_matrix_user \
-            "$@" -c /etc/matrix-synapse/homeserver.json '${url}'
+            "$@" ${configArguments} '${url}'
         '')
       ];
 
@@ -190,6 +198,9 @@ in
         after = [ "network.target" ] ++ databaseUnits;
         requires = databaseUnits;
         path = [ pkgs.coreutils ];
+        restartTriggers = [ config.environment.etc."matrix-synapse/homeserver.json".source ];
+        # The guest has PyYAML, which `python3.withPackages` would bring, only here.
+        environment.PYTHONPATH = "/opt/synapse/lib/python3.13/site-packages";
         preStart = ''
           if [ ! -e ${signingKey} ]; then
             umask 077
@@ -198,12 +209,14 @@ in
         '';
         serviceConfig = {
           Type = "notify";
-          ExecStart = "${lib.getExe pkgs.matrix-synapse} -c /etc/matrix-synapse/homeserver.json";
+          ExecStart = "${lib.getExe pkgs.matrix-synapse} ${configArguments}";
           User = "matrix-synapse";
           Group = "matrix-synapse";
           StateDirectory = "matrix-synapse";
           StateDirectoryMode = "0700";
           WorkingDirectory = state;
+          RuntimeDirectory = "matrix-synapse";
+          RuntimeDirectoryPreserve = true;
           Restart = "on-failure";
           UMask = "0027";
         };

@@ -41,13 +41,14 @@ def stale_files(table: Path, stamps: Path) -> Iterator[Line]:
     """Compare each token or key file with the digest that corral-rotate recorded."""
     for row in _read_rows(table):
         unit, _, name = row.partition(" ")
-        file, recorded = Path(name), _read_rows(stamps / _sha256(row.encode()))
+        file, stamp = Path(name), stamps / _sha256(row.encode())
+        recorded = _read_rows(stamp)  # none if the file was missing or empty
         content = file.read_bytes() if file.is_file() else b""
         # An environment file may always have been empty, and a credential may be a directory.
         if not file.exists() or (recorded and not content):
             text = f"{file} is missing or empty"
             yield Line("host", unit, "bad", text, "restore the file")
-        elif recorded and recorded != [_sha256(content)]:
+        elif content and stamp.exists() and recorded != [_sha256(content)]:
             text = f"{file} changed after the unit loaded it"
             yield Line("host", unit, "bad", text, "systemctl start corral-rotate")
 

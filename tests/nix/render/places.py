@@ -68,6 +68,7 @@ _PROGRAMS = {
 # Names that a tree of nixpkgs uses for the same thing.
 _ALIASES = {
     "bash-interactive": "bash",
+    "python3-env": "python3",
     "python3.13-corral": "corral",
     "python3.12-corral": "corral",
 }

@@ -19,6 +19,7 @@ def sha256(text):
         ("old", "new", "changed after the unit loaded it"),
         ("old", "", "is missing or empty"),
         ("", "", None),  # an empty environment file
+        ("", "new", "changed after the unit loaded it"),
         ("", None, "is missing or empty"),
     ],
 )

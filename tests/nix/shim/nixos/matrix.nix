@@ -23,6 +23,8 @@ in
       enable = lib.mkEnableOption "matrix.org synapse, the reference homeserver";
       dataDir = option types.str "/var/lib/matrix-synapse";
       serviceUnit = mkOption { type = types.str; };
+      configFile = mkOption { type = types.path; };
+      extraConfigFiles = option (types.listOf types.path) [ ];
       settings = option (types.submodule {
         freeformType = (pkgs.formats.yaml { }).type;
         options = {
@@ -80,7 +82,10 @@ in
     };
   };
 
-  config.services.matrix-synapse.serviceUnit = "matrix-synapse.service";
+  config.services.matrix-synapse = {
+    serviceUnit = "matrix-synapse.service";
+    configFile = pkgs.writeText "homeserver.yaml" (builtins.toJSON settings);
+  };
   config.services.postgresql = {
     package = lib.mkDefault pkgs.postgresql;
     dataDir = lib.mkDefault "/var/lib/postgresql";

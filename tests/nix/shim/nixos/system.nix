@@ -30,6 +30,7 @@ in
       type = types.listOf types.str;
       default = [ ];
     };
+    specialisation = option (types.attrsOf types.raw) { };
     meta.maintainers = option (types.listOf types.unspecified) [ ];
 
     system = {

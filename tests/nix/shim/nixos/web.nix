@@ -14,8 +14,27 @@ in
     enable = option types.bool false;
     defaultHTTPListenPort = option types.port 80;
     defaultSSLListenPort = option types.port 443;
+    defaultListenAddresses = mkOption {
+      type = types.listOf types.str;
+      default = [ "0.0.0.0" ];
+      defaultText = lib.literalMD "derived from other options";
+    };
     virtualHosts = named {
       inherit extraConfig;
+      default = option types.bool false;
+      listen = option (types.listOf (
+        types.submodule {
+          options = {
+            addr = mkOption { type = types.str; };
+            port = optional types.port;
+            ssl = option types.bool false;
+          };
+        }
+      )) [ ];
+      listenAddresses = option (types.listOf types.str) [ ];
+      addSSL = option types.bool false;
+      onlySSL = option types.bool false;
+      useACMEHost = optional types.str;
       enableACME = option types.bool false;
       forceSSL = option types.bool false;
       sslCertificate = mkOption { type = types.path; };

@@ -1,0 +1,22 @@
+# The configuration that adds a database and its owner to this host's PostgreSQL.
+{
+  lib,
+  pkgs,
+  name,
+  owner,
+}:
+let
+  create = pkgs.writeShellScript "corral-create-database" ''
+    exec psql --no-psqlrc --dbname=postgres --set=ON_ERROR_STOP=1 \
+      --set=name=${lib.escapeShellArg name} \
+      --set=owner=${lib.escapeShellArg owner} <${./database.sql}
+  '';
+in
+{
+  services.postgresql = {
+    enable = true;
+    ensureUsers = [ { name = owner; } ];
+  };
+  # Every application of the cluster requires this unit, so "-" keeps a failure from failing it.
+  systemd.services.postgresql-setup.serviceConfig.ExecStartPost = lib.mkAfter [ "-${create}" ];
+}

@@ -1,0 +1,169 @@
+"""Corral is added to a host that is in use, changed, and removed. The host's services keep working
+and keep their data, and every switch returns."""
+
+# ruff: noqa: F821 - the driver defines the machines, subtest and start_all
+
+import json
+import shlex
+import uuid
+from typing import Any
+
+GIVEN = "/var/lib/given"
+CURL = f"curl -fsS --cacert {GIVEN}/certificate.pem"
+CLIENT = "https://localhost/_matrix/client/v3"
+ADMIN = "http://127.0.0.1:8008/_synapse/admin/v1"
+DOCTOR = f"SSL_CERT_FILE={GIVEN}/certificate.pem corral doctor --timeout 200"
+TAKE_PORT = (
+    "import signal, socket; "
+    "held = socket.create_server(('::', 5432), family=socket.AF_INET6, dualstack_ipv6=True); "
+    "open('/run/port-taken', 'w'); signal.pause()"
+)
+SYSTEM = machine.succeed("readlink -f /run/current-system").strip()
+tokens: dict[str, str] = {}
+orders: list[str] = []
+
+
+def switch_command(specialisation: str = "") -> str:
+    system = f"{SYSTEM}/specialisation/{specialisation}" if specialisation else SYSTEM
+    return f"{system}/bin/switch-to-configuration test 2>&1"
+
+
+def sql(user: str, statement: str) -> str:
+    return f"cd /; runuser -u {user} -- psql -Atc {shlex.quote(statement)}"
+
+
+def curl(user: str, url: str, body: dict[str, Any] | None = None, method: str = "POST") -> str:
+    data = "" if body is None else f"-X {method} --json {shlex.quote(json.dumps(body))}"
+    header = f"-H 'Authorization: Bearer {tokens[user]}'" if user else ""
+    return f"{CURL} {header} {data} {shlex.quote(url)}"
+
+
+def login_command(user: str, password: str) -> str:
+    identifier = {"type": "m.id.user", "user": user}
+    body = {"type": "m.login.password", "identifier": identifier, "password": password}
+    return curl("", f"{CLIENT}/login", body)
+
+
+def log_in(user: str, password: str) -> None:
+    tokens[user] = json.loads(machine.succeed(login_command(user, password)))["access_token"]
+
+
+def register(user: str, role: str = "--no-admin") -> None:
+    machine.succeed(f"matrix-synapse-register_new_matrix_user {role} -u {user} -p {user}-password")
+    log_in(user, f"{user}-password")
+
+
+def say(user: str, room: str, text: str) -> None:
+    url = f"{CLIENT}/rooms/{room}/send/m.room.message/{uuid.uuid4().hex}"
+    machine.succeed(curl(user, url, {"msgtype": "m.text", "body": text}, "PUT"))
+
+
+def read_command(user: str, room: str) -> str:
+    history = curl(user, f"{CLIENT}/rooms/{room}/messages?dir=b&limit=100")
+    return f"{history} | jq -r '.chunk[].content.body // empty'"
+
+
+def wait_for_text(user: str, room: str, text: str) -> None:
+    machine.wait_until_succeeds(f"{read_command(user, room)} | grep -F '{text}'", timeout=120)
+
+
+def find_chat(user: str, agent: str) -> str:
+    direct = machine.succeed(curl(user, f"{CLIENT}/user/@{user}:localhost/account_data/m.direct"))
+    return str(json.loads(direct)[f"@{agent}:localhost"][0])
+
+
+def assert_answers(user: str, agent: str = "scout") -> None:
+    room, probe = find_chat(user, agent), f"probe {uuid.uuid4().hex}"
+    say(user, room, probe)
+    wait_for_text(user, room, probe.upper())
+
+
+def deliver(hook: str) -> str:
+    header = f"-H 'Authorization: Bearer the-token-of-the-{hook}'"
+    return f"{CURL} {header} -d 'news of {hook}' https://localhost/hooks/{hook} 2>&1"
+
+
+def assert_host_works() -> None:
+    for unit in ("shop", "matrix-synapse", "nginx"):
+        machine.wait_for_unit(f"{unit}.service", timeout=120)
+    assert machine.succeed(f"{CURL} --resolve shop.test:443:127.0.0.1 https://shop.test") == "open"
+    orders.append(f"item-{len(orders)}")
+    machine.succeed(sql("shop", f"INSERT INTO orders VALUES ('{orders[-1]}')"))
+    assert machine.succeed(sql("shop", "TABLE orders")).split() == orders
+    machine.wait_until_succeeds(f"{CURL} https://localhost/_matrix/federation/v1/version")
+    say("carol", diary, orders[-1])
+    assert machine.succeed(read_command("carol", diary)).split() == orders[::-1]
+    register(f"user-{len(orders)}")  # with the operator's registration secret
+
+
+def read_doctor() -> dict[str, dict[str, str]]:
+    lines = json.loads(machine.execute(f"{DOCTOR} --json")[1])["lines"]
+    return {line["what"]: line for line in lines if line["service"] == "public"}
+
+
+with subtest("the host is in use, and its cluster is older than the C library"):
+    machine.wait_for_unit("multi-user.target")
+    machine.succeed(f"echo the-token-of-the-late >{GIVEN}/late")
+    register("carol")
+    diary = json.loads(machine.succeed(curl("carol", f"{CLIENT}/createRoom", {})))["room_id"]
+    assert_host_works()
+    outdate = "UPDATE pg_database SET datcollversion = '2.0' WHERE datname = 'template1'"
+    machine.succeed(sql("postgres", outdate))
+    assert "collation version" in machine.fail(f"{sql('postgres', 'CREATE DATABASE copy')} 2>&1")
+
+with subtest("Corral is enabled: new and existing users get answers, and the host works"):
+    machine.succeed(switch_command("corral"), timeout=400)
+    assert_host_works()
+    for name in ("alice", "bob"):
+        log_in(name, f"{name}-password")
+    for name in ("alice", "bob", "carol"):
+        assert_answers(name)
+    assert_answers("alice", "smith")
+
+with subtest("a schedule follows the host's time zone"):
+    assert "Asia/Tokyo" in machine.succeed("a2a-bridge schedules list")
+
+with subtest("PostgreSQL cannot start: the switch names it, and its restarts are paced"):
+    machine.succeed("systemctl stop postgresql.target postgresql", timeout=300)
+    machine.succeed(f'systemd-run --unit=squatter $(command -v python3) -c "{TAKE_PORT}"')
+    machine.wait_for_file("/run/port-taken")
+    since = machine.succeed("date +%s").strip()
+    status, output = machine.execute(switch_command("corral"), timeout=300)
+    assert (status, "postgresql." in output) == (4, True), output
+    starts = f"journalctl -u postgresql --since=@{since} -o short-unix | grep 'Starting postgres'"
+    machine.wait_until_succeeds(f"test $({starts} | wc -l) -gt 8", timeout=120)
+    times = [float(line.split()[0]) for line in machine.succeed(starts).splitlines()]
+    assert times[-1] - times[-4] >= 3, times
+
+with subtest("PostgreSQL returns by itself, and the next switch starts its applications"):
+    machine.succeed("systemctl stop squatter")
+    machine.wait_until_succeeds("systemctl is-active postgresql.target", timeout=120)
+    machine.succeed(switch_command("corral"), timeout=400)
+    assert_host_works()
+
+with subtest("a killed PostgreSQL comes back, with its applications"):
+    machine.succeed("corral-vm kill --all postgresql")
+    machine.wait_until_succeeds(sql("shop", "SELECT"), timeout=120)
+    machine.wait_until_succeeds('test -z "$(systemctl list-jobs --no-legend)"', timeout=300)
+    assert_host_works()
+    assert_answers("alice")
+
+with subtest("a password that an admin resets, as the guide says, survives a changed file"):
+    register("admin", "--admin")
+    reset = {"new_password": "reset"}
+    machine.succeed(curl("admin", f"{ADMIN}/reset_password/@alice:localhost", reset))
+    machine.succeed(f"echo changed >{GIVEN}/alice; systemctl restart corral-users")
+    machine.fail(login_command("alice", "changed"))
+    log_in("alice", "reset")
+
+with subtest("an admin deactivates an account, as the guide says"):
+    machine.succeed(curl("admin", f"{ADMIN}/deactivate/@bob:localhost", {}))
+    machine.fail(login_command("bob", "bob-password"))
+
+with subtest("Corral is disabled: the host works, and has all of its data"):
+    machine.succeed(switch_command(), timeout=400)
+    machine.fail("systemctl is-active a2a-bridge redis-cowboy")
+    assert_host_works()
+    log_in("alice", "reset")
+
+machine.shutdown()
