@@ -37,6 +37,7 @@ from enum import StrEnum
 from typing import Final
 
 from corral.bridge.budgets import Account, Budgets, Scope, Spending
+from corral.bridge.origins import Origin as Origin  # noqa: PLC0414  re-exported
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
 NUL_REPLACEMENT: Final = "�"
@@ -53,15 +54,6 @@ LIMITED_MAX_S: Final = 3600.0  # cap on a homeserver's rate-limit delay
 ERROR_CODE_MAX_CHARS: Final = 64
 QUIET_REPLY: Final = "NOTHING_TO_REPORT"
 QUIET_INSTRUCTION: Final = f"If there is nothing to report, reply with only {QUIET_REPLY}."
-
-
-class Origin(StrEnum):
-    """What started a job."""
-
-    MESSAGE = "message"
-    SCHEDULE = "schedule"
-    WEBHOOK = "webhook"
-    LATE = "late"  # output that an agent sent after its turn
 
 
 class State(StrEnum):

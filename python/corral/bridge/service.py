@@ -38,7 +38,6 @@ from corral.bridge.ledger.database import (
 from corral.bridge.ledger.leader_lock import Replica
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import Session
-from corral.bridge.limits import Policy as AccessPolicy
 from corral.bridge.matrix.activity import Activity
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
@@ -208,7 +207,8 @@ class Bridge:
         self._ledger: Ledger | None = None
         self._encryption: Encryption | None = None
         self._coordinator: Coordinator | None = None
-        self._open_by_default = self._admits_bridged = False
+        self._open_by_default = False
+        self._access = settings.intake_policy()  # until the ledger's defaults are known
         self._users = users(settings)
         self._hooks = {name: load_hook(name, hook) for name, hook in settings.webhooks.items()}
         self._directory: RoomDirectory | None = None
@@ -257,7 +257,7 @@ class Bridge:
                 self._ledger = ledger
                 directory, activity = RoomDirectory(rooms), Activity(rooms)
                 self._directory = directory
-                rules, access = settings.room_rules(), self._build_policy()
+                rules, access = settings.room_rules(), self._access
                 homeserver = Homeserver(
                     rooms, directory, activity, rules, self.replica.active.is_set, access
                 )
@@ -290,9 +290,9 @@ class Bridge:
         from corral.bridge.encryption.rooms import EncryptingRooms
         from corral.bridge.encryption.service import Encryption, key_clients
 
-        policy = settings.intake_policy(open_by_default=self._open_by_default)
+        unwelcome = self._access.unwelcome
         async with key_clients(settings) as clients:
-            self._encryption = Encryption(settings, ledger, clients, self.metrics, policy.unwelcome)
+            self._encryption = Encryption(settings, ledger, clients, self.metrics, unwelcome)
             await self._encryption.check_key()
             async with EncryptingRooms(rooms_options(settings), self._encryption) as rooms:
                 yield rooms
@@ -310,11 +310,6 @@ class Bridge:
         async with webhooks.listen():
             yield [webhooks.run]
 
-    def _build_policy(self) -> AccessPolicy:
-        return self.settings.intake_policy(
-            open_by_default=self._open_by_default, admits_bridged=self._admits_bridged
-        )
-
     def _build_scheduler(self, notices: RoomNotices) -> list[Loop]:
         """Schedules run in the process that accepts transactions."""
         settings, ledger, active = self.settings, notices.ledger, self.replica.active
@@ -324,11 +319,8 @@ class Bridge:
         return [lambda: declared.run(active), lambda: scheduler.run(active, declared.current)]
 
     def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
-        settings = self.settings
-        policy = settings.intake_policy(
-            open_by_default=self._open_by_default, admits_bridged=self._admits_bridged
-        )
-        watcher = LateWatcher(ledger, agents, settings.limits, policy.access_refusal, self.counts)
+        settings, refusal = self.settings, self._access.access_refusal
+        watcher = LateWatcher(ledger, agents, settings.limits, refusal, self.counts)
         return lambda: watcher.run(settings.agents, self.replica.active)
 
     def _build_intake(
@@ -340,7 +332,7 @@ class Bridge:
     ) -> tuple[server.Intake, list[Loop]]:
         """Build the intake and the background loops that belong to it."""
         settings, store = self.settings, conversations.Conversations(ledger)
-        policy = self._build_policy()
+        policy = self._access
         profiles = {
             key: AgentProfile(rooms.user_id(key), agent.display_name or key, agent.description)
             for key, agent in settings.agents.items()
@@ -434,9 +426,10 @@ class Bridge:
                         self._open_by_default = await database.fetchval(
                             conversations.SQL["open_by_default"]
                         )
-                        self._admits_bridged = await database.fetchval(
-                            conversations.SQL["admits_bridged"]
-                        )
+                        bridged = await database.fetchval(conversations.SQL["admits_bridged"])
+                self._access = self.settings.intake_policy(
+                    open_by_default=self._open_by_default, admits_bridged=bridged
+                )
                 await check_sessions(self.target)
                 return
             except LedgerError as error:

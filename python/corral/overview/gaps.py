@@ -6,6 +6,7 @@ prepared call may have arrived, and an unrecorded reply may be in the room.
 
 from typing import Final
 
+from corral.bridge.explanations import describe_next_step
 from corral.overview.hops import AS_SAID, Hop
 from corral.overview.tracing import BRIDGE, COWBOY, GATEWAY, TAMQ, Data, Records, daemon_key
 
@@ -75,28 +76,10 @@ def _describe_bridge_step(job: Data, last: Hop) -> str:
         return "the reply is posted, but its job has not ended"
     if last.service == AS_SAID:
         return "the task is with an agent outside this host's gateway"
-    match job["state"]:
-        case "reply_pending":
-            return "the reply is stored, but not recorded as posted: the room may have it"
-        case "awaiting_input":
-            return _describe_question(job)
-        case "a2a_prepared" if last.kind == "message":
-            if job["attempts"] == job["never_left"]:
-                return "the request was not sent: nothing was executed"
-            return "a call to the agent was prepared: its outcome is unknown"
+    overtaken = job["state"] == "a2a_prepared" and last.kind != "message"
+    if not overtaken and (step := describe_next_step(job)):
+        return step
     return f"the bridge has not recorded the task's result: its job is {job['state']}"
-
-
-def _describe_question(job: Data) -> str:
-    """Describe a job that waits for the sender's answer."""
-    kind, open_ = "continuation", ("pending", "prepared")
-    states = [one["state"] for one in job["controls"] if one["kind"] == kind]
-    match [state for state in states if state in open_]:
-        case []:
-            return "the agent's question is waiting for an answer"
-        case ["pending", *_]:
-            return "the sender's answer is recorded, and was not passed on yet"
-    return "the sender's answer may have been passed on: that is not recorded"
 
 
 def _agent_side_gap(records: Records, last: Hop) -> Gap | None:

@@ -14,7 +14,7 @@ BOUNDS: Bounds = {
     "… to all that were held, s": (("after_a_kill_s", "all_taken_max"), 1.0, 2.0, False),
     "claim, in a large ledger": (("growth", "claim_ratio"), 1.3, 1.3, False),
     "admission, likewise": (("growth", "admission_ratio"), 1.3, None, False),
-    "webhooks, of transactions": (("webhooks", "of_transactions"), 0.7, 0.7, True),
+    "webhooks, of transactions": (("webhooks", "of_transactions"), 0.35, 0.35, True),
     "idle CPU, of no schedules": (("schedules", "idle_ratio"), 1.2, 1.2, False),
     "due instant to admission, s": (("schedules", "delay_max_s"), 1.0, 1.0, False),
     "10 x 10 mentions, s": (("rooms", "load_s"), 25.0, 39.0, False),

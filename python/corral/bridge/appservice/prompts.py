@@ -6,6 +6,7 @@ from typing import Any, Final
 from corral.bridge.appservice import history, mentions, quotes
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.visibility import Reader
+from corral.bridge.context_keys import ContextKey
 from corral.bridge.ledger.conversations import Link
 from corral.bridge.limits import PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
@@ -73,14 +74,14 @@ class PromptBuilder:
         """A thread or reply continues the context of its anchor, if the asker may read that."""
         request = self._request
         anchor = request.thread_root or request.reply_to
-        key = f"{request.room_id} {request.thread_root or request.event_id}"
+        key = ContextKey(request.room_id, request.thread_root or request.event_id)
         linked = [link for link in links if (link.event_id, link.ghost) == (anchor, request.ghost)]
         keys = {link.asker: link.context_key for link in reversed(linked) if link.context_key}
         if request.sender in keys or anchor is None or not keys:
-            return keys.get(request.sender, key)
+            return keys.get(request.sender, str(key))
         if await self._reader.may_read(await self._reader.fetch(anchor)):
             return next(link.context_key for link in linked if link.context_key)
-        return f"{key} {request.sender}"
+        return str(key._replace(user=request.sender))
 
     def _free_bytes(self, default: int = PROMPT_DEFAULT_BYTES) -> int:
         limit = self._rules.prompt_max_bytes.get(self._request.ghost, default)

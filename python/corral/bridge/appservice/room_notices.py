@@ -5,16 +5,14 @@ the room is searched for it first, so a kill causes no second notice.
 """
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints
+from corral.bridge import crashpoints, periodic
 from corral.bridge.domain import DELIVERY_BUDGET_S
-from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
@@ -62,17 +60,7 @@ class RoomNotices:
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
-        while await active.wait():
-            self.wake.clear()
-            try:
-                await self._deliver_due()
-            except LedgerError as error:
-                _log.debug("database unavailable; retrying", code=error.code)
-            except Exception as error:
-                _log.error("internal error", **logs.fault(error))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(INTERVAL_S):
-                    await self.wake.wait()
+        await periodic.repeat(self._deliver_due, INTERVAL_S, active=active, wake=self.wake)
 
     async def _deliver_due(self) -> None:
         now_s = time.monotonic()
@@ -129,9 +117,8 @@ class RoomNotices:
         return await self._send_once(row, "m.room.message", content)
 
     async def _send_once(self, row: Any, kind: str, content: Content) -> Sent | Problem:
-        event = row["ghost"], row["room_id"], row["notice_id"]
-        earlier = await resend.find_sent(self.client, *event, row["age_s"])
-        return earlier or await self.client.send(*event, kind, content)
+        post = resend.Post(row["ghost"], row["room_id"], row["notice_id"], content, kind)
+        return await resend.send_once(self.client, post, row["age_s"])
 
     async def _compose_text(self, row: Any) -> str | Problem | None:
         room_id = row["room_id"]

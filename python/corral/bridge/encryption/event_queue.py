@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, ClassVar, Final
 
+from corral.bridge import periodic
 from corral.bridge.domain import Reason
 from corral.bridge.encryption import crashpoints
 from corral.bridge.encryption.homeserver import REQUEST_ERRORS
@@ -143,18 +144,16 @@ class EventQueue:
         self._started_s = time.monotonic()
         self._draining.clear()
         async with asyncio.TaskGroup() as group:
-            while True:
-                self._wakeup.clear()
-                with contextlib.suppress(CorralError):
-                    rooms = dict(await self._ledger.fetch(SQL["waiting_rooms"]))
-                    self._counts.waiting.set(sum(rooms.values()))
-                    for room_id in rooms:
-                        if room_id not in self._draining:
-                            group.create_task(self._drain(room_id, admit))
-                        self._draining[room_id] = True
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(POLL_S):
-                        await self._wakeup.wait()
+
+            async def start_draining() -> None:
+                rooms = dict(await self._ledger.fetch(SQL["waiting_rooms"]))
+                self._counts.waiting.set(sum(rooms.values()))
+                for room_id in rooms:
+                    if room_id not in self._draining:
+                        group.create_task(self._drain(room_id, admit))
+                    self._draining[room_id] = True
+
+            await periodic.repeat(start_draining, POLL_S, wake=self._wakeup)
 
     async def _drain(self, room_id: str, admit: Admit) -> None:
         try:

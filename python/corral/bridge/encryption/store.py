@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Final
 
 from vodozemac import Account, InboundGroupSession, PickleException, Session
 
+from corral.bridge.connection import Connection
 from corral.bridge.encryption.protocol import Identity, RoomKey
 from corral.bridge.errors import BridgeError
 from corral.bridge.ledger.database import Ledger
@@ -57,7 +58,7 @@ class DeviceState:
 class KeyStore:
     """Runs each statement on its own, or all of them in one transaction inside `lock_device`."""
 
-    def __init__(self, ledger: Ledger, secret: str, connection: Any = None) -> None:
+    def __init__(self, ledger: Ledger, secret: str, connection: Connection | None = None) -> None:
         self.ledger = ledger
         self._secret = secret
         self._key = digest("corral.bridge.pickle-key/1", secret)

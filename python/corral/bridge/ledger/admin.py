@@ -5,8 +5,10 @@ import pwd
 from typing import Any, Final
 
 from corral.bridge import ids
-from corral.bridge.domain import TERMINAL, ControlKind, Origin, Reason, State
+from corral.bridge.domain import TERMINAL, ControlKind, State
 from corral.bridge.errors import JobStateError, NoSuchJobError
+from corral.bridge.explanations import OPERATOR as OPERATOR  # noqa: PLC0414  re-exported
+from corral.bridge.explanations import explain_job as explain_job  # noqa: PLC0414  re-exported
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
 from corral.core.sqlfiles import load_sql
@@ -15,7 +17,6 @@ SQL: Final = load_sql("corral.bridge", "sql/operator.sql")
 INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
 WORK: Final = load_sql("corral.bridge", "sql/work.sql")
 NOTE_MAX_CHARS: Final = 500
-OPERATOR: Final = "operator"
 NAME_MAX_CHARS: Final = 64
 
 Row = dict[str, Any]
@@ -103,92 +104,6 @@ async def cancel(ledger: Ledger, job_id: str, *, by: str = OPERATOR) -> str:
     await ledger.fetchrow(INTAKE["control"], *([column] for column in columns))
     audit.log_operator_action("canceled", job_id, by, before=row["state"], after="cancel asked")
     return "asked"
-
-
-def explain_job(row: Row) -> list[str]:
-    """Describe a job's state and the next step, one sentence per line."""
-    lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
-    if row.get("origin", Origin.MESSAGE) != Origin.MESSAGE:
-        lines.append(f"No message started it: it is {row['event_id']}.")
-    if row.get("merged"):
-        lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")
-    if row["waits_for"]:
-        lines.append(f"It waits for the older job {row['waits_for']} of its room.")
-    lines += _describe_call(row)
-    if row["terminal_at"] is None:
-        lines += _describe_open_job(row)
-    else:
-        lines += _describe_ended_job(row)
-    return lines
-
-
-def _describe_call(row: Row) -> list[str]:
-    if row["attempts"] == 0 and not row["task_id"]:
-        return ["The agent was not called."]
-    if 0 < row["attempts"] == row["never_left"]:
-        return [f"The agent was unreachable or full on all {row['attempts']} attempts."]
-    if row["task_id"]:
-        return [f"The agent has it as task {row['task_id']}; it was polled {row['polls']} times."]
-    if row["state"] == State.A2A_PREPARED:
-        return ["A call is in flight or was interrupted. Its outcome is not known yet."]
-    if row["reason"] == "call_uncertain":
-        return [
-            "One call may have reached the agent. The outcome is unknown.",
-            f"Look for the message id {row['a2a_message_id']} in",
-            "the agent's own log. It will not be sent again.",
-        ]
-    return ["The agent responded to the call."]
-
-
-def _describe_open_job(row: Row) -> list[str]:
-    lines = []
-    if row["lease_owner"]:
-        lines.append(f"Worker {row['lease_owner']} {_describe_lease(row)}.")
-    elif row["due_in_s"] > 0:
-        lines.append(f"It is due again in {row['due_in_s']:.0f} s.")
-    else:
-        lines.append("It is due and waits for a worker.")
-    if row["error_code"]:
-        lines.append(f"Last error: {row['error_code']}, {row['failures']} failures in a row.")
-    if row["state"] == State.AWAITING_INPUT:
-        lines.append(f"{row['sender']} can answer the question until {row['input_deadline_at']}.")
-    return lines
-
-
-def _describe_lease(row: Row) -> str:
-    if not row["lease_valid"]:
-        return "had it; its lease has expired"
-    if row["worker_seen"] is None:
-        return "holds the lease; behind a pooler, a dead worker shows only when it expires"
-    if not row["worker_seen"]:
-        return "holds it, and has no session in the database: it is dead or disconnected"
-    return "is processing it"
-
-
-def _describe_ended_job(row: Row) -> list[str]:
-    lines = [f"It ended {row['terminal_at']}: {row['reason']}."]
-    if row["error_code"]:
-        lines.append(f"Cause: {row['error_code']}.")
-    if row["canceled_by"] and row["reason"] in ("canceled", "task_canceled"):
-        when = "" if row["task_id"] else ", before the agent was called"
-        lines.append(f"It was canceled by {row['canceled_by']}{when}.")
-    shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
-    if shown_as:
-        lines.append(f"The result was posted as {shown_as}.")
-    elif row["reason"] == Reason.NOTHING_TO_REPORT:
-        lines.append("The agent had nothing to report, so nothing was posted.")
-    elif row["error_code"] == "already_notified":
-        lines.append("Nothing was posted, because an earlier refusal got the same notice.")
-    elif row["notice_pending"]:
-        lines.append("The result is not posted yet; the bridge will retry.")
-    else:
-        lines.append("The result was not posted.")
-    if row["resolved_at"]:
-        who = row["resolved_by"] or OPERATOR
-        lines.append(f"Resolved {row['resolved_at']} by {who}: {row['resolved_note']}")
-    elif row["state"] in {State.AMBIGUOUS, State.DEAD}:
-        lines.append(f"When you know the outcome: a2a-bridge resolve {row['job_id']} --note TEXT")
-    return lines
 
 
 def to_json(row: Any) -> Row:

@@ -10,10 +10,11 @@ import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from corral.bridge import crashpoints, ids
 from corral.bridge.budgets import Scope
+from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
@@ -105,7 +106,7 @@ class LedgerAdmission:
         ]
 
     @contextlib.asynccontextmanager
-    async def _exclusive_connection(self) -> AsyncIterator[Any]:
+    async def _exclusive_connection(self) -> AsyncIterator[Connection]:
         async with self._lock:
             try:
                 with faults_named():
@@ -125,7 +126,9 @@ class LedgerAdmission:
             if connection is not None:
                 await close(connection)
 
-    async def _admit_without_reading(self, connection: Any, incoming: Incoming) -> Committed | None:
+    async def _admit_without_reading(
+        self, connection: Connection, incoming: Incoming
+    ) -> Committed | None:
         """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
         load = None if self._budgeted else self._load
         _, marks, _, rooms, needs_jobs = admission_plan.build_query(incoming)
@@ -143,7 +146,7 @@ class LedgerAdmission:
             return None
         return self._record_commit(incoming, plan, 0, [])
 
-    async def _read_and_admit(self, connection: Any, incoming: Incoming) -> Admitted | None:
+    async def _read_and_admit(self, connection: Connection, incoming: Incoming) -> Admitted | None:
         """Return None, with nothing written, after a write conflict."""
         row = await connection.fetchrow(
             SQL["read_admission_state"], *admission_plan.build_query(incoming)
@@ -183,7 +186,7 @@ class LedgerAdmission:
 
     @staticmethod
     async def _write_jobs(
-        connection: Any,
+        connection: Connection,
         incoming: Incoming,
         plan: Plan,
         admissions: int,
@@ -206,7 +209,7 @@ class LedgerAdmission:
         return written is not None
 
     @staticmethod
-    async def _lock_jobs(connection: Any, plan: Plan) -> bool:
+    async def _lock_jobs(connection: Connection, plan: Plan) -> bool:
         """Lock the jobs whose state the plan relies on. If one has moved on, plan again."""
         asking = {new.job_id for new in plan.controls if new.kind is ControlKind.CONTINUATION}
         for statement, jobs in (("still_asking", asking), ("still_waiting", plan.waiting)):
@@ -214,7 +217,7 @@ class LedgerAdmission:
                 return False
         return True
 
-    async def _write_rest(self, connection: Any, plan: Plan) -> list[str]:
+    async def _write_rest(self, connection: Connection, plan: Plan) -> list[str]:
         """Write the rest of the plan, and return the jobs that a redaction ended."""
         if plan.answered:
             await connection.execute(SQL["answered"], plan.answered)
@@ -261,14 +264,14 @@ class LedgerAdmission:
 
     @staticmethod
     async def _write_redactions(
-        connection: Any, events: list[str], rooms: list[str] | None = None
+        connection: Connection, events: list[str], rooms: list[str] | None = None
     ) -> list[str]:
         """End the queued jobs of redacted events, and return their ids."""
         rows = await connection.fetch(SQL["redact_queued"], events, rooms)
         return [row["job_id"] for row in rows]
 
 
-async def _record_conflict(connection: Any, incoming: Incoming, policy: str) -> None:
+async def _record_conflict(connection: Connection, incoming: Incoming, policy: str) -> None:
     await connection.execute(SQL["conflict"], incoming.txn_id, policy, incoming.body_digest)
 
 

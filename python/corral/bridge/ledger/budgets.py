@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
 from corral.bridge.budgets import ANY, Budgets, Spending
+from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Reason
 from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql
@@ -25,13 +26,13 @@ class Denial(NamedTuple):
     source: str
 
 
-async def read_spending(connection: Any, budgets: Budgets) -> Spending:
+async def read_spending(connection: Connection, budgets: Budgets) -> Spending:
     start, _ = budgets.day_of(datetime.now(UTC))
     return Spending(budgets, await connection.fetch(SQL["read_usage"], start))
 
 
 async def limit_notices(
-    connection: Any, denials: Iterable[Denial], budgets: Budgets, *, unprompted: bool = False
+    connection: Connection, denials: Iterable[Denial], budgets: Budgets, *, unprompted: bool = False
 ) -> None:
     """Keep one notice per window. A person is reminded of a budget; a room is told once a day."""
     now = datetime.now(UTC)
@@ -48,7 +49,7 @@ async def limit_notices(
         await connection.execute(SQL["limit_notices"], *zip(*rows, strict=True))
 
 
-async def list_budgets(connection: Any, budgets: Budgets) -> list[dict[str, Any]]:
+async def list_budgets(connection: Connection, budgets: Budgets) -> list[dict[str, Any]]:
     """Return each account that has usage today or a budget of its own, as JSON values."""
     spending = await read_spending(connection, budgets)
     resets_at = budgets.day_of(datetime.now(UTC))[1].isoformat()

@@ -1,11 +1,13 @@
 """Ledger access for conversations: links from events to agents, context resets and room notices."""
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import ids
+from corral.bridge.connection import Connection
+from corral.bridge.context_keys import add_branch, remove_branch
 from corral.bridge.domain import RETRYABLE, ScheduleLimits
 from corral.bridge.incoming import Edit, Mention, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger.admission_plan import Plan
@@ -44,7 +46,7 @@ class Conversations:
     async def links(self, event_ids: Collection[str], room_ids: Collection[str]) -> list[Link]:
         """Return the links of these events and of the rooms' open jobs, most relevant last."""
         rows = await self._ledger.fetch(SQL["links"], list(event_ids), list(room_ids))
-        return [Link(*row) for row in rows]
+        return [_parse_link(row) for row in rows]
 
     async def recipients(self, event_id: str, sender: str, room_id: str) -> dict[str, bool]:
         """Return the agents that got a message, each with whether the message still waits."""
@@ -68,7 +70,14 @@ class Conversations:
         return {row["event_id"] for row in rows}
 
 
-async def write(connection: Any, plan: Plan, limits: ScheduleLimits = _DEFAULT_LIMITS) -> None:
+def _parse_link(row: Any) -> Link:
+    link = Link(*row)
+    return replace(link, context_key=remove_branch(link.context_key))
+
+
+async def write(
+    connection: Connection, plan: Plan, limits: ScheduleLimits = _DEFAULT_LIMITS
+) -> None:
     """Store a plan's files, context keys, edits and notices, in the admission's transaction."""
     for job in plan.detailed:
         details = pack_attachments(job.mention.attachments), job.mention.context_key
@@ -98,7 +107,7 @@ async def write(connection: Any, plan: Plan, limits: ScheduleLimits = _DEFAULT_L
         await commands.end_redacted(connection, plan.redacted, plan.redacted_in)
 
 
-async def _write_edit(connection: Any, edit: Edit, plan: Plan) -> None:
+async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
     request = edit.mention
     job_id = ids.job(request.event_id, request.ghost)
     version = storable(request.prompt), pack_attachments(request.attachments), edit.sent_ms
@@ -109,10 +118,11 @@ async def _write_edit(connection: Any, edit: Edit, plan: Plan) -> None:
         plan.notices.append(edit.otherwise)
 
 
-async def _apply(connection: Any, notice: RoomNotice, plan: Plan) -> None:
+async def _apply(connection: Connection, notice: RoomNotice, plan: Plan) -> None:
     """Jobs are locked before contexts, in the same order as a worker locks them."""
     if notice.kind is NoticeKind.NEW:
-        rename = notice.context_key, notice.ghost, f"{notice.context_key}\n{notice.notice_id}"
+        key = notice.context_key or notice.room_id
+        rename = key, notice.ghost, add_branch(key, notice.notice_id)
         later = [job.job_id for job in plan.jobs if job.mention.position >= notice.position]
         await connection.execute(SQL["retire_jobs"], *rename, later)
         await connection.execute(SQL["retire_context"], *rename)

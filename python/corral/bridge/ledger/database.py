@@ -10,6 +10,7 @@ from typing import Any, Final, Self
 
 import asyncpg
 
+from corral.bridge.connection import Connection
 from corral.bridge.errors import LedgerError, PooledError
 from corral.bridge.ledger.primary import Primary, connect_primary, list_primaries
 from corral.core.errors import ForeignDatabaseError
@@ -180,7 +181,7 @@ class Ledger:
             await made.execute(query, *args)
 
 
-async def _keep(connection: Any) -> None:
+async def _keep(connection: Connection) -> None:
     """Skip the pool's reset, which costs a round trip: our statements leave no session state."""
 
 

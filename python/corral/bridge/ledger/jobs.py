@@ -15,6 +15,7 @@ from corral.bridge.domain import (
     Reason,
     State,
 )
+from corral.bridge.origins import RULES_OF, OriginRules
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/jobs.sql")
@@ -72,9 +73,8 @@ class Job:
     canceled_by: str | None = None
     mergeable: bool = False
     plain: bool = False  # answered as in a chat: without quote or placeholder
-    origin: Origin = (
-        Origin.MESSAGE
-    )  # for any other, `event_id` is no event and `sender` may be empty
+    # For any other origin, `event_id` is no event and `sender` may be empty.
+    origin: Origin = Origin.MESSAGE
     origin_name: str | None = None
     quiet: bool = False  # it may end without posting
     cost: float = 0.0
@@ -100,8 +100,12 @@ class Job:
         return self.state is State.A2A_PREPARED and self.attempts > self.never_left
 
     @property
+    def rules(self) -> OriginRules:
+        return RULES_OF[self.origin]
+
+    @property
     def has_event(self) -> bool:
-        return self.origin is Origin.MESSAGE
+        return self.rules.has_event
 
     @property
     def terminal(self) -> bool:

@@ -6,18 +6,19 @@ from enum import StrEnum
 from typing import Any, Final
 
 from corral.bridge import crashpoints
+from corral.bridge.connection import Connection
+from corral.bridge.context_keys import ContextKey, remove_branch
 from corral.bridge.domain import Limits, Origin, Reason
 from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob
+from corral.bridge.origins import QUEUE_HEADROOM
 from corral.bridge.ports import LateTask
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/late.sql")
-# Beyond each queue limit. A queue may be full of turns that wait for a late question's answer.
-QUEUE_HEADROOM: Final = 32
 NO_CONVERSATION: Final = "no_conversation"
 
 AccessCheck = Callable[[str, str, str], Reason | None]  # sender, room and agent
@@ -59,15 +60,27 @@ async def admit_task(
 def _build_job(ghost: str, task: LateTask, place: Any) -> UnpromptedJob:
     """The followed job names the owner. Once that is purged, the agent's record does."""
     owner = place["sender"] if place["followed"] else task.user
+    room_id, thread_root = place["room_id"], place["thread_root"]
+    if room_id is None:  # only the conversation is left
+        key = ContextKey.parse(place["context_key"])
+        room_id, thread_root = key.room_id, key.thread_root or None
     return UnpromptedJob(
-        origin=Origin.LATE, name=ghost, key=task.task_id, room_id=place["room_id"], ghost=ghost,
-        owner=owner if owner.startswith("@") else None, thread_root=place["thread_root"],
-        context_key=place["context_key"], task_id=task.task_id, context_id=task.context_id or None,
-        plain=place["plain"], quiet=True,
-    )  # fmt: skip
+        origin=Origin.LATE,
+        name=ghost,
+        key=task.task_id,
+        room_id=room_id,
+        ghost=ghost,
+        owner=owner if owner.startswith("@") else None,
+        thread_root=thread_root,
+        context_key=remove_branch(place["context_key"]),
+        task_id=task.task_id,
+        context_id=task.context_id or None,
+        plain=place["plain"],
+        quiet=True,
+    )
 
 
-async def _skip(connection: Any, ghost: str, task: LateTask, why: str) -> None:
+async def _skip(connection: Connection, ghost: str, task: LateTask, why: str) -> None:
     async with connection.transaction():
         await connection.execute(SQL["advance"], ghost, task.cursor)
         await connection.execute(SQL["record_skip"], ghost, task.task_id, str(why))

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from corral.bridge import ids
+from corral.bridge.connection import Connection
 from corral.bridge.domain import (
     TERMINAL_STATE_OF,
     ControlKind,
@@ -23,7 +24,7 @@ from corral.bridge.ports import TaskView
 from corral.core.backoff import Backoff
 
 T = TypeVar("T")
-Write = Callable[[Any], Awaitable[None]]  # gets a connection with an open transaction
+Write = Callable[[Connection], Awaitable[None]]  # gets a connection with an open transaction
 
 
 def continuation_end(

@@ -8,10 +8,12 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from corral.bridge import ids
+from corral.bridge import context_keys, ids
 from corral.bridge.budgets import Account, Scope, accounts_of
+from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Queue, Reason, storable
 from corral.bridge.ledger import budgets
+from corral.bridge.origins import RULES_OF
 from corral.core import logs
 from corral.core.sqlfiles import load_sql
 
@@ -53,15 +55,15 @@ class UnpromptedJob:
     def stored_context_key(self) -> str | None:
         """An existing task must not bring back a context that `!new` has ended."""
         if self.isolated or self.task_id:
-            return f"{self.context_key or self.room_id}\n{self.job_id}"
+            return context_keys.add_branch(self.context_key or self.room_id, self.job_id)
         return self.context_key
 
     @property
     def accounts(self) -> list[Account]:
-        """The budgets that must allow it. Late output is never refused: its work is done."""
-        if self.origin is Origin.LATE:
+        """The budgets that must allow it."""
+        if (payer := RULES_OF[self.origin].payer) is None:
             return []
-        payer = f"webhook:{self.name}" if self.origin is Origin.WEBHOOK else self.owner or ""
+        payer = payer.format(owner=self.owner or "", name=self.name)
         return accounts_of(self.ghost, payer, unprompted=True)
 
     @property
@@ -83,13 +85,17 @@ class Verdict:
         return not self.stored and self.refusal is None
 
 
-async def lock_intake(connection: Any) -> None:
+async def lock_intake(connection: Connection) -> None:
     """Take the admission lock. A caller that locks other rows before `admit` calls this first."""
     await connection.execute(SQL["lock_intake"])
 
 
 async def admit(
-    connection: Any, jobs: Sequence[UnpromptedJob], limits: Limits, *, post_refusals: bool = False
+    connection: Connection,
+    jobs: Sequence[UnpromptedJob],
+    limits: Limits,
+    *,
+    post_refusals: bool = False,
 ) -> list[Verdict]:
     """Admit the jobs in order. Call `log_verdicts` after the commit.
 

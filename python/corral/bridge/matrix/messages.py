@@ -9,8 +9,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from corral.bridge.domain import RETRYABLE, Origin, Reason, storable
+from corral.bridge.domain import RETRYABLE, Reason, storable
 from corral.bridge.matrix import markdown
+from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import Artifact, Content, Place
 
 OUR_ID: Final = "corral.id"
@@ -147,10 +148,10 @@ def locate_job(
     room_id: str, event_id: str, thread_root: str | None, origin: str, origin_name: str | None
 ) -> Place:
     """Where a job posts. Without an event to reply to, its messages begin with their origin."""
-    if origin == Origin.MESSAGE:
+    rules = RULES_OF[origin]
+    if rules.has_event:
         return Place(room_id, event_id, thread_root)
-    header = "" if origin == Origin.LATE else f"{origin.capitalize()} {origin_name}:"
-    return Place(room_id, "", thread_root, header=header)
+    return Place(room_id, "", thread_root, header=rules.header.format(name=origin_name))
 
 
 def part_id(our_id: str, number: int) -> str:

@@ -1,7 +1,6 @@
 """Operator commands for schedules. They show no text of a schedule."""
 
-from typing import Any
-
+from corral.bridge.connection import Connection
 from corral.bridge.ledger.admin import Row, to_json
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.schedules import store, texts
@@ -37,7 +36,7 @@ async def change_schedule(ledger: Ledger, schedule_id: str, verb: str, by: str) 
     return await read_schedule(ledger, schedule_id)
 
 
-async def _apply_verb(connection: Any, schedule: Schedule, verb: str, by: str) -> str | None:
+async def _apply_verb(connection: Connection, schedule: Schedule, verb: str, by: str) -> str | None:
     """Return why that is not possible, or None."""
     name = schedule.schedule_id
     if verb == "pause":

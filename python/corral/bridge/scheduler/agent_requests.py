@@ -7,8 +7,9 @@ The room gets a notice for each request, whether it is applied or refused.
 import asyncio
 import json
 from collections.abc import Sequence
-from typing import Any
 
+from corral.bridge.connection import Connection
+from corral.bridge.context_keys import remove_branch
 from corral.bridge.domain import Origin, ScheduleLimits
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ports import Artifact
@@ -36,9 +37,11 @@ def split_requests(artifacts: Sequence[Artifact]) -> tuple[list[object], list[Ar
 
 
 async def apply_requests(
-    job: Job, requests: Sequence[object], limits: ScheduleLimits, connection: Any
+    job: Job, requests: Sequence[object], limits: ScheduleLimits, connection: Connection
 ) -> None:
-    by = Requester(Source.AGENT, **await connection.fetchrow(SQL["of_job"], job.job_id))
+    place = dict(await connection.fetchrow(SQL["of_job"], job.job_id))
+    place["context_key"] = remove_branch(place["context_key"])
+    by = Requester(Source.AGENT, **place)
     for number, request in enumerate(requests[: SCHEDULE_REQUESTS_MAX + 1]):
         try:
             if number == SCHEDULE_REQUESTS_MAX:
@@ -50,12 +53,12 @@ async def apply_requests(
 
 
 async def _apply_request(
-    connection: Any, job: Job, by: Requester, request: object, limits: ScheduleLimits
+    connection: Connection, job: Job, by: Requester, request: object, limits: ScheduleLimits
 ) -> str:
     match request:
         case {"when": str(when), "prompt": str(prompt), **rest}:
             # Otherwise a schedule could multiply, and a webhook's payload could install one.
-            if job.origin is not Origin.MESSAGE:
+            if not job.rules.may_schedule:
                 raise ScheduleError("it can make one only in reply to a person's message")
             now = await connection.fetchval(SQL["now"])
             timing = await asyncio.to_thread(parse_whole, when, now, limits.time_zone)

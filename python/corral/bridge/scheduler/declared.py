@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
-from corral.bridge.errors import LedgerError
+from corral.bridge import periodic
 from corral.bridge.ledger.admin import OPERATOR
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ports import Problem
@@ -35,17 +35,15 @@ class DeclaredSchedules:
     async def run(self, active: asyncio.Event) -> None:
         """Store each schedule once its agent is in its room, and end those no longer declared."""
         await active.wait()
-        backoff, waiting = Backoff(0.2, 30.0), list(self.declared)
-        while True:
-            try:
-                await self._end_undeclared()
-                waiting = [name for name in waiting if not await self._store(name)]
-                self.current.set()
-                if not waiting:
-                    return
-            except LedgerError as error:
-                _log.debug("database unavailable; retrying", code=error.code)
-            await asyncio.sleep(backoff.next_s())
+        waiting = list(self.declared)
+
+        async def store_waiting() -> bool:
+            await self._end_undeclared()
+            waiting[:] = [name for name in waiting if not await self._store(name)]
+            self.current.set()
+            return not waiting
+
+        await periodic.retry(store_waiting, Backoff(0.2, 30.0))
 
     async def _end_undeclared(self) -> None:
         async with self.ledger.connection() as connection, connection.transaction():

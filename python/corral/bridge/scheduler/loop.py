@@ -11,9 +11,9 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints
+from corral.bridge import crashpoints, periodic
+from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin, Reason
-from corral.bridge.errors import LedgerError
 from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
@@ -65,15 +65,7 @@ class Scheduler:
     async def run(self, active: asyncio.Event, declared: asyncio.Event) -> None:
         """Once `declared` is set, run while `active` is set, until cancelled."""
         await declared.wait()
-        while await active.wait():
-            delay_s = INTERVAL_S
-            try:
-                delay_s = await self.tick()
-            except LedgerError as error:
-                _log.debug("database unavailable; retrying", code=error.code)
-            except Exception as error:
-                _log.error("internal error", **logs.fault(error))
-            await asyncio.sleep(delay_s)
+        await periodic.repeat(self.tick, INTERVAL_S, active=active)
 
     async def tick(self) -> float:
         """Handle a batch of what is due, and return the time until the next tick."""
@@ -123,7 +115,9 @@ class Scheduler:
             steps.append(step)
         return steps
 
-    async def _admit(self, connection: Any, steps: list[Step]) -> tuple[list[Step], list[Verdict]]:
+    async def _admit(
+        self, connection: Connection, steps: list[Step]
+    ) -> tuple[list[Step], list[Verdict]]:
         """Return the steps that still apply. A run that does not fit in the queue stays due."""
         await unprompted.lock_intake(connection)
         read = [(step.before.schedule_id, step.before.generation) for step in steps]
@@ -194,7 +188,7 @@ def _pauses(step: Step) -> bool:
     return step.before.state != step.after.state == ScheduleState.PAUSED
 
 
-async def _write_reports(connection: Any, step: Step) -> bool:
+async def _write_reports(connection: Connection, step: Step) -> bool:
     """Store the step's skips and notices. Return whether there is a notice."""
     schedule, notices = step.after, []
     for skip in step.skips:

@@ -4,8 +4,9 @@ import asyncio
 import re
 from collections.abc import Sequence
 from datetime import timedelta
-from typing import Any, Final
+from typing import Final
 
+from corral.bridge.connection import Connection
 from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import Mention
 from corral.bridge.schedules import store, texts
@@ -19,7 +20,7 @@ _VERB: Final = re.compile(r"(?:(pause|resume|quiet|list|help)(?:\s+|\Z))?", re.I
 
 
 async def apply_command(
-    connection: Any, notice_id: str, command: Mention, limits: ScheduleLimits
+    connection: Connection, notice_id: str, command: Mention, limits: ScheduleLimits
 ) -> None:
     """Run the command, and store its reply in the room notice."""
     _, name, rest = COMMAND.split(command.text, maxsplit=1)
@@ -42,7 +43,7 @@ async def apply_command(
     await connection.execute(SQL["set_reply"], notice_id, reply)
 
 
-async def end_redacted(connection: Any, events: Sequence[str], rooms: Sequence[str]) -> None:
+async def end_redacted(connection: Connection, events: Sequence[str], rooms: Sequence[str]) -> None:
     """Removing a message also removes the schedules that it asked for, with their texts."""
     for schedule in map(Schedule.of, await connection.fetch(SQL["of_events"], events, rooms)):
         name = schedule.schedule_id
@@ -52,7 +53,7 @@ async def end_redacted(connection: Any, events: Sequence[str], rooms: Sequence[s
 
 
 async def _create(
-    connection: Any, command: Mention, text: str, limits: ScheduleLimits, *, quiet: bool
+    connection: Connection, command: Mention, text: str, limits: ScheduleLimits, *, quiet: bool
 ) -> str:
     if command.ambiguous:
         raise ScheduleError("several agents are here, so mention one before `!schedule`")
@@ -76,7 +77,7 @@ async def _create(
     return texts.format_created(created)
 
 
-async def _remove(connection: Any, command: Mention, argument: str) -> str:
+async def _remove(connection: Connection, command: Mention, argument: str) -> str:
     if argument.lower() == "all":
         own = await _list_own(connection, command)
         schedules = [schedule for schedule in own if schedule.source != Source.CONFIG]
@@ -88,14 +89,16 @@ async def _remove(connection: Any, command: Mention, argument: str) -> str:
     return f"Removed schedule {names}." if names else "You have no schedule to remove here."
 
 
-async def _pause_or_resume(connection: Any, command: Mention, verb: str, argument: str) -> str:
+async def _pause_or_resume(
+    connection: Connection, command: Mention, verb: str, argument: str
+) -> str:
     schedule = await _find_own(connection, command, argument)
     if verb == "pause":
         return texts.format_paused(await store.pause_schedule(connection, schedule))
     return texts.format_resumed(await store.resume_schedule(connection, schedule))
 
 
-async def _find_own(connection: Any, command: Mention, argument: str) -> Schedule:
+async def _find_own(connection: Connection, command: Mention, argument: str) -> Schedule:
     """An id works from any room. Without one, the sender's only schedule here is meant."""
     name = argument.strip("` .\n").lower()
     if not name:
@@ -109,10 +112,10 @@ async def _find_own(connection: Any, command: Mention, argument: str) -> Schedul
     return schedule
 
 
-async def _list_room(connection: Any, command: Mention) -> list[Schedule]:
+async def _list_room(connection: Connection, command: Mention) -> list[Schedule]:
     rows = await connection.fetch(SQL["in_room"], command.room_id, command.sender)
     return [Schedule.of(row) for row in rows]
 
 
-async def _list_own(connection: Any, command: Mention) -> list[Schedule]:
+async def _list_own(connection: Connection, command: Mention) -> list[Schedule]:
     return [one for one in await _list_room(connection, command) if one.owner == command.sender]

@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 from corral.bridge import ids
+from corral.bridge.connection import Connection
 from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.schedules.schedule import Schedule, ScheduleState, Source, StopReason
@@ -40,7 +41,7 @@ class Requester:
 
 
 async def create_schedule(
-    connection: Any,
+    connection: Connection,
     by: Requester,
     timing: tuple[Recurrence, datetime],
     prompt: str,
@@ -74,14 +75,14 @@ async def create_schedule(
     return Schedule.of(row)
 
 
-async def lock_schedule(connection: Any, schedule_id: str) -> Schedule | None:
+async def lock_schedule(connection: Connection, schedule_id: str) -> Schedule | None:
     """Return the schedule, unless it has ended."""
     row = await connection.fetchrow(SQL["find"], storable(schedule_id))
     return row and Schedule.of(row)
 
 
 async def end_schedules(
-    connection: Any, schedule_ids: Sequence[str], reason: StopReason, by: str
+    connection: Connection, schedule_ids: Sequence[str], reason: StopReason, by: str
 ) -> None:
     """Erase the schedules' texts, and cancel their runs that have not started."""
     rows = await connection.fetch(SQL["end"], schedule_ids, reason)
@@ -89,19 +90,19 @@ async def end_schedules(
         await connection.execute(_INTAKE["cancel_queued"], jobs, [by] * len(jobs))
 
 
-async def remove_schedule(connection: Any, schedule: Schedule, by: str) -> None:
+async def remove_schedule(connection: Connection, schedule: Schedule, by: str) -> None:
     """Raises `ScheduleError`."""
     if schedule.source == Source.CONFIG:
         raise ScheduleError("the bridge's configuration declares it, so it can only be paused")
     await end_schedules(connection, [schedule.schedule_id], StopReason.REQUESTED, by)
 
 
-async def pause_schedule(connection: Any, schedule: Schedule) -> Schedule:
+async def pause_schedule(connection: Connection, schedule: Schedule) -> Schedule:
     await connection.execute(SQL["pause"], schedule.schedule_id, StopReason.REQUESTED)
     return replace(schedule, state=ScheduleState.PAUSED)
 
 
-async def resume_schedule(connection: Any, schedule: Schedule) -> Schedule:
+async def resume_schedule(connection: Connection, schedule: Schedule) -> Schedule:
     """Instants that passed meanwhile are not run, except that of a schedule that runs once."""
     if schedule.state != ScheduleState.PAUSED or schedule.next_at is None:
         return schedule
@@ -113,7 +114,9 @@ async def resume_schedule(connection: Any, schedule: Schedule) -> Schedule:
     return replace(schedule, state=ScheduleState.ACTIVE, next_at=next_at)
 
 
-async def add_notice(connection: Any, about: Schedule | Requester, subject: str, text: str) -> None:
+async def add_notice(
+    connection: Connection, about: Schedule | Requester, subject: str, text: str
+) -> None:
     """Queue a notice for the room, once per `subject`."""
     notice_id = ids.room_notice(NoticeKind.SCHEDULE, subject, about.ghost)
     user = about.owner if isinstance(about, Schedule) else about.sender

@@ -16,7 +16,7 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
       FROM bridge_links WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
-           split_part(context_key, E'\n', 1), event_id,
+           context_key, event_id,
            state = 'reply_pending' OR (placeholder AND primary_event_id IS NULL)
                OR EXISTS (SELECT FROM bridge_delegation_controls AS c
                            WHERE c.job_id = d.job_id AND c.state = 'prepared'),

@@ -12,15 +12,12 @@ SELECT coalesce((SELECT cursor FROM bridge_late_cursors WHERE ghost = $1), 0);
 -- Where output of agent $1 belongs: with the job of message $2 or task $3, else with the newest job
 -- of context $4. Jobs are purged, but a room's current context is not.
 SELECT * FROM (
-    SELECT coalesce(moved_to, room_id) AS room_id, thread_root, sender, plain,
-           split_part(context_key, E'\n', 1) AS context_key, job_id, seq,
+    SELECT coalesce(moved_to, room_id) AS room_id, thread_root, sender, plain, context_key, job_id, seq,
            (a2a_message_id = $2 OR task_id = $3) IS TRUE AS followed
       FROM bridge_delegations
      WHERE ghost = $1 AND (a2a_message_id = $2 OR task_id = $3 OR context_id = $4)
     UNION ALL
-    SELECT split_part(split_part(room_id, E'\n', 1), ' ', 1),
-           nullif(bridge_context_thread(room_id), ''), NULL, false,
-           split_part(room_id, E'\n', 1), NULL, 0, false
+    SELECT NULL, NULL, NULL, false, room_id, NULL, 0, false
       FROM bridge_contexts WHERE ghost = $1 AND context_id = $4
 ) AS candidates ORDER BY followed DESC, seq DESC LIMIT 1;
 

@@ -52,7 +52,7 @@ SELECT * FROM bridge_schedules
 -- The job whose reply asks for schedules.
 SELECT event_id, coalesce(moved_to, room_id) AS room_id, ghost, sender, plain,
        CASE WHEN moved_to IS NULL THEN thread_root END AS thread_root,
-       CASE WHEN moved_to IS NULL THEN split_part(context_key, E'\n', 1) END AS context_key
+       CASE WHEN moved_to IS NULL THEN context_key END AS context_key
   FROM bridge_delegations WHERE job_id = $1;
 
 -- name: end

@@ -15,38 +15,6 @@ ON CONFLICT (delivery_id, hook) DO UPDATE
        deduplicate_until = excluded.deduplicate_until, received_at = excluded.received_at
  WHERE d.job_id IS NULL;
 
--- name: admit_if_new
--- `record` ($1 to $6) and the job's admission in one statement, if it is new, there are fewer than
--- $16 open jobs in its room and $17 in total, and its agent's unprompted work since $18 is clearly
--- below $19 runs, $20 seconds and a cost of $21. The counter shows whether another admission has
--- committed since this statement's snapshot.
-WITH turn AS (
-    UPDATE bridge_intake SET admissions = admissions + 1
-     WHERE admissions = (SELECT admissions FROM bridge_intake)
-       AND NOT EXISTS (SELECT FROM bridge_seen WHERE mention = $7)
-       AND NOT EXISTS (SELECT FROM bridge_webhook_deliveries WHERE delivery_id = $2 AND hook = $1)
-       AND NOT EXISTS (SELECT FROM bridge_webhook_deliveries
-                        WHERE fingerprint = $5 AND deduplicate_until > statement_timestamp())
-       AND (SELECT count(*) FILTER (WHERE coalesce(moved_to, room_id) = $9) < $16 AND count(*) < $17
-              FROM bridge_delegations WHERE terminal_at IS NULL)
-       AND (SELECT coalesce(sum(runs), 0) < $19::float8 AND coalesce(sum(run_time_s), 0) < $20
-                   AND coalesce(sum(cost), 0) + 0.001 < $21
-              FROM bridge_usage_since($18) WHERE ghost = $10 AND unprompted)
-    RETURNING admissions
-), seen AS (
-    INSERT INTO bridge_seen SELECT $7 FROM turn
-), delivery AS (
-    INSERT INTO bridge_webhook_deliveries
-           (hook, delivery_id, event, job_id, fingerprint, deduplicate_until)
-    SELECT $1, $2, $3, $4, $5, statement_timestamp() + $6::interval FROM turn
-), job AS (
-    INSERT INTO bridge_delegations
-           (job_id, event_id, origin, origin_name, room_id, ghost, sender, prompt, a2a_message_id,
-            context_key, quiet)
-    SELECT $4, $8, 'webhook', $1, $9, $10, $11, $12, $13, $14, $15 FROM turn
-)
-SELECT true, pg_notify('bridge_work', '') FROM turn;
-
 -- name: find_skipped
 SELECT hook, event FROM bridge_webhook_deliveries WHERE delivery_id = $1 AND job_id IS NULL LIMIT 1;
 

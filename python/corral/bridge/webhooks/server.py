@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from aiohttp import web
 
+from corral.bridge import periodic
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.limits import Buckets, Rate
@@ -178,19 +179,14 @@ class WebhookServer:
 
     async def run(self) -> None:
         """Report refusals and follow the rooms, until cancelled."""
-        refresh_at_s = 0.0
-        while True:
-            try:
-                await self._report_refusals()
-                if time.monotonic() >= refresh_at_s:
-                    refresh_at_s = time.monotonic() + REFRESH_EVERY_S
-                    for name in self._hooks:
-                        await self._rooms.refresh(name)
-            except LedgerError as error:
-                _log.debug("database unavailable; retrying", code=error.code)
-            except Exception as error:
-                _log.error("internal error", **logs.fault(error))
-            await asyncio.sleep(REPORT_EVERY_S)
+        await asyncio.gather(
+            periodic.repeat(self._report_refusals, REPORT_EVERY_S),
+            periodic.repeat(self._refresh_rooms, REFRESH_EVERY_S),
+        )
+
+    async def _refresh_rooms(self) -> None:
+        for name in self._hooks:
+            await self._rooms.refresh(name)
 
     async def _report_refusals(self) -> None:
         """Only the latest is logged and stored, so that a flood cannot fill the disk."""

@@ -1,18 +1,16 @@
 """Store a webhook's delivery together with its job, and report on deliveries."""
 
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any, ClassVar, Final
 
-from corral.bridge import ids
-from corral.bridge.budgets import Scope
+from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Limits, Origin
 from corral.bridge.errors import NoSuchJobError
 from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ledger.unprompted import UnpromptedJob, Verdict
+from corral.bridge.ledger.unprompted import UnpromptedJob
 from corral.bridge.webhook_settings import HookSettings
 from corral.bridge.webhooks import crashpoints
 from corral.bridge.webhooks.deliveries import Delivery, Hook, Result
@@ -50,17 +48,14 @@ async def store_delivery(
     )  # fmt: skip
     fingerprint = delivery.fingerprint if delivery.deduplicate_s else None
     record = *source, job.job_id, fingerprint, timedelta(seconds=delivery.deduplicate_s)
-    async with ledger.connection() as connection:
-        verdict = Verdict(job, stored=True)
-        if not await _admit_without_reading(connection, job, record, limits):
-            async with connection.transaction():
-                await unprompted.lock_intake(connection)
-                if first := await connection.fetchval(SQL["find_body"], hook.name, fingerprint):
-                    return Receipt(Result.DUPLICATE, first)
-                [verdict] = await unprompted.admit(connection, [job], limits)
-                if verdict.stored:
-                    await connection.execute(SQL["record"], *record)
-                    crashpoint(crashpoints.WRITTEN)
+    async with ledger.connection() as connection, connection.transaction():
+        await unprompted.lock_intake(connection)
+        if first := await connection.fetchval(SQL["find_body"], hook.name, fingerprint):
+            return Receipt(Result.DUPLICATE, first)
+        [verdict] = await unprompted.admit(connection, [job], limits)
+        if verdict.stored:
+            await connection.execute(SQL["record"], *record)
+            crashpoint(crashpoints.WRITTEN)
     if not verdict.stored:
         return Receipt(Result.DUPLICATE, job.job_id) if verdict.duplicate else Receipt(Result.FULL)
     unprompted.log_verdicts([verdict])
@@ -68,25 +63,9 @@ async def store_delivery(
     return Receipt(Result.OVER_BUDGET if over_budget else Result.ACCEPTED, job.job_id)
 
 
-async def _admit_without_reading(
-    connection: Any, job: UnpromptedJob, record: tuple[Any, ...], limits: Limits
-) -> bool:
-    """Admit a new job that certainly fits in one round trip. Otherwise write nothing."""
-    if limits.budgets.limit(Scope.AGENT, Scope.SENDER):
-        return False
-    day_start, _ = limits.budgets.day_of(datetime.now(UTC))
-    budget = limits.budgets.get((Scope.UNPROMPTED, job.ghost))
-    allowed = budget.runs, budget.run_time_s, budget.cost
-    written = await connection.fetchval(
-        SQL["admit_if_new"], *record, job.seen_key, job.identity, job.room_id, job.ghost,
-        job.owner or "", job.prompt, ids.message(job.job_id), job.stored_context_key, job.quiet,
-        limits.room_queue_capacity, limits.agent_jobs_max, day_start,
-        *(math.inf if most is None else most for most in allowed),
-    )  # fmt: skip
-    return bool(written)
-
-
-async def list_hooks(connection: Any, hooks: Mapping[str, HookSettings]) -> list[dict[str, Any]]:
+async def list_hooks(
+    connection: Connection, hooks: Mapping[str, HookSettings]
+) -> list[dict[str, Any]]:
     """Return each hook with its recent deliveries and its latest job, as JSON values."""
     return [
         {**row, **hooks[row["name"]].model_dump(include={"agent", "room", "auth"})}

@@ -1,4 +1,4 @@
-"""Claim jobs, renew leases, post denial notices and purge expired rows.
+"""Claim jobs, renew leases and purge expired rows.
 
 A claim is one transaction: it takes an advisory lock, counts all workers' unexpired leases and
 leases the jobs that are due.
@@ -9,26 +9,24 @@ import contextlib
 import functools
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints, ids, ports
-from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, LIMITED_MAX_S, error_code
+from corral.bridge import crashpoints, periodic, ports
+from corral.bridge.connection import Connection
+from corral.bridge.domain import LIMITED_MAX_S
 from corral.bridge.errors import LedgerError
-from corral.bridge.ids import Stage
-from corral.bridge.ledger import audit, budgets
+from corral.bridge.ledger import budgets
 from corral.bridge.ledger.database import IDLE_IN_TRANSACTION_S, Ledger
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.bridge.ledger.worker_lock import SQL, Session, find_dead_workers
-from corral.bridge.matrix import messages, portals, resend
-from corral.bridge.matrix.directory import Room
 from corral.bridge.webhooks.store import SQL as WEBHOOK_SQL
 from corral.bridge.worker import dispatch
 from corral.bridge.worker.context import AuthBackoff, JobRun, Policy
+from corral.bridge.worker.denials import DenialNotices
 from corral.bridge.worker.homeserver import Homeserver
-from corral.bridge.worker.send_event import MESSAGE
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 
@@ -37,7 +35,6 @@ METRICS_EVERY_S: Final = 5.0
 PURGE_BATCH: Final = 1_000
 CLOCK_SLACK: Final = timedelta(seconds=1)
 CANCEL_GRACE_S: Final = 5.0  # time for a cancelled job to roll back
-NOTICE_BATCH: Final = 16
 # How long a write is retried in a database outage. Fencing makes it safe after the lease expires.
 WRITE_TIMEOUT_S: Final = 3_600.0
 FIRST_LEASE: Final = 2  # a job's generation starts at 1, and each claim increments it
@@ -87,6 +84,9 @@ class Coordinator:
         self._clients = sides
         self._homeserver = sides.homeserver or Homeserver.send_only(sides.rooms)
         self._policy = policy
+        self._denials = DenialNotices(
+            ledger, sides.rooms, sides.contents, self._homeserver, policy, self.pauses
+        )
         self._claim_sql = SQL["claim"]
         if policy.order_per_conversation:
             older, same = "older.seq < head.seq", SQL["same_conversation"].rstrip("; \n")
@@ -111,11 +111,11 @@ class Coordinator:
             group.create_task(self._claim_loop())
             group.create_task(self._lease_loop())
             for check in self._take_over_dead_workers, self._correct_clock_jump, self._post_notices:
-                group.create_task(self._repeat_every(self._interval_s, check))
-            group.create_task(self._repeat_every(PURGE_EVERY_S, self._purge_expired))
+                group.create_task(periodic.repeat(check, self._interval_s))
+            group.create_task(periodic.repeat(self._purge_expired, PURGE_EVERY_S))
             if self._counts is not None:
                 refresh = functools.partial(self._counts.refresh, self._ledger)
-                group.create_task(self._repeat_every(METRICS_EVERY_S, refresh))
+                group.create_task(periodic.repeat(refresh, METRICS_EVERY_S))
 
     async def drain(self, timeout_s: float) -> None:
         """Stop claiming, wait for running jobs, and release those without a call in flight."""
@@ -159,7 +159,7 @@ class Coordinator:
             self._woken.clear()
             if is_first and self.session.may_claim:
                 is_first = False  # after a restart, interrupted jobs go before new ones
-                await _run_and_log_errors(self._take_over_dead_workers)
+                await periodic.run_and_log_errors(self._take_over_dead_workers)
             if self._draining or not self.session.may_claim:
                 continue
             try:
@@ -197,7 +197,7 @@ class Coordinator:
         for row in sorted(rows, key=lambda row: int(row["seq"])):
             self._start_job(row, expires)
 
-    async def _check_agent_shares(self, connection: Any, free: int) -> tuple[list[str], int]:
+    async def _check_agent_shares(self, connection: Connection, free: int) -> tuple[list[str], int]:
         """Return the agents that have used up their share, and how many jobs fit any other's."""
         share = self._policy.agent_concurrency
         if share is None:
@@ -293,63 +293,8 @@ class Coordinator:
     # ---- denial notices and retention
 
     async def _post_notices(self) -> None:
-        if self._draining or AuthBackoff.MATRIX in self.pauses.paused_peers():
-            return
-        pause = timedelta(seconds=self._policy.retry_max_s)
-        rows = await self._ledger.fetch(SQL["notices"], pause, NOTICE_BATCH)
-        for row in rows:
-            await self._post_notice(row)
-
-    async def _post_notice(self, row: Any) -> None:
-        """Post a denial notice. It is retried when due again, under the same transaction id."""
-        job_id, late, faulty = row["job_id"], row["age_s"] > DELIVERY_BUDGET_S, False
-        try:
-            response = await self._send_notice(row)
-        except Exception as error:  # one failure must not block the remaining notices
-            _log.error("internal error", job_id=job_id, **logs.fault(error))
-            response, faulty = ports.Unreachable("fault"), True
-        self.pauses.record_response(AuthBackoff.MATRIX, response)
-        if isinstance(response, ports.AuthFailed):
-            self.pauses.pause(AuthBackoff.MATRIX, self._policy.retry_max_s)
-        if isinstance(response, ports.Sent):
-            crashpoint(crashpoints.NOTICE_SENT)
-            await self._ledger.execute(SQL["notice_sent"], job_id, response.event_id, None)
-            txn_id = ids.matrix_txn(Stage.NOTICE, 0, job_id, row["ghost"])
-            audit.log_event(job_id, row["room_id"], response.event_id, txn_id)
-        elif isinstance(response, ports.Forbidden | ports.TooLarge):
-            code = error_code(response.code)
-            await self._ledger.execute(SQL["notice_sent"], job_id, None, code)
-        elif late and (faulty or self.pauses.is_available(AuthBackoff.MATRIX)):
-            await self._ledger.execute(SQL["notice_sent"], job_id, None, "budget")
-
-    async def _send_notice(self, row: Any) -> ports.PostResult:
-        ghost, room_id = row["ghost"], row["room_id"]
-        txn_id = ids.matrix_txn(Stage.NOTICE, 0, row["job_id"], ghost)
-        source = row["event_id"], row["thread_root"], row["origin"], row["origin_name"]
-        where = replace(messages.locate_job(room_id, *source), canceled_by=row["canceled_by"])
-        if row["notice_pending"] in BUDGET_REASONS:
-            reset = self._policy.limits.budgets.describe_reset(row["created_at"])
-            where = replace(where, note=reset)
-        content = self._clients.contents.notice(where, row["notice_pending"], our_id=txn_id)
-        rooms, homeserver = self._clients.rooms, self._homeserver
-        room = await homeserver.directory.get(room_id, homeserver.cache_age_s)
-        if not isinstance(room, Room):
-            return room
-        if room.bridged:
-            content = portals.adapt_content(content, row["thread_root"])
-
-        async def send(speaker: str) -> ports.PostResult:
-            event = speaker, room_id, txn_id
-            earlier = await resend.find_sent(homeserver.client, *event, row["age_s"])
-            return earlier or await rooms.send(*event, MESSAGE, content)
-
-        response = await send(ghost)
-        if not isinstance(response, ports.Forbidden):
-            return response
-        if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
-            return await send(room.ghosts[0])
-        joined = await rooms.join(ghost, room_id)
-        return await send(ghost) if isinstance(joined, ports.Joined) else response
+        if not self._draining:
+            await self._denials.post_due()
 
     async def _purge_expired(self) -> None:
         for name in ("purge_jobs", "purge_transactions"):
@@ -359,18 +304,3 @@ class Coordinator:
         await self._ledger.execute(SQL["purge_markers"])
         await self._ledger.execute(budgets.SQL["purge"])
         await self._ledger.execute(WEBHOOK_SQL["purge"], self._retention)
-
-    async def _repeat_every(self, seconds: float, action: Callable[[], Any]) -> None:
-        """Run `action` periodically, whatever it raises."""
-        while True:
-            await _run_and_log_errors(action)
-            await asyncio.sleep(seconds)
-
-
-async def _run_and_log_errors(action: Callable[[], Any]) -> None:
-    try:
-        await action()
-    except LedgerError as error:
-        _log.debug("database unavailable; retrying", code=error.code)
-    except Exception as error:
-        _log.error("internal error", **logs.fault(error))

@@ -47,6 +47,9 @@ class _SendOnly:
     def invalidate(self, _room_id: str) -> None:
         pass
 
+    async def send(self, *event: Any) -> object:
+        return await self.rooms.send(*event)
+
     async def find(self, *search: Any) -> object:
         return await self.rooms.find(*search[:3])
 

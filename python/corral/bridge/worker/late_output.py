@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from corral.bridge import crashpoints, ports
+from corral.bridge import crashpoints, periodic, ports
 from corral.bridge.domain import Limits
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger import late
@@ -42,10 +42,11 @@ class LateWatcher:
 
     async def _watch(self, ghost: str, active: asyncio.Event) -> None:
         backoff, failing = Backoff(RETRY_INITIAL_S, RETRY_MAX_S), None
-        while await active.wait():
+
+        async def admit_next() -> float:
+            nonlocal failing
             if not self._agents.sends_late_output(ghost):
-                await asyncio.sleep(IDLE_S)
-                continue
+                return IDLE_S
             try:
                 problem = await self._admit_page(ghost)
             except LedgerError as error:
@@ -53,23 +54,22 @@ class LateWatcher:
             if problem and problem != failing:
                 _log.warning("could not fetch late output; retrying", agent=ghost, code=problem)
             if failing := problem:
-                await asyncio.sleep(backoff.next_s())
-            else:
-                backoff.reset()
+                return backoff.next_s()
+            backoff.reset()
+            return 0.0
+
+        await periodic.repeat(admit_next, RETRY_MAX_S, active=active)
 
     async def _fetch_card(self, ghost: str, active: asyncio.Event) -> None:
         """Fetch it once the agent has had a job, which another process may have run."""
-        backoff = Backoff(RETRY_INITIAL_S, CARD_RETRY_MAX_S)
-        while await active.wait():
-            try:
-                if not await self._ledger.fetchval(SQL["has_met"], ghost):
-                    await asyncio.sleep(CARD_RETRY_MAX_S)
-                    continue
-                if isinstance(await self._agents.card(ghost), ports.Card | ports.Refused):
-                    return
-            except LedgerError as error:
-                _log.debug("database unavailable", code=error.code)
-            await asyncio.sleep(backoff.next_s())
+
+        async def fetch() -> bool:
+            await active.wait()
+            if not await self._ledger.fetchval(SQL["has_met"], ghost):
+                return False
+            return isinstance(await self._agents.card(ghost), ports.Card | ports.Refused)
+
+        await periodic.retry(fetch, Backoff(RETRY_INITIAL_S, CARD_RETRY_MAX_S))
 
     async def _admit_page(self, ghost: str) -> str | None:
         """Wait for the next tasks and admit them in order. Return an error code, or None."""

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Final
 
 from corral.bridge import crashpoints
-from corral.bridge.domain import Origin, Reason
+from corral.bridge.domain import Reason
 from corral.bridge.incoming import Attachment, unpack_attachments
 from corral.bridge.matrix.directory import Room
 from corral.bridge.ports import Artifact, AuthFailed, Forbidden, TooLarge
@@ -36,7 +36,7 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     # An upgrade mutes the old room, but the reply goes to the new one.
     if not await may_speak(run, room, job.ghost) and not (await _read_room(run, 0.0)).successor:
         return Reason.GHOST_MUTED
-    if job.origin is Origin.SCHEDULE and job.sender and not await _has_access(run, room):
+    if job.rules.acts_for_owner and job.sender and not await _has_access(run, room):
         return Reason.OWNER_WITHOUT_ACCESS
     if job.has_event:
         homeserver.activity.read(job.ghost, job.room_id, job.event_id)

@@ -17,7 +17,6 @@ from corral.bridge.worker.context import IN_PROCESS_DELAY_MAX_S, AuthBackoff, Jo
 from corral.bridge.worker.preflight import FRESH_JOB_S, may_speak
 from corral.core import logs
 
-MESSAGE: Final = "m.room.message"
 FAULT: Final = "fault_"
 ROOM_UPGRADED: Final = "room_upgraded"
 UPGRADES_MAX: Final = 5  # successive room upgrades that a reply follows
@@ -71,17 +70,13 @@ async def post_message(
         target = await _locate_target(run, content, age_s, optional=not required)
         if not isinstance(target, _Target):
             return target
-        if run.sent_txn_ids is not None and txn_id not in run.sent_txn_ids:
+        is_first = run.sent_txn_ids is not None and txn_id not in run.sent_txn_ids
+        if run.sent_txn_ids is not None:
             run.sent_txn_ids.add(txn_id)
-        elif earlier := await resend.find_sent(
-            homeserver.client, target.ghost, target.room_id, txn_id, age_s
-        ):
-            return earlier
+        post = resend.Post(target.ghost, target.room_id, txn_id, target.content)
         if target.room_id != job.room_id:
-            return await homeserver.client.send_moved(
-                target.ghost, target.room_id, txn_id, target.content, (job.room_id, job.sender)
-            )
-        return await run.rooms.send(target.ghost, target.room_id, txn_id, MESSAGE, target.content)
+            post = post._replace(moved_from=(job.room_id, job.sender))
+        return await resend.send_once(homeserver.client, post, None if is_first else age_s)
 
     try:
         sent = await retry_request(run, send, required=required)
@@ -97,47 +92,77 @@ async def post_message(
 async def _locate_target(
     run: JobRun, content: ports.Content, age_s: float, *, optional: bool
 ) -> _Target | ports.Problem:
-    """Find the room that has replaced the job's room, if any, and a ghost that can speak there."""
-    job, homeserver = run.job, run.homeserver
-    directory, max_age_s = homeserver.directory, homeserver.cache_age_s
-    room_id, room = job.room_id, await directory.get(job.room_id, max_age_s)
-    for _ in range(UPGRADES_MAX):
-        if not isinstance(room, Room) or room.successor is None or job.ghost not in room.ghosts:
-            break
-        previous = None if optional else await directory.predecessor(job.ghost, room.successor)
-        if optional or not isinstance(previous, str | None):
-            return ports.Unreachable(ROOM_UPGRADED)  # the ghost has not joined the new room yet
-        if previous != room_id:
-            break
-        room_id, room = room.successor, await directory.get(room.successor, max_age_s)
+    """Choose the room and the ghost for an event, and adapt its content to them."""
+    job = run.job
+    room_id, room = await _follow_upgrades(run, optional=optional)
     if not isinstance(room, Room):
         return room
-    ghost = (*room.ghosts, job.ghost)[0] if job.reason is Reason.NOT_A_MEMBER else job.ghost
-    if job.reason is Reason.GHOST_MUTED:
-        ghost = await anext((key for key in room.ghosts if await may_speak(run, room, key)), ghost)
-    if not homeserver.rules.encryption and job.reason is not Reason.ROOM_ENCRYPTED:
-        encrypted = room.encrypted
-        if not encrypted and max_age_s and age_s >= FRESH_JOB_S:
-            # The transaction that would update the cached room may be delayed.
-            settings = await homeserver.client.state(ghost, room_id, "m.room.encryption")
-            if not isinstance(settings, dict):
-                return settings
-            encrypted = bool(settings)
-        if encrypted:
-            raise Undeliverable(Reason.ROOM_ENCRYPTED, "encryption_off")
+    ghost = await _choose_speaker(run, room)
+    if problem := await _check_plaintext_allowed(run, ghost, room_id, room, age_s):
+        return problem
     if ghost != job.ghost and "m.new_content" in content:
         content = messages.standalone(content)  # only its author can edit the placeholder
-    elif room_id != job.room_id:
-        related = as_dict(content, "m.relates_to").get("event_id")
-        event = await homeserver.client.event(ghost, room_id, related) if related else None
-        if as_dict(event).get("room_id") != room_id:  # some servers return another room's event
-            content = messages.standalone(content)
+    elif room_id != job.room_id and not await _has_related_event(run, ghost, room_id, content):
+        content = messages.standalone(content)
     placeholder = f"{reply_place(run).header} {messages.PLACEHOLDER}".lstrip()
     if room.bridged and not optional and content.get("body") != placeholder:
         content = portals.adapt_content(
             content, job.thread_root if room_id == job.room_id else None
         )
     return _Target(ghost, room_id, content)
+
+
+async def _follow_upgrades(run: JobRun, *, optional: bool) -> tuple[str, Room | ports.Problem]:
+    """Return the job's room, or the one that has replaced it."""
+    job, directory, max_age_s = run.job, run.homeserver.directory, run.homeserver.cache_age_s
+    room_id, room = job.room_id, await directory.get(job.room_id, max_age_s)
+    for _ in range(UPGRADES_MAX):
+        if not isinstance(room, Room) or room.successor is None or job.ghost not in room.ghosts:
+            break
+        previous = None if optional else await directory.predecessor(job.ghost, room.successor)
+        if optional or not isinstance(previous, str | None):
+            return room_id, ports.Unreachable(ROOM_UPGRADED)  # the ghost has not joined it yet
+        if previous != room_id:
+            break
+        room_id, room = room.successor, await directory.get(room.successor, max_age_s)
+    return room_id, room
+
+
+async def _choose_speaker(run: JobRun, room: Room) -> str:
+    """Return the job's ghost, or another one for the notice that it is absent or muted."""
+    job = run.job
+    if job.reason is Reason.NOT_A_MEMBER and room.ghosts:
+        return room.ghosts[0]
+    if job.reason is Reason.GHOST_MUTED:
+        for ghost in room.ghosts:
+            if await may_speak(run, room, ghost):
+                return ghost
+    return job.ghost
+
+
+async def _check_plaintext_allowed(
+    run: JobRun, ghost: str, room_id: str, room: Room, age_s: float
+) -> ports.Problem | None:
+    """Raise `Undeliverable` if the room is encrypted and the bridge cannot encrypt."""
+    homeserver = run.homeserver
+    if homeserver.rules.encryption or run.job.reason is Reason.ROOM_ENCRYPTED:
+        return None
+    encrypted = room.encrypted
+    if not encrypted and homeserver.cache_age_s and age_s >= FRESH_JOB_S:
+        # The transaction that would update the cached room may be delayed.
+        settings = await homeserver.client.state(ghost, room_id, "m.room.encryption")
+        if not isinstance(settings, dict):
+            return settings
+        encrypted = bool(settings)
+    if encrypted:
+        raise Undeliverable(Reason.ROOM_ENCRYPTED, "encryption_off")
+    return None
+
+
+async def _has_related_event(run: JobRun, ghost: str, room_id: str, content: ports.Content) -> bool:
+    related = as_dict(content, "m.relates_to").get("event_id")
+    event = await run.homeserver.client.event(ghost, room_id, related) if related else None
+    return as_dict(event).get("room_id") == room_id  # some servers return another room's event
 
 
 async def retry_request(

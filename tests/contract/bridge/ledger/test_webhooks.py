@@ -162,7 +162,7 @@ async def test_a_database_failure_is_never_acknowledged(one_target, monkeypatch)
         raise LedgerError("down")
 
     async with listening(one_target) as sender:
-        monkeypatch.setattr(webhooks, "_admit_without_reading", fail)
+        monkeypatch.setattr(webhooks.unprompted, "admit", fail)
         assert await sender.send() == (503, "unavailable")
 
 

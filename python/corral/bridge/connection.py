@@ -1,0 +1,23 @@
+"""The type of a connection to the ledger. asyncpg has no type annotations of its own."""
+
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Protocol
+
+
+class Connection(Protocol):
+    """The methods of `asyncpg.Connection` that statements and transactions need."""
+
+    async def execute(self, query: str, *args: object) -> str: ...
+
+    async def executemany(self, query: str, rows: Iterable[Sequence[object]]) -> None: ...
+
+    async def fetch(self, query: str, *args: object) -> list[Any]: ...
+
+    async def fetchrow(self, query: str, *args: object) -> Any: ...
+
+    async def fetchval(self, query: str, *args: object) -> Any: ...
+
+    def transaction(self) -> AbstractAsyncContextManager[object]: ...
+
+    def is_in_transaction(self) -> bool: ...

@@ -1,0 +1,121 @@
+"""Describe a job's state to an operator, from the row of `a2a-bridge jobs show`. No I/O."""
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from corral.bridge.domain import ControlKind, ControlState, Origin, Reason, State
+
+OPERATOR: Final = "operator"
+
+Row = Mapping[str, Any]
+
+
+def explain_job(row: Row) -> list[str]:
+    """Describe a job's state and the next step, one sentence per line."""
+    lines = [f"Job {row['job_id']}, for {row['ghost']} in {row['room_id']}: {row['state']}."]
+    if row.get("origin", Origin.MESSAGE) != Origin.MESSAGE:
+        lines.append(f"No message started it: it is {row['event_id']}.")
+    if row.get("merged"):
+        lines.append(f"Its turn also has the later messages {', '.join(row['merged'])}.")
+    if row["waits_for"]:
+        lines.append(f"It waits for the older job {row['waits_for']} of its room.")
+    lines += _describe_call(row)
+    if row["terminal_at"] is None:
+        lines += _describe_open_job(row)
+    else:
+        lines += _describe_ended_job(row)
+    return lines
+
+
+def describe_next_step(row: Row) -> str | None:
+    """Return what an open job waits for in the bridge. None: it waits for its agent's result."""
+    match row["state"]:
+        case State.REPLY_PENDING:
+            return "the reply is stored, but not recorded as posted: the room may have it"
+        case State.AWAITING_INPUT:
+            return _describe_question(row)
+        case State.A2A_PREPARED if row["attempts"] == row["never_left"]:
+            return "the request was not sent: nothing was executed"
+        case State.A2A_PREPARED:
+            return "a call to the agent was prepared: its outcome is unknown"
+    return None
+
+
+def _describe_question(row: Row) -> str:
+    answers = {one["state"] for one in row["controls"] if one["kind"] == ControlKind.CONTINUATION}
+    if ControlState.PREPARED in answers:
+        return "the sender's answer may have been passed on: that is not recorded"
+    if ControlState.PENDING in answers:
+        return "the sender's answer is recorded, and was not passed on yet"
+    return "the agent's question is waiting for an answer"
+
+
+def _describe_call(row: Row) -> list[str]:
+    if row["attempts"] == 0 and not row["task_id"]:
+        return ["The agent was not called."]
+    if 0 < row["attempts"] == row["never_left"]:
+        return [f"The agent was unreachable or full on all {row['attempts']} attempts."]
+    if row["task_id"]:
+        return [f"The agent has it as task {row['task_id']}; it was polled {row['polls']} times."]
+    if row["state"] == State.A2A_PREPARED:
+        return []  # it is the job's next step
+    if row["reason"] == "call_uncertain":
+        return [
+            "One call may have reached the agent. The outcome is unknown.",
+            f"Look for the message id {row['a2a_message_id']} in",
+            "the agent's own log. It will not be sent again.",
+        ]
+    return ["The agent responded to the call."]
+
+
+def _describe_open_job(row: Row) -> list[str]:
+    lines = []
+    if step := describe_next_step(row):
+        lines.append(f"{step.capitalize()}.")
+    if row["lease_owner"]:
+        lines.append(f"Worker {row['lease_owner']} {_describe_lease(row)}.")
+    elif row["due_in_s"] > 0:
+        lines.append(f"It is due again in {row['due_in_s']:.0f} s.")
+    else:
+        lines.append("It is due and waits for a worker.")
+    if row["error_code"]:
+        lines.append(f"Last error: {row['error_code']}, {row['failures']} failures in a row.")
+    if row["state"] == State.AWAITING_INPUT:
+        lines.append(f"{row['sender']} can answer the question until {row['input_deadline_at']}.")
+    return lines
+
+
+def _describe_lease(row: Row) -> str:
+    if not row["lease_valid"]:
+        return "had it; its lease has expired"
+    if row["worker_seen"] is None:
+        return "holds the lease; behind a pooler, a dead worker shows only when it expires"
+    if not row["worker_seen"]:
+        return "holds it, and has no session in the database: it is dead or disconnected"
+    return "is processing it"
+
+
+def _describe_ended_job(row: Row) -> list[str]:
+    lines = [f"It ended {row['terminal_at']}: {row['reason']}."]
+    if row["error_code"]:
+        lines.append(f"Cause: {row['error_code']}.")
+    if row["canceled_by"] and row["reason"] in ("canceled", "task_canceled"):
+        when = "" if row["task_id"] else ", before the agent was called"
+        lines.append(f"It was canceled by {row['canceled_by']}{when}.")
+    shown_as = row["edit_event_id"] or row["primary_event_id"] or row["notice_event_id"]
+    if shown_as:
+        lines.append(f"The result was posted as {shown_as}.")
+    elif row["reason"] == Reason.NOTHING_TO_REPORT:
+        lines.append("The agent had nothing to report, so nothing was posted.")
+    elif row["error_code"] == "already_notified":
+        lines.append("Nothing was posted, because an earlier refusal got the same notice.")
+    elif row["notice_pending"]:
+        lines.append("The result is not posted yet; the bridge will retry.")
+    else:
+        lines.append("The result was not posted.")
+    if row["resolved_at"]:
+        who = row["resolved_by"] or OPERATOR
+        lines.append(f"Resolved {row['resolved_at']} by {who}: {row['resolved_note']}")
+    elif row["state"] in {State.AMBIGUOUS, State.DEAD}:
+        lines.append(f"When you know the outcome: a2a-bridge resolve {row['job_id']} --note TEXT")
+    return lines

@@ -1,0 +1,39 @@
+"""What can start a job, and the rules that differ between these origins. No I/O."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+# A queue may be full of turns that wait for the answer to a late question.
+QUEUE_HEADROOM: Final = 32
+
+
+class Origin(StrEnum):
+    """What started a job."""
+
+    MESSAGE = "message"
+    SCHEDULE = "schedule"
+    WEBHOOK = "webhook"
+    LATE = "late"  # output that an agent sent after its turn
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OriginRules:
+    """In `payer` and `header`, `{owner}` is the job's owner and `{name}` its schedule or hook."""
+
+    has_event: bool = False  # a Matrix message started it, and its posts reply to that
+    queue_headroom: int = 0  # places beyond each queue limit
+    payer: str | None = "{owner}"  # None: no budget refuses it, because its work is done
+    acts_for_owner: bool = False  # it runs only while its owner is in the room and has access
+    header: str = ""  # begins each of its posts
+    may_schedule: bool = False  # the agent's reply may create schedules
+
+
+# The stored function `bridge_payer` charges usage to the same payers.
+RULES_OF: Final[Mapping[str, OriginRules]] = {
+    Origin.MESSAGE: OriginRules(has_event=True, may_schedule=True),
+    Origin.SCHEDULE: OriginRules(acts_for_owner=True, header="Schedule {name}:"),
+    Origin.WEBHOOK: OriginRules(payer="webhook:{name}", header="Webhook {name}:"),
+    Origin.LATE: OriginRules(queue_headroom=QUEUE_HEADROOM, payer=None),
+}

@@ -1,0 +1,87 @@
+"""Post the notices of jobs that were denied at admission or cancelled while they waited."""
+
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import Any, Final
+
+from corral.bridge import crashpoints, ids, ports
+from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, error_code
+from corral.bridge.ids import Stage
+from corral.bridge.ledger import audit
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.ledger.worker_lock import SQL
+from corral.bridge.matrix import messages, portals, resend
+from corral.bridge.matrix.directory import Room
+from corral.bridge.worker.context import AuthBackoff, Policy
+from corral.bridge.worker.homeserver import Homeserver
+from corral.core import logs
+from corral.core.crashpoints import crashpoint
+
+NOTICE_BATCH: Final = 16
+
+_log = logs.get("bridge.coordinator")
+
+
+@dataclass(frozen=True)
+class DenialNotices:
+    ledger: Ledger
+    rooms: ports.Rooms
+    contents: ports.Contents
+    homeserver: Homeserver
+    policy: Policy
+    pauses: AuthBackoff
+
+    async def post_due(self) -> None:
+        if AuthBackoff.MATRIX in self.pauses.paused_peers():
+            return
+        pause = timedelta(seconds=self.policy.retry_max_s)
+        for row in await self.ledger.fetch(SQL["notices"], pause, NOTICE_BATCH):
+            await self._post_notice(row)
+
+    async def _post_notice(self, row: Any) -> None:
+        """Post one notice. It is retried when due again, under the same transaction id."""
+        job_id, late, faulty = row["job_id"], row["age_s"] > DELIVERY_BUDGET_S, False
+        txn_id = ids.matrix_txn(Stage.NOTICE, 0, job_id, row["ghost"])
+        try:
+            response = await self._send_notice(row, txn_id)
+        except Exception as error:  # one failure must not block the remaining notices
+            _log.error("internal error", job_id=job_id, **logs.fault(error))
+            response, faulty = ports.Unreachable("fault"), True
+        self.pauses.record_response(AuthBackoff.MATRIX, response)
+        if isinstance(response, ports.AuthFailed):
+            self.pauses.pause(AuthBackoff.MATRIX, self.policy.retry_max_s)
+        if isinstance(response, ports.Sent):
+            crashpoint(crashpoints.NOTICE_SENT)
+            await self.ledger.execute(SQL["notice_sent"], job_id, response.event_id, None)
+            audit.log_event(job_id, row["room_id"], response.event_id, txn_id)
+        elif isinstance(response, ports.Forbidden | ports.TooLarge):
+            code = error_code(response.code)
+            await self.ledger.execute(SQL["notice_sent"], job_id, None, code)
+        elif late and (faulty or self.pauses.is_available(AuthBackoff.MATRIX)):
+            await self.ledger.execute(SQL["notice_sent"], job_id, None, "budget")
+
+    async def _send_notice(self, row: Any, txn_id: str) -> ports.PostResult:
+        ghost, room_id = row["ghost"], row["room_id"]
+        source = row["event_id"], row["thread_root"], row["origin"], row["origin_name"]
+        where = replace(messages.locate_job(room_id, *source), canceled_by=row["canceled_by"])
+        if row["notice_pending"] in BUDGET_REASONS:
+            reset = self.policy.limits.budgets.describe_reset(row["created_at"])
+            where = replace(where, note=reset)
+        content = self.contents.notice(where, row["notice_pending"], our_id=txn_id)
+        room = await self.homeserver.directory.get(room_id, self.homeserver.cache_age_s)
+        if not isinstance(room, Room):
+            return room
+        if room.bridged:
+            content = portals.adapt_content(content, row["thread_root"])
+
+        async def send(speaker: str) -> ports.PostResult:
+            post = resend.Post(speaker, room_id, txn_id, content)
+            return await resend.send_once(self.homeserver.client, post, row["age_s"])
+
+        response = await send(ghost)
+        if not isinstance(response, ports.Forbidden):
+            return response
+        if room.ghosts and ghost not in room.ghosts:  # a member speaks for an absent agent
+            return await send(room.ghosts[0])
+        joined = await self.rooms.join(ghost, room_id)
+        return await send(ghost) if isinstance(joined, ports.Joined) else response
