@@ -43,6 +43,7 @@ RENAMED = {
     "bridge.jobs": "bridge.ledger.jobs",
     "bridge.joining": "bridge.appservice.invites",
     "bridge.machine": "bridge.worker.context",
+    "bridge.matrix.command_replies": "bridge.commands",
     "bridge.matrix.contents": "bridge.matrix.messages",
     "bridge.matrix.news": "bridge.matrix.sync",
     "bridge.matrix.rooms": "bridge.matrix.client",

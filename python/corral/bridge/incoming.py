@@ -6,6 +6,8 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final, Protocol
 
+from corral.bridge import ids
+
 # Keys that the event queue adds to an event. Their values are reasons, and they only restrict it.
 UNTRUSTED: Final = "corral.untrusted"  # it must not answer a question
 REFUSED: Final = "corral.refused"  # it must not reach an agent
@@ -50,7 +52,7 @@ class Mention:
     reply_to: str | None = None
     thread_root: str | None = None
     traceparent: str | None = None
-    # Filled in by `appservice.addressing`:
+    # Filled in by `appservice.prompts`:
     attachments: tuple[Attachment, ...] = ()
     quote: str = ""  # the message that this one replies to, formatted for the agent
     quoted_thread: str | None = None  # the thread of the ghost's message that it replies to
@@ -174,7 +176,7 @@ class RoomNotice:
     """Something a ghost does in a room without calling its agent, once per `notice_id`."""
 
     notice_id: str
-    kind: NoticeKind
+    kind: str  # a `NoticeKind`, or the kind of a room command
     room_id: str
     ghost: str
     sender: str = ""
@@ -183,6 +185,21 @@ class RoomNotice:
     context_key: str | None = None  # the context that NEW resets or MOVED carries over
     position: int = 0
     command: Mention | None = field(default=None, repr=False)  # that SCHEDULE applies
+
+    @classmethod
+    def in_reply(cls, kind: str, message: Mention) -> "RoomNotice":
+        """Return the notice that replies to a message. A message gets one from each agent."""
+        return cls(
+            notice_id=ids.room_notice("command", message.event_id, message.ghost),
+            kind=kind,
+            room_id=message.room_id,
+            ghost=message.ghost,
+            sender=message.sender,
+            reply_to=message.event_id,
+            thread_root=message.thread_root,
+            context_key=message.context_key or message.room_id,
+            position=message.position,
+        )
 
 
 Classified = Mention | Refusal | Cancel | Continuation | Redaction | Ignored | RoomNotice | Edit

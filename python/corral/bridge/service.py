@@ -24,6 +24,7 @@ from corral.bridge.appservice.lookups import Lookups
 from corral.bridge.appservice.loops import LoopBreaker
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.room_notices import RoomNotices
+from corral.bridge.commands import AgentProfile
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger import conversations
 from corral.bridge.ledger.admission import LedgerAdmission
@@ -42,7 +43,6 @@ from corral.bridge.matrix.activity import Activity
 from corral.bridge.matrix.addresses import resolve_room
 from corral.bridge.matrix.client import UNSUPPORTED, MatrixRooms, Pinged
 from corral.bridge.matrix.client import Options as RoomsOptions
-from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import RoomDirectory
 from corral.bridge.matrix.messages import RoomContents
 from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem

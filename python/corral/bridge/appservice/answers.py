@@ -4,6 +4,7 @@ An agent that gets such a message as a prompt may take it as approval of its las
 """
 
 from collections.abc import Sequence
+from typing import Any
 
 from corral.bridge.appservice import keywords
 from corral.bridge.appservice.visibility import Reader
@@ -15,8 +16,11 @@ _QUESTION_MARKS = "?\N{FULLWIDTH QUESTION MARK}\N{ARABIC QUESTION MARK}"
 
 
 def may_be_answer(request: Mention) -> bool:
-    chooses = request.quotes_question and keywords.names_option(request.text, request.quote)
-    return chooses or keywords.is_decision(request.text)
+    return names_quoted_option(request) or keywords.is_decision(request.text)
+
+
+def names_quoted_option(request: Mention) -> bool:
+    return request.quotes_question and keywords.names_option(request.text, request.quote)
 
 
 async def is_answer_only(reader: Reader, store: Conversations, links: Sequence[Link]) -> bool:
@@ -29,8 +33,12 @@ async def is_answer_only(reader: Reader, store: Conversations, links: Sequence[L
     if request.quotes_question or (asking and anchor is None):
         return True
     job = await store.latest_turn(request.room_id, request.ghost, anchor)
-    if job is None or not job["input_generation"]:
-        return False
+    return bool(job and job["input_generation"]) and await _is_late_answer(reader, job)
+
+
+async def _is_late_answer(reader: Reader, job: Any) -> bool:
+    """Whether a decision is meant for a question of this job, and not for its final reply."""
+    request = reader.request
     if job["reason"] != Reason.ANSWERED or job["ended_s"] is None:
         return True
     if (request.age_s or 0) > job["ended_s"]:

@@ -24,24 +24,35 @@ async def format_history(
     """Return the newest messages that fit. In a thread, only that thread's count."""
     events, complete = await _read_timeline(reader, messages_max * EVENTS_PER_MESSAGE)
     edits = visibility.newest_first(event for event in events if is_edit(event))
-    root = reader.request.thread_root
+    if max_bytes < len(f"{HEADING}\n{INCOMPLETE}"):
+        return ""
     left_bytes = min(max_bytes, HISTORY_MAX_BYTES) - len(f"{HEADING}\n{INCOMPLETE}")
     lines: list[str] = []
     for event in events:
-        related = event["event_id"], as_dict(event, "content", "m.relates_to").get("event_id")
-        if is_edit(event) or not is_listed(event["sender"]) or (root and root not in related):
+        if is_edit(event) or not is_listed(event["sender"]) or not _is_in_view(reader, event):
             continue
-        edit = next((edit for edit in edits if visibility.replaces(edit, event)), {})
-        content = as_dict(edit, "content", "m.new_content") or event["content"]
-        text = quotes.shorten(quotes.extract_text(content) or "", MESSAGE_MAX_BYTES)
+        text = _extract_latest_text(event, edits)
         line = f"> {event['sender']}: " + "\n>   ".join(text.splitlines())
         left_bytes -= len(line.encode()) + 1
         if left_bytes < 0 or len(lines) == messages_max:
             break
-        lines += [line] if text else []
-    parts = [*([] if complete else [INCOMPLETE]), *reversed(lines)]
-    fits = max_bytes >= len(f"{HEADING}\n{INCOMPLETE}")
-    return "\n".join([HEADING, *parts]) if parts and fits else ""
+        if text:
+            lines.append(line)
+    if not complete:
+        lines.append(INCOMPLETE)
+    return "\n".join([HEADING, *reversed(lines)]) if lines else ""
+
+
+def _is_in_view(reader: Reader, event: Event) -> bool:
+    root = reader.request.thread_root
+    related = event["event_id"], as_dict(event, "content", "m.relates_to").get("event_id")
+    return not root or root in related
+
+
+def _extract_latest_text(event: Event, edits: list[Event]) -> str:
+    edit = next((edit for edit in edits if visibility.replaces(edit, event)), {})
+    content = as_dict(edit, "content", "m.new_content") or event["content"]
+    return quotes.shorten(quotes.extract_text(content) or "", MESSAGE_MAX_BYTES)
 
 
 async def _read_timeline(reader: Reader, limit: int) -> tuple[list[Event], bool]:

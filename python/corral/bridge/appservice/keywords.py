@@ -3,9 +3,11 @@
 import re
 from typing import Final
 
+from corral.bridge.commands import CANCEL_PATTERN
 from corral.core.decisions import ALWAYS, NO, YES, split_words
 
-_CANCEL: Final = re.compile(r"!(?:cancel|stop)(?![\w-])", re.IGNORECASE)
+_CANCEL: Final = re.compile(CANCEL_PATTERN, re.IGNORECASE)
+_NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
 _NUMBER: Final = re.compile(r"[1-9]\d?\.?")
 _OPTION: Final = re.compile(r"^> (?:\d+\.|-) ([^:\n]+)", re.MULTILINE)
 _FILLERS: Final = frozenset({"now", "it", "that"})
@@ -24,6 +26,12 @@ _LENGTH_MAX: Final = 100
 def is_cancel_command(text: str) -> bool:
     """`!cancel` or `!stop`, whatever follows."""
     return _CANCEL.match(text) is not None
+
+
+def split_new(text: str) -> tuple[bool, str]:
+    """Return whether the text follows `!new`, and the text without that command."""
+    command = _NEW_WITH_TEXT.match(text)
+    return (True, text[command.end() :]) if command else (False, text)
 
 
 def is_stop(text: str, *, asking: bool = False) -> bool:

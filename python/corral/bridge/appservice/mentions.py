@@ -90,13 +90,13 @@ def find(content: Mapping[str, Any], body: str, ghosts: Ghosts) -> Mentioned:
 def _find_named_users(
     content: Mapping[str, Any], body: str, pills: list[tuple[str, str]], ghosts: Ghosts
 ) -> list[str]:
-    linked, modern = [user for user, _ in pills], "m.mentions" in content
-    listed = (
-        _listed_users(content["m.mentions"]) if modern else linked or _find_in_text(body, ghosts)
-    )
+    linked = [user for user, _ in pills]
+    if "m.mentions" in content:
+        # A reply lists the quoted author, whoever it is meant for.
+        listed, reply = _listed_users(content["m.mentions"]), bool(content.get("m.relates_to"))
+    else:
+        listed, reply = linked or _find_in_text(body, ghosts), False
     agents = [user for user in listed if user in ghosts.by_user]
-    # A reply lists the quoted author, whoever it is meant for.
-    reply = modern and bool(content.get("m.relates_to"))
     if written := [user for user in agents if user in linked or not reply]:
         return written
     if not listed or (reply and not pills):

@@ -1,16 +1,20 @@
-"""Complete a request with what it refers to: a quoted message, a thread's root, recent history."""
+"""Stage 4 of intake, compose: build the request with its quote, files, context and history."""
 
 from collections.abc import Sequence
 from typing import Any, Final
 
-from corral.bridge.appservice import history, mentions, quotes
+from corral.bridge.appservice import answers, history, mentions, quotes, visibility
+from corral.bridge.appservice.facts import Batch, Facts
+from corral.bridge.appservice.intents import Answer, Command, Request
 from corral.bridge.appservice.mentions import Ghosts
+from corral.bridge.appservice.recipients import Recipient, Via
 from corral.bridge.appservice.visibility import Reader
 from corral.bridge.context_keys import ContextKey
+from corral.bridge.incoming import Mention
 from corral.bridge.ledger.conversations import Link
 from corral.bridge.limits import PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
-from corral.bridge.matrix.messages import QUESTION_ENDINGS
+from corral.bridge.matrix.messages import QUESTION_ENDINGS, SEPARATE
 
 PROMPT_DEFAULT_BYTES: Final = 128 * 1024
 
@@ -21,6 +25,10 @@ class PromptBuilder:
     def __init__(self, reader: Reader, ghosts: Ghosts, rules: RoomRules) -> None:
         self._reader, self._request = reader, reader.request
         self._ghosts, self._rules = ghosts, rules
+
+    @property
+    def request(self) -> Mention:
+        return self._request
 
     async def add_quote(self, target: str, content: dict[str, Any]) -> bool:
         """Return False if the mention was only copied from the quoted message by the client."""
@@ -86,6 +94,80 @@ class PromptBuilder:
     def _free_bytes(self, default: int = PROMPT_DEFAULT_BYTES) -> int:
         limit = self._rules.prompt_max_bytes.get(self._request.ghost, default)
         return limit - len(f"{self._request.prompt}\n\n".encode())
+
+
+def build_request(
+    facts: Facts, recipient: Recipient, intent: Command | Answer | Request, rules: RoomRules
+) -> Mention:
+    """Build the request from its own message."""
+    message = facts.message
+    request = message.to(recipient.ghost, intent.text)
+    request.age_s, request.attachments = facts.age_s, quotes.extract_attachments(message.content)
+    request.context_key, request.ambiguous = recipient.context_key, recipient.ambiguous
+    if message.thread_root or message.reply_to:
+        relation = as_dict(message.content, "m.relates_to", "m.in_reply_to")
+        request.follows = as_id(relation.get("event_id"))
+    is_chat = recipient.via in (Via.DIRECT_CHAT, Via.QUESTION)
+    request.direct = is_chat and message.thread_root is None
+    request.plain = request.direct and rules.plain_direct_chats
+    if isinstance(intent, Command):
+        request.may_answer = False
+    elif isinstance(intent, Request):
+        request.may_answer = intent.may_answer
+    return request
+
+
+async def compose_prompt(
+    batch: Batch, facts: Facts, recipient: Recipient, intent: Command | Answer | Request
+) -> PromptBuilder | None:
+    """Build the request with what it refers to. None: the sender did not mean to mention anyone."""
+    request, content = build_request(facts, recipient, intent, batch.rules), facts.event["content"]
+    reader = Reader(batch.lookups, request, visibility.sent_ms(facts.event), facts.local)
+    prompt, own_files = PromptBuilder(reader, batch.ghosts, batch.rules), request.attachments
+    if request.reply_to and not await prompt.add_quote(request.reply_to, content):
+        return None
+    if _is_bare(intent):
+        request.quote, request.attachments = "", own_files
+        return prompt
+    request.mergeable = batch.rules.merge_messages and not content.get(SEPARATE)
+    if request.thread_root and not request.reply_to and not isinstance(intent, Command):
+        await prompt.add_thread_root(request.thread_root, await batch.get_links(request.room_id))
+    if request.may_answer and (isinstance(intent, Answer) or answers.names_quoted_option(request)):
+        links = await batch.get_links(request.room_id)
+        request.answer_only = await answers.is_answer_only(reader, batch.store, links)
+    return prompt
+
+
+async def add_conversation(
+    batch: Batch, prompt: PromptBuilder, intent: Command | Answer | Request
+) -> None:
+    """Choose the request's context, and add the room's recent messages."""
+    request = prompt.request
+    if request.ghost in batch.rules.per_thread and request.context_key is None:
+        is_related = request.thread_root or request.reply_to
+        links = await batch.get_links(request.room_id) if is_related else []
+        request.context_key = await prompt.choose_context(links)
+    if isinstance(intent, Command) or _is_bare(intent):
+        return
+    if batch.rules.history_messages.get(request.ghost) and not await _will_merge(batch, request):
+        await prompt.add_history(batch.policy)
+
+
+def _is_bare(intent: Command | Answer | Request) -> bool:
+    return isinstance(intent, Request) and intent.is_bare
+
+
+async def _will_merge(batch: Batch, request: Mention) -> bool:
+    """Whether the request follows a waiting one of its sender, which has the history."""
+    links = await batch.get_links(request.room_id) if request.mergeable else []
+    queued = [link for link in links if link.request and link.ghost == request.ghost]
+    return any(
+        link.waiting_s is not None
+        and link.request != request.event_id
+        and link.event_id == (request.thread_root or link.request)
+        and (link.asker, link.context_key) == (request.sender, request.context_key)
+        for link in queued[-1:]
+    )
 
 
 def is_question(ghost_event: dict[str, Any]) -> bool:

@@ -11,15 +11,15 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints, periodic
+from corral.bridge import commands, crashpoints, periodic
+from corral.bridge.commands import AgentProfile, Invocation
 from corral.bridge.domain import DELIVERY_BUDGET_S
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.limits import Policy
-from corral.bridge.matrix import command_replies, messages, portals, resend
+from corral.bridge.matrix import messages, portals, resend
 from corral.bridge.matrix.client import MatrixRooms
-from corral.bridge.matrix.command_replies import AgentProfile
 from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.ports import (
     AuthFailed,
@@ -121,20 +121,15 @@ class RoomNotices:
         return await resend.send_once(self.client, post, row["age_s"])
 
     async def _compose_text(self, row: Any) -> str | Problem | None:
-        room_id = row["room_id"]
         if row["body"] is not None:
             return str(row["body"])
-        if row["kind"] == NoticeKind.STATUS:
-            return command_replies.format_status(
-                await self.ledger.fetch(SQL["room_status"], room_id)
-            )
-        if row["kind"] != NoticeKind.AGENTS:
-            return command_replies.format_fixed(row["kind"], self.agents[row["ghost"]])
-        room = await self.directory.get(room_id)
-        if not isinstance(room, Room):
-            return room
-        return command_replies.format_agents(
-            (agent, key in room.ghosts)
-            for key, agent in self.agents.items()
-            if not self.policy.access_refusal(row["sender"], room_id, key)
+        call = Invocation(
+            room_id=row["room_id"],
+            sender=row["sender"],
+            ghost=row["ghost"],
+            agents=self.agents,
+            policy=self.policy,
+            ledger=self.ledger,
+            directory=self.directory,
         )
+        return await commands.compose_reply(row["kind"], call)

@@ -163,26 +163,32 @@ class LedgerAdmission:
             await _record_conflict(connection, incoming, "reject")
             audit.log_conflict(incoming.txn_id, "reject")
             return repeat
-        epoch = 0 if known.epoch is None else known.epoch + 1
         if self._budgeted and any(isinstance(item, Mention) for item in incoming.classified):
             known.spending = await budgets.read_spending(connection, self._limits.budgets)
         plan = admission_plan.plan(added or incoming, known, self._limits, by_power=self._by_power)
         if added:
             plan.redacted += admission_plan.redacted_since(incoming, known)
-        reused = epoch if self._epochs else 0  # an extended retry is no conflict
-        several = epoch > 0 or not plan.jobs_alone  # several statements need a transaction
-        redacted: list[str] = []
-        if several:
-            await connection.execute(SQL["begin"])
+        return await self._write_plan(connection, incoming, plan, known)
+
+    async def _write_plan(
+        self, connection: Connection, incoming: Incoming, plan: Plan, known: LedgerSnapshot
+    ) -> Committed | None:
+        """Return None, with nothing written, after a write conflict."""
+        epoch = 0 if known.epoch is None else known.epoch + 1
+        if epoch == 0 and plan.jobs_alone:  # one statement needs no transaction
+            written = await self._write_jobs(connection, incoming, plan, known.admissions, epoch)
+            return self._record_commit(incoming, plan, 0, []) if written else None
+        await connection.execute(SQL["begin"])
         written = await self._write_jobs(connection, incoming, plan, known.admissions, epoch)
-        written = written and await self._lock_jobs(connection, plan)
-        if written and reused:
+        if not written or not await self._lock_jobs(connection, plan):
+            await connection.execute(SQL["rollback"])
+            return None
+        reused = epoch if self._epochs else 0  # an extended retry is no conflict
+        if reused:
             await _record_conflict(connection, incoming, "epoch")
-        if written and several:
-            redacted = await self._write_rest(connection, plan)
-        if several:
-            await connection.execute(SQL["commit" if written else "rollback"])
-        return self._record_commit(incoming, plan, reused, redacted) if written else None
+        redacted = await self._write_rest(connection, plan)
+        await connection.execute(SQL["commit"])
+        return self._record_commit(incoming, plan, reused, redacted)
 
     @staticmethod
     async def _write_jobs(

@@ -211,21 +211,22 @@ class Plan:
 
 def build_query(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str], bool]:
     """The parameters of the statement `read_admission_state`."""
-    items = [item.mention if isinstance(item, Refusal) else item for item in incoming.classified]
-    mentions = [item for item in items if isinstance(item, Mention)]
-    controls = [item for item in items if isinstance(item, _CONTROLS)]
-    keyed: list[Mention | Cancel]
-    keyed = [*mentions, *(item for item in controls if isinstance(item, Cancel) and item.ghost)]
-    keys = [ids.mention_key(item.event_id, item.ghost) for item in keyed]
-    edits = [item for item in items if isinstance(item, Edit)]
-    return (
-        incoming.txn_id,
-        keys + [ids.mention_key(edit.event_id, edit.mention.ghost) for edit in edits],
-        [mention.event_id for mention in mentions],
-        list({item.room_id for item in mentions} | {item.room_id for item in controls}),
-        bool(controls)
-        or any(item.thread_root or item.reply_to or item.answer_only for item in mentions),
-    )
+    keys, event_ids, rooms, needs_jobs = [], [], set(), False
+    for classified in incoming.classified:
+        item = classified.mention if isinstance(classified, Refusal) else classified
+        if isinstance(item, Mention):
+            keys.append(ids.mention_key(item.event_id, item.ghost))
+            event_ids.append(item.event_id)
+            rooms.add(item.room_id)
+            needs_jobs |= bool(item.thread_root or item.reply_to or item.answer_only)
+        elif isinstance(item, Edit):
+            keys.append(ids.mention_key(item.event_id, item.mention.ghost))
+        elif isinstance(item, _CONTROLS):
+            rooms.add(item.room_id)
+            needs_jobs = True
+            if isinstance(item, Cancel) and item.ghost:
+                keys.append(ids.mention_key(item.event_id, item.ghost))
+    return incoming.txn_id, keys, event_ids, list(rooms), needs_jobs
 
 
 def compare(incoming: Incoming, known: LedgerSnapshot) -> Replay | Conflict | None:
@@ -326,6 +327,9 @@ class _Planner:
             asked = {job.sender for job in self._asking_jobs(mention)}
             foreign = asked and mention.sender not in asked
             refused = Reason.NOT_THE_ASKER if foreign else Reason.ANSWER_NOT_DELIVERED
+        self._plan_job(mention, refused)
+
+    def _plan_job(self, mention: Mention, refused: Reason | None) -> None:
         budgeted = self._known.spending is not None
         accounts = accounts_of(mention.ghost, mention.sender, unprompted=False) if budgeted else ()
         reason = refused or self._queue.admit(mention.room_id, mention.ghost, accounts)

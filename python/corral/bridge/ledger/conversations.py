@@ -96,7 +96,7 @@ async def write(
             )
     for notice in plan.notices:
         added = await connection.fetchval(
-            SQL["add_notice"], notice.notice_id, notice.kind.value, notice.room_id, notice.ghost,
+            SQL["add_notice"], notice.notice_id, str(notice.kind), notice.room_id, notice.ghost,
             notice.sender, notice.reply_to, notice.thread_root,
         )  # fmt: skip
         if added and notice.command:
@@ -120,13 +120,13 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
 
 async def _apply(connection: Connection, notice: RoomNotice, plan: Plan) -> None:
     """Jobs are locked before contexts, in the same order as a worker locks them."""
-    if notice.kind is NoticeKind.NEW:
+    if notice.kind == NoticeKind.NEW:
         key = notice.context_key or notice.room_id
         rename = key, notice.ghost, add_branch(key, notice.notice_id)
         later = [job.job_id for job in plan.jobs if job.mention.position >= notice.position]
         await connection.execute(SQL["retire_jobs"], *rename, later)
         await connection.execute(SQL["retire_context"], *rename)
-    elif notice.kind is NoticeKind.MOVED:
+    elif notice.kind == NoticeKind.MOVED:
         move = notice.context_key, notice.ghost, notice.room_id
         await connection.execute(SQL["move_jobs"], *move)
         await connection.execute(SQL["move_context"], *move)

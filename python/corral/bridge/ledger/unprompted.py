@@ -125,13 +125,20 @@ async def admit(
         verdicts.append(Verdict(job, stored, refusal))
     if rows := [_build_row(verdict) for verdict in verdicts if verdict.stored]:
         await connection.execute(SQL["insert"], *zip(*rows, strict=True))
-    over_budget = [
-        budgets.Denial(job.job_id, refusal, job.room_id, job.ghost, f"{job.origin}:{job.name}")
-        for job, verdict in zip(jobs, verdicts, strict=True)
-        if (refusal := verdict.refusal) is not None and refusal in BUDGET_REASONS
-    ]
-    await budgets.limit_notices(connection, over_budget, limits.budgets, unprompted=True)
+    await budgets.limit_notices(
+        connection, _list_over_budget(verdicts), limits.budgets, unprompted=True
+    )
     return verdicts
+
+
+def _list_over_budget(verdicts: Iterable[Verdict]) -> list[budgets.Denial]:
+    denials = []
+    for verdict in verdicts:
+        job, refusal = verdict.job, verdict.refusal
+        if refusal is not None and refusal in BUDGET_REASONS:
+            source = f"{job.origin}:{job.name}"
+            denials.append(budgets.Denial(job.job_id, refusal, job.room_id, job.ghost, source))
+    return denials
 
 
 def _build_row(verdict: Verdict) -> tuple[Any, ...]:

@@ -23,14 +23,9 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     job, homeserver = run.job, run.homeserver
     if job.expires and 0 < homeserver.rules.message_age_max_s < age_s:
         return Reason.MESSAGE_TOO_OLD
-    room = await _read_room(run, homeserver.cache_age_s if age_s < FRESH_JOB_S else 0.0)
-    if room.known and job.ghost not in room.ghosts:
-        invited = await homeserver.client.invitations(job.ghost)
-        if age_s < JOIN_WAIT_S and isinstance(invited, Sequence) and job.room_id in dict(invited):
-            await run.postpone(RETRY, "joining")
-        room = await _read_room(run, 0.0)
-        if job.ghost not in room.ghosts:
-            return Reason.NOT_A_MEMBER
+    room = await _read_joined_room(run, age_s)
+    if room is None:
+        return Reason.NOT_A_MEMBER
     if room.encrypted and not homeserver.rules.encryption:
         return Reason.ROOM_ENCRYPTED
     # An upgrade mutes the old room, but the reply goes to the new one.
@@ -41,6 +36,19 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     if job.has_event:
         homeserver.activity.read(job.ghost, job.room_id, job.event_id)
     return await load_attachments(run, job.attachments)
+
+
+async def _read_joined_room(run: JobRun, age_s: float) -> Room | None:
+    """Return the job's room, or None if its ghost is not in it. An invited ghost is waited for."""
+    job, homeserver = run.job, run.homeserver
+    room = await _read_room(run, homeserver.cache_age_s if age_s < FRESH_JOB_S else 0.0)
+    if not room.known or job.ghost in room.ghosts:
+        return room
+    invited = await homeserver.client.invitations(job.ghost)
+    if age_s < JOIN_WAIT_S and isinstance(invited, Sequence) and job.room_id in dict(invited):
+        await run.postpone(RETRY, "joining")
+    room = await _read_room(run, 0.0)
+    return room if job.ghost in room.ghosts else None
 
 
 async def _has_access(run: JobRun, room: Room) -> bool:

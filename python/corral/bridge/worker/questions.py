@@ -35,11 +35,18 @@ def compare_status(job: Job, controls: Sequence[Control], view: TaskView) -> Ver
     answers = {control.state for control in current if control.kind is ControlKind.CONTINUATION}
     if not answers & {ControlState.APPLIED, ControlState.AMBIGUOUS} or _is_other_status(job, view):
         return Verdict.NEW
+    return _compare_after_answer(
+        job, view, same_text=same_text, applied=ControlState.APPLIED in answers
+    )
+
+
+def _compare_after_answer(job: Job, view: TaskView, *, same_text: bool, applied: bool) -> Verdict:
+    """The status is not known to be another one, although the agent may have the answer."""
     same_time = view.status_time == (job.question_time or "")
     if job.question_time and content.partial_output(view) and not (same_text or same_time):
         return Verdict.NEW  # a later status without a message: the question is in an artifact
     identified = bool(view.status_id or view.status_time)
-    certain = ControlState.APPLIED in answers and identified and same_time
+    certain = applied and identified and same_time
     return Verdict.DOUBTFUL if same_text and not certain else Verdict.UNCHANGED
 
 

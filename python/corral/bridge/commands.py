@@ -1,0 +1,183 @@
+"""The commands that people type in rooms, and the Markdown of the bridge's other room notices.
+
+A command that only reads needs one row in `COMMANDS`, with its `reply`. The reply is made when
+its notice is posted, so the ledger holds no content.
+"""
+
+import re
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from corral.bridge.domain import Reason, State
+from corral.bridge.incoming import NoticeKind
+from corral.bridge.ledger.conversations import SQL
+from corral.bridge.ledger.database import Ledger
+from corral.bridge.limits import Policy
+from corral.bridge.matrix.directory import Room, RoomDirectory
+from corral.bridge.matrix.messages import NOTICES
+from corral.bridge.ports import Problem
+from corral.bridge.schedules import commands as schedule_commands
+
+CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
+
+_TEXTS: Final[Mapping[str, str]] = {
+    NoticeKind.WELCOME: (
+        "Hi, I am {name}, an agent. In a direct chat, just write to me. In a group, mention "
+        "`{handle}` or reply to me. `!help` lists the commands."
+    ),
+    NoticeKind.HELP: (
+        "Mention `{handle}`, reply to me, or continue in our thread. A direct chat needs no "
+        "mention. To show me a message or file, reply to it and mention me.\n\n{commands}"
+    ),
+    NoticeKind.NEW: "Started a new conversation with {name}.",
+    NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
+    NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
+    NoticeKind.REACTION_UNENCRYPTED: (
+        "Reactions are not encrypted, so they cannot answer in this room. Reply with yes or no."
+    ),
+    NoticeKind.AUTH_FAILED: (
+        "{name} rejects the bridge's credentials, so your request has to wait. Please tell the "
+        "operator. `!cancel` drops the request."
+    ),
+    NoticeKind.ENCRYPTED: NOTICES[Reason.ROOM_ENCRYPTED],
+}
+_STATES: Final = {
+    State.PENDING: "queued",
+    State.AWAITING_INPUT: "waiting for an answer",
+    State.REPLY_PENDING: "posting the reply",
+}
+
+
+@dataclass(frozen=True)
+class AgentProfile:
+    """How an agent is introduced in rooms."""
+
+    user_id: str
+    name: str
+    description: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Invocation:
+    """Who sent a command to which agent, and what its reply may read."""
+
+    room_id: str
+    sender: str
+    ghost: str
+    agents: Mapping[str, AgentProfile]
+    policy: Policy
+    ledger: Ledger
+    directory: RoomDirectory
+
+
+@dataclass(frozen=True)
+class RoomCommand:
+    """`pattern` must match the whole message. Without one, the message is the bare `name`."""
+
+    name: str
+    help: str  # its line in `!help`; empty if it has none
+    reply: Callable[[Invocation], Awaitable[str | Problem]] | None = None
+    pattern: str = ""
+    for_agent: bool = False  # the agent runs it, and gets no quote, history or merged message
+
+    @property
+    def kind(self) -> str:
+        """The kind of its room notice."""
+        return self.name[1:]
+
+    def matches(self, text: str) -> bool:
+        pattern = self.pattern or re.escape(self.name)
+        return re.fullmatch(pattern, text, re.IGNORECASE | re.DOTALL) is not None
+
+
+async def _list_agents(call: Invocation) -> str | Problem:
+    room = await call.directory.get(call.room_id)
+    if not isinstance(room, Room):
+        return room
+    return format_agents(
+        (agent, key in room.ghosts)
+        for key, agent in call.agents.items()
+        if not call.policy.access_refusal(call.sender, call.room_id, key)
+    )
+
+
+async def _list_requests(call: Invocation) -> str:
+    return format_status(await call.ledger.fetch(SQL["room_status"], call.room_id))
+
+
+NEW: Final = RoomCommand(
+    "!new", "`!new`: start a new conversation (your first message may follow it)"
+)
+CANCEL: Final = RoomCommand(
+    "!cancel",
+    "`!cancel` or `stop`: cancel your request (or react to it with \N{CROSS MARK})",
+    pattern=f"{CANCEL_PATTERN}.*",
+)
+RETRY: Final = RoomCommand("!retry", "`!retry`: run your request again if its outcome is unknown")
+SCHEDULE: Final = RoomCommand(
+    "!schedule",
+    "`!schedule in 2h TEXT`, `!schedules`, `!unschedule`: ask later, or regularly",
+    pattern=f"{schedule_commands.COMMAND.pattern}.*",
+)
+COMMANDS: Final = (
+    RoomCommand("!agents", "`!agents`: list the agents you can use", _list_agents),
+    RoomCommand("!status", "`!status`: show this room's open requests", _list_requests),
+    NEW,
+    CANCEL,
+    RETRY,
+    SCHEDULE,
+    RoomCommand(
+        "!model",
+        "`!model`, `!mode`, `!usage`: for a coding agent, choose or show these",
+        pattern=r"!(model|mode|usage)([ \t][^\n]*)?",
+        for_agent=True,
+    ),
+    RoomCommand("/clear", "", pattern=r"/(clear|new|reset|compact|plan)(\s.*)?", for_agent=True),
+    RoomCommand("!help", "`!help`: show this text"),
+)
+# Unused; releases 0.2 and 0.3 export it.
+NOTICE_KIND_OF: Final = {
+    **{f"!{name}": NoticeKind(name) for name in ("help", "agents", "status", "new", "retry")},
+    CANCEL.name: NoticeKind.NOTHING_TO_CANCEL,
+}
+
+
+def find_command(text: str) -> RoomCommand | None:
+    if not text.startswith(("!", "/")):
+        return None
+    return next((command for command in COMMANDS if command.matches(text)), None)
+
+
+async def compose_reply(kind: str, call: Invocation) -> str | Problem | None:
+    """Return the text of a room notice; None if its kind has none."""
+    for command in COMMANDS:
+        if command.kind == kind and command.reply:
+            return await command.reply(call)
+    return format_fixed(kind, call.agents[call.ghost])
+
+
+def format_fixed(kind: str, agent: AgentProfile) -> str | None:
+    """Return the text of a notice that depends only on the agent; None if the kind has no text."""
+    listed = "\n".join(f"- {command.help}" for command in COMMANDS if command.help)
+    handle, text = agent.user_id.partition(":")[0], _TEXTS.get(kind)
+    return text and text.format(name=agent.name, handle=handle, commands=listed)
+
+
+def format_agents(listed: Iterable[tuple[AgentProfile, bool]]) -> str:
+    """List agents, each given with whether it is in the room."""
+    lines = [
+        f"- **{agent.name}** (`{agent.user_id}`{'' if present else ', not in this room'})"
+        + (f": {agent.description}" if agent.description else "")
+        for agent, present in listed
+    ]
+    return "\n".join(["Agents you can use:", *lines])
+
+
+def format_status(jobs: Sequence[Mapping[str, Any]]) -> str:
+    lines = [
+        f"{number}. {job['ghost']} for `{job['sender'].replace('`', '')}`: "
+        f"{_STATES.get(job['state'], 'working')} ({job['age_s']:.0f} s old)"
+        for number, job in enumerate(jobs, 1)
+    ]
+    return "\n".join(["Open requests:", *lines]) if jobs else "No open requests in this room."
