@@ -25,6 +25,7 @@ RENAMED = {
     "bridge.a2a.verdict": "bridge.a2a.errors",
     "bridge.a2a.wire": "bridge.a2a.requests",
     "bridge.admission": "bridge.ledger.admission",
+    "bridge.appservice.keywords": "bridge.keywords",
     "bridge.audit": "bridge.ledger.audit",
     "bridge.calls": "bridge.worker.submit",
     "bridge.catchup": "bridge.appservice.catchup",

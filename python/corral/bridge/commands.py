@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
+from corral.bridge.keywords import CANCEL_PATTERN
 from corral.bridge.ledger.conversations import SQL
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.limits import Policy
@@ -18,8 +19,7 @@ from corral.bridge.matrix.directory import Room, RoomDirectory
 from corral.bridge.matrix.messages import NOTICES
 from corral.bridge.ports import Problem
 from corral.bridge.schedules import commands as schedule_commands
-
-CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
+from corral.bridge.schedules.edits import COMMAND_EDITED
 
 _TEXTS: Final[Mapping[str, str]] = {
     NoticeKind.WELCOME: (
@@ -33,6 +33,7 @@ _TEXTS: Final[Mapping[str, str]] = {
     NoticeKind.NEW: "Started a new conversation with {name}.",
     NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
     NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
+    NoticeKind.COMMAND_EDITED: COMMAND_EDITED,
     NoticeKind.REACTION_UNENCRYPTED: (
         "Reactions are not encrypted, so they cannot answer in this room. Reply with yes or no."
     ),

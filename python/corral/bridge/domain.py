@@ -31,12 +31,14 @@ A control is `pending` again only once its call is known not to have been sent.
 """
 
 import random
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Final
+from typing import Final, Protocol
 
 from corral.bridge.budgets import Account, Budgets, Scope, Spending
+from corral.bridge.origins import RULES_OF
 from corral.bridge.origins import Origin as Origin  # noqa: PLC0414  re-exported
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
@@ -160,6 +162,7 @@ class Reason(StrEnum):
     CONTROLS_EXHAUSTED = "controls_exhausted"
     ROOM_QUEUE_FULL = "queue_room_capacity_rejected"
     GLOBAL_QUEUE_FULL = "queue_global_capacity_rejected"
+    AGENT_QUEUE_FULL = "queue_agent_capacity_rejected"
     SENDER_RATE_LIMITED = "sender_rate_limited"
     ROOM_RATE_LIMITED = "room_rate_limited"
     SENDER_NOT_ALLOWED = "sender_not_allowed"
@@ -172,6 +175,8 @@ class Reason(StrEnum):
     ROOM_ENCRYPTED = "room_encrypted"
     UNDECRYPTABLE = "undecryptable"
     NOT_THE_ASKER = "not_the_asker"
+    ANSWER_UNCLEAR = "answer_unclear"
+    ASKER_GONE = "asker_gone"
     MERGED = "merged"
     KEY_WITHHELD = "key_withheld"
     UNENCRYPTED = "unencrypted"
@@ -252,7 +257,11 @@ class Limits:
 
 
 class Queue:
-    """Queue occupancy while one transaction's mentions are admitted, in order."""
+    """Queue occupancy while one transaction's jobs are admitted, in order.
+
+    The counts include all open jobs. `unprompted` has the room and agent of each that no message
+    started.
+    """
 
     def __init__(
         self,
@@ -261,30 +270,66 @@ class Queue:
         total: int,
         agents: Mapping[str, int] | None = None,
         spending: Spending | None = None,
+        unprompted: Iterable[Sequence[str]] = (),
     ) -> None:
-        self._limits = limits
-        self._rooms = dict(rooms)
-        self._agents = dict(agents or {})
+        self._capacities = {
+            Reason.ROOM_QUEUE_FULL: limits.room_queue_capacity,
+            Reason.GLOBAL_QUEUE_FULL: limits.global_queue_capacity,
+            Reason.AGENT_QUEUE_FULL: limits.agent_jobs_max,
+        }
         self._spending = spending or Spending(limits.budgets)
-        self._total = total
+        self._open = {(Reason.GLOBAL_QUEUE_FULL, ""): total}
+        self._open |= {(Reason.ROOM_QUEUE_FULL, name): count for name, count in rooms.items()}
+        for name, count in (agents or {}).items():
+            self._open[Reason.AGENT_QUEUE_FULL, name] = count
+        self._unprompted = Counter(queue for job in unprompted for queue in _list_queues(*job))
 
     def admit(
-        self, room_id: str, ghost: str = "", accounts: Sequence[Account] = ()
+        self,
+        room_id: str,
+        ghost: str = "",
+        accounts: Sequence[Account] = (),
+        origin: Origin = Origin.MESSAGE,
     ) -> Reason | None:
         """Reserve a slot and charge a run, or return the first limit that forbids it."""
         if scope := self._spending.find_exhausted(accounts):
             return BUDGET_REASON_OF[scope]
-        in_room, of_agent = self._rooms.get(room_id, 0), self._agents.get(ghost, 0)
-        if in_room >= self._limits.room_queue_capacity:
-            return Reason.ROOM_QUEUE_FULL
-        if self._total >= self._limits.global_queue_capacity:
-            return Reason.GLOBAL_QUEUE_FULL
-        if of_agent >= self._limits.agent_jobs_max:
-            return Reason.GLOBAL_QUEUE_FULL
-        self._rooms[room_id], self._agents[ghost] = in_room + 1, of_agent + 1
-        self._total += 1
+        rules, queues = RULES_OF[origin], _list_queues(room_id, ghost)
+        for queue in queues:
+            load = self._open.get(queue, 0), self._unprompted.get(queue, 0)
+            if not rules.fits(*load, self._capacities[queue[0]]):
+                return queue[0]
+        for queue in queues:
+            self._open[queue] = self._open.get(queue, 0) + 1
+        if not rules.has_event:
+            self._unprompted.update(queues)
         self._spending.add_run(accounts)
         return None
+
+
+def _list_queues(room_id: str, ghost: str) -> tuple[tuple[Reason, str], ...]:
+    """The queues that a job counts in, each named by its refusal, in the order of their checks."""
+    room, agent = (Reason.ROOM_QUEUE_FULL, room_id), (Reason.AGENT_QUEUE_FULL, ghost)
+    return room, (Reason.GLOBAL_QUEUE_FULL, ""), agent
+
+
+class Mergeable(Protocol):
+    """A job, as far as merging is concerned."""
+
+    @property
+    def mergeable(self) -> bool: ...
+
+    @property
+    def sender(self) -> str: ...
+
+    @property
+    def thread_root(self) -> str | None: ...
+
+
+def may_share_turn(head: Mergeable, follower: Mergeable) -> bool:
+    """Whether a job may be merged into the one that waits before it in its conversation."""
+    same_place = (follower.sender, follower.thread_root) == (head.sender, head.thread_root)
+    return head.mergeable and follower.mergeable and same_place
 
 
 def control_fits(kind: ControlKind, existing: int, limits: Limits) -> bool:

@@ -66,6 +66,12 @@ def control(job_id: str, kind: str, source_event: str, slot: int) -> str:
     return hex_id("corral.bridge.control/1", job_id, kind, source_event, str(slot))
 
 
+def answer_code(job_id: str, question: int) -> str:
+    """Four digits that name a job's question where people cannot reply to it."""
+    number = int(hex_id("corral.bridge.answer-code/1", job_id, str(question)), 16)
+    return str(1_000 + number % 9_000)
+
+
 def control_txn(control_id: str) -> str:
     """The Matrix transaction id of what a control posts (64 hex digits)."""
     return hex_id("corral.bridge.control-txn/1", control_id, length=64)

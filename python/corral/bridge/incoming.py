@@ -69,6 +69,10 @@ class Mention:
     retry_of: str | None = None  # the job that this `!retry` repeats
     untrusted: str | None = None  # the reason why it must not answer a question
     ambiguous: bool = False  # a command that names none of the room's several agents
+    quoted_id: str | None = None  # our id of the question that it replies to
+    needs_mention: bool = False  # it has none, and somebody else may have written since a question
+    addressed: bool = True  # False: it is meant for the agent only if it answers a question
+    interrupts: str | None = None  # the request that it cancels before it runs
 
     @property
     def prompt(self) -> str:
@@ -92,6 +96,7 @@ class Cancel:
     otherwise: "RoomNotice | None" = None
     ghost: str = ""  # set if intake chose the target: a redelivery must not choose another
     only_ghost: bool = False  # other agents that got the same message keep it
+    whole_turn: bool = False  # also cancel the messages that wait to be merged with the target
 
     def applies_to(self, ghost: str) -> bool:
         return not self.only_ghost or ghost == self.ghost
@@ -167,6 +172,7 @@ class NoticeKind(StrEnum):
     NEW = "new"
     NOTHING_TO_CANCEL = "nothing_to_cancel"
     EDIT_TOO_LATE = "edit_too_late"
+    COMMAND_EDITED = "command_edited"
     REACTION_UNENCRYPTED = "reaction_unencrypted"
     SCHEDULE = "schedule"  # its text is stored with it
 
@@ -185,6 +191,8 @@ class RoomNotice:
     context_key: str | None = None  # the context that NEW resets or MOVED carries over
     position: int = 0
     command: Mention | None = field(default=None, repr=False)  # that SCHEDULE applies
+    edited_ms: int | None = None  # set if `command` comes from an edit of this time
+    by_power: bool = False  # the sender's power level allows pausing other people's schedules
 
     @classmethod
     def in_reply(cls, kind: str, message: Mention) -> "RoomNotice":

@@ -16,6 +16,10 @@ KEYS_MAX: Final = 10_000  # buckets and cached verdicts; the oldest are evicted
 PROMPT_SAFE_BYTES: Final = 7_168  # what a live session accepts, the smallest known limit
 UNLISTED_SENDER: Final = "sender_not_on_list"
 UNLISTED_ROOM: Final = "room_not_on_list"
+_REASON_OF_UNLISTED: Final = {
+    UNLISTED_SENDER: Reason.SENDER_NOT_ALLOWED,
+    UNLISTED_ROOM: Reason.ROOM_NOT_ALLOWED,
+}
 
 
 @dataclass(frozen=True)
@@ -201,7 +205,12 @@ class Policy:
         )
 
     def access_refusal(self, sender: str, room_id: str, ghost: str) -> Reason | None:
-        """Return why the sender may not use this agent in this room, or None."""
+        """Return why the sender may not use this agent in this room, or None.
+
+        This is the one access check, for messages, commands, schedules, questions and late output.
+        """
+        if unlisted := self.unwelcome(sender, room_id):
+            return _REASON_OF_UNLISTED[unlisted]
         if not self.agent_senders.get(ghost, EVERYBODY).allows(sender):
             return Reason.SENDER_NOT_ALLOWED
         if self.bridged and self.bridged.excludes(sender, room_id, ghost):

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+UNPROMPTED_SHARE: Final = 0.5  # of each queue limit; the rest is kept for messages
 # A queue may be full of turns that wait for the answer to a late question.
 QUEUE_HEADROOM: Final = 32
 
@@ -23,17 +24,30 @@ class OriginRules:
     """In `payer` and `header`, `{owner}` is the job's owner and `{name}` its schedule or hook."""
 
     has_event: bool = False  # a Matrix message started it, and its posts reply to that
+    can_wait: bool = False  # it is offered again, so it also waits while people fill the queue
     queue_headroom: int = 0  # places beyond each queue limit
     payer: str | None = "{owner}"  # None: no budget refuses it, because its work is done
     acts_for_owner: bool = False  # it runs only while its owner is in the room and has access
-    header: str = ""  # begins each of its posts
+    header: str = ""  # begins its replies, notices and questions
+    needs_reply: bool = False  # only a reply, or the question's code, answers its question
     may_schedule: bool = False  # the agent's reply may create schedules
+
+    def fits(self, open_jobs: int, unprompted: int, capacity: int) -> bool:
+        """Whether a queue takes another job. `unprompted` of its open jobs have no message."""
+        share = max(1, int(capacity * UNPROMPTED_SHARE))
+        if self.has_event:
+            return open_jobs - max(0, unprompted - share) < capacity
+        if self.can_wait:
+            return open_jobs < share
+        return max(open_jobs - capacity, unprompted - share) < self.queue_headroom
 
 
 # The stored function `bridge_payer` charges usage to the same payers.
 RULES_OF: Final[Mapping[str, OriginRules]] = {
     Origin.MESSAGE: OriginRules(has_event=True, may_schedule=True),
-    Origin.SCHEDULE: OriginRules(acts_for_owner=True, header="Schedule {name}:"),
-    Origin.WEBHOOK: OriginRules(payer="webhook:{name}", header="Webhook {name}:"),
+    Origin.SCHEDULE: OriginRules(
+        can_wait=True, acts_for_owner=True, header="Schedule {name}:", needs_reply=True
+    ),
+    Origin.WEBHOOK: OriginRules(payer="webhook:{name}", header="Webhook {name}:", needs_reply=True),
     Origin.LATE: OriginRules(queue_headroom=QUEUE_HEADROOM, payer=None),
 }

@@ -47,6 +47,7 @@ class TaskView:
     status_time: str = field(default="", compare=False)
     notice: str = ""  # the outcome, if `text` is the server's notice and not the agent's words
     cost: float = 0.0  # so far, if the agent reports it
+    asks_approval: bool = field(default=False, compare=False)  # for a tool, if that is known
 
 
 @dataclass(frozen=True, slots=True)
@@ -334,7 +335,8 @@ class Place:
     notify: str | None = None  # the user who gets a notification
     canceled_by: str | None = None  # named in the notice of a cancellation
     header: str = ""  # names the origin of a job that has no event to reply to
-    note: str = ""  # follows the text of a notice
+    note: str = ""  # follows the text of a notice or question
+    answer_code: str = ""  # shown with a question where people cannot reply to it
 
 
 class Contents(Protocol):

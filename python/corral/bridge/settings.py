@@ -248,7 +248,9 @@ class BridgeSettings(ServiceSettings):
         default=False, description="Pin the placeholders of running jobs."
     )
     cancel_power_level: int | None = Field(
-        default=None, description="Power level that may cancel other people's requests."
+        default=100,
+        description="Power level that may cancel any request and pause any schedule in its room. "
+        "Null: nobody may.",
     )
 
     message_age_max_s: float = Field(

@@ -11,6 +11,7 @@ YES: Final = frozenset(
 )
 NO: Final = frozenset({"no", "n", "nope", "deny", "denied", "reject", "stop", "cancel", "👎", "❌"})
 ALWAYS: Final = "always"
+APPROVAL_KEY: Final = "urn:corral:a2a:approval:1"  # in a question's A2A metadata: `{"id": …}`
 FORM_SUFFIX: Final = ".form"  # ends the id of a question that takes free text and runs no tool
 COURTESIES: Final = frozenset({"please", "pls", "thanks"})
 

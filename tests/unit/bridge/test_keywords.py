@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from corral.bridge.appservice import keywords
+from corral.bridge import keywords
 from corral.core import decisions
 from corral.cowboy.runner.acp.approvals import Permission
 from corral.cowboy.runner.acp.choices import Choice

@@ -39,7 +39,7 @@ def test_the_defaults_are_those_of_the_contract() -> None:
     assert settings.tombstone_retention_h == 24
     assert settings.transaction_max_bytes == 16 * 1024 * 1024
     assert settings.txn_conflict == "reject"
-    assert settings.cancel_power_level is None
+    assert settings.cancel_power_level == 100
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from typing import Any, Final
 from corral.bridge.a2a import chunks, content
 from corral.bridge.a2a.chunks import Joining, Piece
 from corral.bridge.ports import Artifact, Reply, Task, TaskState, TaskView
-from corral.core import a2a
+from corral.core import a2a, decisions
 from corral.core.text import has_control, storable, without_control
 
 ID_MAX_CHARS: Final = 512
@@ -145,6 +145,7 @@ def parse_task(
         status_time=_read_label(status.get("timestamp"), NAME_MAX_CHARS),
         notice=_read_notice(raw),
         cost=_read_cost(task),
+        asks_approval=_asks_approval(raw),
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
     if history and message.ident and history[-1] == message:
@@ -165,6 +166,13 @@ def _read_notice(message: object) -> str:
         case {"metadata": {a2a.NOTICE_KEY: {"outcome": outcome}}}:
             return _read_label(outcome, NAME_MAX_CHARS)
     return ""
+
+
+def _asks_approval(message: object) -> bool:
+    match message:
+        case {"metadata": {decisions.APPROVAL_KEY: {"id": str(approval)}}}:
+            return not approval.endswith(decisions.FORM_SUFFIX)
+    return False
 
 
 def _read_cost(task: dict[str, Any]) -> float:

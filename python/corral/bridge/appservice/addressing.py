@@ -9,7 +9,8 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Final
 
-from corral.bridge.appservice import edits, events, keywords, pipeline, prompts, recipients
+from corral.bridge import keywords
+from corral.bridge.appservice import edits, events, pipeline, recipients
 from corral.bridge.appservice.events import CANCEL_WORD, Users
 from corral.bridge.appservice.facts import Batch, age_s
 from corral.bridge.appservice.lookups import Lookups
@@ -29,6 +30,7 @@ from corral.bridge.incoming import (
 from corral.bridge.ledger.conversations import Conversations
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id
+from corral.bridge.matrix.messages import is_question
 
 UNDECRYPTABLE: Final = "corral.undecryptable"  # set on an event whose key never arrived
 DELIVERY_WINDOW_MAX_S: Final = 86_400.0
@@ -146,7 +148,7 @@ async def _resolve_reaction(batch: Batch, event: dict[str, Any], position: int) 
     ]
     question = await batch.lookups.event(readers[0], room_id, target) if readers else {}
     ghost = batch.ghosts.by_user.get(question.get("sender", ""))
-    if ghost is None or not prompts.is_question(question):
+    if ghost is None or not is_question(question):
         return []
     relation = {"m.in_reply_to": {"event_id": target}}
     reply = event | {"content": {"msgtype": "m.text", "body": answer, "m.relates_to": relation}}

@@ -1,12 +1,19 @@
 """Relate an edit to what its original did.
 
-A job takes the original's event id, so a message runs once however it is edited.
+| the original | its edit |
+| --- | --- |
+| reached no agent | runs as the original would have, under its event id, and so only once |
+| is a request that waits | replaces its text, or withdraws it |
+| made a schedule that has not ended | replaces the schedule |
+| is any other request or command | gets a notice |
 """
 
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
+from corral.bridge import commands, keywords
 from corral.bridge.appservice import events, mentions, pipeline, quotes, visibility
 from corral.bridge.appservice.events import Message
 from corral.bridge.appservice.facts import Batch, age_s, find_direct_partner
@@ -24,6 +31,7 @@ from corral.bridge.matrix.fields import DECRYPTED, as_dict, as_id
 from corral.core.text import storable
 
 LOST_AGE_MAX_S: Final = 3_600.0
+_NO_COMMAND: Final = "-"  # stands for a new text that nobody may run
 
 
 async def resolve_edit(batch: Batch, edit: dict[str, Any], position: int) -> list[Classified]:
@@ -34,16 +42,119 @@ async def resolve_edit(batch: Batch, edit: dict[str, Any], position: int) -> lis
     text = mentions.reply_text(new, storable(new["body"]))
     named = [batch.ghosts.by_user[key] for key in mentions.find(new, text, batch.ghosts).users]
     recipients = await _list_recipients(batch, edit, original_id)
-    original = await _read_original(batch, edit, original_id, [*recipients, *named])
+    handled = await _list_commands(batch, edit, original_id, recipients)
+    concerned = [*recipients, *handled, *named]
+    if _is_bridge_command(text.strip()):
+        concerned += (await batch.get_room(edit["room_id"])).ghosts
+    original = await _read_original(batch, edit, original_id, concerned)
     if original is None:
         return []
     content = new | {"m.relates_to": as_dict(original, "content", "m.relates_to")}
     edited = edit | {"event_id": original_id, "content": content}
     message = events.parse_message(edited, position)._replace(body=quotes.add_location(text, new))
+    if not handled and _was_cancel(batch, original):  # one that replies to its target is not stored
+        handled = dict.fromkeys(concerned[:1], NoticeKind.NOTHING_TO_CANCEL)
+    if NoticeKind.SCHEDULE in handled.values():
+        return await _replace_schedules(batch, edit, edited, message, list(handled))
+    if handled:
+        return _refuse_edit(batch, edit, message, handled)
+    return await _replace_requests(batch, edit, edited, message, recipients)
+
+
+async def _list_commands(
+    batch: Batch, edit: dict[str, Any], original_id: str, recipients: Collection[str]
+) -> dict[str, str]:
+    """Return the agents for which the original was a command, each with its notice's kind.
+
+    The kind is empty for a stop word, and for a request that is too old to have a job.
+    """
+    room_id, sender = edit["room_id"], edit["sender"]
+    ghosts = (await batch.get_room(room_id)).ghosts
+    seen = [(ghost, "") for ghost in await batch.store.find_seen(original_id, ghosts)]
+    kinds = dict([*seen, *await batch.store.find_commands(original_id, sender, room_id)])
+    for earlier in batch.results:  # of this transaction
+        if isinstance(earlier, RoomNotice) and earlier.reply_to == original_id:
+            kinds.setdefault(earlier.ghost, earlier.kind)
+    return {
+        ghost: kind
+        for ghost, kind in kinds.items()
+        if ghost not in recipients or kind == NoticeKind.SCHEDULE  # `!new TEXT` is a request too
+    }
+
+
+def _is_bridge_command(text: str) -> bool:
+    command = commands.find_command(text)
+    return command is not None and not command.for_agent
+
+
+def _was_cancel(batch: Batch, original: dict[str, Any]) -> bool:
+    content = as_dict(original, "content")
+    body = mentions.without_fallback(str(content.get("body", "")))
+    return keywords.is_cancel_command(mentions.find(content, body, batch.ghosts).text)
+
+
+def _refuse_edit(
+    batch: Batch, edit: dict[str, Any], message: Message, handled: Mapping[str, str]
+) -> list[Classified]:
+    """An edit never repeats a command."""
+    ghost, was = next(iter(handled.items()))
+    kind = NoticeKind.COMMAND_EDITED if was else NoticeKind.EDIT_TOO_LATE
+    notice = _make_notice(batch, kind, message.to(ghost, ""), edit)
+    return [notice] if notice else []
+
+
+async def _replace_schedules(
+    batch: Batch, edit: dict[str, Any], edited: dict[str, Any], message: Message, ghosts: list[str]
+) -> list[Classified]:
+    """The ledger replaces the message's schedules. The new text runs as no other command."""
+    renewed: dict[str, Mention] = {}
+    refusals: list[Classified] = []
+    if commands.SCHEDULE.matches(mentions.find(message.content, message.body, batch.ghosts).text):
+        for item in await _resolve_version(batch, edited, message):
+            if isinstance(item, RoomNotice) and item.command:
+                renewed[item.ghost] = item.command
+            elif isinstance(item, Refusal):  # the edit's id gives it a notice of its own
+                refusals.append(
+                    Refusal(replace(item.mention, event_id=edit["event_id"]), item.reason)
+                )
+    if refusals:
+        return refusals
+    # An agent that the message no longer asks for a schedule only removes the old one.
+    dropped = {ghost: message.to(ghost, "" if renewed else _NO_COMMAND) for ghost in ghosts}
+    return [
+        replace(
+            RoomNotice.in_reply(NoticeKind.SCHEDULE, replace(command, event_id=edit["event_id"])),
+            reply_to=message.event_id,
+            command=command,
+            edited_ms=visibility.sent_ms(edit),
+        )
+        for command in (dropped | renewed).values()
+    ]
+
+
+async def _replace_requests(
+    batch: Batch,
+    edit: dict[str, Any],
+    edited: dict[str, Any],
+    message: Message,
+    recipients: Mapping[str, bool],
+) -> list[Classified]:
     results = await _resolve_version(batch, edited, message)
+    if recipients and not any(recipients.values()):  # the notice says that it was not applied
+        results = [item for item in results if not isinstance(item, RoomNotice | Cancel)]
     for ghost, waits in recipients.items():
         results = _replace_request(batch, message.to(ghost, ""), edit, results, waits=waits)
     return results
+
+
+def _make_notice(
+    batch: Batch, kind: NoticeKind, original: Mention, edit: dict[str, Any]
+) -> RoomNotice | None:
+    """Return a notice about the edit, unless the policy refuses its sender."""
+    source = replace(original, event_id=edit["event_id"])
+    if batch.policy.judge_mention(source, batch.now_s) is not source:
+        return None
+    return replace(RoomNotice.in_reply(kind, source), reply_to=original.event_id)
 
 
 async def _list_recipients(batch: Batch, edit: dict[str, Any], original_id: str) -> dict[str, bool]:
@@ -110,21 +221,17 @@ def _replace_request(
     batch: Batch, old: Mention, edit: dict[str, Any], results: list[Classified], *, waits: bool
 ) -> list[Classified]:
     """Turn an agent's request in `results` into an edit. Without one, withdraw the old one."""
-    source = replace(old, event_id=edit["event_id"])
-    notice: RoomNotice | None = None
-    if batch.policy.judge_mention(source, batch.now_s) is source:
-        notice = RoomNotice.in_reply(NoticeKind.EDIT_TOO_LATE, source)
-        notice = replace(notice, reply_to=old.event_id)
+    notice = _make_notice(batch, NoticeKind.EDIT_TOO_LATE, old, edit)
     for index, item in enumerate(results):
         limited = isinstance(item, Refusal) and item.reason in RATE_LIMITS
         new = item.mention if isinstance(item, Refusal) and limited else item
         if isinstance(new, Mention) and new.ghost == old.ghost:
-            results[index] = Edit(source.event_id, new, visibility.sent_ms(edit), notice)
+            results[index] = Edit(edit["event_id"], new, visibility.sent_ms(edit), notice)
             return results
     if not waits:
         return [*results, notice] if notice else results
     withdrawal = Cancel(
-        source.event_id,
+        edit["event_id"],
         old.room_id,
         old.sender,
         old.event_id,

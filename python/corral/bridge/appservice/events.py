@@ -20,7 +20,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from corral.bridge.appservice import keywords, mentions, quotes
+from corral.bridge import keywords
+from corral.bridge.appservice import mentions, quotes
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.incoming import (
     Cancel,

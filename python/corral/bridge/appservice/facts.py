@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from corral.bridge import commands
-from corral.bridge.appservice import keywords, quotes, visibility
+from corral.bridge import commands, keywords
+from corral.bridge.appservice import quotes, visibility
 from corral.bridge.appservice.events import Message
 from corral.bridge.appservice.lookups import Lookups
 from corral.bridge.appservice.mentions import Ghosts
@@ -18,8 +18,11 @@ from corral.bridge.incoming import Classified, Mention
 from corral.bridge.ledger.conversations import Conversations, Link
 from corral.bridge.limits import Policy, RoomRules
 from corral.bridge.matrix.directory import Room
-from corral.bridge.matrix.fields import as_dict, as_id, as_int
+from corral.bridge.matrix.fields import as_dict, as_id, as_int, as_list
 
+LOOK_BACK_EVENTS: Final = 50
+
+_WRITTEN_TYPES: Final = (*visibility.MESSAGE_TYPES, "m.room.encrypted")
 _UNREAD: Final = Room(known=False)
 
 
@@ -38,6 +41,8 @@ class Facts:
     usable: Sequence[str] = ()  # the room's agents that the sender may use
     replied_author: str = ""  # read only if the links may not tell
     root_author: str = ""  # likewise, of the thread's root
+    # It has no mention, and somebody else may have written since its sender was asked a question.
+    is_contested: bool = False
 
     @property
     def open_requests(self) -> list[Link]:
@@ -79,16 +84,41 @@ class Batch:
         if mentioned is None and facts.links:
             facts.root_author = await self._read_root_author(facts)
             facts.replied_author = await self._read_replied_author(facts)
+        if mentioned is None and message.reply_to is None:
+            facts.is_contested = await self._has_other_writer(facts)
         return facts
 
     def _needs_links(self, facts: Facts) -> bool:
         message, text = facts.message, keywords.split_new(facts.text)[1]
         if keywords.is_cancel_command(text) or keywords.is_stop(text):
             return True
+        if keywords.is_interruption(text):
+            return True
         if facts.mentioned is not None:
             return False
         may_follow = self.rules.merge_messages and quotes.extract_attachments(message.content)
         return bool(message.reply_to or message.thread_root or facts.room.bridged or may_follow)
+
+    async def _has_other_writer(self, facts: Facts) -> bool:
+        """Look back through the thread or bridged room, as far as the sender's open question."""
+        message, room = facts.message, facts.room
+        if find_direct_partner(room, facts.event) or not (message.thread_root or room.bridged):
+            return False
+        asking = [link for link in facts.open_requests if link.asking]
+        if not asking:
+            return True  # if the ledger has a question by now, nothing is known about it
+        context = await self.lookups.context(
+            asking[0].ghost, message.room_id, message.event_id, _WRITTEN_TYPES, LOOK_BACK_EVENTS
+        )
+        questions = {link.question_event for link in asking}
+        not_others = {message.sender, *self.ghosts.by_user, *room.portal.service_members}
+        for event in as_list(context.get("events_before")):
+            is_unrecorded = None in questions and event["sender"] in self.ghosts.by_user
+            if is_unrecorded or event["event_id"] in questions:
+                return False
+            if event["sender"] not in not_others and _is_written_beside(event, facts):
+                return True
+        return True
 
     async def _read_root_author(self, facts: Facts) -> str:
         """A person can open a thread between a ghost's send and its commit."""
@@ -156,6 +186,14 @@ def age_s(event: dict[str, Any], *, local: bool) -> float:
         return age_ms / 1000
     sent_ms = as_int(event.get("origin_server_ts"))
     return max((age_ms or 0) / 1000, time.time() - sent_ms / 1000 if sent_ms else 0.0)
+
+
+def _is_written_beside(event: dict[str, Any], facts: Facts) -> bool:
+    """Whether an event is a message in the same thread or bridged room. Relations are readable."""
+    relation = as_dict(event, "content", "m.relates_to")
+    if relation.get("rel_type") == "m.annotation":
+        return False
+    return facts.room.bridged or relation.get("event_id") == facts.message.thread_root
 
 
 def _link_request(request: Mention) -> Link:

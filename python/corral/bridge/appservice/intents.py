@@ -5,8 +5,8 @@ An edit is interpreted as its new text would be; `edits` then relates that to th
 
 from dataclasses import dataclass
 
-from corral.bridge import commands
-from corral.bridge.appservice import keywords, quotes
+from corral.bridge import approvals, commands, keywords
+from corral.bridge.appservice import quotes
 from corral.bridge.appservice.facts import Facts
 from corral.bridge.appservice.recipients import Recipient, Via
 from corral.bridge.commands import RoomCommand
@@ -43,6 +43,7 @@ class Request:
     may_answer: bool = True  # it may be the answer to a question that takes free text
     starts_conversation: bool = False  # it follows `!new`
     is_bare: bool = False  # a command that the agent runs, and must get alone
+    interrupts: str | None = None  # the request that it cancels first
 
 
 Intent = Command | Stop | Answer | Request
@@ -52,8 +53,21 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     if recipient.via is Via.FILE:
         return Request(facts.text, may_answer=False)
     is_new, text = keywords.split_new(facts.text)
-    if target := _find_stopped_request(facts, recipient, text):
+    if not is_new and _names_option(facts, recipient, text):
+        return Answer(text)
+    target = _choose_request(facts, recipient)
+    if target and _is_stop(facts, text, target):
         return Stop(target)
+    is_addressed = recipient.via is not Via.QUESTION
+    if (
+        target
+        and target.ghost == recipient.ghost
+        and is_addressed
+        and keywords.is_interruption(text)
+    ):
+        return Request(
+            text, may_answer=False, starts_conversation=is_new, interrupts=target.request
+        )
     command = commands.find_command(text)
     if command and not command.for_agent:
         return Command(text, command)
@@ -62,19 +76,27 @@ def interpret_message(facts: Facts, recipient: Recipient) -> Intent:
     return Answer(text) if keywords.is_decision(text) else Request(text)
 
 
-def _find_stopped_request(facts: Facts, recipient: Recipient, text: str) -> Link | None:
-    """A stop word cancels the request that it refers to, or else the sender's oldest."""
-    if not facts.links:
-        return None
-    message = facts.message
-    anchors = {message.reply_to, message.thread_root} - {None}
+def _names_option(facts: Facts, recipient: Recipient, text: str) -> bool:
+    """An option that is called "Stop" is chosen like any other."""
+    if recipient.via is Via.STOP_WORD or keywords.is_cancel_command(text):
+        return False
+    asking = [link for link in facts.open_requests if link.asking and link.ghost == recipient.ghost]
+    return any(approvals.names_choice(text, link.choices) for link in asking)
+
+
+def _choose_request(facts: Facts, recipient: Recipient) -> Link | None:
+    """Return the sender's open request that the message refers to, or else their oldest."""
+    anchors = {facts.message.reply_to, facts.message.thread_root} - {None}
 
     def rank(link: Link) -> tuple[bool, ...]:
         is_anchor, is_in_thread = link.request in anchors, link.event_id in anchors
         return is_anchor, is_in_thread, link.ghost == recipient.ghost, link.asking
 
-    target = max(facts.open_requests, key=rank, default=None)
-    if target is None or keywords.is_cancel_command(text):
-        return target
-    has_file = quotes.extract_attachments(message.content)
-    return target if keywords.is_stop(text, asking=target.asking) and not has_file else None
+    return max(facts.open_requests, key=rank, default=None)
+
+
+def _is_stop(facts: Facts, text: str, target: Link) -> bool:
+    if keywords.is_cancel_command(text):
+        return True
+    has_file = quotes.extract_attachments(facts.message.content)
+    return keywords.is_stop(text, asking=target.asking) and not has_file

@@ -1,6 +1,6 @@
 """Break reply loops between an agent and an auto-responder or another bot. No I/O.
 
-A turn is a message that arrives within `gap_s` of a ghost's message to its sender. After
+A turn is a message that arrives within `gap_s` of a ghost's reply to its sender. After
 `turns_max` turns in a row, the sender's messages in that room are refused until a gap has passed.
 The state is kept in memory, like the rate limits, so a restart allows one more series.
 """
@@ -18,6 +18,7 @@ from corral.bridge.matrix.messages import SEPARATE
 
 REPEAT_TURNS: Final = 4  # what a repeated text counts as
 LONG_CHARS: Final = 16  # people do repeat "continue", and answer "yes" in quick succession
+UNANSWERED_MAX: Final = 32  # per room
 _MESSAGES: Final = ("m.room.message", "m.room.encrypted")
 _NEVER: Final = float("-inf")
 
@@ -45,6 +46,7 @@ class LoopBreaker:
         # By event: the series that a request, or a ghost's reply to it, belongs to.
         self._events: OrderedDict[str, _Series | None] = OrderedDict()
         self._posted_s: OrderedDict[str, float] = OrderedDict()  # by room: messages to everyone
+        self._unanswered: OrderedDict[str, list[_Series]] = OrderedDict()  # by room
 
     def observe(self, received: Sequence[Any], now_s: float) -> None:
         """Note the ghosts' messages in a transaction. Their relations are never encrypted."""
@@ -61,7 +63,17 @@ class LoopBreaker:
             if series is not None:
                 series.prompted_s = now_s
             elif target is None:
-                _remember(self._posted_s, room_id, now_s)
+                self._observe_plain(room_id, now_s)
+
+    def _observe_plain(self, room_id: str, now_s: float) -> None:
+        """A message without a relation replies only to those who still wait for a reply.
+
+        Any further one comes from a schedule, a webhook or background work.
+        """
+        _remember(self._posted_s, room_id, now_s)
+        for series in self._unanswered.pop(room_id, ()):
+            if series.prompted_s <= series.wrote_s:
+                series.prompted_s = now_s
 
     def apply(
         self, classified: tuple[Classified, ...], received: Sequence[Any], now_s: float
@@ -106,11 +118,15 @@ class LoopBreaker:
         self, message: Mention | RoomNotice, event_id: str, text: str, now_s: float
     ) -> bool:
         key = message.room_id, message.sender
-        series = self._series.get(key) or _Series(_NEVER)
+        series = self._series.get(key) or _Series(
+            _NEVER, self._posted_s.get(message.room_id, _NEVER)
+        )
         _remember(self._series, key, series)
         if event_id not in self._events:  # otherwise a retry, or a message to several agents
             _remember(self._events, event_id, series)
-            prompted_s = max(series.prompted_s, self._posted_s.get(message.room_id, _NEVER))
+            waiting = self._unanswered.get(message.room_id, [])
+            _remember(self._unanswered, message.room_id, [*waiting[-UNANSWERED_MAX:], series])
+            prompted_s = series.prompted_s
             # A responder may still be working through earlier messages, so its own count too.
             active_s = max(prompted_s, series.wrote_s if self._is_over(series) else _NEVER)
             if now_s - active_s > self._gap_s:

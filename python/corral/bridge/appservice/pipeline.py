@@ -19,7 +19,6 @@ from corral.bridge.appservice.intents import Answer, Command, Request, Stop
 from corral.bridge.appservice.recipients import Recipient, Via
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
-    REFUSED,
     Cancel,
     Classified,
     Ignored,
@@ -60,10 +59,12 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
 
 
 def _refuse(batch: Batch, request: Mention, reason: Reason | None) -> Classified:
-    """The policy limits the notices that an unauthorised sender gets."""
+    """The policy limits the notices that a refused sender gets."""
+    request.may_answer = False
     if reason is Reason.MESSAGE_TOO_OLD:
         return Refusal(request, reason)
-    return batch.policy.judge_mention(request, batch.now_s)
+    verdict = batch.policy.judge_mention(request, batch.now_s)
+    return Refusal(request, reason) if reason and verdict is request else verdict
 
 
 def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
@@ -78,6 +79,7 @@ def _make_cancel(facts: Facts, recipient: Recipient, stop: Stop) -> Cancel:
             NoticeKind.NOTHING_TO_CANCEL, message.to(recipient.ghost, "")
         ),
         ghost=recipient.ghost,
+        whole_turn=stop.target.request != message.reply_to,
     )
 
 
@@ -98,8 +100,6 @@ async def _compose_within_limits(
 
 
 def _resolve_command(facts: Facts, request: Mention, intent: Command) -> Classified:
-    if intent.command is commands.SCHEDULE and facts.event.get(REFUSED):
-        return Refusal(request, facts.event[REFUSED])
     if facts.room.known and request.ghost not in facts.room.ghosts:
         return request  # the worker reports that the agent is not a member
     if intent.command is commands.CANCEL:

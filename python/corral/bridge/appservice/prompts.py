@@ -10,11 +10,11 @@ from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.recipients import Recipient, Via
 from corral.bridge.appservice.visibility import Reader
 from corral.bridge.context_keys import ContextKey
-from corral.bridge.incoming import Mention
+from corral.bridge.incoming import UNTRUSTED, Mention
 from corral.bridge.ledger.conversations import Link
 from corral.bridge.limits import PROMPT_SAFE_BYTES, Policy, RoomRules
 from corral.bridge.matrix.fields import as_dict, as_id
-from corral.bridge.matrix.messages import QUESTION_ENDINGS, SEPARATE
+from corral.bridge.matrix.messages import OUR_ID, SEPARATE, is_question
 
 PROMPT_DEFAULT_BYTES: Final = 128 * 1024
 
@@ -39,6 +39,8 @@ class PromptBuilder:
             relation = as_dict(quoted, "content", "m.relates_to")
             request.quoted_thread = as_id(relation.get("event_id"))
             request.quotes_question = is_question(quoted)
+            if request.quotes_question:
+                request.quoted_id = as_id(quoted["content"].get(OUR_ID))
         elif author != request.sender and mentions.is_inherited(content, quoted, self._ghosts):
             return False
         current = await self._reader.read(quoted)
@@ -113,7 +115,10 @@ def build_request(
     if isinstance(intent, Command):
         request.may_answer = False
     elif isinstance(intent, Request):
-        request.may_answer = intent.may_answer
+        request.may_answer, request.interrupts = intent.may_answer, intent.interrupts
+    request.untrusted = facts.event.get(UNTRUSTED)
+    request.needs_mention = facts.is_contested
+    request.addressed = recipient.via is not Via.QUESTION or not request.may_answer
     return request
 
 
@@ -168,7 +173,3 @@ async def _will_merge(batch: Batch, request: Mention) -> bool:
         and (link.asker, link.context_key) == (request.sender, request.context_key)
         for link in queued[-1:]
     )
-
-
-def is_question(ghost_event: dict[str, Any]) -> bool:
-    return str(as_dict(ghost_event, "content").get("body")).endswith(QUESTION_ENDINGS)

@@ -18,8 +18,8 @@ docs/how-to/talk-to-an-agent.md describes the same rules for users.
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from corral.bridge import commands
-from corral.bridge.appservice import keywords, mentions, quotes
+from corral.bridge import commands, keywords
+from corral.bridge.appservice import mentions, quotes
 from corral.bridge.appservice.facts import Facts, find_direct_partner
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.limits import RoomRules
@@ -99,7 +99,8 @@ def _find_asking_agent(facts: Facts) -> list[Recipient]:
     asking = [link for link in facts.open_requests if link.asking]
     if not facts.room.bridged or not asking:
         return []
-    return [Recipient(asking[0].ghost, Via.QUESTION)]
+    coded = [link for link in asking if keywords.remove_code(facts.text, link.answer_code)]
+    return [Recipient((coded or asking)[0].ghost, Via.QUESTION)]
 
 
 def _find_command_agents(facts: Facts) -> list[Recipient]:

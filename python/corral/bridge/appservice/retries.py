@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from corral.bridge import commands
-from corral.bridge.appservice import events, keywords, mentions, visibility
+from corral.bridge import commands, keywords
+from corral.bridge.appservice import events, mentions, visibility
 from corral.bridge.appservice.facts import Batch, Facts
 from corral.bridge.appservice.visibility import Reader
 from corral.bridge.incoming import Mention

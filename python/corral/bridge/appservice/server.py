@@ -28,7 +28,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from aiohttp import web
 
@@ -106,7 +106,7 @@ class Intake:
     """Serves one appservice.
 
     `ready` returns why the bridge is not ready, or None. `accepting` tells whether this process
-    accepts transactions. `powerful` tells whether a user may cancel other people's requests.
+    accepts transactions. `powerful` tells whether a user is an admin of a room.
     Without `addressing`, only explicit mentions start jobs. `noticed` is called after a room
     notice is committed.
     """
@@ -219,21 +219,22 @@ class Intake:
             lookups = self._addressing.lookups.for_transaction()
             await remote_senders.identify_senders(self._policy, lookups, received)
         classified = events.classify(received, self._users, self._policy.unwelcome)
-        if self._powerful is not None:
-            classified = tuple([await self._with_power(item) for item in classified])
         now_s = self._options.clock()
         if self._addressing is None:
-            classified = self._policy.judge(classified, now_s)
+            judged = self._policy.judge(classified, now_s)
+            classified = tuple(_restrict(item, received) for item in judged)
         else:
             classified = await self._addressing.resolve(classified, received, now_s)
+        if any(map(_may_need_power, classified)):
+            classified = tuple([await self._with_power(item) for item in classified])
         classified = self._loops.apply(classified, received, now_s)
         return Incoming(
             txn_id, hashlib.sha256(body).digest(), events.digest_events(received), classified
         )
 
     async def _with_power(self, item: Classified) -> Classified:
-        """Look up whether the sender may cancel for others. A timeout means no."""
-        if not isinstance(item, Cancel | Redaction) or self._powerful is None:
+        """Look up whether the sender may cancel or pause for others. A timeout means no."""
+        if not _may_need_power(item) or self._powerful is None:
             return item
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(POWER_TIMEOUT_S):
@@ -280,8 +281,7 @@ class Intake:
         incoming = await self._classify(txn_id, txn_id.encode(), received)
         # A digest of decrypted content would let a reader of the ledger confirm a guess.
         only_ids = [{"event_id": event.get("event_id")} for event in received]
-        classified = tuple(_restrict(item, received) for item in incoming.classified)
-        incoming = replace(incoming, events=events.digest_events(only_ids), classified=classified)
+        incoming = replace(incoming, events=events.digest_events(only_ids))
         admitted = await self._admission.admit(incoming)
         if isinstance(admitted, Committed):
             self._record_commit(incoming, admitted)
@@ -376,8 +376,14 @@ def _result_label(admitted: Committed | Replay) -> str:
     return "replay" if admitted.exact else "replay_rewritten"
 
 
+def _may_need_power(item: Classified) -> TypeGuard[Cancel | Redaction | RoomNotice]:
+    if isinstance(item, Cancel):
+        return not item.ghost  # otherwise its target is the sender's own request
+    return isinstance(item, Redaction) or (isinstance(item, RoomNotice) and bool(item.command))
+
+
 def _restrict(item: Classified, received: list[Any]) -> Classified:
-    """Apply what the event queue knows about the origin of a request's event."""
+    """Without `addressing`, apply what the event queue knows about a mention's device."""
     request = item.mention if isinstance(item, Refusal) else item
     if not isinstance(request, Mention):
         return item

@@ -134,11 +134,16 @@ def list_requests(query: "Query") -> dict[str, Any]:
 def _load_job(any_id: str) -> dict[str, Any]:
     from corral.bridge.encryption.outcomes import explain_event
     from corral.bridge.ledger import admin
+    from corral.bridge.settings import BridgeSettings
     from corral.bridge.webhooks.store import explain_delivery
+    from corral.core.settings import load
+
+    per_conversation = load(BridgeSettings).order == "conversation"
 
     async def fetch_job(ledger: Any) -> dict[str, Any]:
         try:
-            return await admin.read_job(ledger, await admin.find_job(ledger, any_id))
+            job_id = await admin.find_job(ledger, any_id)
+            return await admin.read_job(ledger, job_id, order_per_conversation=per_conversation)
         except NoSuchJobError as error:
             known = await explain_event(ledger, any_id) or await explain_delivery(ledger, any_id)
             raise known or error from None

@@ -45,13 +45,13 @@ async def find_job(ledger: Ledger, any_id: str) -> str:
     return str(job_ids[0])
 
 
-async def read_job(ledger: Ledger, job_id: str) -> Row:
+async def read_job(ledger: Ledger, job_id: str, *, order_per_conversation: bool = False) -> Row:
     """Return a job and its `controls`, without content. Raises `NoSuchJobError`.
 
     `worker_seen` is whether the lease holder has a database session, or None behind a transaction
     pooler.
     """
-    row = await ledger.fetchrow(SQL["show"], job_id)
+    row = await ledger.fetchrow(SQL["show"], job_id, order_per_conversation)
     if row is None:
         raise NoSuchJobError(f"there is no job {job_id}", ids={"job_id": job_id})
     controls = [to_json(one) for one in await ledger.fetch(SQL["controls"], job_id)]

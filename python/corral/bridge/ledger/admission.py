@@ -18,9 +18,11 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ControlKind, Limits, Reason
 from corral.bridge.errors import LedgerError
 from corral.bridge.incoming import Admitted, Committed, Conflict, Incoming, Mention, Replay
-from corral.bridge.ledger import admission_plan, audit, budgets, conversations
-from corral.bridge.ledger.admission_plan import LedgerSnapshot, Plan
+from corral.bridge.ledger import admission_plan, audit, budgets, conversations, snapshot
+from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Target, close, connect, faults_named
+from corral.bridge.ledger.snapshot import LedgerSnapshot
+from corral.bridge.schedules import commands
 from corral.core.crashpoints import crashpoint
 from corral.core.sqlfiles import load_sql
 
@@ -131,7 +133,7 @@ class LedgerAdmission:
     ) -> Committed | None:
         """Admit new, plain jobs that certainly fit in one round trip. Otherwise write nothing."""
         load = None if self._budgeted else self._load
-        _, marks, _, rooms, needs_jobs = admission_plan.build_query(incoming)
+        _, marks, _, rooms, needs_jobs = snapshot.build_query(incoming)
         if not load or needs_jobs or load.total + len(marks) > self._limits.agent_jobs_max:
             return None
         known = LedgerSnapshot(
@@ -149,16 +151,18 @@ class LedgerAdmission:
     async def _read_and_admit(self, connection: Connection, incoming: Incoming) -> Admitted | None:
         """Return None, with nothing written, after a write conflict."""
         row = await connection.fetchrow(
-            SQL["read_admission_state"], *admission_plan.build_query(incoming)
+            SQL["read_admission_state"], *snapshot.build_query(incoming)
         )
         known = LedgerSnapshot.of(row)
         self._load = _Load(known.admissions, known.total, row["fullest"] or 0)
-        repeat = admission_plan.compare(incoming, known)
+        repeat = snapshot.compare(incoming, known)
         if isinstance(repeat, Replay):
-            if since := admission_plan.redacted_since(incoming, known):
-                audit.log_redactions(await self._write_redactions(connection, since))
+            if since := snapshot.redacted_since(incoming, known):
+                async with connection.transaction():
+                    redacted = await self._write_redactions(connection, since)
+                audit.log_redactions(redacted)
             return repeat
-        added = admission_plan.select_added(incoming, known)
+        added = snapshot.select_added(incoming, known)
         if isinstance(repeat, Conflict) and not (added or self._epochs):
             await _record_conflict(connection, incoming, "reject")
             audit.log_conflict(incoming.txn_id, "reject")
@@ -167,7 +171,7 @@ class LedgerAdmission:
             known.spending = await budgets.read_spending(connection, self._limits.budgets)
         plan = admission_plan.plan(added or incoming, known, self._limits, by_power=self._by_power)
         if added:
-            plan.redacted += admission_plan.redacted_since(incoming, known)
+            plan.redacted_in_retry = snapshot.redacted_since(incoming, known)
         return await self._write_plan(connection, incoming, plan, known)
 
     async def _write_plan(
@@ -233,12 +237,11 @@ class LedgerAdmission:
             )
             ended = await connection.fetch(SQL["cancel_queued"], *columns)
             plan.keep_unclaimed({row["job_id"] for row in ended})
-        redacted = []
-        if plan.redacted:
-            redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
         if plan.controls:
             await connection.fetchrow(SQL["control"], *plan.control_columns())
         await conversations.write(connection, plan, self._limits.schedules)
+        redacted = await self._write_redactions(connection, plan.redacted, plan.redacted_in)
+        redacted += await self._write_redactions(connection, plan.redacted_in_retry)
         await budgets.limit_notices(connection, plan.windowed, self._limits.budgets)
         return redacted
 
@@ -272,8 +275,11 @@ class LedgerAdmission:
     async def _write_redactions(
         connection: Connection, events: list[str], rooms: list[str] | None = None
     ) -> list[str]:
-        """End the queued jobs of redacted events, and return their ids."""
+        """End the queued jobs and the schedules of redacted events, and return the jobs' ids."""
+        if not events:
+            return []
         rows = await connection.fetch(SQL["redact_queued"], events, rooms)
+        await commands.end_redacted(connection, events, rooms)
         return [row["job_id"] for row in rows]
 
 

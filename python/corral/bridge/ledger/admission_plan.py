@@ -1,16 +1,14 @@
-"""Plan the jobs, controls and notices of a transaction from the ledger's state. No I/O.
+"""Plan the jobs, controls and notices of a transaction from the ledger's state. No I/O."""
 
-A replay is recognised by its bytes or by its events. A homeserver serialises each retry again,
-so the same events may have a different age, be redacted or be missing. Dendrite may add events.
-"""
-
-import json
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
 from typing import Any, Final
 
-from corral.bridge import ids
-from corral.bridge.budgets import Spending, accounts_of
+from corral.bridge import approvals, ids
+from corral.bridge.approvals import Answered, Unclear
+from corral.bridge.budgets import accounts_of
+from corral.bridge.context_keys import remove_branch
 from corral.bridge.domain import (
     ONCE_PER_WINDOW,
     RATE_LIMITS,
@@ -20,111 +18,27 @@ from corral.bridge.domain import (
     Reason,
     State,
     control_fits,
+    may_share_turn,
     storable,
 )
 from corral.bridge.incoming import (
     Cancel,
-    Conflict,
     Continuation,
     Edit,
     Incoming,
     Mention,
+    NoticeKind,
     Redaction,
     Refusal,
-    Replay,
     RoomNotice,
     pack_attachments,
 )
 from corral.bridge.ledger.budgets import Denial
+from corral.bridge.ledger.snapshot import LedgerSnapshot, OpenJob
+from corral.bridge.origins import RULES_OF
 
 # Rate limits apply to new jobs, not to answers.
 _MAY_ANSWER: Final = frozenset({None, *RATE_LIMITS, Reason.LOOP})
-_CONTROLS: Final = (Cancel, Continuation, Redaction)
-
-
-@dataclass(slots=True)
-class OpenJob:
-    """The fields of an open job that the intake needs."""
-
-    job_id: str
-    event_id: str
-    room_id: str
-    sender: str
-    ghost: str
-    state: State
-    thread_root: str | None
-    leased: bool
-    input_generation: int
-    ours: tuple[str, ...]  # ids of the events that the bridge posted for it
-    controls: int
-    answered: bool = False  # its current question has a pending answer
-    earlier: tuple[str, ...] = ()  # events of its earlier questions and their answers
-    asked_s: float | None = None  # age of its current question
-    merged: Sequence[str] = ()  # later messages that share its turn
-
-    @classmethod
-    def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
-        job = cls(**{name: fields[name] for name in cls.__slots__ if name in fields})
-        job.state = State(job.state)
-        job.ours = tuple(filter(None, job.ours or ()))
-        job.earlier = tuple(filter(None, job.earlier))
-        return job
-
-    def answers_in(self, root: str | None) -> bool:
-        """Whether `root` is the job's thread root, its mention or an event posted for it."""
-        return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
-
-    def addressed_by(self, event: Mention) -> bool:
-        """Whether the asker's message refers to this job, or is in its direct chat."""
-        asker = self.room_id, self.sender, self.ghost
-        same = asker == (event.room_id, event.sender, event.ghost)
-        return same and (event.direct or self.is_referenced_by(event))
-
-    def is_referenced_by(self, event: Mention) -> bool:
-        return (
-            event.reply_to in self.ours
-            or self.answers_in(event.thread_root)
-            or self.answers_in(event.quoted_thread)
-        )
-
-    def asked_after(self, message: Mention) -> bool:
-        """Whether the sender wrote this message without having seen the current question."""
-        if message.follows in self.earlier:
-            return True
-        return message.age_s is not None and (self.asked_s is None or message.age_s > self.asked_s)
-
-
-@dataclass(slots=True)
-class LedgerSnapshot:
-    """The ledger state that bears on a transaction. `epoch` is None for a new id."""
-
-    admissions: int
-    epoch: int | None
-    body_digest: bytes | None
-    events: dict[str, bytes]
-    seen: frozenset[bytes]
-    processed: frozenset[str]
-    total: int
-    rooms: dict[str, int]
-    jobs: list[OpenJob]
-    agents: dict[str, int] = field(default_factory=dict)
-    spending: Spending | None = None  # None: no budget applies
-
-    @classmethod
-    def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":
-        jobs = json.loads(row["jobs"]) if row["jobs"] else []
-        return cls(
-            admissions=row["admissions"],
-            epoch=row["epoch"],
-            body_digest=row["body_digest"],
-            events=dict(zip(row["event_ids"] or (), row["event_digests"] or (), strict=True)),
-            seen=frozenset(row["seen"] or ()),
-            processed=frozenset(row["processed"] or ()),
-            total=row["total"],
-            rooms=json.loads(row["rooms"]) if row["rooms"] else {},
-            jobs=[OpenJob.of(job) for job in jobs],
-            agents=json.loads(row["agents"] or "{}"),
-        )
 
 
 @dataclass(slots=True)
@@ -170,12 +84,13 @@ class Plan:
     redacted_in: list[str] = field(default_factory=list)  # the room of each redaction
     waiting: set[str] = field(default_factory=set)  # jobs that must still be unclaimed
     windowed: list[Denial] = field(default_factory=list)  # they may get no notice
+    redacted_in_retry: list[str] = field(default_factory=list)  # events that the retry shows so
 
     @property
     def jobs_alone(self) -> bool:
         """Whether the plan writes only the transaction and its new jobs."""
-        older = self.controls or self.answered or self.canceled or self.redacted
-        return not (older or self.edits or self.notices or self.detailed or self.windowed)
+        older = self.controls, self.answered, self.canceled, self.redacted, self.redacted_in_retry
+        return not any((*older, self.edits, self.notices, self.detailed, self.windowed))
 
     def job_columns(self) -> list[list[Any]]:
         """The arrays of the statement `admit`, from the seventh parameter on."""
@@ -209,69 +124,6 @@ class Plan:
         return [list(column) for column in zip(*rows, strict=True)]
 
 
-def build_query(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str], bool]:
-    """The parameters of the statement `read_admission_state`."""
-    keys, event_ids, rooms, needs_jobs = [], [], set(), False
-    for classified in incoming.classified:
-        item = classified.mention if isinstance(classified, Refusal) else classified
-        if isinstance(item, Mention):
-            keys.append(ids.mention_key(item.event_id, item.ghost))
-            event_ids.append(item.event_id)
-            rooms.add(item.room_id)
-            needs_jobs |= bool(item.thread_root or item.reply_to or item.answer_only)
-        elif isinstance(item, Edit):
-            keys.append(ids.mention_key(item.event_id, item.mention.ghost))
-        elif isinstance(item, _CONTROLS):
-            rooms.add(item.room_id)
-            needs_jobs = True
-            if isinstance(item, Cancel) and item.ghost:
-                keys.append(ids.mention_key(item.event_id, item.ghost))
-    return incoming.txn_id, keys, event_ids, list(rooms), needs_jobs
-
-
-def compare(incoming: Incoming, known: LedgerSnapshot) -> Replay | Conflict | None:
-    """Classify the transaction as a replay, a conflict or new (None)."""
-    if known.epoch is None:
-        return None
-    if known.body_digest == incoming.body_digest:
-        return Replay(exact=True)
-    for event in incoming.events:
-        stored = known.events.get(event.event_id)
-        if stored is None or (stored != event.digest and not event.redacted):
-            return Conflict()
-    return Replay(exact=False)
-
-
-def select_added(incoming: Incoming, known: LedgerSnapshot) -> Incoming | None:
-    """If a retry repeats every stored event unchanged and adds others, return what is left to plan.
-
-    Mentions stay in it, because the ledger deduplicates them and an edit has its original's id.
-    """
-    repeated = [event for event in incoming.events if event.event_id in known.events]
-    if not repeated or {event.event_id for event in repeated} != known.events.keys():
-        return None
-    if not all(
-        event.redacted or event.digest == known.events[event.event_id] for event in repeated
-    ):
-        return None
-    added = [
-        item
-        for item in incoming.classified
-        if not (isinstance(item, Cancel | Continuation) and item.event_id in known.events)
-        and not (isinstance(item, RoomNotice) and item.reply_to in known.events)
-    ]
-    return replace(incoming, classified=tuple(added))
-
-
-def redacted_since(incoming: Incoming, known: LedgerSnapshot) -> list[str]:
-    """Return the ids of a replay's events that were redacted since the first delivery."""
-    return [
-        event.event_id
-        for event in incoming.events
-        if event.redacted and known.events.get(event.event_id) != event.digest
-    ]
-
-
 def plan(
     incoming: Incoming, known: LedgerSnapshot, limits: Limits, *, by_power: bool = False
 ) -> Plan:
@@ -284,7 +136,9 @@ class _Planner:
         self._known = known
         self._limits = limits
         self._by_power = by_power
-        self._queue = Queue(limits, known.rooms, known.total, known.agents, known.spending)
+        self._queue = Queue(
+            limits, known.rooms, known.total, known.agents, known.spending, known.unprompted
+        )
         self._taken: set[bytes] = set(known.seen)
         self._plan = Plan()
 
@@ -296,10 +150,9 @@ class _Planner:
                 case Refusal():
                     self._plan_mention(item.mention, Reason(item.reason))
                 case Continuation():
-                    ghosts = dict.fromkeys(job.ghost for job in self._known.jobs)
-                    self._plan.ignored += not any(self._plan_answer(item.to(key)) for key in ghosts)
+                    self._plan_continuation(item)
                 case RoomNotice():
-                    self._plan.notices.append(item)
+                    self._plan_notice(item)
                 case Cancel():
                     self._plan_cancel(item)
                 case Redaction():
@@ -316,18 +169,26 @@ class _Planner:
             self._plan.ignored += 1
             return
         self._taken.add(mark)
-        is_answer = mention.untrusted and mention.may_answer and self._find_question(mention)
-        if mention.untrusted and is_answer and refused in _MAY_ANSWER:
-            refused = Reason(mention.untrusted)
-        # Checked after deduplication: a redelivered prompt must not answer its own job's question.
-        if refused in _MAY_ANSWER and mention.may_answer and self._plan_answer(mention):
-            self._plan.answers.append(mention)
+        if refused not in _MAY_ANSWER:
+            self._plan_job(mention, refused)
             return
-        if refused in _MAY_ANSWER and mention.answer_only:
-            asked = {job.sender for job in self._asking_jobs(mention)}
-            foreign = asked and mention.sender not in asked
-            refused = Reason.NOT_THE_ASKER if foreign else Reason.ANSWER_NOT_DELIVERED
-        self._plan_job(mention, refused)
+        if mention.interrupts:
+            source = mention.event_id, mention.room_id, mention.sender, mention.interrupts
+            self._cancel_jobs(
+                Cancel(*source, 0, ghost=mention.ghost, only_ghost=True, whole_turn=True)
+            )
+        # Checked after deduplication: a redelivered prompt must not answer its own job's question.
+        verdict = self._judge_answer(mention) if mention.may_answer else None
+        if isinstance(verdict, Answered) and self._answer_job(verdict, mention):
+            self._plan.answers.append(mention)
+        elif reason := self._explain_non_answer(mention, verdict):
+            self._plan_job(mention, refused or reason)  # a sender in a loop gets only one notice
+        elif mention.addressed:
+            self._plan_job(mention, refused)
+        else:
+            self._plan.answered.append(mark)
+            self._plan.answers.append(mention)  # it counts against no rate limit either
+            self._plan.ignored += 1
 
     def _plan_job(self, mention: Mention, refused: Reason | None) -> None:
         budgeted = self._known.spending is not None
@@ -343,65 +204,96 @@ class _Planner:
         if mention.attachments or mention.context_key or flagged:
             self._plan.detailed.append(self._plan.jobs[-1])
 
-    def _asking_jobs(self, message: Mention) -> list[OpenJob]:
-        place = State.AWAITING_INPUT, message.room_id, message.ghost
-        return [job for job in self._known.jobs if (job.state, job.room_id, job.ghost) == place]
+    def _asking_jobs(self, room_id: str) -> list[OpenJob]:
+        place = State.AWAITING_INPUT, room_id, False
+        return [job for job in self._known.jobs if (job.state, job.room_id, job.closing) == place]
 
-    def _plan_answer(self, event: Mention) -> bool:
-        """Plan the message as the answer to an open question, if it is one."""
-        job = self._find_question(event)
-        return job is not None and self._answer_job(job, event)
-
-    def _find_question(self, event: Mention) -> OpenJob | None:
-        asking = [job for job in self._asking_jobs(event) if job.sender == event.sender]
-        for job in asking:
-            if job.is_referenced_by(event):
-                return job
-        # Outside a thread, any message to the agent answers the sender's only open question.
-        if len(asking) != 1 or event.thread_root or event.quotes_question:
+    def _judge_answer(self, message: Mention) -> Answered | Unclear | None:
+        if not self._known.jobs:
             return None
-        saw_question = event.age_s is not None and not asking[0].asked_after(event)
-        return asking[0] if saw_question or event.direct else None
+        questions = [job.question for job in self._asking_jobs(message.room_id)]
+        return approvals.judge_message(message, questions)
 
-    def _answer_job(self, job: OpenJob, event: Mention) -> bool:
-        kind, stale = ControlKind.CONTINUATION, job.asked_after(event)
-        if job.answered or (stale and job.input_generation == 1):
+    def _explain_non_answer(
+        self, message: Mention, verdict: Answered | Unclear | None
+    ) -> Reason | None:
+        """Return why a message that answers nothing must not become a prompt either."""
+        if isinstance(verdict, Answered):  # it is untrusted, a second answer, or too early
+            if message.untrusted:
+                return Reason(message.untrusted)
+            wording = approvals.classify(verdict.text, verdict.question.choices)
+            is_coded = verdict.text != message.text
+            is_refused = wording not in approvals.REQUESTS or is_coded or message.answer_only
+            return Reason.ANSWER_NOT_DELIVERED if is_refused else None
+        if verdict is not None:
+            return Reason.ANSWER_NOT_DELIVERED if message.quotes_question else Reason.ANSWER_UNCLEAR
+        if not message.answer_only:
+            return None
+        jobs = self._asking_jobs(message.room_id)
+        asked = {job.sender for job in jobs if job.ghost == message.ghost}
+        is_foreign = asked and message.sender not in asked
+        return Reason.NOT_THE_ASKER if is_foreign else Reason.ANSWER_NOT_DELIVERED
+
+    def _plan_continuation(self, continuation: Continuation) -> None:
+        for ghost in dict.fromkeys(job.ghost for job in self._known.jobs):
+            message = continuation.to(ghost)
+            verdict = self._judge_answer(message)
+            if isinstance(verdict, Answered) and self._answer_job(verdict, message):
+                return
+        self._plan.ignored += 1
+
+    def _answer_job(self, answer: Answered, message: Mention) -> bool:
+        job = next(job for job in self._known.jobs if job.job_id == answer.question.job_id)
+        kind, stale = ControlKind.CONTINUATION, job.asked_after(message)
+        if message.untrusted or job.answered or (stale and job.input_generation == 1):
+            return False
+        is_placed = message.direct or message.thread_root or message.reply_to
+        if not is_placed and (stale or message.age_s is None):  # a mention may be a new request
             return False
         if not control_fits(kind, job.controls, self._limits):
             return False
         # A late "yes" must not approve the next question: the worker refuses an old generation.
         control = _make_control(
-            job.job_id, job.input_generation - stale, kind, event, storable(event.text)
+            job.job_id, job.input_generation - stale, kind, message, storable(answer.text)
         )
-        control.attachments = pack_attachments(event.attachments)
+        control.attachments = pack_attachments(message.attachments)
         job.controls += 1
         job.answered |= not stale
         self._plan.controls.append(control)
-        self._plan.answered.append(ids.mention_key(event.event_id, job.ghost))
+        self._plan.answered.append(ids.mention_key(message.event_id, job.ghost))
         return True
 
+    def _plan_notice(self, notice: RoomNotice) -> None:
+        """`!new` also closes the open questions of the conversation that it ends."""
+        self._plan.notices.append(notice)
+        if notice.kind != NoticeKind.NEW:
+            return
+        for job in self._asking_jobs(notice.room_id):
+            if job.ghost == notice.ghost and _ends_conversation(notice, job):
+                source = notice.reply_to or notice.notice_id, notice.room_id, notice.sender
+                self._cancel_job(job, Cancel(*source, job.event_id, notice.position))
+
     def _plan_cancel(self, cancel: Cancel) -> None:
-        """Cancel every job of the target: one message can address several agents."""
         if cancel.ghost and not self._take_key(cancel.event_id, cancel.ghost):
             self._plan.ignored += 1
-            return
-        done = False
-        for new in self._plan.jobs:  # admitted in this transaction
-            mention = new.mention
-            named = (mention.event_id, mention.sender) == (cancel.target, cancel.sender)
-            if named and new.reason is None and cancel.applies_to(mention.ghost):
-                self._plan.canceled.append(
-                    _make_control(new.job_id, 0, ControlKind.CANCEL, cancel, "")
-                )
-                done = True
-        for job in self._known.jobs:
+        elif not self._cancel_jobs(cancel):
+            self._plan.ignored += 1
+            if cancel.otherwise:
+                self._plan.notices.append(cancel.otherwise)
+
+    def _cancel_jobs(self, cancel: Cancel) -> bool:
+        """Cancel every job of the target: one message can address several agents."""
+        admitted = [_as_open_job(job) for job in self._plan.jobs if job.reason is None]
+        jobs = [job for job in (*self._known.jobs, *admitted) if job.room_id == cancel.room_id]
+        targets: dict[str, OpenJob] = {}
+        for index, job in enumerate(jobs):
             named = cancel.target in (job.event_id, job.thread_root, *job.ours, *job.merged)
             allowed = job.sender == cancel.sender or (cancel.by_power and self._by_power)
-            if named and allowed and job.room_id == cancel.room_id and cancel.applies_to(job.ghost):
-                done |= self._cancel_job(job, cancel)
-        self._plan.ignored += not done
-        if cancel.otherwise and not done:
-            self._plan.notices.append(cancel.otherwise)
+            if named and allowed and cancel.applies_to(job.ghost):
+                followers = _list_followers(job, jobs[index + 1 :]) if cancel.whole_turn else []
+                targets |= {one.job_id: one for one in (job, *followers)}
+        results = [self._cancel_job(job, cancel) for job in targets.values()]
+        return any(results)
 
     def _plan_redaction(self, redaction: Redaction) -> None:
         """Drop a waiting job silently, even one of this transaction. Cancel a running one."""
@@ -437,8 +329,46 @@ class _Planner:
         if job.state is State.REPLY_PENDING or not control_fits(kind, job.controls, self._limits):
             return False
         job.controls += 1
+        job.closing = True
         self._plan.controls.append(control)
         return True
+
+
+def _ends_conversation(command: RoomNotice, job: OpenJob) -> bool:
+    """Whether `!new` ends the job's conversation. Outside threads, it ends all of its sender's."""
+    key = job.context_key or job.room_id
+    if RULES_OF[job.origin].needs_reply:  # an isolated run has a conversation of its own
+        return key == command.context_key
+    is_own = command.thread_root is None and job.sender == command.sender
+    return is_own or remove_branch(key) == command.context_key
+
+
+def _list_followers(head: OpenJob, later: Sequence[OpenJob]) -> list[OpenJob]:
+    """Return the waiting jobs that the worker would merge into a waiting one."""
+    if head.state is not State.PENDING:
+        return []
+    conversation = head.ghost, head.context_key, State.PENDING
+    queued = (job for job in later if (job.ghost, job.context_key, job.state) == conversation)
+    return list(takewhile(lambda job: may_share_turn(head, job), queued))
+
+
+def _as_open_job(new: NewJob) -> OpenJob:
+    request = new.mention
+    return OpenJob(
+        job_id=new.job_id,
+        event_id=request.event_id,
+        room_id=request.room_id,
+        sender=request.sender,
+        ghost=request.ghost,
+        state=State.PENDING,
+        thread_root=request.thread_root,
+        leased=False,
+        input_generation=0,
+        ours=(),
+        controls=0,
+        context_key=request.context_key,
+        mergeable=request.mergeable,
+    )
 
 
 def _make_control(

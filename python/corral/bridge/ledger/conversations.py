@@ -1,6 +1,6 @@
 """Ledger access for conversations: links from events to agents, context resets and room notices."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Final
@@ -12,13 +12,14 @@ from corral.bridge.domain import RETRYABLE, ScheduleLimits
 from corral.bridge.incoming import Edit, Mention, NoticeKind, RoomNotice, pack_attachments
 from corral.bridge.ledger.admission_plan import Plan
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.schedules import commands, store
+from corral.bridge.schedules import commands, edits, store
 from corral.core.sqlfiles import load_sql
 from corral.core.text import storable
 
 SQL: Final = load_sql("corral.bridge", "sql/conversations.sql")
 _INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
 _DEFAULT_LIMITS: Final = ScheduleLimits()
+_NOT_COMMANDS: Final = (NoticeKind.AUTH_FAILED, NoticeKind.EDIT_TOO_LATE, NoticeKind.COMMAND_EDITED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,14 @@ class Link:
     unrecorded: bool = False  # the ghost may have sent an event that has no link yet
     asking: bool = False  # the job waits for an answer
     waiting_s: float | None = None  # age of a job that has not started
+    question_event: str | None = None  # its latest question, once that is recorded
+    choices: Sequence[str] = ()  # digests of that question's options
+    job_id: str = ""
+    input_generation: int = 0
+
+    @property
+    def answer_code(self) -> str:
+        return ids.answer_code(self.job_id, self.input_generation)
 
 
 class Conversations:
@@ -52,6 +61,19 @@ class Conversations:
         """Return the agents that got a message, each with whether the message still waits."""
         rows = await self._ledger.fetch(SQL["recipients"], event_id, sender, room_id)
         return {row[0]: row[1] for row in rows}
+
+    async def find_commands(
+        self, event_id: str, sender: str, room_id: str
+    ) -> list[tuple[str, str]]:
+        """Return the agents that got a message as a command, each with its notice's kind."""
+        rows = await self._ledger.fetch(SQL["commands"], event_id, sender, room_id, _NOT_COMMANDS)
+        return [(row["ghost"], row["kind"]) for row in rows]
+
+    async def find_seen(self, event_id: str, ghosts: Sequence[str]) -> list[str]:
+        """Return the agents that a message has reached in any way, however long ago."""
+        keys = {ids.mention_key(event_id, ghost): ghost for ghost in ghosts}
+        row = await self._ledger.fetchrow(_INTAKE["seen"], list(keys), [])
+        return [keys[key] for key in row["seen"] or ()]
 
     async def latest_turn(self, room_id: str, ghost: str, anchor: str | None) -> Any:
         return await self._ledger.fetchrow(SQL["latest_turn"], room_id, ghost, anchor)
@@ -99,12 +121,8 @@ async def write(
             SQL["add_notice"], notice.notice_id, str(notice.kind), notice.room_id, notice.ghost,
             notice.sender, notice.reply_to, notice.thread_root,
         )  # fmt: skip
-        if added and notice.command:
-            await commands.apply_command(connection, notice.notice_id, notice.command, limits)
-        elif added:
-            await _apply(connection, notice, plan)
-    if plan.redacted:
-        await commands.end_redacted(connection, plan.redacted, plan.redacted_in)
+        if added:
+            await _apply(connection, notice, plan, limits)
 
 
 async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
@@ -118,9 +136,19 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
         plan.notices.append(edit.otherwise)
 
 
-async def _apply(connection: Connection, notice: RoomNotice, plan: Plan) -> None:
+async def _apply(
+    connection: Connection, notice: RoomNotice, plan: Plan, limits: ScheduleLimits
+) -> None:
     """Jobs are locked before contexts, in the same order as a worker locks them."""
-    if notice.kind == NoticeKind.NEW:
+    if notice.command and notice.edited_ms is not None:
+        await edits.apply_edit(
+            connection, notice.notice_id, notice.command, notice.edited_ms, limits
+        )
+    elif notice.command:
+        await commands.apply_command(
+            connection, notice.notice_id, notice.command, limits, by_power=notice.by_power
+        )
+    elif notice.kind == NoticeKind.NEW:
         key = notice.context_key or notice.room_id
         rename = key, notice.ghost, add_branch(key, notice.notice_id)
         later = [job.job_id for job in plan.jobs if job.mention.position >= notice.position]

@@ -1,6 +1,6 @@
 """Job and control rows."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from datetime import datetime
 from typing import Any, Final
@@ -78,6 +78,8 @@ class Job:
     origin_name: str | None = None
     quiet: bool = False  # it may end without posting
     cost: float = 0.0
+    asks_approval: bool = False
+    choices: Sequence[str] = ()  # digests of its latest question's options
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Job":

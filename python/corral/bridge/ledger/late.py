@@ -1,7 +1,6 @@
 """Admit an agent's late task as a job, in the transaction that moves the agent's cursor past it."""
 
 from collections.abc import Callable
-from dataclasses import replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -12,7 +11,6 @@ from corral.bridge.domain import Limits, Origin, Reason
 from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ledger.unprompted import UnpromptedJob
-from corral.bridge.origins import QUEUE_HEADROOM
 from corral.bridge.ports import LateTask
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
@@ -46,7 +44,7 @@ async def admit_task(
             await _skip(connection, ghost, task, why)
             return Result.SKIPPED
         async with connection.transaction():
-            [verdict] = await unprompted.admit(connection, [job], _add_headroom(limits))
+            [verdict] = await unprompted.admit(connection, [job], limits)
             if verdict.refusal:
                 return Result.DEFERRED
             if verdict.stored and task.after_reply and place["followed"]:
@@ -85,12 +83,3 @@ async def _skip(connection: Connection, ghost: str, task: LateTask, why: str) ->
         await connection.execute(SQL["advance"], ghost, task.cursor)
         await connection.execute(SQL["record_skip"], ghost, task.task_id, str(why))
     _log.warning("late output skipped", agent=ghost, task_id=task.task_id, reason=str(why))
-
-
-def _add_headroom(limits: Limits) -> Limits:
-    return replace(
-        limits,
-        room_queue_capacity=limits.room_queue_capacity + QUEUE_HEADROOM,
-        global_queue_capacity=limits.global_queue_capacity + QUEUE_HEADROOM,
-        agent_queue_capacity=limits.agent_jobs_max + QUEUE_HEADROOM,
-    )

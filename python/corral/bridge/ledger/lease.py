@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from corral.bridge import ids
+from corral.bridge import approvals, ids
 from corral.bridge.connection import Connection
 from corral.bridge.domain import (
     TERMINAL_STATE_OF,
@@ -108,9 +108,10 @@ class LeasedJob:
         self, view: TaskView, *, question: str, files: bytes | None, timeout_s: float
     ) -> None:
         context_id = view.context_id or self.job.context_id
+        timeout, choices = timedelta(seconds=timeout_s), approvals.digest_choices(question)
         await self.commit(
             ("resumed", view.status_id or None, view.status_time or None, files),
-            ("ask", view.task_id, context_id, question, timedelta(seconds=timeout_s)),
+            ("ask", view.task_id, context_id, question, timeout, view.asks_approval, choices),
         )
 
     async def resume_task(self) -> None:
@@ -206,6 +207,9 @@ class LeasedJob:
 
     async def read_clocks(self) -> Clocks:
         return Clocks(**await self._retry_read(self._ledger.fetchrow, "clocks"))
+
+    async def has_other_question(self) -> bool:
+        return bool(await self._retry_read(self._ledger.fetchval, "has_other_question"))
 
     async def read_context_id(self) -> str | None:
         """The context id of this room's conversation with the agent."""

@@ -13,7 +13,7 @@ from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/operator.sql")
 UNRESOLVED: Final = (State.AMBIGUOUS, State.DEAD)
-FULL: Final = (Reason.ROOM_QUEUE_FULL, Reason.GLOBAL_QUEUE_FULL)
+FULL: Final = (Reason.ROOM_QUEUE_FULL, Reason.GLOBAL_QUEUE_FULL, Reason.AGENT_QUEUE_FULL)
 
 
 class JobMetrics:

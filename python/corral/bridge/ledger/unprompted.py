@@ -111,14 +111,16 @@ async def admit(
     if limits.budgets.limit(*Scope):
         spending = await budgets.read_spending(connection, limits.budgets)
     agents = load["agents"]
-    queue = Queue(limits, Counter(load["rooms"]), len(agents), Counter(agents), spending)
+    queue = Queue(
+        limits, Counter(load["rooms"]), len(agents), Counter(agents), spending, load["unprompted"]
+    )
     seen = set(load["seen"])
     verdicts = []
     for job, key in zip(jobs, keys, strict=True):
         if key in seen:
             verdicts.append(Verdict(job, stored=False))
             continue
-        refusal = job.denial or queue.admit(job.room_id, job.ghost, job.accounts)
+        refusal = job.denial or queue.admit(job.room_id, job.ghost, job.accounts, job.origin)
         stored = refusal in (None, *BUDGET_REASONS) or job.denial is not None or post_refusals
         if stored:
             seen.add(key)

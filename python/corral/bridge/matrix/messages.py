@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from corral.bridge.domain import RETRYABLE, Reason, storable
 from corral.bridge.matrix import markdown
+from corral.bridge.matrix.fields import as_dict
 from corral.bridge.origins import RULES_OF
 from corral.bridge.ports import Artifact, Content, Place
 
@@ -18,6 +19,7 @@ OUR_ID: Final = "corral.id"
 AUTOMATED: Final = "org.matrix.msc1767.automated"
 SEPARATE: Final = "corral.separate"  # a request with this field is never merged with others
 PARTIAL: Final = "corral.partial"  # marks an event that is not the final reply
+QUESTION: Final = "corral.question"  # marks an agent's question
 CONTINUED: Final = "corral.continued"  # marks a reply's event that another part or a file follows
 # An event may have 65,536 bytes. Encryption adds a third, and relations and ids need some.
 TEXTS_MAX_BYTES: Final = 42_000  # all plain and HTML bodies of one event
@@ -66,7 +68,8 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.TASK_UNREACHABLE: "The agent stopped responding. The outcome is unknown.",
     Reason.RESULT_TOO_LARGE: "The agent's result is too large to deliver. Ask for a smaller one.",
     Reason.ANSWER_NOT_DELIVERED: (
-        "This message was not applied: the question was not open, or the agent did not accept it."
+        "This message was not applied: the question was not open, or the agent did not accept it. "
+        "To answer an open question, reply to it."
     ),
     Reason.CALL_UNCERTAIN: (
         "The connection to the agent broke, and it may have started. The request was not sent "
@@ -80,6 +83,7 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.CONTROLS_EXHAUSTED: "This request reached its limit of questions and answers.",
     Reason.ROOM_QUEUE_FULL: "This room has too many open requests. Please try again later.",
     Reason.GLOBAL_QUEUE_FULL: "There are too many open requests. Please try again later.",
+    Reason.AGENT_QUEUE_FULL: "This agent has too many open requests. Please try again later.",
     Reason.SENDER_RATE_LIMITED: "You are sending requests too fast. Try again in a minute.",
     Reason.ROOM_RATE_LIMITED: "This room is sending requests too fast. Try again in a minute.",
     Reason.SENDER_NOT_ALLOWED: "You are not allowed to ask this agent.",
@@ -98,6 +102,14 @@ _TEXTS: Final[Mapping[Reason, str]] = {
         " the operator to turn on encryption for the bridge."
     ),
     Reason.NOT_THE_ASKER: "This message was not applied: only the person who asked can answer.",
+    Reason.ANSWER_UNCLEAR: (
+        "This was not taken as an answer, so nothing was approved. Reply to the question itself. "
+        "If you cannot reply, use its code if it has one, or mention me with a plain yes or no."
+    ),
+    Reason.ASKER_GONE: (
+        "The person who could answer is not in this room, or may no longer use this agent. The "
+        "question was closed, and nothing was approved."
+    ),
     Reason.MERGED: "This message is answered together with your earlier one.",
     Reason.KEY_WITHHELD: (
         "I cannot read this message: your client withheld its key. Verify my session, or let your "
@@ -154,6 +166,12 @@ def locate_job(
     return Place(room_id, "", thread_root, header=rules.header.format(name=origin_name))
 
 
+def is_question(ghost_event: Mapping[str, Any]) -> bool:
+    """Up to release 0.3, a question had only its closing words."""
+    content = as_dict(ghost_event, "content")
+    return content.get(QUESTION, str(content.get("body")).endswith(QUESTION_ENDINGS)) is True
+
+
 def part_id(our_id: str, number: int) -> str:
     """Derive the id of a reply's part. Part 0 has the reply's own id."""
     return our_id if number == 0 else f"{our_id}.{number}"
@@ -188,9 +206,9 @@ class RoomContents:
         return _m_notice(f"{place.header} {PLACEHOLDER}".lstrip(), our_id) | _reply_to(place)
 
     def threaded(self, place: Place, text: str, *, kind: str, our_id: str) -> Content:
-        shown = _only_part(text, room_for=HOW_TO_ANSWER)
+        shown, mark = _only_part(text, room_for=HOW_TO_ANSWER), {}
         if kind == "question":
-            shown = f"{shown}\n\n{HOW_TO_ANSWER}"
+            shown, mark = _format_question(text, place), {QUESTION: True}
         relation = {
             "rel_type": "m.thread",
             "event_id": place.thread_root or place.reply_to,
@@ -198,7 +216,8 @@ class RoomContents:
             "is_falling_back": True,
             "m.in_reply_to": {"event_id": place.reply_to},
         }
-        return _notify(_m_notice(shown, our_id) | _html(shown) | {"m.relates_to": relation}, place)
+        content = _m_notice(shown, our_id) | _html(shown) | mark | {"m.relates_to": relation}
+        return _notify(content, place)
 
     def fits(self, artifact: Artifact) -> bool:
         room = 4 * NAME_MAX_CHARS + len(SHORTENED) + 16
@@ -251,13 +270,23 @@ def standalone(content: Content) -> Content:
 
 
 def _m_notice(body: str, our_id: str) -> dict[str, Any]:
-    return {
+    content = {
         "msgtype": "m.notice",
         "body": body,
         "m.mentions": {},
         AUTOMATED: True,
         OUR_ID: our_id,
     }
+    return content | {QUESTION: False} if body.endswith(QUESTION_ENDINGS) else content
+
+
+def _format_question(text: str, place: Place) -> str:
+    how = HOW_TO_ANSWER
+    if code := place.answer_code:
+        how = f'(To answer, begin your message with {code}, as in "{code} yes".)'
+    ending = "\n\n".join(filter(None, (place.note, how)))
+    shown = _only_part(f"{place.header}\n\n{text}", room_for=ending)
+    return f"{shown}\n\n{ending}"
 
 
 def _reply_to(place: Place) -> dict[str, Any]:

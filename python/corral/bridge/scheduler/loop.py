@@ -46,12 +46,7 @@ class Scheduler:
         self, ledger: Ledger, limits: Limits, metrics: Metrics, noticed: Callable[[], None]
     ) -> None:
         self._ledger, self._noticed = ledger, noticed
-        # Schedules that are due together must leave room for messages.
-        self._limits = replace(
-            limits,
-            room_queue_capacity=max(1, limits.room_queue_capacity // 2),
-            global_queue_capacity=max(1, limits.global_queue_capacity // 2),
-        )
+        self._limits = limits
         self._upkeep_at_s = 0.0
         self._stored = metrics.gauge("schedules", "Schedules, by state", ["state"])
         self._failing = metrics.gauge("schedules_failing", "Schedules that the bridge has paused")

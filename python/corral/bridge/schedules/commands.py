@@ -20,19 +20,46 @@ _VERB: Final = re.compile(r"(?:(pause|resume|quiet|list|help)(?:\s+|\Z))?", re.I
 
 
 async def apply_command(
-    connection: Connection, notice_id: str, command: Mention, limits: ScheduleLimits
+    connection: Connection,
+    notice_id: str,
+    command: Mention,
+    limits: ScheduleLimits,
+    *,
+    by_power: bool = False,
 ) -> None:
     """Run the command, and store its reply in the room notice."""
-    _, name, rest = COMMAND.split(command.text, maxsplit=1)
+    reply = await run_command(connection, command, limits, by_power=by_power)
+    await connection.execute(SQL["set_reply"], notice_id, reply)
+
+
+def is_creation(text: str) -> bool:
+    if not COMMAND.match(text):
+        return False
+    name, verb, argument = _split_command(text)
+    return name == "schedule" and verb in ("", "quiet") and bool(argument)
+
+
+def _split_command(text: str) -> tuple[str, str, str]:
+    """Return the command's name, its verb if it has one, and the rest."""
+    _, name, rest = COMMAND.split(text, maxsplit=1)
+    if name.lower() == "unschedule":
+        return "unschedule", "", rest
     _, verb, argument = _VERB.split(rest, maxsplit=1)
-    name, verb = name.lower(), (verb or "").lower()
+    return name.lower(), (verb or "").lower(), argument
+
+
+async def run_command(
+    connection: Connection, command: Mention, limits: ScheduleLimits, *, by_power: bool = False
+) -> str:
+    """Return the reply. `by_power`: the sender is an admin of the room."""
+    name, verb, argument = _split_command(command.text)
     try:
         if name == "unschedule":
-            reply = await _remove(connection, command, rest)
+            reply = await _remove(connection, command, argument)
         elif name == "schedules" or verb == "list":
             reply = texts.format_list(await _list_room(connection, command), command.sender)
         elif verb in ("pause", "resume"):
-            reply = await _pause_or_resume(connection, command, verb, argument)
+            reply = await _pause_or_resume(connection, command, verb, argument, by_power=by_power)
         elif verb == "help" or not argument:
             reply = texts.USAGE
         else:
@@ -40,10 +67,12 @@ async def apply_command(
     except (RecurrenceError, ScheduleError) as error:
         is_new = name == "schedule" and verb in ("", "quiet")
         reply = f"{'Not scheduled' if is_new else 'Nothing changed'}: {error}."
-    await connection.execute(SQL["set_reply"], notice_id, reply)
+    return reply
 
 
-async def end_redacted(connection: Connection, events: Sequence[str], rooms: Sequence[str]) -> None:
+async def end_redacted(
+    connection: Connection, events: Sequence[str], rooms: Sequence[str] | None
+) -> None:
     """Removing a message also removes the schedules that it asked for, with their texts."""
     for schedule in map(Schedule.of, await connection.fetch(SQL["of_events"], events, rooms)):
         name = schedule.schedule_id
@@ -90,15 +119,24 @@ async def _remove(connection: Connection, command: Mention, argument: str) -> st
 
 
 async def _pause_or_resume(
-    connection: Connection, command: Mention, verb: str, argument: str
+    connection: Connection, command: Mention, verb: str, argument: str, *, by_power: bool
 ) -> str:
-    schedule = await _find_own(connection, command, argument)
+    """An admin may pause any schedule of the room. Its owner cannot undo that."""
+    schedule = await _find_own(connection, command, argument, by_power=by_power)
+    is_own, by_admin = schedule.owner == command.sender, schedule.reason == StopReason.ROOM_ADMIN
     if verb == "pause":
-        return texts.format_paused(await store.pause_schedule(connection, schedule))
+        reason = StopReason.REQUESTED if is_own else StopReason.ROOM_ADMIN
+        return texts.format_paused(await store.pause_schedule(connection, schedule, reason=reason))
+    if by_admin and not (by_power and schedule.room_id == command.room_id):
+        raise ScheduleError("an admin of its room has paused it, so only an admin can resume it")
+    if not by_admin and not is_own:
+        raise ScheduleError("only its owner can resume it")
     return texts.format_resumed(await store.resume_schedule(connection, schedule))
 
 
-async def _find_own(connection: Connection, command: Mention, argument: str) -> Schedule:
+async def _find_own(
+    connection: Connection, command: Mention, argument: str, *, by_power: bool = False
+) -> Schedule:
     """An id works from any room. Without one, the sender's only schedule here is meant."""
     name = argument.strip("` .\n").lower()
     if not name:
@@ -107,7 +145,8 @@ async def _find_own(connection: Connection, command: Mention, argument: str) -> 
             raise ScheduleError("add the schedule's id, which `!schedules` shows")
         name = own[0].schedule_id
     schedule = await store.lock_schedule(connection, name)
-    if schedule is None or schedule.owner != command.sender:
+    is_admin = by_power and schedule is not None and schedule.room_id == command.room_id
+    if schedule is None or not (is_admin or schedule.owner == command.sender):
         raise ScheduleError("you have no schedule with that id")
     return schedule
 

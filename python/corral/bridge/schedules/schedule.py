@@ -37,6 +37,8 @@ class StopReason(StrEnum):
     FINISHED = "finished"
     REDACTED = "redacted"
     UNDECLARED = "undeclared"
+    EDITED = "edited"
+    ROOM_ADMIN = "room_admin"
 
 
 class SkipReason(StrEnum):

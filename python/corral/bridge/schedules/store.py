@@ -97,9 +97,14 @@ async def remove_schedule(connection: Connection, schedule: Schedule, by: str) -
     await end_schedules(connection, [schedule.schedule_id], StopReason.REQUESTED, by)
 
 
-async def pause_schedule(connection: Connection, schedule: Schedule) -> Schedule:
-    await connection.execute(SQL["pause"], schedule.schedule_id, StopReason.REQUESTED)
-    return replace(schedule, state=ScheduleState.PAUSED)
+async def pause_schedule(
+    connection: Connection, schedule: Schedule, *, reason: StopReason = StopReason.REQUESTED
+) -> Schedule:
+    """An admin's pause replaces an earlier one, which the owner could have undone."""
+    if schedule.state == ScheduleState.PAUSED and reason is not StopReason.ROOM_ADMIN:
+        return schedule
+    await connection.execute(SQL["pause"], schedule.schedule_id, reason)
+    return replace(schedule, state=ScheduleState.PAUSED, reason=reason)
 
 
 async def resume_schedule(connection: Connection, schedule: Schedule) -> Schedule:

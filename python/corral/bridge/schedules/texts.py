@@ -82,7 +82,9 @@ def format_paused(schedule: Schedule) -> str:
     elif schedule.reason == StopReason.NO_ACCESS:
         why = " because its owner has no access here"
     how = f"Its owner can send `!schedule resume {name}`"
-    if schedule.owner is None:
+    if schedule.reason == StopReason.ROOM_ADMIN:
+        how = f"An admin of this room can send `!schedule resume {name}`"
+    elif schedule.owner is None:
         how = f"The operator can run `a2a-bridge schedules resume {name}`"
     limit = "" if schedule.source == Source.CONFIG else f" within {RETENTION.days} days"
     return f"Schedule `{name}` is paused{why}. {how}{limit}."

@@ -9,10 +9,11 @@ SELECT EXISTS (SELECT FROM bridge_access WHERE admits_bridged);
 -- name: links
 -- $1 event ids, $2 rooms. Oldest first, then open jobs, and last those that wait for an answer.
 -- `unrecorded`: the ghost may have sent an event whose id the ledger does not have yet.
-SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2,
-       waiting_s FROM (
+SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, rank = 2 AS asking,
+       waiting_s, question_event, choices, job_id, input_generation FROM (
     SELECT event_id, room_id, ghost, asker, own, context_key, NULL AS request,
-           false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s
+           false AS unrecorded, 0 AS rank, used_at, NULL::float8 AS waiting_s,
+           NULL AS question_event, '{}'::text[] AS choices, '' AS job_id, 0 AS input_generation
       FROM bridge_links WHERE event_id = ANY ($1::text[])
     UNION ALL
     SELECT coalesce(thread_root, event_id), coalesce(moved_to, room_id), ghost, sender, false,
@@ -22,11 +23,16 @@ SELECT event_id, room_id, ghost, asker, own, context_key, request, unrecorded, r
                            WHERE c.job_id = d.job_id AND c.state = 'prepared'),
            1 + (state = 'awaiting_input')::integer, created_at,
            CASE WHEN state = 'pending' AND origin = 'message'
-                THEN extract(epoch FROM statement_timestamp() - created_at)::float8 END
+                THEN extract(epoch FROM statement_timestamp() - created_at)::float8 END,
+           (SELECT c.event_id FROM bridge_delegation_controls AS c
+             WHERE c.job_id = d.job_id AND c.kind = 'question'
+               AND c.input_generation = d.input_generation),
+           choices, job_id, input_generation
       FROM bridge_delegations AS d
      WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])
     UNION ALL
-    SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL
+    SELECT '', room_id, ghost, sender, false, NULL, NULL, true, 0, created_at, NULL,
+           NULL, '{}', '', 0
       FROM bridge_room_notices
      WHERE done_at IS NULL AND kind <> 'waiting' AND room_id = ANY ($2::text[])
 ) AS links ORDER BY rank, used_at;
@@ -39,6 +45,11 @@ SELECT ghost, state = 'pending' FROM bridge_delegations
 UNION
 SELECT d.ghost, false FROM bridge_delegation_controls AS c JOIN bridge_delegations AS d USING (job_id)
  WHERE c.kind = 'continuation' AND c.source_event = $1 AND c.sender = $2 AND d.room_id = $3;
+
+-- name: commands
+-- The notices that reply to the message $1 of sender $2 in room $3, except those of the kinds $4.
+SELECT ghost, kind FROM bridge_room_notices
+ WHERE reply_to = $1 AND sender = $2 AND room_id = $3 AND NOT kind = ANY ($4::text[]);
 
 -- name: latest_turn
 -- The last job that reached agent $2 in room $1; if $3 is set, of those that this event belongs to.
@@ -136,7 +147,7 @@ ON CONFLICT DO NOTHING;
 -- Requests that have been queued for longer than $1. At most $2 signs are unsent at any time.
 INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, reply_to)
 SELECT 'waiting-' || job_id, 'waiting', room_id, ghost, event_id FROM bridge_delegations
- WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL AND NOT plain
+ WHERE terminal_at IS NULL AND state = 'pending' AND lease_owner IS NULL
    AND origin = 'message' AND created_at < statement_timestamp() - $1::interval
    AND NOT EXISTS (SELECT FROM bridge_room_notices WHERE notice_id = 'waiting-' || job_id)
  ORDER BY seq

@@ -30,13 +30,22 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
            SELECT ghost, count(*) AS queued FROM bridge_delegations
             WHERE terminal_at IS NULL GROUP BY 1
        ) AS agents) AS agents,
+       ARRAY(SELECT ARRAY[coalesce(moved_to, room_id), ghost] FROM bridge_delegations
+              WHERE terminal_at IS NULL AND origin <> 'message') AS unprompted,
        (
            SELECT json_agg(json_build_object(
                'job_id', job_id, 'event_id', event_id, 'sender', sender,
                'room_id', coalesce(moved_to, room_id),
                'ghost', ghost, 'state', state, 'thread_root', thread_root,
                'leased', lease_owner IS NOT NULL,
-               'input_generation', input_generation,
+               'input_generation', input_generation, 'origin', origin, 'context_key', context_key,
+               'mergeable', mergeable, 'asks_approval', asks_approval, 'choices', choices,
+               'question_event', q.question_event, 'question_txn_id', q.question_txn_id,
+               'asked_s', extract(epoch FROM statement_timestamp() - q.asked_at),
+               'closing', EXISTS (SELECT FROM bridge_delegation_controls AS c
+                                   WHERE c.job_id = d.job_id AND c.kind = 'cancel'
+                                     AND (c.input_generation = d.input_generation
+                                          OR c.terminal_at IS NULL)),
                'ours', (SELECT array_agg(event_id) FROM bridge_delegation_controls AS c
                          WHERE c.job_id = d.job_id AND c.event_id IS NOT NULL)
                        || primary_event_id,
@@ -53,13 +62,16 @@ SELECT latest.epoch, latest.body_digest, latest.event_ids, latest.event_digests,
                                 UNION ALL
                                 SELECT c.source_event FROM bridge_delegation_controls AS c
                                  WHERE c.job_id = d.job_id AND c.kind = 'continuation'
-                                   AND c.state = 'applied'),
-               'asked_s', (SELECT extract(epoch FROM statement_timestamp() - min(c.prepared_at))
-                             FROM bridge_delegation_controls AS c
-                            WHERE c.job_id = d.job_id AND c.kind = 'question'
-                              AND c.input_generation = d.input_generation)
+                                   AND c.state = 'applied')
            ) ORDER BY seq)
              FROM bridge_delegations AS d
+             LEFT JOIN LATERAL (
+                 SELECT c.event_id AS question_event, c.message_id AS question_txn_id,
+                        c.prepared_at AS asked_at
+                   FROM bridge_delegation_controls AS c
+                  WHERE c.job_id = d.job_id AND c.kind = 'question'
+                    AND c.input_generation = d.input_generation LIMIT 1
+             ) AS q ON true
             WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($4::text[])
               AND ($5::boolean OR state = 'awaiting_input')
        ) AS jobs

@@ -149,13 +149,13 @@ RETURNING *;
 
 -- name: ask
 -- The task needs input: suspend its timeout and start the input timeout. The question is kept in
--- `result` until it has its own control.
+-- `result` until it has its own control. $8 whether it asks for a tool, $9 digests of its options.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = 'awaiting_input',
            task_id = coalesce(task_id, $4), context_id = $5,
            task_known_at = coalesce(task_known_at, statement_timestamp()),
-           result = $6, input_generation = input_generation + 1,
+           result = $6, input_generation = input_generation + 1, asks_approval = $8, choices = $9,
            input_deadline_at = statement_timestamp() + $7::interval,
            deadline_left = greatest(deadline_at - statement_timestamp(), interval '0'),
            deadline_at = NULL, failures = 0, faults = 0, error_code = NULL
@@ -370,6 +370,14 @@ INSERT INTO bridge_room_notices (notice_id, kind, room_id, ghost, sender, reply_
 SELECT $2, $3, room_id, ghost, sender, CASE WHEN origin = 'message' THEN event_id END, thread_root
   FROM bridge_delegations WHERE job_id = $1
 ON CONFLICT DO NOTHING;
+
+-- name: has_other_question
+-- Whether the job's sender has another open question in its room.
+SELECT EXISTS (SELECT FROM bridge_delegations AS d JOIN bridge_delegations AS other
+                   ON other.terminal_at IS NULL AND other.state = 'awaiting_input'
+                  AND other.job_id <> d.job_id AND other.sender = d.sender
+                  AND coalesce(other.moved_to, other.room_id) = coalesce(d.moved_to, d.room_id)
+                WHERE d.job_id = $1);
 
 -- name: conversation
 SELECT c.context_id FROM bridge_delegations AS d

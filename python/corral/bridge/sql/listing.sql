@@ -16,9 +16,10 @@ WITH requests AS (
                    WHEN state <> 'denied' OR reason IN (
                        'agent_refused', 'auth_required', 'attachment_unavailable', 'undecryptable',
                        'message_too_old', 'nobody_to_ask', 'owner_without_access',
-                       'queue_room_capacity_rejected', 'queue_global_capacity_rejected') THEN 'failed'
+                       'queue_room_capacity_rejected', 'queue_global_capacity_rejected',
+                       'queue_agent_capacity_rejected') THEN 'failed'
                    WHEN reason IN ('canceled', 'task_canceled', 'redacted', 'call_abandoned',
-                                   'input_timeout') THEN 'cancelled'
+                                   'input_timeout', 'asker_gone') THEN 'cancelled'
                    WHEN reason = 'merged' THEN 'skipped'
                    ELSE 'refused' END
                WHEN coalesce(next_task_id, task_id) = ANY ($10::text[]) THEN 'held'

@@ -30,6 +30,7 @@ SELECT coalesce(merged_into, job_id) AS job_id FROM bridge_delegations AS d
  GROUP BY 1 ORDER BY min(seq) LIMIT 20;
 
 -- name: show
+-- $2: whether jobs are ordered per conversation.
 SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root, d.traceparent,
        d.state, d.intended, d.reason, d.error_code, d.generation, d.created_at, d.due_at,
        d.terminal_at, d.lease_owner, d.lease_expires_at, d.failures, d.recoveries,
@@ -47,6 +48,8 @@ SELECT d.job_id, d.seq, d.event_id, d.room_id, d.ghost, d.sender, d.thread_root,
          WHERE older.terminal_at IS NULL AND older.seq < d.seq AND bridge_queues_behind(d, older)
            AND coalesce(older.moved_to, older.room_id) = coalesce(d.moved_to, d.room_id)
            AND d.state = 'pending' AND d.lease_owner IS NULL
+           AND (NOT $2 OR older.ghost = d.ghost AND bridge_context_thread(older.context_key)
+                                                    = bridge_context_thread(d.context_key))
          ORDER BY older.ghost <> d.ghost, older.context_key IS DISTINCT FROM d.context_key, older.seq
          LIMIT 1) AS waits_for
   FROM bridge_delegations AS d

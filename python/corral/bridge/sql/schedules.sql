@@ -44,9 +44,25 @@ SELECT * FROM bridge_schedules WHERE room_id = $1 AND state <> 'ended'
 SELECT * FROM bridge_schedules WHERE schedule_id = $1 AND state <> 'ended' FOR UPDATE;
 
 -- name: of_events
--- Schedules that the messages $1 in the rooms $2 asked for.
+-- Schedules that the messages $1 asked for, in the rooms $2 if those are given.
 SELECT * FROM bridge_schedules
- WHERE room_id = ANY ($2::text[]) AND event_id = ANY ($1::text[]) AND state <> 'ended';
+ WHERE ($2::text[] IS NULL OR room_id = ANY ($2)) AND event_id = ANY ($1::text[]) AND state <> 'ended';
+
+-- name: of_command
+-- Schedules that any version of the message $1 to agent $2 from $3 has made.
+SELECT * FROM bridge_schedules
+ WHERE (event_id, ghost, owner) = ($1, $2, $3) AND source = 'command' FOR UPDATE;
+
+-- name: set_edited
+UPDATE bridge_schedules SET edited_ms = $4
+ WHERE (event_id, ghost, owner) = ($1, $2, $3) AND source = 'command';
+
+-- name: pause_of_command
+-- Give the schedule that replaces a paused one its reason $4, and who asked for that ($5).
+UPDATE bridge_schedules
+   SET state = 'paused', reason = $4, paused_by = $5, wake_at = NULL,
+       stopped_at = statement_timestamp(), generation = generation + 1
+ WHERE (event_id, ghost, owner) = ($1, $2, $3) AND source = 'command' AND state = 'active';
 
 -- name: of_job
 -- The job whose reply asks for schedules.
@@ -66,7 +82,7 @@ RETURNING open_job_id;
 UPDATE bridge_schedules
    SET state = 'paused', reason = $2, wake_at = NULL, stopped_at = statement_timestamp(),
        generation = generation + 1
- WHERE schedule_id = $1 AND state = 'active';
+ WHERE schedule_id = $1 AND state <> 'ended';
 
 -- name: resume
 UPDATE bridge_schedules
@@ -163,7 +179,7 @@ SELECT due_at, due_at, 1, coalesce(reason, state), job_id
 SELECT count(*) FILTER (WHERE state = 'active') AS active,
        count(*) FILTER (WHERE state = 'paused') AS paused,
        coalesce(array_agg(schedule_id ORDER BY schedule_id)
-                FILTER (WHERE state = 'paused' AND reason <> 'requested'), '{}') AS failing,
+                FILTER (WHERE state = 'paused' AND reason NOT IN ('requested', 'room_admin')), '{}') AS failing,
        coalesce(array_agg(schedule_id) FILTER (WHERE source = 'config'), '{}') AS declared,
        greatest(0, extract(epoch FROM statement_timestamp()
                                       - min(next_at) FILTER (WHERE state = 'active')))::float8 AS overdue_s

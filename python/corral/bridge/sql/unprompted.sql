@@ -8,6 +8,8 @@ UPDATE bridge_intake SET admissions = admissions + 1;
 -- $1 deduplication keys, $2 rooms
 SELECT ARRAY(SELECT mention FROM bridge_seen WHERE mention = ANY ($1::bytea[])) AS seen,
        ARRAY(SELECT ghost FROM bridge_delegations WHERE terminal_at IS NULL) AS agents,
+       ARRAY(SELECT ARRAY[coalesce(moved_to, room_id), ghost] FROM bridge_delegations
+              WHERE terminal_at IS NULL AND origin <> 'message') AS unprompted,
        ARRAY(SELECT coalesce(moved_to, room_id) FROM bridge_delegations
               WHERE terminal_at IS NULL AND coalesce(moved_to, room_id) = ANY ($2::text[])) AS rooms;
 

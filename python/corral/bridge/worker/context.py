@@ -115,6 +115,7 @@ class JobRun:
     rejected_by_agent: bool = False  # the agent has refused our credentials during this lease
     # The transaction ids that were sent. None if an earlier lease may have sent any.
     sent_txn_ids: set[str] | None = None
+    refused_file: str = ""  # the name of an attachment that could not be loaded
 
     def __post_init__(self) -> None:
         if self.homeserver is _SEND_ONLY:

@@ -4,15 +4,16 @@ A `cancel` or `continuation` that is found prepared is ambiguous and is never se
 and progress are resent under their transaction ids. A failed pin never fails the job.
 """
 
+from dataclasses import replace
 from typing import Any
 
-from corral.bridge import crashpoints, domain, ids, ports
+from corral.bridge import approvals, crashpoints, domain, ids, ports
 from corral.bridge.domain import OPTIONAL, ControlKind, ControlState, State
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Control
 from corral.bridge.ledger.lease import continuation_end
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
-from corral.bridge.matrix.messages import QUESTION_ENDINGS
+from corral.bridge.matrix.messages import is_question
 from corral.bridge.worker import blocking, preflight, send_event, submit
 from corral.bridge.worker.context import JobRun, Released, unpack_artifacts
 from corral.bridge.worker.placeholder import send_placeholder
@@ -156,11 +157,11 @@ async def _send_answer(run: JobRun, control: Control) -> None:
 
 
 async def _is_misdirected(run: JobRun, control: Control) -> bool:
-    """Whether an answer precedes the open question in the room, or replies to another question.
+    """Whether the room shows that an answer was meant for an earlier question.
 
     The ledger knows only when the bridge first tried to post, which may be before an outage.
     """
-    asked = await run.lease.read_controls(ControlKind.QUESTION)
+    job, asked = run.job, await run.lease.read_controls(ControlKind.QUESTION)
     question = await _fetch_event(run, asked[-1].event_id if asked else None)
     answer = await _fetch_event(run, control.source_event)
     asked_ms, answered_ms = (as_int(event.get("origin_server_ts")) for event in (question, answer))
@@ -171,11 +172,15 @@ async def _is_misdirected(run: JobRun, control: Control) -> bool:
     relation = as_dict(answer, "content", "m.relates_to")
     reaction = answer.get("type") == "m.reaction"
     target = as_id((relation if reaction else as_dict(relation, "m.in_reply_to")).get("event_id"))
-    if target == asked[-1].event_id:
+    is_reply = target == asked[-1].event_id and relation.get("is_falling_back") is not True
+    code = ids.answer_code(job.job_id, job.input_generation)
+    if is_reply or code in str(as_dict(answer, "content").get("body")):
         return False
-    quoted = await _fetch_event(run, target)
-    is_question = str(as_dict(quoted, "content").get("body")).endswith(QUESTION_ENDINGS)
-    return is_question and quoted.get("sender") == question.get("sender")
+    wording = approvals.classify(control.payload or "", job.choices)
+    if approvals.is_too_soon(wording, job.input_generation, (answered_ms - asked_ms) / 1000):
+        return True
+    quoted = await _fetch_event(run, target) if target != asked[-1].event_id else {}
+    return is_question(quoted) and quoted.get("sender") == question.get("sender")
 
 
 async def _fetch_event(run: JobRun, event_id: str | None) -> dict[str, Any]:
@@ -209,8 +214,9 @@ async def _retry_unsent_call(
 async def _post_in_thread(run: JobRun, control: Control) -> None:
     job = run.job
     question = control.kind is ControlKind.QUESTION
-    notify = job.sender if question else None
-    where = ports.Place(job.room_id, job.primary_event_id or job.event_id, job.thread, notify)
+    where = ports.Place(job.room_id, job.primary_event_id or job.event_id, job.thread)
+    if question:
+        where = await _address_question(run, where)
     txn_id = control.message_id or ""
     content = run.contents.threaded(
         where, control.payload or "", kind=control.kind.value, our_id=txn_id
@@ -227,6 +233,20 @@ async def _post_in_thread(run: JobRun, control: Control) -> None:
         return
     crashpoint(crashpoints.QUESTION_SENT if question else crashpoints.PROGRESS_SENT)
     await end_control(run, control, ControlState.APPLIED, None, event_id)
+
+
+async def _address_question(run: JobRun, where: ports.Place) -> ports.Place:
+    """Add where a question comes from, who may answer it, and any code to answer it with."""
+    job = run.job
+    room = await preflight.read_cached_room(run)
+    note = code = ""
+    # In a group, background work of one person may ask during another's turn.
+    if room.direct_since_ms is None and (job.asks_approval or not job.has_event):
+        note = f"Only `{job.sender.replace('`', '')}` can answer."
+    if room.bridged and (job.rules.needs_reply or await run.lease.has_other_question()):
+        code = ids.answer_code(job.job_id, job.input_generation)
+    header = send_event.reply_place(run).header
+    return replace(where, notify=job.sender, header=header, note=note, answer_code=code)
 
 
 async def _post_files(run: JobRun, control: Control) -> None:

@@ -20,7 +20,7 @@ class Homeserver:
     activity: Activity
     rules: RoomRules
     follows_rooms: Callable[[], bool]  # transactions keep this process's directory current
-    access: Policy | None = None  # for the owners of schedules
+    access: Policy | None = None  # checked again before a call, and while a question is open
 
     @property
     def cache_age_s(self) -> float:

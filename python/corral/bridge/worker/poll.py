@@ -5,7 +5,7 @@ from typing import Final
 
 from corral.bridge import crashpoints, domain, ports
 from corral.bridge.a2a.errors import TOO_LARGE_CODE
-from corral.bridge.domain import ControlState, Reason, State
+from corral.bridge.domain import ControlKind, ControlState, Reason, State
 from corral.bridge.worker import controls, preflight, questions, submit
 from corral.bridge.worker.context import JobRun, Released
 from corral.bridge.worker.progress import Progress
@@ -117,11 +117,8 @@ async def _run_controls(run: JobRun, age_s: float) -> None:
 
 async def wait_for_input(run: JobRun) -> None:
     """Handle `awaiting_input`: post the question, send the answer, or release the job to wait."""
-    if await preflight.is_ghost_removed(run):
-        await submit.abandon_task(run, Reason.NOT_A_MEMBER)
-        return
-    if await preflight.is_room_unreadable(run):  # any answer would be plaintext
-        await submit.abandon_task(run, Reason.ROOM_ENCRYPTED)
+    if reason := await _find_why_unanswerable(run):
+        await submit.abandon_task(run, reason)
         return
     try:
         if run.job.primary_event_id is None:
@@ -139,9 +136,26 @@ async def wait_for_input(run: JobRun) -> None:
     if left_s <= 0:
         await submit.abandon_task(run, Reason.INPUT_TIMEOUT)
         return
+    if await _was_question_closed(run):  # whatever the agent made of the cancellation
+        await run.commit_result(Reason.CANCELED)
+        return
     delay_s = domain.poll_delay_s(run.policy.input_wait_timeout_s - left_s, run.rng)
     await run.lease.release(min(max(delay_s, INPUT_POLL_MIN_S), left_s))
     raise Released
+
+
+async def _find_why_unanswerable(run: JobRun) -> Reason | None:
+    if await preflight.is_ghost_removed(run):
+        return Reason.NOT_A_MEMBER
+    if await preflight.is_room_unreadable(run):  # any answer would be plaintext
+        return Reason.ROOM_ENCRYPTED
+    return Reason.ASKER_GONE if await preflight.is_asker_gone(run) else None
+
+
+async def _was_question_closed(run: JobRun) -> bool:
+    cancels = await run.lease.read_controls(ControlKind.CANCEL)
+    current = run.job.input_generation
+    return any(not cancel.open and cancel.input_generation == current for cancel in cancels)
 
 
 async def _poll_waiting_task(run: JobRun) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 
@@ -18,6 +19,12 @@ JOIN_WAIT_S: Final = 60.0  # for a ghost that is invited but has not joined yet
 RETRY: Final = timedelta(seconds=1)
 
 
+@dataclass(frozen=True, slots=True)
+class FileRefusal:
+    reason: Reason
+    name: str
+
+
 async def check_job(run: JobRun, age_s: float) -> Reason | None:
     """Return why the job must not run. Otherwise load its files into `run.files`."""
     job, homeserver = run.job, run.homeserver
@@ -31,8 +38,8 @@ async def check_job(run: JobRun, age_s: float) -> Reason | None:
     # An upgrade mutes the old room, but the reply goes to the new one.
     if not await may_speak(run, room, job.ghost) and not (await _read_room(run, 0.0)).successor:
         return Reason.GHOST_MUTED
-    if job.rules.acts_for_owner and job.sender and not await _has_access(run, room):
-        return Reason.OWNER_WITHOUT_ACCESS
+    if refusal := await _check_access(run, room):
+        return refusal
     if job.has_event:
         homeserver.activity.read(job.ghost, job.room_id, job.event_id)
     return await load_attachments(run, job.attachments)
@@ -51,20 +58,40 @@ async def _read_joined_room(run: JobRun, age_s: float) -> Room | None:
     return room if job.ghost in room.ghosts else None
 
 
-async def _has_access(run: JobRun, room: Room) -> bool:
-    """Whether the job's owner could send its prompt as a message now."""
-    job, policy = run.job, run.homeserver.access
-    if policy is not None:
-        if policy.bridged and policy.bridged.is_doubtful(job.sender):
-            remote = not room.known or room.portal.is_remote(job.sender)
-            policy.bridged.record(job.sender, job.room_id, remote=remote)
-        asker = job.sender, job.room_id
-        if policy.unwelcome(*asker) or policy.access_refusal(*asker, job.ghost):
-            return False
+async def _check_access(run: JobRun, room: Room) -> Reason | None:
+    """Check again before the call: the settings may have changed while the job waited."""
+    job = run.job
+    if job.has_event:
+        return _find_refusal(run, room)
+    if not (job.rules.acts_for_owner and job.sender):
+        return None
+    if _find_refusal(run, room):
+        return Reason.OWNER_WITHOUT_ACCESS
     members = await run.homeserver.client.joined_members(job.ghost, job.room_id)
     if not isinstance(members, frozenset | Forbidden | None):
         await run.postpone(RETRY, "homeserver_unavailable")
-    return members is None or (isinstance(members, frozenset) and job.sender in members)
+    is_member = members is None or (isinstance(members, frozenset) and job.sender in members)
+    return None if is_member else Reason.OWNER_WITHOUT_ACCESS
+
+
+def _find_refusal(run: JobRun, room: Room) -> Reason | None:
+    """Return why the job's sender could not use its agent in this room now."""
+    job, policy = run.job, run.homeserver.access
+    if policy is None:
+        return None
+    if policy.bridged and policy.bridged.is_doubtful(job.sender):
+        remote = not room.known or room.portal.is_remote(job.sender)
+        policy.bridged.record(job.sender, job.room_id, remote=remote)
+    return policy.access_refusal(job.sender, job.room_id, job.ghost)
+
+
+async def is_asker_gone(run: JobRun) -> bool:
+    """Whether the one person who may answer has certainly left, or has lost access."""
+    job, room = run.job, await read_cached_room(run)
+    if _find_refusal(run, room):
+        return True
+    members = await run.homeserver.client.joined_members(job.ghost, job.room_id)
+    return isinstance(members, frozenset) and job.sender not in members and not room.successor
 
 
 async def may_speak(run: JobRun, room: Room, ghost: str) -> bool:
@@ -80,32 +107,41 @@ async def may_speak(run: JobRun, room: Room, ghost: str) -> bool:
 
 async def is_ghost_removed(run: JobRun) -> bool:
     """Whether the ghost has been removed from the room since its job started."""
-    room = await _read_room(run, run.homeserver.cache_age_s)
+    room = await read_cached_room(run)
     return room.known and run.job.ghost not in room.ghosts
 
 
 async def is_room_unreadable(run: JobRun) -> bool:
     """Whether the room has turned encryption on, while the bridge has it off."""
-    homeserver = run.homeserver
-    if homeserver.rules.encryption:
-        return False
-    return (await _read_room(run, homeserver.cache_age_s)).encrypted
+    return not run.homeserver.rules.encryption and (await read_cached_room(run)).encrypted
 
 
 async def load_attachments(run: JobRun, stored: str | None) -> Reason | None:
     """Download attachments into `run.files`, or return why that is not possible."""
-    run.files = ()
-    if stored is None:
-        return None
-    left_bytes = run.homeserver.rules.attachment_max_bytes
-    for file in unpack_attachments(stored):
-        data = await _download_file(run, file, left_bytes)
-        if isinstance(data, Reason):
-            return data
-        left_bytes -= len(data)
-        run.files += (Artifact(file.uri, file.name, data=data, media_type=file.media_type),)
-    crashpoint(crashpoints.DOWNLOADED)
+    downloaded = await download_files(run, stored)
+    if isinstance(downloaded, FileRefusal):
+        run.files, run.refused_file = (), downloaded.name
+        return downloaded.reason
+    run.files = downloaded
     return None
+
+
+async def download_files(
+    run: JobRun, stored: str | None, loaded: tuple[Artifact, ...] = ()
+) -> tuple[Artifact, ...] | FileRefusal:
+    """Return `loaded` and the stored attachments, which share the size limit."""
+    if stored is None:
+        return loaded
+    for file in unpack_attachments(stored):
+        used_bytes = sum(len(artifact.data or b"") for artifact in loaded)
+        data = await _download_file(
+            run, file, run.homeserver.rules.attachment_max_bytes - used_bytes
+        )
+        if isinstance(data, Reason):
+            return FileRefusal(data, file.name)
+        loaded += (Artifact(file.uri, file.name, data=data, media_type=file.media_type),)
+    crashpoint(crashpoints.DOWNLOADED)
+    return loaded
 
 
 async def _download_file(run: JobRun, file: Attachment, max_bytes: int) -> bytes | Reason:
@@ -131,6 +167,10 @@ def _decrypt_file(data: bytes, file: Attachment) -> bytes | Reason:
         return attachments.decrypt(data, file.encrypted)
     except ValueError:
         return Reason.ATTACHMENT_UNAVAILABLE
+
+
+async def read_cached_room(run: JobRun) -> Room:
+    return await _read_room(run, run.homeserver.cache_age_s)
 
 
 async def _read_room(run: JobRun, max_age_s: float) -> Room:

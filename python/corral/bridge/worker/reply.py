@@ -26,6 +26,8 @@ NOTIFY_AFTER_S = 10.0
 REASONS_WITH_TEXT = frozenset(
     {Reason.ANSWERED, Reason.TASK_FAILED, Reason.RUN_FAILED, Reason.TASK_REJECTED}
 )
+# The job's result is the name of the file.
+REASONS_WITH_FILE = frozenset({Reason.ATTACHMENT_UNAVAILABLE, Reason.ATTACHMENT_TOO_LARGE})
 
 
 async def deliver_result(run: JobRun) -> None:
@@ -126,6 +128,8 @@ def _render_result(run: JobRun, *, edit: bool) -> Sequence[Content]:
         if edited:
             return contents.edit(where, edited, text, failed=failed, our_id=txn_id)
         return contents.answer(where, text, failed=failed, our_id=txn_id)
+    if reason in REASONS_WITH_FILE and job.result:
+        where = dataclasses.replace(where, note=f"File: {' '.join(job.result.split())}")
     if edited:
         return [contents.edit_notice(where, edited, reason.value, our_id=txn_id)]
     return [contents.notice(where, reason.value, our_id=txn_id)]

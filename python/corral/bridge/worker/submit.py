@@ -50,7 +50,7 @@ async def _attempt_call(run: JobRun) -> None:
         await run.commit_result(Reason.AGENT_UNREACHABLE, code="deadline")
         return
     if refusal := await preflight.check_job(run, clocks.since_created_s):
-        await run.commit_result(refusal)
+        await run.commit_result(refusal, text=run.refused_file)
         return
     if job.task_id is not None:
         await run.lease.adopt_task(task_timeout_s=policy.task_timeout_s)
@@ -64,9 +64,7 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     card = await _fetch_card(run, waited_s)
     if card is None:
         return
-    if refusal := await merge.merge_waiting(run):
-        await run.commit_result(refusal)
-        return
+    await merge.merge_waiting(run)
     known = await run.lease.read_context_id()
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None

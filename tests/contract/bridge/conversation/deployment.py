@@ -14,6 +14,7 @@ from yarl import URL
 
 from corral.bridge.settings import BridgeSettings
 from corral.core.a2a import NOTICE_KEY
+from corral.core.decisions import APPROVAL_KEY
 from corral.local.agents.a2a_echo import EchoAgent
 from corral.local.servers import wait
 from corral.local.servers.ports import LOOPBACK, free_port
@@ -23,6 +24,7 @@ from tests.harness.bridge.nio_person import TIMEOUT_S
 
 ECHO, SCRIBE, VAULT, DIGEST = map(ghost_of, ("echo", "scribe", "vault", "digest"))
 ATTACHMENT_MAX_BYTES = 1_000
+APPROVAL = "approval"  # a state in a script: a question that is marked as the gateway marks one
 RATES = ("sender_rate_per_min", "sender_burst", "room_rate_per_min", "room_burst")
 
 
@@ -78,7 +80,6 @@ class Deployment:
             "plain_direct_chats": False,
             "attachment_max_bytes": ATTACHMENT_MAX_BYTES,
             "attachment_types": ["text/*", "image/*"],
-            "cancel_power_level": 100,
             "catch_up_interval_s": 0,
             "retry_max_s": 1,
             **changes,
@@ -125,7 +126,11 @@ class Deployment:
         task = self.agent._tasks[body["result"]["task"]["id"]]
         self.received.append(Received(text, files, task.context_id, task.task_id))
         task.state, task.text, *notice = self.script.get(text, (task.state, task.text))
+        if is_approval := task.state == APPROVAL:
+            task.state = "TASK_STATE_INPUT_REQUIRED"
         view = task.view()
+        if is_approval:
+            view["status"]["message"]["metadata"] = {APPROVAL_KEY: {"id": "1"}}
         if text in self.data_parts:
             view["artifacts"] = [{"artifactId": "data", "parts": [{"data": self.data_parts[text]}]}]
         for outcome in notice:

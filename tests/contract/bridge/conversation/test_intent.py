@@ -147,3 +147,73 @@ async def test_a_quote_of_a_long_answer_is_shortened_to_fit(bridge, alice, direc
     prompt = bridge.prompts()[1]
     assert PROMPT_SAFE_BYTES - 10 < len(prompt.encode()) <= PROMPT_SAFE_BYTES
     assert all(part in prompt for part in ("thanks, go on", "> begin", "[shortened]", "> end"))
+
+
+@pytest.mark.quick
+async def test_an_edit_replaces_a_schedule_until_it_has_ended(bridge, alice, group):
+    asked = await alice.say(group, "!schedule in 9d wipe prod")
+    await alice.say(group, **edit(asked, body="!schedule in 9 wipe"))
+    await alice.sees(group, ECHO, "because its message was edited.\n\nNot scheduled")
+    await alice.say(group, **edit(asked, body="!schedule in 1s wipe test"))
+    await alice.sees(group, ECHO, "next run")
+    await alice.until(bridge.prompts, "the run")
+    await alice.say(group, **edit(asked, body="!schedule in 1s wipe again"))
+    await alice.sees(group, ECHO, "has ended")
+    other = await alice.say(group, "@echo !schedule in 9d wipe stage")
+    await bridge.settled(await alice.say(group, **edit(other, body="never mind")))
+    live = "SELECT count(*) FROM bridge_schedules WHERE room_id = $1 AND state <> 'ended'"
+    assert (bridge.prompts(), await bridge.sql.fetchval(live, group)) == (["wipe test"], 0)
+
+
+@pytest.mark.parametrize(
+    ("command", "edited"),
+    [("!status", "!new"), ("@echo !help", "@echo deploy"), ("stop", "stop!"), ("!new", "!new x")],
+)
+async def test_an_edited_command_gets_a_notice_and_does_nothing(
+    bridge, alice, group, command, edited
+):
+    await keep_busy(alice, group)
+    await alice.say(group, "@echo slow 999 second")
+    await bridge.admitted(sent := await alice.say(group, command))
+    last = await alice.say(group, **edit(sent, body=edited))
+    await alice.sees(group, ECHO, "a new message.")
+    await alice.until(lambda: bridge.finish() or "second" in str(bridge.prompts()), "the second")
+    bridge.finish()
+    await bridge.settled(last)
+    await alice.sees(group, ECHO, "second")
+    said = [event["content"]["body"] for event in alice.messages(group, ECHO)]
+    assert sum("Started a new" in text for text in said) == (command == "!new")
+    assert len(bridge.prompts()) == 2
+
+
+async def test_a_missing_file_and_a_stop_among_waiting_messages(bridge, alice, bob, group):
+    lost = {
+        "msgtype": "m.file",
+        "url": "mxc://corral.test/gone",
+        "info": {"mimetype": "text/plain"},
+    }
+    async with bridge.configured(merge_messages=True):
+        await keep_busy(bob, group)
+        for text in ("@echo wipe", "@echo everything", "stop", "@echo a", "@echo b"):
+            await alice.say(group, text)
+        await alice.say(group, "report.txt", **lost)
+        await bridge.admitted(last := await alice.say(group, "@echo c"))
+        bridge.finish()
+        await bridge.settled(last)
+    assert bridge.prompts() == ["slow 999 busy", "a\n\nb\n\nc"]
+    await alice.sees(group, ECHO, f"{NOTICES['attachment_unavailable']} File: report.txt")
+
+
+@pytest.mark.quick
+async def test_stop_with_more_words_cancels_and_then_runs(bridge, alice, bob, group):
+    await keep_busy(alice, group)
+    await alice.say(group, "Stop, that is for Bob")
+    await bob.say(group, "@echo Stop! I need it")
+    await alice.say(group, "@echo stop the server")
+    await bridge.admitted(await alice.say(group, "@echo Stop,Bob"))
+    cancels = "SELECT count(canceled_by) FROM bridge_delegations WHERE room_id = $1"
+    assert await bridge.sql.fetchval(cancels, group) == 0
+    await bridge.settled(await alice.say(group, "@echo Stop, wrong folder!"))
+    await alice.sees(group, ECHO, f"Canceled by {alice.user_id}.")
+    later = ["Stop! I need it", "stop the server", "Stop,Bob", "Stop, wrong folder!"]
+    assert bridge.prompts()[1:] == later

@@ -2,7 +2,7 @@
 
 import pytest
 
-from corral.bridge.matrix.messages import MUTED_SIGN, NOTICES
+from corral.bridge.matrix.messages import MUTED_SIGN, NOTICES, WAITING_SIGN
 from tests.contract.bridge.conversation.deployment import ECHO
 from tests.harness.bridge.nio_person import ok, shown
 
@@ -11,18 +11,14 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 async def test_a_direct_chat_has_only_plain_messages(plain_chats, bridge, alice, direct):
     await alice.say(direct, "slow 999 one")
-    queued = await alice.say(direct, "ask Which?")
+    await alice.say(direct, "ask Which?")
     await alice.until(lambda: ECHO in alice.client.rooms[direct].typing_users, "typing")
-    waited = (
-        "SELECT created_at < now() - interval '3 s' FROM bridge_delegations WHERE event_id = $1"
-    )
-    await bridge.until(waited, queued)  # a waiting sign would be due by now
+    await alice.until(lambda: WAITING_SIGN in str(alice.timeline[direct]), "the waiting sign")
     bridge.finish()
     await alice.sees(direct, ECHO, "Which?")
     await alice.say(direct, "blue")
     await alice.sees(direct, ECHO, "blue")
-    events = [event for event in alice.timeline[direct] if event["sender"] == ECHO]
-    contents = [event["content"] for event in events if "state_key" not in event][1:]
+    contents = [event["content"] for event in alice.messages(direct, ECHO)][1:]
     assert [content.get("body", "")[:3] for content in contents] == ["one", "Whi", "You"]
     assert not any("m.relates_to" in content for content in contents)
 

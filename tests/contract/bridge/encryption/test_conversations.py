@@ -14,6 +14,7 @@ from tests.contract.bridge.conversation import (
     conftest,
     test_access,
     test_addressing,
+    test_approvals,
     test_context,
     test_intent,
     test_kills,
@@ -37,7 +38,8 @@ REPEATED = {
         "a_reply_carries", "a_reply_to_an_edited", "a_file_can_answer", "new_separates",
         "the_context_is",
     ),
-    test_intent: ("an_edit_replaces", "the_asker_stops"),
+    test_approvals: ("only_an_answer", "a_yes_needs", "new_closes", "an_option_named"),
+    test_intent: ("an_edit_replaces", "the_asker_stops", "stop_with"),
     test_kills: ("a_backlog",),
     test_presentation: (
         "markdown_is_rendered", "typing_receipt", "commands_are_answered", "cancel_needs",

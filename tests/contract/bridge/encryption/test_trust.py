@@ -53,12 +53,13 @@ async def test_only_a_verified_device_asks_and_reads(stack):
     assert stack.agent.starts(text) == 0
 
 
-async def test_an_unverified_device_makes_no_schedule(stack):
+@pytest.mark.parametrize("command", ["!schedule in 1h run it", "!new", "!status", "!retry"])
+async def test_an_unverified_device_runs_no_command(stack, command):
     async with stack.member("alice") as alice:
         await cross_sign(alice)
         room = await alice.encrypted_room()
         async with second_device(stack, alice) as stolen:
-            await stolen.say(room, "!schedule in 1h run it")
+            await stolen.say(room, command)
             await alice.sees(room, GHOST, NOTICES[Reason.DEVICE_UNVERIFIED])
     assert await stack.value("SELECT count(*) FROM bridge_schedules") == 0
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Self
 
 from corral.bridge.incoming import Admitted, Classified
@@ -26,11 +27,12 @@ QUICK: Mapping[str, Any] = {
 }
 
 
-def make_coordinator(ledger, target, agent, rooms, policy, concurrency):
+def make_coordinator(ledger, target, agent, rooms, policy, concurrency, access=None):
+    homeserver = replace(rooms.homeserver(), access=access) if access else rooms.homeserver()
     return Coordinator(
         ledger,
         lambda on_work: Session(target, on_work),
-        Clients(agent, rooms, Contents(), rooms.homeserver()),
+        Clients(agent, rooms, Contents(), homeserver),
         policy,
         concurrency=concurrency,
         claim_interval_s=0.2,
@@ -49,6 +51,7 @@ class Bridge:
         agent: AgentPolicy | None = None,
         concurrency: int = 8,
         ghosts: tuple[str, ...] = ("scout", "other"),
+        access: Any = None,
         **policy: Any,
     ) -> None:
         self.world = world or World()
@@ -57,7 +60,7 @@ class Bridge:
         self.admission = LedgerAdmission(target, self.policy.limits)
         self.pool = Ledger(target, 8)
         self.coordinator = make_coordinator(
-            self.pool, target, self.world.agent, self.world.rooms, self.policy, concurrency
+            self.pool, target, self.world.agent, self.world.rooms, self.policy, concurrency, access
         )
         self._task: asyncio.Task[None] | None = None
         self._txn = 0

@@ -144,6 +144,13 @@ async def test_a_redaction_between_retries_is_handled_as_such(
     assert await rows(sql) == [("$a", "denied", "redacted")]
 
 
+async def test_a_retry_that_adds_events_also_applies_its_redactions(admission, sql) -> None:
+    await admission.admit(incoming("1", mention("a")))
+    events = [EventDigest("$a", sha("redacted"), redacted=True), EventDigest("$b", sha("$b"))]
+    await admission.admit(incoming("1", mention("b"), age="2", events=events))
+    assert await rows(sql) == [("$a", "denied", "redacted"), ("$b", "pending", None)]
+
+
 async def test_a_redaction_ends_the_controls_of_what_was_given_back(
     admission: LedgerAdmission, sql: Any
 ) -> None:

@@ -11,13 +11,16 @@ from typing import Any
 import prometheus_client  # noqa: F401  its import reads files, which must not happen on the loop
 import pytest
 
+from corral.bridge import ids
+from corral.bridge.domain import Limits
 from corral.bridge.errors import JobStateError, NoSuchJobError
 from corral.bridge.ledger import admin
+from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import KNOWN, Ledger, Target, connection
 from corral.bridge.ledger.metrics import JobMetrics
 from corral.core.metrics import Metrics
 from tests.contract.bridge.ledger.bridge import Bridge
-from tests.contract.bridge.ledger.kit import ROOM, mention
+from tests.contract.bridge.ledger.kit import ROOM, incoming, mention
 
 SECRET = "zanzibar"
 
@@ -187,3 +190,18 @@ def test_every_end_is_explained() -> None:
             {**row, "state": TERMINAL_STATE_OF[reason].value, "reason": reason.value}
         )
         assert any(reason.value in line for line in found)
+
+
+async def test_explain_follows_the_order_per_conversation(target):
+    threads = {"a": "$a", "b": "$b", "c": "$b"}
+    requests = [
+        mention(name, context_key=f"!r {root}", room="!r") for name, root in threads.items()
+    ]
+    admission = LedgerAdmission(target, Limits())
+    await admission.admit(incoming("1", *requests))
+    await admission.close()
+    a, b, c = (ids.job(f"${name}", "scout") for name in threads)
+    async with Ledger(target, 1) as ledger:
+        rows = [await admin.read_job(ledger, job, order_per_conversation=True) for job in (b, c)]
+        assert [row["waits_for"] for row in rows] == [None, b]
+        assert (await admin.read_job(ledger, b))["waits_for"] == a

@@ -159,7 +159,7 @@ async def test_a_stuck_agent_leaves_workers_and_queue_places_for_the_others(one_
         await bridge.receive(*stuck[:4])
         for request in stuck[4:]:
             await bridge.receive(request)
-        await shows(bridge, "NOTICE queue_global_capacity_rejected")
+        await shows(bridge, "NOTICE queue_agent_capacity_rejected")
         await until_true(lambda: len(bridge.world.agent.tasks) >= 3, PATIENCE_S, "three tasks")
         await bridge.receive(mention("o", text="reply alive", ghost="other"))
         await shows(bridge, "alive")

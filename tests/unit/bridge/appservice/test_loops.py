@@ -92,6 +92,17 @@ def test_replies_to_other_people_are_no_turns():
         room.reply(room.write("mine", 30, BOB))
 
 
+@pytest.mark.parametrize("plain", [False, True])
+def test_a_webhooks_posts_are_no_turns(plain):
+    room = Room()
+    for number in range(50):
+        request = room.write(f"question {number}", 2)
+        assert request
+        room.reply(None if plain else request)
+        room.reply(after_s=12)
+        room.reply(after_s=12)
+
+
 def test_answers_to_questions_are_no_turns():
     room = Room()
     for _ in range(50):

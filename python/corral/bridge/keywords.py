@@ -3,11 +3,14 @@
 import re
 from typing import Final
 
-from corral.bridge.commands import CANCEL_PATTERN
 from corral.core.decisions import ALWAYS, NO, YES, split_words
+
+CANCEL_PATTERN: Final = r"!(?:cancel|stop)(?![\w-])"
 
 _CANCEL: Final = re.compile(CANCEL_PATTERN, re.IGNORECASE)
 _NEW_WITH_TEXT: Final = re.compile(r"!new\s+", re.IGNORECASE)
+_INTERRUPTION: Final = re.compile(r"stop[,!]+\s+\S", re.IGNORECASE)
+_CODE: Final = re.compile(r"\A[1-9]\d{3}[\s,.:]{1,4}|[\s,.:]{1,4}[1-9]\d{3}\Z")
 _NUMBER: Final = re.compile(r"[1-9]\d?\.?")
 _OPTION: Final = re.compile(r"^> (?:\d+\.|-) ([^:\n]+)", re.MULTILINE)
 _FILLERS: Final = frozenset({"now", "it", "that"})
@@ -17,6 +20,8 @@ _ACKNOWLEDGEMENTS: Final = frozenset(
     {"ok", "okay", "\N{THUMBS UP SIGN}", "\N{WHITE HEAVY CHECK MARK}"}
 )
 _ENCOURAGEMENTS: Final = frozenset({"go", "ahead", "on", "do", "sure"})
+_ASSENTS: Final = frozenset({"k", "kk", "fine", "alright", "good", "great", "proceed", "lgtm"})
+_EXPLICIT_YES: Final = YES - _ACKNOWLEDGEMENTS
 _DECISIONS: Final = YES | NO | {ALWAYS}
 _STOP: Final = frozenset({"stop", "cancel", "abort"})
 _STOP_WHILE_ASKING: Final = frozenset({"stop"})
@@ -39,9 +44,53 @@ def is_stop(text: str, *, asking: bool = False) -> bool:
     return _consists_of(text, _STOP_WHILE_ASKING if asking else _STOP)
 
 
+def is_interruption(text: str) -> bool:
+    """Whether a message stops the running turn and goes on: "Stop, wrong folder!"."""
+    return _INTERRUPTION.match(text) is not None and not is_stop(text)
+
+
 def is_decision(text: str) -> bool:
-    """A yes, a no, or the number of an option."""
-    return bool(_NUMBER.fullmatch(text)) or _consists_of(text, _DECISIONS, _ENCOURAGEMENTS)
+    """A yes or a no, with or without a code, or the number of an option."""
+    return is_number(text) or _consists_of(text, _DECISIONS, _ENCOURAGEMENTS) or _has_code(text)
+
+
+def is_number(text: str) -> bool:
+    return _NUMBER.fullmatch(text) is not None
+
+
+def is_vague_yes(text: str) -> bool:
+    """Whether a message agrees without saying yes, or has a code that may be another question's."""
+    return _consists_of(text, _ACKNOWLEDGEMENTS | _ENCOURAGEMENTS | _ASSENTS) or _has_code(text)
+
+
+def is_no(text: str) -> bool:
+    return _consists_of(text, NO)
+
+
+def begins_with_yes(text: str) -> bool:
+    return _read_first_word(text) in _EXPLICIT_YES - {"allow", "approve"}
+
+
+def begins_with_no(text: str) -> bool:
+    """A stop word does not count: "cancel my order" is a request."""
+    return _read_first_word(text) in NO - _STOP
+
+
+def remove_code(text: str, code: str) -> str | None:
+    """Return the text without the code that begins or ends it, or None if it has another."""
+    for match in _CODE.finditer(text) if code in text else ():
+        if code in match[0]:
+            return text[: match.start()] + text[match.end() :]
+    return None
+
+
+def _has_code(text: str) -> bool:
+    bare, count = _CODE.subn("", text[: _LENGTH_MAX + 1], count=1)
+    return bool(count) and _consists_of(bare, _DECISIONS)
+
+
+def _read_first_word(text: str) -> str:
+    return next(iter(split_words(text[:_LENGTH_MAX])), "")
 
 
 def names_option(text: str, quote: str) -> bool:

@@ -1,0 +1,176 @@
+"""Decide whether a message answers an agent's open question. No I/O.
+
+A tool runs only on an answer that points at its question, and only the asker answers.
+
+| the asker's message | counts |
+| --- | --- |
+| replies or reacts to the question, or has its code | yes |
+| replies to any other message | never |
+| replies to nothing | if all of the following hold |
+
+- It is their only open question, and no schedule or webhook asked it.
+- The message is outside threads, or in the question's.
+- It mentions the agent, or nobody else has written there since the question.
+- It is an explicit yes, a no or a choice. Free text counts unless the question asks for a tool.
+- After a request's first question, a yes or choice comes at least `GAP_MIN_S` after the question.
+
+A yes that does not count gets a hint. It never becomes a prompt, which an agent could take as
+approval. The ledger and the worker also refuse an answer that was written before its question.
+"""
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from corral.bridge import ids, keywords
+from corral.bridge.incoming import Mention
+from corral.core.decisions import split_words
+
+GAP_MIN_S: Final = 2.0  # a second "yes" for one question must not approve the next
+CHOICES_MAX: Final = 256
+CHOICE_MAX_CHARS: Final = 600
+
+_FENCED: Final = re.compile(r"^ {0,3}(`{3,}|~{3,}).*?(?:^ {0,3}\1|\Z)", re.MULTILINE | re.DOTALL)
+_LIST_ITEM: Final = re.compile(r"^ {0,3}(?:\d{1,4}[.)]|[-*+]) +(.+)", re.MULTILINE)
+
+
+class Wording(Enum):
+    YES = auto()  # an explicit yes, or a choice
+    NO = auto()
+    VAGUE = auto()  # it may mean yes, or only acknowledge something: "ok"
+    QUALIFIED = auto()  # a yes that goes on: "yes, but not in /etc"
+    ADVICE = auto()  # a no that goes on: "no, use ls"
+    TEXT = auto()
+
+
+REQUESTS: Final = frozenset(
+    {Wording.TEXT, Wording.ADVICE}
+)  # may be prompts, if they answer nothing
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Question:
+    """A question that waits for an answer."""
+
+    job_id: str
+    asker: str
+    ghost: str
+    number: int = 1  # among its request's questions
+    event_id: str | None = None  # None until its post is recorded
+    our_id: str | None = None  # in its event's content
+    threads: Collection[str] = ()  # the events whose threads belong to its request
+    age_s: float | None = None
+    is_approval: bool = False
+    needs_reply: bool = False
+    choices: Collection[str] = ()  # from `digest_choices`
+
+    @property
+    def code(self) -> str:
+        return ids.answer_code(self.job_id, self.number)
+
+
+@dataclass(frozen=True, slots=True)
+class Answered:
+    question: Question
+    text: str  # without the code
+
+
+@dataclass(frozen=True, slots=True)
+class Unclear:
+    """The message looks like an answer and is none. Its sender gets a hint."""
+
+
+def judge_message(message: Mention, questions: Sequence[Question]) -> Answered | Unclear | None:
+    """`questions` are all that are open in the room. None: the message is an ordinary one."""
+    own = [question for question in questions if question.asker == message.sender]
+    addressed = [question for question in own if question.ghost == message.ghost]
+    for question in addressed:
+        if (text := _read_pointed_answer(message, question)) is not None:
+            return Answered(question, text)
+    wordings = {question.job_id: classify(message.text, question.choices) for question in addressed}
+    if implied := _find_implied_question(message, addressed):
+        verdict = _judge_implied(message, implied, wordings[implied.job_id], len(own))
+        if verdict is not None:
+            return verdict
+    is_decision = set(wordings.values()) - REQUESTS
+    return Unclear() if is_decision else None
+
+
+def _read_pointed_answer(message: Mention, question: Question) -> str | None:
+    if message.reply_to is None:
+        return keywords.remove_code(message.text, question.code)
+    # A person can reply between the question's send and its commit.
+    is_unrecorded = question.our_id is not None and message.quoted_id == question.our_id
+    return message.text if is_unrecorded or message.reply_to == question.event_id else None
+
+
+def _find_implied_question(message: Mention, questions: Sequence[Question]) -> Question | None:
+    """Return the only question that a message without a reply can be meant for."""
+    if message.reply_to is not None:
+        return None
+    nearby = [
+        question
+        for question in questions
+        if not question.needs_reply
+        if message.thread_root is None or message.thread_root in question.threads
+    ]
+    return nearby[0] if len(nearby) == 1 else None
+
+
+def _judge_implied(
+    message: Mention, question: Question, wording: Wording, open_count: int
+) -> Answered | Unclear | None:
+    if wording is Wording.TEXT and question.is_approval:
+        return None
+    if message.needs_mention or wording is Wording.VAGUE:
+        return Unclear()
+    if wording is Wording.TEXT:
+        return Answered(question, message.text)
+    if open_count > 1 or (wording is Wording.QUALIFIED and question.is_approval):
+        return Unclear()
+    if question.event_id and question.age_s is not None and message.age_s is not None:
+        gap_s = question.age_s - message.age_s
+        # One that was written before the question is refused as stale.
+        if gap_s >= 0 and is_too_soon(wording, question.number, gap_s):
+            return Unclear()
+    return Answered(question, message.text)
+
+
+def is_too_soon(wording: Wording, number: int, gap_s: float) -> bool:
+    """Whether a message without a reply may be a repeated answer to the question before."""
+    return wording in (Wording.YES, Wording.QUALIFIED) and number > 1 and gap_s < GAP_MIN_S
+
+
+def classify(text: str, choices: Collection[str]) -> Wording:
+    """An option that is called "OK" is no more explicit than that word."""
+    if keywords.is_vague_yes(text):
+        return Wording.VAGUE
+    if keywords.is_no(text):
+        return Wording.NO
+    if keywords.is_number(text):  # without options, it may be an amount
+        return Wording.YES if choices else Wording.TEXT
+    if keywords.is_decision(text) or names_choice(text, choices):
+        return Wording.YES
+    if keywords.begins_with_yes(text):
+        return Wording.QUALIFIED
+    return Wording.ADVICE if keywords.begins_with_no(text) else Wording.TEXT
+
+
+def digest_choices(question: str) -> list[str]:
+    """Return digests of the options that a question lists, so that the ledger keeps no text."""
+    names = []
+    for label in _LIST_ITEM.findall(_FENCED.sub("", question))[-CHOICES_MAX:]:
+        names += [label, label.partition(":")[0]]
+    return sorted({digest for name in names for digest in _digest_name(name)[:1]})
+
+
+def names_choice(text: str, choices: Collection[str]) -> bool:
+    return bool(choices) and any(digest in choices for digest in _digest_name(text))
+
+
+def _digest_name(name: str) -> list[str]:
+    words = split_words(re.sub(r"[\\`'\"]", "", name[:CHOICE_MAX_CHARS]))
+    digests = ids.fingerprints("choice", "", "", 0, " ".join(words)) if words else []
+    return [digest[:8].hex() for digest in digests]

@@ -1,0 +1,217 @@
+"""The ledger's state that bears on a transaction, and whether that is a replay. No I/O.
+
+A replay is recognised by its bytes or by its events. A homeserver serialises each retry again,
+so the same events may have a different age, be redacted or be missing. Dendrite may add events.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+from corral.bridge import ids
+from corral.bridge.approvals import Question
+from corral.bridge.budgets import Spending
+from corral.bridge.domain import (
+    State,
+)
+from corral.bridge.incoming import (
+    Cancel,
+    Conflict,
+    Continuation,
+    Edit,
+    Incoming,
+    Mention,
+    NoticeKind,
+    Redaction,
+    Refusal,
+    Replay,
+    RoomNotice,
+)
+from corral.bridge.origins import RULES_OF, Origin
+
+_CONTROLS: Final = (Cancel, Continuation, Redaction)
+
+
+@dataclass(slots=True)
+class OpenJob:
+    """The fields of an open job that the intake needs."""
+
+    job_id: str
+    event_id: str
+    room_id: str
+    sender: str
+    ghost: str
+    state: State
+    thread_root: str | None
+    leased: bool
+    input_generation: int
+    ours: tuple[str, ...]  # ids of the events that the bridge posted for it
+    controls: int
+    answered: bool = False  # its current question has a pending answer
+    earlier: tuple[str, ...] = ()  # events of its earlier questions and their answers
+    asked_s: float | None = None  # age of its current question
+    merged: Sequence[str] = ()  # later messages that share its turn
+    origin: str = Origin.MESSAGE
+    context_key: str | None = None
+    mergeable: bool = False
+    asks_approval: bool = False
+    choices: Sequence[str] = ()
+    question_event: str | None = None
+    question_txn_id: str | None = None
+    closing: bool = False  # a cancellation has closed its question, or is about to
+
+    @classmethod
+    def of(cls, fields: Mapping[str, Any]) -> "OpenJob":
+        job = cls(**{name: fields[name] for name in cls.__slots__ if name in fields})
+        job.state = State(job.state)
+        job.ours = tuple(filter(None, job.ours or ()))
+        job.earlier = tuple(filter(None, job.earlier))
+        return job
+
+    @property
+    def question(self) -> Question:
+        return Question(
+            job_id=self.job_id,
+            asker=self.sender,
+            ghost=self.ghost,
+            number=self.input_generation,
+            event_id=self.question_event,
+            our_id=self.question_txn_id,
+            threads={self.thread_root or self.event_id, self.event_id, *self.ours},
+            age_s=self.asked_s,
+            is_approval=self.asks_approval,
+            needs_reply=RULES_OF[self.origin].needs_reply,
+            choices=self.choices,
+        )
+
+    def answers_in(self, root: str | None) -> bool:
+        """Whether `root` is the job's thread root, its mention or an event posted for it."""
+        return root is not None and (root in self.ours or root in {self.thread_root, self.event_id})
+
+    def addressed_by(self, event: Mention) -> bool:
+        """Whether the asker's message refers to this job, or is in its direct chat.
+
+        Unused; releases 0.2 and 0.3 export it. `approvals` decides what answers a question.
+        """
+        asker = self.room_id, self.sender, self.ghost
+        same = asker == (event.room_id, event.sender, event.ghost)
+        return same and (event.direct or self.is_referenced_by(event))
+
+    def is_referenced_by(self, event: Mention) -> bool:
+        return (
+            event.reply_to in self.ours
+            or self.answers_in(event.thread_root)
+            or self.answers_in(event.quoted_thread)
+        )
+
+    def asked_after(self, message: Mention) -> bool:
+        """Whether the sender wrote this message without having seen the current question."""
+        if message.follows in self.earlier:
+            return True
+        return message.age_s is not None and (self.asked_s is None or message.age_s > self.asked_s)
+
+
+@dataclass(slots=True)
+class LedgerSnapshot:
+    """The ledger state that bears on a transaction. `epoch` is None for a new id."""
+
+    admissions: int
+    epoch: int | None
+    body_digest: bytes | None
+    events: dict[str, bytes]
+    seen: frozenset[bytes]
+    processed: frozenset[str]
+    total: int
+    rooms: dict[str, int]
+    jobs: list[OpenJob]
+    agents: dict[str, int] = field(default_factory=dict)
+    spending: Spending | None = None  # None: no budget applies
+    unprompted: Sequence[Sequence[str]] = ()  # the room and agent of each job without a message
+
+    @classmethod
+    def of(cls, row: Mapping[str, Any]) -> "LedgerSnapshot":
+        jobs = json.loads(row["jobs"]) if row["jobs"] else []
+        return cls(
+            admissions=row["admissions"],
+            epoch=row["epoch"],
+            body_digest=row["body_digest"],
+            events=dict(zip(row["event_ids"] or (), row["event_digests"] or (), strict=True)),
+            seen=frozenset(row["seen"] or ()),
+            processed=frozenset(row["processed"] or ()),
+            total=row["total"],
+            rooms=json.loads(row["rooms"]) if row["rooms"] else {},
+            jobs=[OpenJob.of(job) for job in jobs],
+            agents=json.loads(row["agents"] or "{}"),
+            unprompted=row["unprompted"],
+        )
+
+
+def build_query(incoming: Incoming) -> tuple[str, list[bytes], list[str], list[str], bool]:
+    """The parameters of the statement `read_admission_state`."""
+    keys, event_ids, rooms, needs_jobs = [], [], set(), False
+    for classified in incoming.classified:
+        item = classified.mention if isinstance(classified, Refusal) else classified
+        if isinstance(item, Mention):
+            keys.append(ids.mention_key(item.event_id, item.ghost))
+            event_ids.append(item.event_id)
+            rooms.add(item.room_id)
+            needs_jobs |= _may_concern_jobs(item)
+        elif isinstance(item, RoomNotice) and item.kind == NoticeKind.NEW:
+            rooms.add(item.room_id)
+        elif isinstance(item, Edit):
+            keys.append(ids.mention_key(item.event_id, item.mention.ghost))
+        elif isinstance(item, _CONTROLS):
+            rooms.add(item.room_id)
+            needs_jobs = True
+            if isinstance(item, Cancel) and item.ghost:
+                keys.append(ids.mention_key(item.event_id, item.ghost))
+    return incoming.txn_id, keys, event_ids, list(rooms), needs_jobs
+
+
+def _may_concern_jobs(message: Mention) -> bool:
+    is_related = message.thread_root or message.reply_to or message.interrupts
+    return bool(is_related or message.answer_only or not message.addressed)
+
+
+def compare(incoming: Incoming, known: LedgerSnapshot) -> Replay | Conflict | None:
+    """Classify the transaction as a replay, a conflict or new (None)."""
+    if known.epoch is None:
+        return None
+    if known.body_digest == incoming.body_digest:
+        return Replay(exact=True)
+    for event in incoming.events:
+        stored = known.events.get(event.event_id)
+        if stored is None or (stored != event.digest and not event.redacted):
+            return Conflict()
+    return Replay(exact=False)
+
+
+def select_added(incoming: Incoming, known: LedgerSnapshot) -> Incoming | None:
+    """If a retry repeats every stored event unchanged and adds others, return what is left to plan.
+
+    Mentions stay in it, because the ledger deduplicates them and an edit has its original's id.
+    """
+    repeated = [event for event in incoming.events if event.event_id in known.events]
+    if not repeated or {event.event_id for event in repeated} != known.events.keys():
+        return None
+    if not all(
+        event.redacted or event.digest == known.events[event.event_id] for event in repeated
+    ):
+        return None
+    added = [
+        item
+        for item in incoming.classified
+        if not (isinstance(item, Cancel | Continuation) and item.event_id in known.events)
+        and not (isinstance(item, RoomNotice) and item.reply_to in known.events)
+    ]
+    return replace(incoming, classified=tuple(added))
+
+
+def redacted_since(incoming: Incoming, known: LedgerSnapshot) -> list[str]:
+    """Return the ids of a replay's events that were redacted since the first delivery."""
+    return [
+        event.event_id
+        for event in incoming.events
+        if event.redacted and known.events.get(event.event_id) != event.digest
+    ]

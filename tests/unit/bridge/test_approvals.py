@@ -1,0 +1,173 @@
+"""A tool runs only on an answer that points at its question."""
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from corral.bridge import approvals, ids
+from corral.bridge.approvals import Answered, Question, Unclear
+from corral.bridge.domain import ControlKind, Limits, State
+from corral.bridge.incoming import Incoming, Mention, NoticeKind, RoomNotice
+from corral.bridge.ledger import admission_plan
+from corral.bridge.ledger.snapshot import LedgerSnapshot, OpenJob
+
+ANN, BOB, ROOM = "@ann:x", "@bob:x", "!room:x"
+CHOICES = approvals.digest_choices("Where?\n\n1. Staging: safe\n2. Stop\n3. OK\n\n```\n- rm\n```")
+TOOL = Question(
+    job_id="j", asker=ANN, ghost="scout", event_id="$q", our_id="txn", threads={"$root"},
+    age_s=5.0, is_approval=True, choices=CHOICES,
+)  # fmt: skip
+FREE = replace(TOOL, is_approval=False)
+SCHEDULED = replace(TOOL, needs_reply=True)
+OTHER = replace(TOOL, job_id="k", event_id="$q2", our_id="txn2", threads={"$root2"})
+SECOND = replace(TOOL, number=2, age_s=1.0)
+HINT = Unclear()
+
+
+def message(text, sender=ANN, **fields):
+    return Mention("$m", ROOM, sender, "scout", text, 0, **({"age_s": 0.0} | fields))
+
+
+@pytest.mark.parametrize(
+    ("text", "fields", "questions", "expected"),
+    [
+        ("ok", {"reply_to": "$q"}, [TOOL, OTHER], "j"),
+        ("ok", {"reply_to": "$q2"}, [TOOL, OTHER], "k"),
+        ("yes", {"reply_to": "$q"}, [SECOND], "j"),
+        ("yes", {"reply_to": "$new", "quoted_id": "txn"}, [replace(TOOL, event_id=None)], "j"),
+        ("yes", {"reply_to": "$q", "sender": BOB}, [TOOL], None),
+        ("ok, thanks", {"reply_to": "$answer"}, [TOOL], HINT),
+        ("yes", {"reply_to": "$root", "thread_root": "$root"}, [TOOL], HINT),
+        ("blue", {"reply_to": "$answer"}, [FREE], None),
+        *(
+            (text, {}, [TOOL], "j")
+            for text in ("Yes!", "y", "always", "2", "staging", "no", "no, ls")
+        ),
+        *(
+            (text, {}, [kind], HINT)
+            for text in ("ok", "👍🏽", "OK.", "sure")
+            for kind in (TOOL, FREE)
+        ),
+        ("ok", {"thread_root": "$root", "follows": "$q"}, [TOOL], HINT),
+        ("yes", {"thread_root": "$root"}, [TOOL], "j"),
+        ("yes", {"thread_root": "$elsewhere"}, [TOOL], HINT),
+        ("yes, but not in /etc", {}, [TOOL], HINT),
+        ("yes, the blue one", {}, [FREE], "j"),
+        *((text, {}, [TOOL], None) for text in ("what time is it?", "rm", "cancel my order")),
+        ("blue", {}, [FREE], "j"),
+        ("yes", {}, [TOOL, OTHER], HINT),
+        ("yes", {}, [TOOL, replace(OTHER, ghost="clerk")], HINT),
+        ("yes", {}, [TOOL, replace(OTHER, asker=BOB)], "j"),
+        ("yes", {"needs_mention": True}, [TOOL], HINT),
+        ("see you at five", {"needs_mention": True}, [TOOL], None),
+        ("yes", {}, [SECOND], HINT),
+        ("no", {}, [SECOND], "j"),
+        ("yes", {}, [replace(SECOND, age_s=2.0)], "j"),
+        ("yes", {}, [replace(TOOL, age_s=0.1)], "j"),
+        ("yes", {}, [SCHEDULED], HINT),
+        ("blue", {}, [replace(FREE, needs_reply=True)], None),
+        (f"{TOOL.code} yes", {}, [SCHEDULED, OTHER], "j"),
+        (f"ok, {OTHER.code}", {}, [SCHEDULED, OTHER], "k"),
+        (f"{OTHER.code} yes", {}, [TOOL], HINT),
+        (f"{TOOL.code} yes", {}, [replace(SECOND, age_s=9.0)], HINT),
+    ],
+)
+def test_which_question_a_message_answers(text, fields, questions, expected):
+    verdict = approvals.judge_message(message(text, **fields), questions)
+    assert (verdict.question.job_id if isinstance(verdict, Answered) else verdict) == expected
+
+
+def test_the_agent_gets_an_answer_without_its_code():
+    assert approvals.judge_message(message(f"{TOOL.code}: no, ls"), [SCHEDULED]).text == "no, ls"
+
+
+# What the runner takes as approval, and which of these words are explicit.
+APPROVING = {"yes": True, "Yep!": True, "always": True, "1": True, "ok": False, "👍": False}
+PEOPLE, NAMES = st.sampled_from([ANN, BOB]), st.sampled_from("abc")
+ASK = st.tuples(st.just("ask"), NAMES, PEOPLE, st.sampled_from(["message", "schedule", "late"]))
+WAIT = st.tuples(st.just("wait"), st.sampled_from([0.5, 3.0]))
+NEW = st.tuples(st.just("new"), PEOPLE)
+WRITE = st.fixed_dictionaries(
+    {
+        "sender": PEOPLE,
+        "text": st.sampled_from([*APPROVING, "ok, thanks", "no", "deploy it"]),
+        "age_s": st.sampled_from([0.0, 0.0, 1.0]),
+    },
+    optional={
+        "reply_to": st.sampled_from(["$qa1", "$qa2", "$qb1", "$pa", "$answer"]),
+        "thread_root": st.sampled_from(["$a", "$b"]),
+        "needs_mention": st.booleans(),
+        "direct": st.booleans(),
+        "untrusted": st.sampled_from([None, "unencrypted"]),
+    },
+)
+
+
+def ask(jobs, name, asker, origin):
+    """Open a request's first question, or replace its open one with the next."""
+    job = jobs.setdefault(
+        name,
+        OpenJob(name, f"${name}", ROOM, asker, "scout", State.AWAITING_INPUT, None, False, 0,
+                (f"$p{name}",), 0, origin=origin, asks_approval=True, choices=CHOICES),
+    )  # fmt: skip
+    job.earlier += (job.question_event,) if job.question_event else ()
+    job.input_generation, job.asked_s, job.answered = job.input_generation + 1, 0.0, False
+    job.question_event = f"$q{name}{job.input_generation}"
+    job.ours += (job.question_event,)
+
+
+def plan(jobs, item):
+    known = LedgerSnapshot(0, None, None, {}, frozenset(), frozenset(), 0, {}, list(jobs.values()))
+    return admission_plan.plan(Incoming("t", b"", (), (item,)), known, Limits())
+
+
+def assert_points_at(job, said, own):
+    assert (said.sender, said.untrusted, job.closing) == (job.sender, None, False)
+    assert said.age_s <= job.asked_s
+    if said.reply_to is not None:
+        assert said.reply_to == job.question_event
+        return
+    assert APPROVING.get(said.text)
+    assert [one.job_id for one in own] == [job.job_id]
+    assert job.origin != "schedule"
+    assert not said.needs_mention
+    assert said.thread_root in (None, job.event_id)
+    assert job.input_generation == 1 or job.asked_s - said.age_s >= 2
+
+
+@settings(max_examples=300)
+@given(st.lists(st.one_of(ASK, WAIT, NEW, WRITE, WRITE), min_size=4, max_size=25))
+def test_no_interleaving_of_people_questions_and_messages_approves_wrongly(steps):
+    jobs = {}
+    for step in steps:
+        match step:
+            case ("ask", *question):
+                ask(jobs, *question)
+            case ("wait", seconds):
+                for job in jobs.values():
+                    job.asked_s += seconds
+            case ("new", sender):
+                command = RoomNotice.in_reply(NoticeKind.NEW, message("!new", sender))
+                plan(jobs, command)
+                assert all(job.closing for job in jobs.values())
+            case dict(fields):
+                said = message(**fields, follows=fields.get("reply_to"))
+                own = [
+                    job for job in jobs.values() if job.sender == said.sender and not job.closing
+                ]
+                planned = plan(jobs, said)
+                for control in planned.controls:
+                    job = jobs[control.job_id]
+                    assert control.kind is ControlKind.CONTINUATION
+                    if control.input_generation == job.input_generation and said.text != "no":
+                        assert_points_at(job, said, own)
+                if own and (said.text in APPROVING or said.text == "ok, thanks"):
+                    assert len(planned.controls) + planned.denied == 1  # and so no prompt
+
+
+def test_a_code_has_four_digits_and_changes_with_the_question():
+    codes = {ids.answer_code("j", number) for number in range(20)}
+    assert len(codes) == 20
+    assert all(code.isdecimal() and len(code) == 4 for code in codes)
