@@ -15,6 +15,7 @@ from types import CodeType, FunctionType, MethodType, ModuleType
 # If the old module's name is a package today, that package forwards its unknown attributes.
 RENAMED = {
     "backup.appendonly": "backup.redis_aof",
+    "backup.cli": "overview.backup_commands",
     "backup.ledger": "backup.postgres",
     "backup.making": "backup.create",
     "backup.places": "backup.paths",

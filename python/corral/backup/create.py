@@ -17,6 +17,7 @@ from corral.backup.manifest import File, Manifest, Owner, Taken
 from corral.backup.paths import (
     BRIDGE,
     COWBOY,
+    DEPLOYMENT,
     GATEWAY,
     REDIS,
     TAMQ,
@@ -31,15 +32,21 @@ BACKUPS: Final = "backups"  # where programs put their copies, in the service's 
 SNAPSHOT_ATTEMPTS_MAX: Final = 5
 COMMAND_TIMEOUT_S: Final = 3_600.0
 Tell = Callable[[str], None]
+Writer = Callable[[BinaryIO], None]
 
 
-def create_backup(host: Host, target: Path, tell: Tell) -> Manifest:
-    """Create the backup. Raises `UsageError` if the folder is not empty."""
+def create_backup(
+    host: Host, target: Path, tell: Tell, others: Mapping[str, Writer] | None = None
+) -> Manifest:
+    """Create the backup. Raises `UsageError` if the folder is not empty.
+
+    `others` write the further files of a `corral up`, by name.
+    """
     places = host.places()
-    if not places:
+    if not places and not host.has_bridge:
         raise UnavailableError(
             "no Corral service is configured in /etc",
-            hint="run this on a host with the NixOS modules",
+            hint="run this on a host with the NixOS modules, or pass the --dir of a `corral up`",
         )
     _prepare_empty_folder(target)
     taking = BackupRun(host, target, tell, places)
@@ -49,6 +56,7 @@ def create_backup(host: Host, target: Path, tell: Tell) -> Manifest:
         tell("skipped Redis, which is external: back it up separately")
         one_moment = False
     taking.copy_remaining_files()
+    taking.store_outputs(DEPLOYMENT, others or {})
     taking.copy_synapse()
     done = Manifest(
         corral=__version__,
@@ -126,11 +134,12 @@ class BackupRun:
     def copy_synapse(self) -> None:
         """Last, so that it has every event and transaction id that the bridge's ledger knows."""
         if server := self.host.synapse:
-            sizes = [
-                self._store_output(synapse.PART, name, functools.partial(server.back_up, name))
-                for name in server.file_names
-            ]
-            self._record_part(synapse.PART, sum(sizes))
+            writers = {name: functools.partial(server.back_up, name) for name in server.file_names}
+            self.store_outputs(synapse.PART, writers)
+
+    def store_outputs(self, part: str, writers: Mapping[str, Writer]) -> None:
+        if sizes := [self._store_output(part, name, write) for name, write in writers.items()]:
+            self._record_part(part, sum(sizes))
 
     # ---- parts ---------------------------------------------------------------------------
 
@@ -183,7 +192,7 @@ class BackupRun:
         self.kept[f"{place.name}/{name}"] = kept
         return kept.bytes
 
-    def _store_output(self, part: str, name: str, write: Callable[[BinaryIO], None]) -> int:
+    def _store_output(self, part: str, name: str, write: Writer) -> int:
         """Store what a writer under the service's user id puts into our file. Returns its size."""
         path = self._make_folder(part) / name
         with path.open("xb") as file:
@@ -208,10 +217,7 @@ class BackupRun:
 
 def _run_backup_commands(host: Host, names: Sequence[str]) -> list[Path]:
     """Run the services' backup commands and return their files. Raises `UnavailableError`."""
-    # Use the host's TAMQ settings, not the caller's.
-    shell = {key: text for key, text in os.environ.items() if not key.startswith("TAMQ_")}
-    variables = shell | programs.of_host(host.etc)
-    variables.pop("TAMQ_SOCKET", None)
+    variables = host.variables()
 
     async def run_all() -> list[Path]:
         return await asyncio.gather(

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from corral.backup import manifest
 from corral.backup.manifest import CHUNK_BYTES, File, Owner
 from corral.core.errors import ConfigError, StorageError
+from corral.core.files import sync_folder
 
 FOLDER_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 ALL: Final = 1 << 62
@@ -115,7 +115,7 @@ def make_folder(folder: Path, owner: Owner) -> None:
             os.fchmod(descriptor, int(owner.mode, 8))
         finally:
             os.close(descriptor)
-        manifest.sync_folder(folder.parent)
+        sync_folder(folder.parent)
 
 
 def list_names(folder: Path) -> list[str]:

@@ -9,6 +9,7 @@ from typing import Annotated, Final, Literal
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from corral.core.errors import StorageError
+from corral.core.files import sync_folder
 
 FILE: Final = "manifest.json"
 DIGEST: Final = "manifest.json.sha256"  # as sha256sum writes it
@@ -122,14 +123,6 @@ def measure_file(path: Path) -> tuple[int, str]:
             digest.update(chunk)
             size += len(chunk)
     return size, digest.hexdigest()
-
-
-def sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _damage_error(path: Path, problem: str) -> StorageError:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from corral import programs
 from corral.backup.synapse import Synapse
 
 BRIDGE: Final = "bridge"
@@ -14,6 +15,7 @@ BRIDGE_TOKENS: Final = "bridge-tokens"
 BRIDGE_SECRETS: Final = ("as-token", "hs-token", "encryption-key")
 GATEWAY: Final = "gateway"
 GATEWAY_TOKENS: Final = "gateway-tokens"
+DEPLOYMENT: Final = "deployment"  # only in the backup of a `corral up`
 REDIS: Final = "redis"
 SECRETS: Final = "secrets"
 COWBOY: Final = "cowboy-"
@@ -60,6 +62,13 @@ class Host:
     @property
     def has_redis(self) -> bool:
         return bool(self.agents) and not (self.etc / "cowboy/external-redis").exists()
+
+    def variables(self) -> dict[str, str]:
+        """The environment of the services' programs. TAMQ gets the host's settings, not ours."""
+        shell = {key: text for key, text in os.environ.items() if not key.startswith("TAMQ_")}
+        variables = shell | programs.of_host(self.etc)
+        variables.pop("TAMQ_SOCKET", None)
+        return variables
 
     def search_path(self, inherited: str) -> str:
         """A PATH that finds the services' programs and pg_dump, even from a bare systemd unit."""

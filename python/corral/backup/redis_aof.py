@@ -14,6 +14,7 @@ from typing import BinaryIO, Final
 from corral.backup import disk
 from corral.backup.manifest import now
 from corral.core.errors import StorageError
+from corral.core.redis_files import parse_row
 
 MANIFEST: Final = ".manifest"
 UNFINISHED: Final = "temp"
@@ -56,19 +57,14 @@ def take_snapshot(folder: Path, held: contextlib.ExitStack) -> Snapshot:
 
 def list_data_files(manifest: bytes) -> list[str]:
     """The names of the base and incremental files, in order."""
-    rows = [_parse_row(line) for line in manifest.decode("utf-8", "replace").splitlines()]
+    rows = [parse_row(line) for line in manifest.decode("utf-8", "replace").splitlines()]
     return [row["file"] for row in rows if row.get("type") in COUNTED and _is_name(row["file"])]
 
 
 def manifest_of(manifest: bytes) -> bytes:
     """The manifest without its history files, which are not copied."""
     lines = manifest.decode("utf-8", "replace").splitlines(keepends=True)
-    return "".join(line for line in lines if _parse_row(line).get("type") in COUNTED).encode()
-
-
-def _parse_row(line: str) -> dict[str, str]:
-    words = line.split()
-    return dict(zip(words[::2], words[1::2], strict=False))
+    return "".join(line for line in lines if parse_row(line).get("type") in COUNTED).encode()
 
 
 def _is_name(text: str) -> bool:

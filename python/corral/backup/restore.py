@@ -10,7 +10,7 @@ from corral import __version__
 from corral.backup import disk, manifest, postgres, synapse
 from corral.backup.create import DUMP
 from corral.backup.manifest import File, Manifest
-from corral.backup.paths import BRIDGE, REDIS, Host, Place
+from corral.backup.paths import BRIDGE, DEPLOYMENT, REDIS, Host, Place
 from corral.backup.synapse import Synapse
 from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
 
@@ -36,6 +36,10 @@ def restore(
 ) -> list[str]:
     """Restore everything and return the commands to run next. A refusal changes nothing."""
     contents = verify_backup(source, tell)
+    if any(name.startswith(f"{DEPLOYMENT}/") for name in contents.files):
+        raise ConfigError(
+            f"{source} is the backup of a `corral up`", hint="name a folder with --dir"
+        )
     server = None if keep_synapse else _match_synapse(host, contents)
     restoring = RestoreRun(host, source, tell, contents, replace, server)
     restoring.check_preconditions()

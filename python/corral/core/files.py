@@ -136,6 +136,15 @@ def _parse_object(path: Path, text: str, *, toml: bool) -> dict[str, Any]:
     raise FileError(path, problem, syntax_hint(text, toml=toml))
 
 
+def sync_folder(folder: Path) -> None:
+    """Make the names in a folder durable."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
 def parse_env(text: str) -> dict[str, str]:
     """Parse `[export] NAME=value` lines with shell quoting. Other lines are ignored."""
     variables = {}

@@ -5,27 +5,35 @@ The directory keeps accounts, rooms, jobs and tasks for the next start.
 
 import argparse
 import asyncio
+import os
 import shlex
 import sys
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from corral.local import hints, up_options
 from corral.local.config import file
+from corral.local.servers import ports
+from corral.local.servers.redis import write_private
 from corral.local.servers.supervisor import Supervisor
-from corral.local.stack import agent_host, own_agent
+from corral.local.stack import agent_host, own_agent, trial_room
 from corral.local.stack.bridge import (
     A2A_NAME,
     AGENT_NAME,
     BRIDGE,
     PERSON,
+    POSTGRES,
     START_TIMEOUT_S,
     BridgeStack,
     Options,
 )
-from corral.local.stack.console import run_console
+from corral.local.stack.console import ConsoleSocket
 from corral.local.stack.crash_loops import run_watched
-from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
+from corral.local.stack.lifecycle import run_until_interrupted
+from corral.local.stack.mode import EMBEDDED, Mode
+from corral.local.stack.resident import Resident
+
+REGISTRATION_CLOSED = "registration-closed"  # exists once the deployment has run as a service
 
 
 def parse(argv: Sequence[str]) -> Options:
@@ -36,6 +44,8 @@ def options_from(given: argparse.Namespace) -> Options:
     configuration = getattr(given, "configuration", None) or file.configure_agent(given, given.own)
     described, directory = configuration.description, given.dir
     settings = {"merge_messages": _merges(directory), **(described.bridge or {})}
+    is_closed = os.access(directory / REGISTRATION_CLOSED, os.F_OK)
+    synapse = ({"enable_registration": False} if is_closed else {}) | dict(described.synapse)
     return Options(
         directory,
         described.synapse_database or file.find_synapse_database(directory),
@@ -46,7 +56,7 @@ def options_from(given: argparse.Namespace) -> Options:
         a2a=settings["agents"][A2A_NAME] if A2A_NAME in described.remote_agents else {},
         own_agents=described.agents,
         gateway_settings=described.gateway,
-        synapse_settings=described.synapse,
+        synapse_settings=synapse,
         default_agent=described.default_agent,
     )
 
@@ -63,80 +73,94 @@ def _default_agent(options: Options) -> str:
     return A2A_NAME if options.a2a else agent_host.AGENT_NAME if options.own else AGENT_NAME
 
 
-async def up(options: Options) -> None:
+async def up(options: Options, mode: Mode = EMBEDDED) -> None:
     """Run all services until cancelled."""
-    async with BridgeStack(options) as stack, run_console(options.directory) as describe_console:
+    async with BridgeStack(options) as stack:
         supervisors = [stack.supervisor, *([stack.side.supervisor] if stack.side else [])]
-        await run_watched(_serve(stack, supervisors, describe_console), *supervisors)
+        await run_watched(_serve(stack, supervisors, mode), *supervisors)
 
 
-async def _serve(
-    stack: BridgeStack,
-    supervisors: Sequence[Supervisor],
-    describe_console: Callable[[], Awaitable[str]],
-) -> None:
+async def _serve(stack: BridgeStack, supervisors: Sequence[Supervisor], mode: Mode) -> None:
+    for name in stack.processes:
+        if name != POSTGRES:
+            await ports.wait_until_free(stack.port(name), name)
+    await asyncio.to_thread(stack.postgres.prepare, durable=True)
     if stack.side is not None:
         print(f"up: starting {', '.join(agent_host.PROCESSES)} …", file=sys.stderr, flush=True)
         await stack.side.start(START_TIMEOUT_S)
     for name in stack.processes:
         print(f"up: starting {name} …", file=sys.stderr, flush=True)
         await stack.start(name)
-    person = await stack.person()
-    async with person:
-        await stack.room(person)
-    console = await describe_console()
-    announce(stack.base, _default_agent(stack.options))
-    print_usage(stack, console)
-    await asyncio.gather(
-        *(print_events(supervisor) for supervisor in supervisors),
-        *(supervisor.failure() for supervisor in supervisors),
+    is_new = await trial_room.set_up(stack)
+    console = ConsoleSocket.open(stack.base)
+    usage = _format_usage(stack, f"Console: {console.link}", is_new=is_new)
+    greeting = mode.choose_greeting(
+        stack.base, f"up: ready; logs in {stack.supervisor.logs}", usage
     )
+    agent = _default_agent(stack.options)
+    await mode.stay(Resident(stack.base, supervisors, console, agent, greeting))
 
 
 def print_usage(stack: BridgeStack, console: str = "") -> None:
     """Print how to talk to the agent, with a Matrix client and without one."""
-    print(
-        f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n"
-        "Log in with any Matrix client:\n"
-        f"  homeserver {stack.homeserver.url}   user {PERSON}   "
-        f"password {stack.facts['password']}\n"
-        f"  in the room 'Try the bridge', write: @{_default_agent(stack.options)} hello\n"
-        f"  agents: {', '.join(stack.ghosts)}\n"
-        "Or, in another shell:\n"
-        f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello\n{console}".rstrip(),
-        flush=True,
-    )
+    usage = _format_usage(stack, console, is_new=True)
+    print(f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n{usage}", flush=True)
+
+
+def _format_usage(stack: BridgeStack, console: str, *, is_new: bool) -> str:
+    password = stack.facts["password"] + ("" if is_new else " (unless you changed it)")
+    agent = _default_agent(stack.options)
+    mention = stack.settings.localpart(agent) if agent in stack.settings.agents else agent
+    lines = [
+        "Log in with any Matrix client:",
+        f"  homeserver {stack.homeserver.url}   user {PERSON}   password {password}",
+        f"  in the room 'Try the bridge', write: @{mention} hello",
+        f"  agents: {', '.join(stack.ghosts)}",
+        "Or, in another shell:",
+        f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello",
+        *([console] if console else []),
+    ]
     for name, hook in stack.settings.webhooks.items():
         url, secret = stack.webhook_url(name), shlex.quote(str(hook.secret_file))
         how = f"{url}, signed for {hook.auth} with the secret in {secret}"
         if hook.auth == "bearer":
             how = f'curl {url} -H "Authorization: Bearer $(cat {secret})" -d hello'
-        print(f"Webhook {name}:\n  {how}", flush=True)
+        lines.append(f"Webhook {name}:\n  {how}")
+    return "\n".join(lines)
 
 
 def main(argv: Sequence[str]) -> int:
     try:
-        return run_given(up_options.parse(["--bridge", *argv]))
+        return run_given(up_options.parse(["--bridge", *argv]), EMBEDDED)
     except SystemExit as error:
         return 64 if error.code else 0
 
 
-def run_given(given: argparse.Namespace) -> int:
-    return run(options_from(given), lambda: given.configuration.store(save=given.save))
+def run_given(given: argparse.Namespace, mode: Mode) -> int:
+    def prepare() -> Options:
+        given.configuration.store(save=given.save)
+        if mode.is_service:
+            write_private(given.dir / REGISTRATION_CLOSED, "")
+        return options_from(given)
+
+    return _run(given.dir, prepare, mode)
 
 
-def run(options: Options, store: Callable[[], None] | None = None) -> int:
-    """`store` writes the configuration, once the directory is locked."""
-    logs = options.directory / "logs"
+def run(options: Options) -> int:
+    def prepare() -> Options:
+        if options.own:
+            own_agent.save(options.own, options.directory)
+        return options
+
+    return _run(options.directory, prepare, EMBEDDED)
+
+
+def _run(directory: Path, prepare: Callable[[], Options], mode: Mode) -> int:
+    """`prepare` is called once the directory is locked."""
 
     async def work() -> None:
-        options.directory.chmod(0o711)
-        if store is not None:
-            store()
-        elif options.own:
-            own_agent.save(options.own, options.directory)
-        await up(options)
+        directory.chmod(0o711)
+        await up(prepare(), mode)
 
-    return run_until_interrupted(
-        options.directory, work, f"{logs / BRIDGE}.log and the others there"
-    )
+    see = f"{directory / 'logs' / BRIDGE}.log and the others there"
+    return run_until_interrupted(directory, work, see)

@@ -6,6 +6,8 @@ import shlex
 import sys
 from pathlib import Path
 
+STORE_RUNBOOK = "docs/runbooks/store-does-not-open.md"
+
 
 def program(name: str = "corral") -> str:
     """Return the command that runs one of our programs. A checkout's script sets CORRAL_ENTRY."""

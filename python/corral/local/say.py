@@ -7,34 +7,49 @@ import os
 import shlex
 import signal
 import sys
-from collections.abc import Sequence
+import time
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import aiohttp
+import asyncpg
 import redis
 import redis.asyncio
 
-from corral.bridge.matrix.messages import CONTINUED, HOW_TO_ANSWER, PARTIAL, PLACEHOLDER, SEPARATE
+from corral.bridge.domain import Reason
+from corral.bridge.matrix.messages import (
+    CONTINUED,
+    HOW_TO_ANSWER,
+    NOTICES,
+    PARTIAL,
+    PLACEHOLDER,
+    SEPARATE,
+)
 from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.core.text import has_control, printable
+from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
-from corral.local import hints
+from corral.local import hints, say_output
+from corral.local.say_output import Output
 from corral.local.servers import wait
-from corral.local.servers.matrix_client import Event, Person, replies_to, shown
-from corral.local.servers.ports import LOOPBACK
+from corral.local.servers.matrix_client import Event, MatrixError, Person, replies_to, shown
 from corral.local.servers.redis_client import client, command
-from corral.local.stack import lifecycle, location
-from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME, START_TIMEOUT_S
+from corral.local.stack import lifecycle, location, trial_room
+from corral.local.stack.bridge import AGENT_NAME, PERSON, SERVER_NAME, START_TIMEOUT_S, ghost_of
 from corral.local.stack.operator_env import OPERATOR
 from corral.local.stack.topology import load_rendered
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 STARTING_S = 5.0  # time for a `corral up` that has just started to take its lock
 QUESTION = "dev.corral.question"
+LEDGER_POLL_S = 1.0
+LEDGER_TIMEOUT_S = 60.0
+SQL = load_sql("corral.local", "sql/say.sql")
+Query = Callable[[str, str], Awaitable[dict[str, Any]]]
 FILE_TYPES = ("m.file", "m.image", "m.audio", "m.video")
 
 
@@ -50,6 +65,10 @@ class Conversation:
     agent: str = AGENT_NAME
     server_name: str = SERVER_NAME
     asked: str = ""  # the event id of the last mention
+    request: str = ""  # the same, or the id of the request whose question that mention answered
+    output: Output = field(default_factory=Output)
+    _ours: set[str] = field(default_factory=set)
+    _printed: set[str] = field(default_factory=set)
 
     @property
     def ghost(self) -> str:
@@ -60,27 +79,37 @@ class Conversation:
         content = {"msgtype": "m.text", "body": f"@{self.agent} {text}", SEPARATE: True}
         mention = {"m.mentions": {"user_ids": [self.ghost]}}
         asked = await self.person.send(self.room_id, content | mention)
-        self.asked = asked
-        ours, printed = {asked}, set[str]()
+        self.asked = self.request = self.output.message_id = asked
+        self._ours, self._printed = ours, printed = {asked}, set[str]()
         while True:
             event = await self._next(ours, printed)
             printed.add(event["event_id"])
             ours.add(event["event_id"])
             body = shown(event)
             is_file = event["content"].get("msgtype") in FILE_TYPES
-            _print("attachment" if is_file else label(event), body)
+            is_progress = label(event) == "thread" or PARTIAL in event["content"]
+            is_final = not (is_progress or body == PLACEHOLDER or _is_question(event))
+            self.output.add("attachment" if is_file else label(event), body, is_final=is_final)
             if body == PLACEHOLDER:
                 if self.cancel:
                     await self.person.react(self.room_id, event["event_id"], "\N{CROSS MARK}")
             elif _is_question(event):
-                answer = _answer(self.answer)
+                answer = _answer(self.answer, body, self.output)
                 if answer is None:
                     return body
                 await self.person.say(
                     self.room_id, answer, reply_to=event["event_id"], thread=_thread_root(event)
                 )
-            elif label(event) != "thread" and not event["content"].keys() & {PARTIAL, CONTINUED}:
+            elif is_final and CONTINUED not in event["content"]:
                 return body
+
+    def follow(self, request: str, placeholder: str | None) -> None:
+        """The mention answered a question, so the reply will relate to an earlier request."""
+        seen = [event["event_id"] for event in self.person.timeline.get(self.room_id, ())]
+        if self.asked in seen:
+            self.request = request
+            self._printed.update(seen[: seen.index(self.asked)])
+            self._ours.update(filter(None, (request, placeholder)))
 
     async def _next(self, ours: set[str], printed: set[str]) -> Event:
         """Wait for the agent's next event that relates to one in `ours`."""
@@ -112,23 +141,18 @@ def label(event: Event) -> str:
     return {"m.replace": "edit", "m.thread": "thread"}.get(str(kind), "reply")
 
 
-def _print(kind: str, text: str) -> None:
-    lines = [
-        printable(splitline) if has_control(splitline) else splitline
-        for splitline in text.expandtabs().splitlines()
-    ]
-    print(f"{kind}: " + "\n".join(lines), flush=True)
-
-
-def _answer(given: str | None) -> str | None:
+def _answer(given: str | None, question: str, output: Output) -> str | None:
     """Return the answer to a question: `--answer`, or a line typed at the terminal."""
     if given is None and sys.stdin.isatty() and sys.stdout.isatty():
+        output.show_question(question)
         print("> ", end="", flush=True)
         previous = signal.signal(signal.SIGINT, signal.default_int_handler)
         try:
-            return sys.stdin.readline().strip() or None
+            given = sys.stdin.readline().strip() or None
         finally:
             signal.signal(signal.SIGINT, previous)
+    if given is None:
+        output.outcome, output.parts = say_output.QUESTION, [question]
     return given
 
 
@@ -137,7 +161,7 @@ def _print_trace_command(directory: Path, message_id: str) -> None:
     print(f"details: {hints.program()} trace {arguments}", file=sys.stderr)
 
 
-async def say(given: argparse.Namespace) -> None:
+async def say(given: argparse.Namespace, output: Output | None = None) -> None:
     """Wait until the deployment is ready, then use its Matrix room if it has one."""
     directory = await _find_deployment(given.dir)
     facts, default = directory / "facts.json", AGENT_NAME
@@ -147,8 +171,10 @@ async def say(given: argparse.Namespace) -> None:
         )
     send = _say_in_room if facts.exists() else _say_in_inbox
     try:
-        await send(given, directory, given.agent or default)
+        await send(given, directory, given.agent or default, output or Output())
     except wait.WaitTimeoutError:
+        if output is not None and (output.parts or not output.message_id):
+            raise  # it did not wait for the reply
         raise wait.WaitTimeoutError(
             f"no reply within {given.timeout_s:g} s (--timeout-s)",
             hint="the message is still being processed: trace it instead of resending it",
@@ -173,24 +199,82 @@ def _started_by_a_program(directory: Path) -> bool:
     return (directory / "facts.json").exists() and not (directory / lifecycle.LOCK_FILE).exists()
 
 
-async def _say_in_room(given: argparse.Namespace, directory: Path, agent: str) -> None:
-    facts = json.loads((directory / "facts.json").read_bytes())
-    async with Person(f"http://{LOOPBACK}:{facts['synapse_port']}", PERSON) as person:
-        await person.login(facts["password"])
-        await person.sync()
-        alias = ROOM_ALIAS.replace("#", "%23")
-        room_id = (await person.call("GET", f"/directory/room/{alias}"))["room_id"]
-        talk = Conversation(person, room_id, given.answer, given.cancel, given.timeout_s, agent)
-        if not await person.joined(room_id, [talk.ghost]):
-            raise UsageError(f"no agent {agent} is in the room", hint="say '!agents' to list them")
+async def _say_in_room(
+    given: argparse.Namespace, directory: Path, agent: str, output: Output
+) -> None:
+    entry = files.read_config(directory / "bridge.json")["agents"].get(agent, {})
+    localpart = entry.get("localpart") or agent
+    async with trial_room.open_session(directory) as person:
+        room_id = await _enter_room(person, localpart, is_declared=bool(entry))
+        talk = Conversation(
+            person, room_id, given.answer, given.cancel, given.timeout_s, localpart, output=output
+        )
+        ledger = partial(_query_ledger, directory, agent)
+        jobs = talk.hold(given.text), _wait_for_silence(talk, ledger)
+        tasks: list[asyncio.Task[object]] = [asyncio.create_task(job) for job in jobs]
         try:
-            await talk.hold(given.text)
+            await next(asyncio.as_completed(tasks))
+            # The reason of a job is committed before its last message is sent.
+            if output.outcome == say_output.ANSWERED:
+                row = await wait.until_async(
+                    partial(ledger, "reason", talk.request), LEDGER_TIMEOUT_S, "the bridge's ledger"
+                )
+                output.outcome = row["reason"] or say_output.ANSWERED
         finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
             if talk.asked:
                 _print_trace_command(directory, talk.asked)
 
 
-async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) -> None:
+async def _enter_room(person: Person, localpart: str, *, is_declared: bool) -> str:
+    ghost, room_id = ghost_of(localpart), await trial_room.find_room(person)
+    if room_id is None:
+        raise UnavailableError(
+            f"there is no room {ROOM_ALIAS}", hint="give that address to a room with the agent"
+        )
+    await trial_room.wait_for_joins(person, room_id, [ghost])
+    if not is_declared or not await person.joined(room_id, [ghost]):
+        hint = f"invite {ghost} to {ROOM_ALIAS}" if is_declared else "say '!agents' to list them"
+        raise UsageError(f"no agent {localpart} is in the room", hint=hint)
+    with suppress(MatrixError):
+        await person.state(room_id, "m.room.encryption")
+        raise UsageError(f"{ROOM_ALIAS} is encrypted", hint="use a Matrix client")
+    await person.sync()
+    return room_id
+
+
+async def _query_ledger(directory: Path, agent: str, query: str, event_id: str) -> dict[str, Any]:
+    """Return one row, or nothing while PostgreSQL is unavailable."""
+    with suppress(OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
+        connection = await asyncpg.connect(files.read_secret(directory / "database"))
+        try:
+            return dict(await connection.fetchrow(SQL[query], event_id, agent) or {"reason": None})
+        finally:
+            connection.terminate()
+    return {}
+
+
+async def _wait_for_silence(talk: Conversation, ledger: Query) -> None:
+    """Return if the ledger shows that no reply will come, as after a `!stop` that worked."""
+    while True:
+        await wait.at(time.monotonic() + LEDGER_POLL_S)
+        fate = await ledger("fate", talk.asked) if talk.asked else {}
+        if fate.get("answered"):
+            talk.follow(*fate["answered"])
+        elif fate.get("ended_silently"):
+            talk.output.outcome = fate["reason"]
+            talk.output.add("notice", NOTICES.get(fate["reason"], fate["reason"]), is_final=True)
+            return
+        elif fate.get("admitted") and not fate["has_job"] and not fate["has_notice"]:
+            talk.output.outcome = say_output.ACCEPTED
+            return
+
+
+async def _say_in_inbox(
+    given: argparse.Namespace, directory: Path, agent: str, output: Output
+) -> None:
     """Add an entry as the operator, and read the outbox without consuming it."""
     if given.cancel:
         raise UsageError("--cancel needs `corral up --bridge`", hint="use `cowboy turns cancel`")
@@ -215,21 +299,29 @@ async def _say_in_inbox(given: argparse.Namespace, directory: Path, agent: str) 
             ]
             fields += ["corral_approval", approval] if approval else []
             entry = await command(server, "XADD", source["stream"], "*", *fields)
+            output.message_id = entry.decode()
             find = partial(_find_reply, server, source["outbox"], entry)
             try:
                 reply = await wait.until_async(find, given.timeout_s, "a reply")
             except wait.WaitTimeoutError:
                 _print_trace_command(directory, entry.decode())
                 raise
-            _print(reply[b"slot"].decode(), reply[b"content"].decode(errors="replace"))
+            content, outcome = (
+                reply[b"content"].decode(errors="replace"),
+                reply[b"outcome"].decode(),
+            )
+            is_question = outcome == say_output.QUESTION
+            output.outcome = say_output.ANSWERED if outcome == "completed" else outcome
+            output.add(reply[b"slot"].decode(), content, is_final=not is_question)
             for sent in attachments.decode(reply.get(attachments.FIELD.encode())):
-                _print("attachment", sent.name if sent.kind == "base64" else sent.body.decode())
+                name = sent.name if sent.kind == "base64" else sent.body.decode()
+                output.add("attachment", name, is_final=True)
             if reply[b"slot"] == b"notice":
                 _print_trace_command(directory, reply[b"turn_id"].decode())
             if approval and approval == reply.get(b"corral_approval"):
                 given.answer = None  # it was neither yes nor no
             approval = reply.get(b"corral_approval", b"")
-            text = _answer(given.answer) if reply[b"outcome"] == b"input_required" else None
+            text = _answer(given.answer, content, output) if is_question else None
 
 
 async def _find_reply(server: redis.asyncio.Redis, outbox: str, entry: bytes) -> dict[bytes, bytes]:
@@ -240,42 +332,55 @@ async def _find_reply(server: redis.asyncio.Redis, outbox: str, entry: bytes) ->
     return {}
 
 
-def main(argv: Sequence[str]) -> int:
+def _parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog=f"{hints.program()} say",
-        description="Send a message to the agent of a running `corral up` and print the reply.",
+        description="Send a message to the agent of a running `corral up` and print the reply. "
+        "The exit status is 1 after a failure notice.",
         allow_abbrev=False,
     )
-    parser.add_argument("text", nargs="+", help="the message; - reads standard input")
-    parser.add_argument(
-        "--dir", type=Path, help="default: the one that was started in this directory"
-    )
-    parser.add_argument("--agent", help="default: your own agent, or the demo's")
-    parser.add_argument("--answer", help="answer the agent's questions with this text")
-    parser.add_argument("--cancel", action="store_true", help="cancel once the placeholder appears")
-    parser.add_argument(
-        "--timeout-s",
-        type=float,
-        default=600.0,
-        help="time to wait for a reply (default: %(default)g)",
-    )
+    add = parser.add_argument
+    add("text", nargs="+", help="the message; - stands for standard input")
+    add("--dir", type=Path, help="default: the one that was started in this directory")
+    add("--agent", help="default: your own agent, or the demo's")
+    add("--answer", help="answer the agent's questions with this text")
+    add("--cancel", action="store_true", help="cancel once the placeholder appears")
+    add("--timeout-s", type=float, default=600.0, help="time to wait for a reply (default: 600)")
+    add = parser.add_mutually_exclusive_group().add_argument
+    add("--plain", action="store_true", help="print only the final reply")
+    add("--json", action="store_true", help="print the outcome and the reply as JSON")
+    # Before Python 3.13, intermixed parsing loses `--`.
+    given = parser.parse_args(argv) if "--" in argv else parser.parse_intermixed_args(argv)
+    if "-" in (*given.text, given.answer):
+        piped = sys.stdin.buffer.read().decode(errors="replace")
+        given.text = [piped if word == "-" else word for word in given.text]
+        given.answer = piped.strip() if given.answer == "-" else given.answer
+    given.text = " ".join(given.text)
+    if not given.text.strip():
+        parser.error("the message is empty")
+    return given
+
+
+def main(argv: Sequence[str]) -> int:
     try:
-        given = parser.parse_args(argv)
-        given.text = " ".join(given.text)
-        if given.text == "-":
-            given.text = sys.stdin.buffer.read().decode(errors="replace")
-        if not given.text.strip():
-            parser.error("the message is empty")
+        given = _parse(argv)
     except SystemExit as error:
         return 64 if error.code else 0
+    output = Output("json" if given.json else "plain" if given.plain else "events")
     try:
-        asyncio.run(say(given))
+        asyncio.run(say(given, output))
     except (CorralError, OSError, aiohttp.ClientError, redis.RedisError) as error:
-        print(f"say: {error}", file=sys.stderr)
-        return getattr(error, "exit_code", UnavailableError.exit_code)
+        failure = error if isinstance(error, CorralError) else UnavailableError(str(error))
+        print(f"say: {failure}", file=sys.stderr)
+        if given.json:
+            print(json.dumps({"ok": False, "id": output.message_id, "error": failure.as_dict()}))
+        return failure.exit_code
     except KeyboardInterrupt:
         return 130
-    return 0
+    is_canceled = given.cancel and output.outcome in (Reason.CANCELED, Reason.TASK_CANCELED)
+    ok = is_canceled or output.outcome in say_output.SUCCESSES
+    output.finish(ok=ok)
+    return 0 if ok else 1
 
 
 if __name__ == "__main__":

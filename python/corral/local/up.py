@@ -8,7 +8,6 @@ import asyncio
 import shlex
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -16,11 +15,13 @@ from corral.core.errors import CorralError
 from corral.local import bridge_up, hints, up_options
 from corral.local.checker.evidence import Seen
 from corral.local.stack import own_agent
-from corral.local.stack.console import run_console
+from corral.local.stack.console import ConsoleSocket
 from corral.local.stack.cowboy import REDIS, Deployment, Options
 from corral.local.stack.crash_loops import run_watched
-from corral.local.stack.lifecycle import announce, print_events, run_until_interrupted
+from corral.local.stack.lifecycle import run_until_interrupted
+from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.operator_env import leave_only, write_environment
+from corral.local.stack.resident import Resident
 from corral.local.stack.workload import Reader
 from corral.local.up_options import PROCESSES
 
@@ -53,7 +54,7 @@ def show(seen: Seen) -> None:
     print(f"{seen.source}: {seen.outcome} ({seen.turn_id}): {seen.content!r}", flush=True)
 
 
-async def up(settings: Settings) -> None:
+async def up(settings: Settings, mode: Mode = EMBEDDED) -> None:
     """Run the processes until cancelled."""
     # No sweep: the shell that sourced our `env` looks like a process of ours.
     deployment = Deployment(
@@ -71,57 +72,65 @@ async def up(settings: Settings) -> None:
         own_agent.save(settings.own, settings.directory)
     first, *others = deployment.agents
     leave_only(first, deployment.topology, *others)
-    await run_watched(_serve(settings, deployment), deployment.supervisor)
+    await run_watched(_serve(settings, deployment, mode), deployment.supervisor)
 
 
-async def _serve(settings: Settings, deployment: Deployment) -> None:
-    async with deployment, AsyncExitStack() as closing:
+async def _serve(settings: Settings, deployment: Deployment, mode: Mode) -> None:
+    async with deployment:
         environment = write_environment(deployment)
-        describe_console = await closing.enter_async_context(run_console(settings.directory))
         rest = [name for name in settings.processes if name != REDIS]
         if rest:
             await deployment.start(*deployment.name_processes(*rest))
-        console = await describe_console()
-        announce(settings.directory, deployment.agents[0])
-        _print_usage(settings, deployment, environment, console)
-        readers = [
-            Reader(deployment.topology, agent, source, deployment.board, on_seen=show)
-            for agent in deployment.agents
-            for source in deployment.topology.sources[agent]["sources"]
-        ]
+        directory, console = settings.directory, ConsoleSocket.open(settings.directory)
+        usage = _format_usage(deployment, environment, console.link)
+        greeting = mode.choose_greeting(directory, _summarise(settings, deployment), usage)
+        supervisors = [deployment.supervisor]
+        resident = Resident(directory, supervisors, console, deployment.agents[0], greeting)
         try:
-            await asyncio.gather(
-                *(reader.run() for reader in readers),
-                print_events(deployment.supervisor),
-                deployment.supervisor.failure(),
-            )
+            # A service prints no replies, so nothing here has to stay in memory.
+            await (mode.stay(resident) if mode.is_service else _show_replies(deployment, resident))
         finally:
-            for reader in readers:
-                reader.stop()
             await deployment.stop()
 
 
-def _print_usage(
-    settings: Settings, deployment: Deployment, environment: Path, console: str
-) -> None:
-    agent = deployment.agents[0]
-    sources = deployment.topology.sources[agent]["sources"]
-    quick = "echo" if "echo" in sources else next(iter(sources))
-    print(
+async def _show_replies(deployment: Deployment, resident: Resident) -> None:
+    readers = [
+        Reader(deployment.topology, agent, source, deployment.board, on_seen=show)
+        for agent in deployment.agents
+        for source in deployment.topology.sources[agent]["sources"]
+    ]
+    try:
+        await asyncio.gather(EMBEDDED.stay(resident), *(reader.run() for reader in readers))
+    finally:
+        for reader in readers:
+            reader.stop()
+
+
+def _summarise(settings: Settings, deployment: Deployment) -> str:
+    sources = deployment.topology.sources[deployment.agents[0]]["sources"]
+    return (
         f"up: {' '.join(settings.processes)} ({deployment.server_kind}), "
         f"agent {', '.join(deployment.agents)}, sources {' '.join(sources)}; "
-        f"logs in {deployment.supervisor.logs}; Ctrl-C ends it\n"
-        f"{console}\n"
-        "in another shell:\n"
-        f"  {hints.program()} say --dir {shlex.quote(str(settings.directory))} hello\n"
-        f"  source {shlex.quote(str(environment))}\n"
-        f"  {hints.program('cowboy')} send {agent} {quick} --content hello\n"
-        f"  {hints.program('cowboy')} status {agent}",
-        flush=True,
+        f"logs in {deployment.supervisor.logs}"
     )
 
 
-def main(argv: Sequence[str]) -> int:
+def _format_usage(deployment: Deployment, environment: Path, console: str) -> str:
+    agent = deployment.agents[0]
+    sources = deployment.topology.sources[agent]["sources"]
+    quick = "echo" if "echo" in sources else next(iter(sources))
+    return (
+        f"Console: {console}\n"
+        "in another shell:\n"
+        f"  {hints.program()} say --dir {shlex.quote(str(deployment.base))} hello\n"
+        f"  source {shlex.quote(str(environment))}\n"
+        f"  {hints.program('cowboy')} send {agent} {quick} --content hello\n"
+        f"  {hints.program('cowboy')} status {agent}"
+    )
+
+
+def main(argv: Sequence[str], *, owns_process: bool = False) -> int:
+    """With `owns_process`, a deployment that has started replaces the calling program."""
     try:
         given = up_options.parse(argv)
     except SystemExit as error:
@@ -133,15 +142,20 @@ def main(argv: Sequence[str]) -> int:
         text = f"# {given.configuration.file.path}\n{given.configuration.text}"
         sys.stdout.buffer.write(text.encode(errors="replace"))  # TOML is UTF-8 in every locale
         return 0
+    mode = Mode(owns_process, given.service)
     if given.bridge:
-        return bridge_up.run_given(given)
+        return bridge_up.run_given(given, mode)
 
     async def work() -> None:
         given.configuration.store(save=given.save)
-        await up(_settings(given))
+        await up(_settings(given), mode)
 
     return run_until_interrupted(given.dir, work, str(given.dir / "logs"))
 
 
+def run_program(argv: Sequence[str]) -> int:
+    return main(argv, owns_process=True)
+
+
 if __name__ == "__main__":
-    sys.exit(main(sys.argv[1:]))
+    sys.exit(run_program(sys.argv[1:]))

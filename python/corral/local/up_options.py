@@ -16,10 +16,12 @@ from corral.local.stack.cowboy import DAEMON, REDIS, RUNNER
 PROCESSES = (REDIS, RUNNER, DAEMON)
 
 
-def parse(argv: Sequence[str], *, check_agents: bool = True) -> argparse.Namespace:
+def parse(
+    argv: Sequence[str], *, check_agents: bool = True, command_name: str = "up"
+) -> argparse.Namespace:
     """Parse the options. The result also has `configuration`, and `own`: the agent `scout`."""
     end = argv.index("--") if "--" in argv else len(argv)
-    parser, command = _parser(), argv[end + 1 :]
+    parser, command = _parser(command_name), argv[end + 1 :]
     given = parser.parse_args(argv[:end])
     if end < len(argv) and not command:
         parser.error("expected a command after --")
@@ -38,6 +40,7 @@ def parse(argv: Sequence[str], *, check_agents: bool = True) -> argparse.Namespa
     if given.print_dir:
         print(given.dir)
         parser.exit()
+    location.check_restored(given.dir)
     file = file or ConfigFile.find(given.dir)
     is_plain = given.processes or given.server or given.agent != AGENT_NAME
     given.bridge |= needs_bridge(file.tables)
@@ -86,9 +89,9 @@ def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:
     return name, {"when": value.removesuffix(prompt).strip(), "prompt": prompt}
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser(command_name: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
-        prog=f"{hints.program()} up",
+        prog=f"{hints.program()} {command_name}",
         usage="%(prog)s [--bridge] [OPTION…] [PROCESS…] [-- COMMAND…]",
         description="Run a local deployment until Ctrl-C. Its data is kept for the next start.",
         allow_abbrev=False,
@@ -99,6 +102,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--config", type=Path, metavar="FILE", help="use this corral.toml, now and from now on")
     add("--save", action="store_true", help="write these options to the deployment's corral.toml")
     add("--check", action="store_true", help="validate and print the configuration, and exit")
+    add("--service", action="store_true", help="print no secrets or replies; close registration")
     own_agent.add_options(parser)
     add = parser.add_argument_group("with Matrix").add_argument
     add("--bridge", action="store_true", help="also run Synapse, PostgreSQL, bridge and gateway")

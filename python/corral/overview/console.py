@@ -5,11 +5,13 @@ to 127.0.0.1 from reaching the server at all.
 """
 
 import asyncio
+import contextlib
 import hmac
 import os
 import re
 import secrets
 import signal
+import socket
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from importlib import resources
@@ -59,6 +61,7 @@ TABLES: Final = {
     "budgets": ("budgets",),
 }
 ID_MAX_CHARS: Final = 512
+IDLE_S: Final = 300.0
 CONNECTIONS_MAX: Final = 64
 
 Json = dict[str, Any]
@@ -72,6 +75,7 @@ class Console:
         self._directories = directories
         self._messages = Messages(readers)
         self._token = token
+        self._used_at_s = time.monotonic()
         self._kept: dict[str, tuple[float, Json]] = {}
         folder = resources.files("corral.overview").joinpath("static")
         self._files = {
@@ -90,6 +94,12 @@ class Console:
         app.router.add_get("/api/timeline", self._get_timeline)
         return app
 
+    async def wait_until_idle(self, stop: asyncio.Event) -> None:
+        """Return when `stop` is set, or after `IDLE_S` without a request."""
+        while not stop.is_set() and (left_s := self._used_at_s + IDLE_S - time.monotonic()) > 0:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(stop.wait(), left_s)
+
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         response: web.StreamResponse
@@ -99,6 +109,7 @@ class Console:
             text = "Open the link that corral console printed: it has the token.\n"
             response = web.Response(status=401, text=text, headers={"WWW-Authenticate": "Bearer"})
         else:
+            self._used_at_s = time.monotonic()
             try:
                 response = await handler(request)
             except UsageError as error:
@@ -181,28 +192,41 @@ class Console:
 
 
 async def serve(
-    readers: Readers, port: int, directories: Sequence[Path], announce: Callable[[str], None]
+    readers: Readers,
+    port: int,
+    directories: Sequence[Path],
+    announce: Callable[[str], None],
+    inherited: tuple[socket.socket, str] | None = None,
 ) -> None:
-    """Serve until SIGTERM or SIGINT. `announce` gets the link. Raises `UnavailableError`."""
-    token, stop = secrets.token_urlsafe(24), asyncio.Event()
+    """Serve until SIGTERM or SIGINT. `announce` gets the link. Raises `UnavailableError`.
+
+    `inherited` are the socket and token of a `corral up`. It starts the console on demand, so this
+    one also stops when it is idle.
+    """
+    listener, token = inherited or (None, secrets.token_urlsafe(24))
+    stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     limits = HttpLimits(connections_max=CONNECTIONS_MAX)
-    app = Console(readers, token, directories).build_app()
+    console = Console(readers, token, directories)
+    app = console.build_app()
     runner = LimitedRunner(app, limits, logger="console.http", shutdown_timeout=1.0)
     await runner.setup()
     async with readers:
         retiring = asyncio.create_task(readers.stop_old())
         try:
             try:
-                await web.TCPSite(runner, LOOPBACK, port).start()
+                if listener is None:
+                    await web.TCPSite(runner, LOOPBACK, port).start()
+                else:
+                    await web.SockSite(runner, listener).start()
             except OSError as error:
                 raise UnavailableError(
                     f"cannot listen on {LOOPBACK}:{port}: {os.strerror(error.errno or 0)}",
                     hint="choose another --port",
                 ) from None
             announce(f"http://{LOOPBACK}:{runner.addresses[0][1]}/?token={token}")
-            await stop.wait()
+            await (console.wait_until_idle(stop) if inherited else stop.wait())
         finally:
             retiring.cancel()
             await runner.cleanup()

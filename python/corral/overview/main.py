@@ -14,10 +14,9 @@ from typing import Any, ClassVar, Final, NamedTuple
 import click
 
 from corral import __version__
-from corral.backup import cli as copies
 from corral.core.cli import EXIT_INTERRUPTED, EXIT_UNHEALTHY, Output, ProgramGroup, json_option
 from corral.core.listing import PAGE_MAX, State
-from corral.overview import ANSWER_S
+from corral.overview import ANSWER_S, backup_commands
 from corral.overview.filters import ORIGINS, PAGE_DEFAULT, parse_filters
 
 WATCH_S: Final = 2.0
@@ -39,7 +38,8 @@ class LocalCommand(click.Command):
         return args
 
     def invoke(self, ctx: click.Context) -> Any:
-        return importlib.import_module(f"corral.local.{self.name}").main(ctx.args)
+        module = importlib.import_module(f"corral.local.{self.name}")
+        return getattr(module, "run_program", module.main)(ctx.args)
 
 
 dir_option = click.option(
@@ -215,13 +215,18 @@ def console(chosen: tuple[Path, ...], port: int, within_s: float) -> None:
       corral console --port 8470
     """
     import asyncio
+    import socket
 
+    from corral.local.stack.console import SOCKET_VARIABLE, TOKEN_VARIABLE
     from corral.overview.console import serve
     from corral.overview.readers import Readers
 
+    inherited = None
+    if descriptor := os.environ.pop(SOCKET_VARIABLE, ""):
+        inherited = socket.socket(fileno=int(descriptor)), os.environ.pop(TOKEN_VARIABLE)
     services = _find_services(chosen)
     readers = Readers(services.here, services.variables, within_s)
-    asyncio.run(serve(readers, port, services.directories, click.echo))
+    asyncio.run(serve(readers, port, services.directories, click.echo, inherited))
 
 
 class _Services(NamedTuple):
@@ -315,7 +320,9 @@ def _format_rows(lines: Iterable[Any], *, every: bool) -> list[str]:
 cli.add_command(LocalCommand("demo", help="Send messages while every service is killed."))
 cli.add_command(LocalCommand("up", help="Run a local deployment with your own agent."))
 cli.add_command(LocalCommand("say", help="Send a message to the local agent and print the reply."))
-for _command in (copies.backup, copies.restore):
+cli.add_command(LocalCommand("logs", help="Print the logs of a local deployment."))
+cli.add_command(LocalCommand("service", help="Start a local deployment at boot, with systemd."))
+for _command in (backup_commands.backup, backup_commands.restore):
     cli.add_command(_command)
 
 

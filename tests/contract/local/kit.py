@@ -38,16 +38,16 @@ class Shell:
         parents = (Path(self.env["XDG_STATE_HOME"]), self.folder / ".corral")
         return [file for parent in parents for file in parent.rglob(pattern)]
 
-    def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE):
+    def start(self, *words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=None):
         return subprocess.Popen(
-            [*self.program, *words], cwd=self.folder, env=self.env, stdin=subprocess.DEVNULL,
-            stdout=stdout, stderr=stderr, text=True,
+            [*self.program, *words], cwd=self.folder, env=self.env,
+            stdin=stdin or subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True,
         )  # fmt: skip
 
-    def run(self, *words, status=0):
-        with self.start(*words) as process:
+    def run(self, *words, status=0, typed=""):
+        with self.start(*words, stdin=subprocess.PIPE) as process:
             try:
-                out, err = process.communicate(timeout=WAIT_S)
+                out, err = process.communicate(typed, timeout=WAIT_S)
             finally:
                 process.kill()
         assert process.returncode == status, out + err

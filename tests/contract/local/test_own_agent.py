@@ -43,7 +43,7 @@ def test_the_agent_gets_the_users_folder_and_only_the_named_variables(reachable)
 def test_only_the_operator_sees_why_a_run_failed(reachable):
     shell = Shell(reachable)
     with shell.up("--", "sh", "-c", AGENT):
-        said = shell.run("say", "fail")
+        said = shell.run("say", "fail", status=1)
         assert said.stdout.startswith("notice: ")
         assert "out of credit" not in said.stdout
         trace = shlex.split(said.stderr.removeprefix("details: corral "))

@@ -1,18 +1,74 @@
 """`corral say`: its answers, output formats and exit statuses."""
 
+import json
+import shutil
+
+import pytest
+
+from corral.bridge.matrix.messages import PLACEHOLDER
 from corral.local.servers.matrix_client import replies_to, shown
-from tests.contract.local.kit import Shell
+from corral.local.stack.topology import passable_base
+from tests.contract.local.kit import WAIT_S, Shell
 from tests.harness.bridge.homeserver import ready_to_start
 
 
-async def test_an_answer_is_a_reply_to_its_question(reachable):
+@pytest.fixture(scope="module")
+def shell():
+    """A deployment with the demo agent, which asks, fails and is slow on request."""
     ready_to_start()
-    shell = Shell(reachable)
+    shell = Shell(passable_base("corral-say-"))
     with shell.up("--bridge"):
-        assert shell.say("ask which?", "--answer", "blue") == "You said: blue"
-        async with shell.room() as (person, room_id):
-            events = await person.history(room_id)
+        yield shell
+    shutil.rmtree(shell.folder)
+
+
+def say_json(shell, *words, status=0):
+    return json.loads(shell.run("say", "--json", *words, status=status).stdout)
+
+
+async def test_an_answer_is_a_reply_to_its_question(shell):
+    assert shell.say("ask which?", "--answer", "blue") == "You said: blue"
+    async with shell.room() as (person, room_id):
+        events = await person.history(room_id)
     (question,) = [event for event in events if shown(event).startswith("which?")]
     (answer,) = [event for event in events if shown(event) == "blue"]
     assert replies_to(answer) == question["event_id"]
     assert not answer["content"]["m.relates_to"].get("is_falling_back")
+
+
+def test_a_later_message_answers_an_open_question(shell):
+    asked = say_json(shell, "ask what?")
+    assert (asked["outcome"], asked["text"][:5]) == ("input_required", "what?")
+    assert shell.run("say", "--plain", "green").stdout == "You said: green\n"
+
+
+def test_plain_prints_only_the_final_reply_with_standard_input_in_place(shell):
+    said = shell.run("say", "slow 3", "--plain", "-", "end", typed="a\tb\nc")
+    assert said.stdout == "a\tb\nc end\n"
+
+
+def test_a_failure_notice_fails_the_command_and_a_reply_with_its_words_does_not(shell):
+    failed = say_json(shell, "fail badly", status=1)
+    assert (failed["ok"], failed["outcome"]) == (False, "task_failed")
+    assert shell.run("say", "--plain", "fail badly", status=1).stdout == ""
+    echoed = say_json(shell, failed["text"])
+    assert (echoed["outcome"], echoed["text"]) == ("answered", failed["text"])
+    assert say_json(shell, "--agent", "nobody", "x", status=64)["error"]["code"] == "usage"
+
+
+def test_it_returns_after_a_command(shell):
+    assert "!new" in shell.run("say", "!help").stdout
+    with shell.start("say", "slow 999 never") as waiting:
+        assert PLACEHOLDER in waiting.stdout.readline()
+        assert say_json(shell, "!stop", "--timeout-s", "60")["ok"]
+        assert "Canceled" in waiting.communicate(timeout=WAIT_S)[0]
+    assert waiting.returncode == 1
+    assert "Canceled" in shell.say("slow 999 never", "--cancel")
+
+
+def test_without_matrix_the_formats_and_statuses_are_the_same(reachable):
+    shell = Shell(reachable)
+    with shell.up("--", "grep", "yes"):
+        assert shell.run("say", "--plain", "-", typed="no\nyes\n").stdout == "yes\n"
+        assert say_json(shell, "yes")["outcome"] == "answered"
+        assert say_json(shell, "no", status=1)["outcome"] == "exit_nonzero"

@@ -153,6 +153,8 @@ def combine(
     else:
         with _naming_file(file.path):
             described = description.describe(tables, file.path.parent, given.dir)
+    if file.generated and described.demo:
+        stored["demo"] = tables["demo"] = True
     if agent:
         described = replace(described, default_agent=agent)
     return Configuration(given.dir, file, stored, tables, described)

@@ -15,13 +15,13 @@ from corral.local.servers.redis import write_private
 
 
 def edited(path: Path) -> bool:
-    copy = _copy(path)
+    copy = locate_copy(path)
     return path.exists() and copy.exists() and path.read_bytes() != copy.read_bytes()
 
 
 def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
     """Write `config` as JSON unless the user edited the file. Return the configuration in force."""
-    text, copy = json.dumps(config, indent=2) + "\n", _copy(path)
+    text, copy = json.dumps(config, indent=2) + "\n", locate_copy(path)
     current = path.read_bytes() if path.exists() else text.encode()
     if current != text.encode():
         if edited(path):
@@ -39,19 +39,19 @@ def write(path: Path, config: Mapping[str, Any]) -> dict[str, Any]:
 
 def write_generated(path: Path, text: str) -> None:
     write_private(path, text)
-    write_private(_copy(path), text)
+    write_private(locate_copy(path), text)
 
 
 def is_generated(path: Path) -> bool:
-    return _copy(path).exists() and not edited(path)
+    return locate_copy(path).exists() and not edited(path)
 
 
 def hand_over(path: Path) -> None:
     """Treat the file as the user's own from now on."""
-    _copy(path).unlink(missing_ok=True)
+    locate_copy(path).unlink(missing_ok=True)
 
 
-def _copy(path: Path) -> Path:
+def locate_copy(path: Path) -> Path:
     return path.with_name(f".{path.name}.generated")
 
 

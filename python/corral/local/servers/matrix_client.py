@@ -52,6 +52,7 @@ class Person:
     timeline: dict[str, list[Event]] = field(default_factory=dict)
     since: str | None = None
     _http: aiohttp.ClientSession | None = field(default=None, repr=False)
+    api: str = field(default="/_matrix/client/v3", kw_only=True)
 
     async def __aenter__(self) -> Self:
         timeout = aiohttp.ClientTimeout(total=ANSWER_TIMEOUT_S)
@@ -69,12 +70,12 @@ class Person:
         body: Mapping[str, Any] | None = None,
         query: Mapping[str, str] | None = None,
     ) -> dict[str, Any]:
-        """Send a request under `/_matrix/client/v3`. Raises `MatrixError` unless it gets a 2xx."""
+        """Send a request to a path under `api`. Raises `MatrixError` unless it gets a 2xx."""
         if self._http is None:
             raise UnavailableError(f"{self.localpart} is not entered as a context manager")
         headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
         data = None if body is None else json.dumps(body)
-        url = f"{self.url}/_matrix/client/v3{path}"
+        url = f"{self.url}{self.api}{path}"
         async with self._http.request(
             method, url, data=data, params=query, headers=headers
         ) as response:

@@ -111,6 +111,7 @@ class Supervisor:
         self.timeline: list[Event] = []
         self.in_flight = in_flight
         self.spawner: Spawner | None = None
+        self._recorded = asyncio.Event()
 
     def add(self, service: Service) -> None:
         """Register a service. `start` runs it."""
@@ -122,6 +123,12 @@ class Supervisor:
     def record(self, name: str, what: str, **more: object) -> None:
         event = Event(wall_ms(), name, what, in_flight=self.in_flight(), **more)  # type: ignore[arg-type]
         self.timeline.append(event)
+        self._recorded.set()
+        self._recorded.clear()
+
+    async def next_event(self) -> None:
+        """Wait until the timeline grows."""
+        await self._recorded.wait()
 
     # ------------------------------------------------------------ running
 

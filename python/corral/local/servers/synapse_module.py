@@ -12,8 +12,11 @@ class QuickRetries:
     """Shorten the appservice backoff to between `first_ms` and `max_ms` of `config`."""
 
     def __init__(self, config: dict[str, int], _api: object) -> None:
-        from synapse.appservice.scheduler import _Recoverer
-        from synapse.util.duration import Duration
+        try:
+            from synapse.appservice.scheduler import _Recoverer
+            from synapse.util.duration import Duration
+        except ImportError:  # another version of Synapse keeps its own delays
+            return
 
         first_ms, max_ms = config["first_ms"], config["max_ms"]
 

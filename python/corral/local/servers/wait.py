@@ -77,6 +77,15 @@ async def until_true(condition: Callable[[], T], timeout_s: float, what: str) ->
     return await until_async(poll, timeout_s, what)
 
 
+async def until_readable(descriptor: int) -> None:
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(descriptor, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(descriptor)
+
+
 async def at(mono_s: float) -> None:
     """Sleep until the monotonic clock reaches `mono_s`. Paces a planned workload."""
     await asyncio.sleep(max(0.0, mono_s - time.monotonic()))

@@ -94,7 +94,7 @@ class BridgeStack:
         # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)
         self.facts = self._load_facts()
-        self.postgres = PostgresServer(self.base / "pg", choose_postgres())
+        self.postgres = PostgresServer(self.base / "pg", choose_postgres(self.base / "pg"))
         self.config_file = self.base / "bridge.json"
         self.key_file = self.base / "encryption_key"
         self.effects = self.base / "agent-starts.log"
@@ -262,11 +262,12 @@ class BridgeStack:
                 ready = partial(responds, f"http://{self._address(name)}/{paths[name]}")
             self.supervisor.add(Service(name, lines[name], environments[name], self.base, ready))
 
+    def port(self, name: str) -> int:
+        return self.settings.listen_port if name == BRIDGE else int(self.facts[f"{name}_port"])
+
     def _address(self, name: str) -> str:
-        if name != BRIDGE:
-            return f"{LOOPBACK}:{self.facts[f'{name}_port']}"
-        host, port = self.settings.listen_host, self.settings.listen_port
-        return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        host = self.settings.listen_host if name == BRIDGE else LOOPBACK
+        return f"[{host}]:{self.port(name)}" if ":" in host else f"{host}:{self.port(name)}"
 
     async def start(self, *names: str) -> None:
         """Start processes in order, each once the previous is ready. The gateway side is first."""
@@ -277,20 +278,7 @@ class BridgeStack:
                 await asyncio.to_thread(self.postgres.prepare)
             await self.supervisor.start(name, timeout_s=START_TIMEOUT_S)
             if name == POSTGRES:
-                await self._create_databases()
-
-    async def _create_databases(self) -> None:
-        connection = await asyncpg.connect(self.postgres.dsn())
-        try:
-            for name in ("bridge", SYNAPSE):
-                # Synapse requires the C collation.
-                with contextlib.suppress(asyncpg.DuplicateDatabaseError):
-                    await connection.execute(
-                        f"CREATE DATABASE {name} ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C' "
-                        "TEMPLATE template0"
-                    )
-        finally:
-            await connection.close()
+                await create_databases(self.postgres)
 
     async def _postgres_ready(self) -> bool:
         try:
@@ -364,6 +352,20 @@ class BridgeStack:
             START_TIMEOUT_S,
             f"{' and '.join(wanted)} to join",
         )
+
+
+async def create_databases(postgres: PostgresServer) -> None:
+    connection = await asyncpg.connect(postgres.dsn())
+    try:
+        for name in ("bridge", SYNAPSE):
+            # Synapse requires the C collation.
+            with contextlib.suppress(asyncpg.DuplicateDatabaseError):
+                await connection.execute(
+                    f"CREATE DATABASE {name} ENCODING 'UTF8' LC_COLLATE 'C' LC_CTYPE 'C' "
+                    "TEMPLATE template0"
+                )
+    finally:
+        await connection.close()
 
 
 def room_alias(localpart: str) -> str:

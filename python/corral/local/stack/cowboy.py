@@ -18,10 +18,12 @@ import redis
 import redis.asyncio
 
 from corral.core.errors import UnavailableError
+from corral.core.redis_files import strip_trailing_zeros
 from corral.local.checker.evidence import Policy, Seen
 from corral.local.servers import wait
-from corral.local.servers.redis import RedisServer, find_server, write_private
+from corral.local.servers.redis import RedisServer, write_private
 from corral.local.servers.redis_client import client, command, decode_map
+from corral.local.servers.redis_data import APPEND_ONLY, choose_server
 from corral.local.servers.supervisor import Service, Supervisor, left_behind
 from corral.local.stack.own_agent import OwnAgent
 from corral.local.stack.plan import SECRET_WORD
@@ -99,7 +101,7 @@ class Deployment:
         }
         edits |= dict.fromkeys(self.agents, self._edit)
         self.topology = Topology.materialise(rendered, self.base, edits=edits)
-        self.server_kind, binary = find_server(options.server)
+        self.server_kind, binary = choose_server(self.base / "redis", options.server)
         self.server = RedisServer(
             self.base / "redis",
             binary,
@@ -196,6 +198,8 @@ class Deployment:
 
     async def __aenter__(self) -> Self:
         self.server.write()
+        if repair := strip_trailing_zeros(self.server.directory / APPEND_ONLY):
+            print(f"up: {repair}", file=sys.stderr, flush=True)
         await self.supervisor.start(REDIS)
         return self
 

@@ -3,21 +3,21 @@
 import asyncio
 import os
 import signal
-import time
 from collections.abc import Coroutine, Iterable
 from pathlib import Path
 from typing import Any, Final
 
 from corral.core.errors import UnavailableError
 from corral.core.text import printable
-from corral.local.servers import wait
+from corral.local.hints import STORE_RUNBOOK
 from corral.local.servers.supervisor import Event, Supervisor
 
 EXITS_MIN: Final = 5
 DURATION_MIN_MS: Final = 10_000  # PostgreSQL fails to start until a killed one's children are gone
 STABLE_MS: Final = 30_000
 KILLED_AT_START_MS: Final = 1_000
-POLL_S: Final = 0.2
+POLL_S: Final = 0.2  # unused; release 0.3 exports it
+STORES: Final = ("redis", "postgres")
 LOG_TAIL_BYTES: Final = 4096
 LOG_TAIL_LINES: Final = 15
 
@@ -30,7 +30,7 @@ class CrashLoopError(UnavailableError):
 
 async def run_watched(work: Coroutine[Any, Any, None], *supervisors: Supervisor) -> None:
     """Run `work`. If a process crash-loops, cancel it and raise `CrashLoopError`."""
-    tasks = [asyncio.create_task(work), asyncio.create_task(_watch(supervisors))]
+    tasks = [asyncio.create_task(job) for job in (work, *map(_watch, supervisors))]
     try:
         await next(asyncio.as_completed(tasks))
     finally:
@@ -39,17 +39,16 @@ async def run_watched(work: Coroutine[Any, Any, None], *supervisors: Supervisor)
         await asyncio.wait(tasks)
 
 
-async def _watch(supervisors: Iterable[Supervisor]) -> None:
-    while True:
-        for supervisor in supervisors:
-            if last := find_crash_loop(supervisor.timeline):
-                log = supervisor.log_file(last.process)
-                code = last.code or 0
-                how = f"status {code}" if code >= 0 else f"signal {-code}"
-                raise CrashLoopError(
-                    f"{last.process} keeps exiting ({how}). The end of {log}:\n{_read_tail(log)}"
-                )
-        await wait.at(time.monotonic() + POLL_S)
+async def _watch(supervisor: Supervisor) -> None:
+    while not (last := find_crash_loop(supervisor.timeline)):
+        await supervisor.next_event()
+    log = supervisor.log_file(last.process)
+    code = last.code or 0
+    how = f"status {code}" if code >= 0 else f"signal {-code}"
+    advice = f"\nIf its files are damaged, see {STORE_RUNBOOK}." if last.process in STORES else ""
+    raise CrashLoopError(
+        f"{last.process} keeps exiting ({how}). The end of {log}:\n{_read_tail(log)}{advice}"
+    )
 
 
 def find_crash_loop(timeline: Iterable[Event]) -> Event | None:

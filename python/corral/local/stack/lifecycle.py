@@ -8,7 +8,6 @@ import fcntl
 import os
 import signal
 import sys
-import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,7 +23,7 @@ UP_DIR = location.OLD_PARENT / location.UP
 BRIDGE_DIR = location.OLD_PARENT / location.BRIDGE
 LOCK_FILE = "lock"
 LOCK_WAIT_S = 0.5  # `running` holds the lock for an instant
-LOOK_S = 0.2
+LOOK_S = 0.2  # unused; the releases export it
 T = TypeVar("T")
 
 
@@ -46,6 +45,7 @@ def locked(directory: Path) -> Iterator[None]:
                 f"another `corral up` uses {directory}", hint="stop it, or choose another --dir"
             ) from None
         os.ftruncate(fd, 0)
+        os.set_inheritable(fd, True)  # for `resident`; child processes close it
         yield
     finally:
         os.close(fd)
@@ -91,7 +91,7 @@ async def print_events(supervisor: Supervisor) -> None:
             detail = f" (status {event.code})" if event.code is not None else detail
             print(f"up: {event.process} {event.what}{detail}", file=sys.stderr, flush=True)
         printed = len(supervisor.timeline)
-        await wait.at(time.monotonic() + LOOK_S)
+        await supervisor.next_event()
 
 
 async def cancel_on_sigterm(work: Awaitable[T]) -> T:
@@ -108,11 +108,23 @@ def run_until_interrupted(
 
     `see` names the log to read if a process does not start in time.
     """
+
+    def run_locked() -> None:
+        with locked(directory):
+            run(work)
+
+    return run_to_exit_status(directory, run_locked, see)
+
+
+def run(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     # A shell script's background job inherits SIGINT as ignored.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    asyncio.run(cancel_on_sigterm(work()))
+
+
+def run_to_exit_status(directory: Path, deployment: Callable[[], None], see: str) -> int:
     try:
-        with locked(directory):
-            asyncio.run(cancel_on_sigterm(work()))
+        deployment()
     except (KeyboardInterrupt, asyncio.CancelledError):
         print(f"up: stopped; everything is kept in {directory}", file=sys.stderr)
         return 0

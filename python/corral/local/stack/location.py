@@ -11,6 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from corral.core.errors import ConfigError, UsageError
 from corral.core.ids import hex_id
 
 UP: Final = "up"
@@ -18,6 +19,7 @@ BRIDGE: Final = "bridge"
 OLD_PARENT: Final = Path(".corral")
 ROOT_PARENT: Final = Path("/var/lib/corral-up")  # PostgreSQL's user cannot enter root's home
 ID_CHARS: Final = 10  # the path must stay short enough for Unix sockets
+RESTORING: Final = "restore-incomplete"
 IGNORE_ALL: Final = "# Corral's state and secrets.\n*\n"
 
 
@@ -30,6 +32,26 @@ def default_directory(kind: str) -> Path:
 def candidates(*kinds: str) -> list[Path]:
     """Return every directory that may hold a deployment of the current directory."""
     return [parent / kind for kind in kinds for parent in (_new_parent(), OLD_PARENT)]
+
+
+def find_deployment(chosen: Path | None) -> Path:
+    """Return the chosen deployment, or else the current directory's. Raises `UsageError`."""
+    for directory in [chosen] if chosen else candidates(BRIDGE, UP):
+        if any(
+            os.access(directory / name, os.F_OK) for name in ("env", "corral.toml", "bridge.json")
+        ):
+            return directory.resolve()
+    raise UsageError(
+        f"{chosen} has no deployment" if chosen else "this directory has no deployment",
+        hint="pass the --dir of a `corral up`",
+    )
+
+
+def check_restored(directory: Path) -> None:
+    if os.access(directory / RESTORING, os.F_OK):
+        raise ConfigError(
+            f"a restore into {directory} was interrupted", hint="repeat it with --replace"
+        )
 
 
 def has_only_bridge(directory: Path) -> bool:

@@ -56,7 +56,10 @@ class OwnAgent:
             variables |= _read_env_file(Path(file))
         for name in self.env:
             if name not in os.environ:
-                raise UsageError(f"--env {name}: the variable is not set", hint="export it first")
+                raise UsageError(
+                    f"--env {name}: the variable is not set",
+                    hint="export it first; for a service, then repeat `corral service install`",
+                )
             variables[name] = os.environ[name]
         if reserved := sorted(variables.keys() - for_runs(variables).keys()):
             raise UsageError(f"the variable {reserved[0]} is reserved and cannot be passed on")

@@ -1,0 +1,76 @@
+"""Redis' append-only files: read their manifest, and remove the zeros that a power cut leaves.
+
+A file system may record a file's new size before its content, so the file ends in zero bytes that
+were never acknowledged. Redis refuses such a file, although it accepts one that ends too early.
+
+`python -m corral.core.redis_files FOLDER` repairs the folder `appendonlydir` of a stopped Redis.
+"""
+
+import os
+import shutil
+import sys
+from pathlib import Path
+from typing import BinaryIO, Final
+
+BASE: Final = "b"
+INCREMENTAL: Final = "i"
+CHUNK_BYTES: Final = 65_536
+
+
+def parse_row(line: str) -> dict[str, str]:
+    """Parse a line of the manifest, such as `file NAME seq 1 type b`."""
+    words = line.split()
+    return dict(zip(words[::2], words[1::2], strict=False))
+
+
+def list_files(folder: Path, kind: str) -> list[Path]:
+    """Return the existing files of one type, in the manifest's order."""
+    paths = []
+    for manifest in folder.glob("*.manifest"):
+        if manifest.name.startswith("temp"):
+            continue
+        rows = map(parse_row, manifest.read_text("utf-8", "replace").splitlines())
+        paths += [folder / row.get("file", "") for row in rows if row.get("type") == kind]
+    return [path for path in paths if path.parent == folder and path.is_file()]
+
+
+def strip_trailing_zeros(folder: Path) -> str:
+    """Repair the last incremental file, after copying it. Return what was done, or "".
+
+    Redis must be stopped. Every command ends in CRLF, so no whole command is removed.
+    """
+    for path in list_files(folder, INCREMENTAL)[-1:]:
+        with path.open("r+b") as file:
+            size = file.seek(0, os.SEEK_END)
+            end = _find_end(file, size)
+            if end < size:
+                copy = _keep_copy(path, folder.parent / f"{path.name}.damaged-{end}")
+                file.truncate(end)
+                os.fsync(file.fileno())
+                return f"removed {size - end} zero bytes from the end of {path}; a copy is {copy}"
+    return ""
+
+
+def _find_end(file: BinaryIO, end: int) -> int:
+    """Return the position after the last byte that is not zero."""
+    while end:
+        start = file.seek(max(0, end - CHUNK_BYTES))
+        if content := file.read(end - start).rstrip(b"\0"):
+            return start + len(content)
+        end = start
+    return 0
+
+
+def _keep_copy(path: Path, copy: Path) -> Path:
+    shutil.copy(path, copy)
+    for written in (copy, copy.parent):
+        descriptor = os.open(written, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+    return copy
+
+
+if __name__ == "__main__" and (repair := strip_trailing_zeros(Path(sys.argv[1]))):
+    sys.stderr.write(f"{repair}\n")

@@ -1,0 +1,1 @@
+"""Back up and restore the folder of a `corral up`, with the procedure of `corral.backup`."""

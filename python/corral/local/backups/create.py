@@ -1,0 +1,96 @@
+"""`corral backup --dir`: back up a running deployment."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from corral.backup import archive, create
+from corral.backup.manifest import Manifest
+from corral.core.errors import StorageError, UnavailableError, UsageError
+from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
+from corral.local.config import agents, description, file, toml_text
+from corral.local.config.paths import locate_files
+from corral.local.config.toml_text import Tables
+from corral.local.stack import lifecycle, own_agent
+
+# Each start creates these again, or another part of the backup has them.
+TRANSIENT: Final = (
+    "lock", "env", "database", "usage.txt", file.LINK_NAME, f"{REPLACED}*", "pg",
+    "synapse/synapse.*", "synapse/media", "synapse/signing.key",
+)  # fmt: skip
+TRANSIENT_PER_SUPERVISOR: Final = ("logs", "pids", "run")
+
+
+def create_backup(directory: Path, target: Path, tell: Callable[[str], None]) -> Manifest:
+    if not lifecycle.running(directory) or not lifecycle.default_agent(directory):
+        raise UnavailableError(
+            f"no deployment is ready in {directory}",
+            hint="start it; or, while it is stopped, copy its folder with cp -a",
+        )
+    if target.resolve().is_relative_to(directory):
+        raise UsageError(f"{target} is inside the deployment", hint="choose a folder outside it")
+    host = LocalHost.of(Layout.read(directory))
+    os.environ["PATH"] = host.search_path(os.environ.get("PATH", os.defpath))
+    config = file.ConfigFile.find(directory)
+    tables = _resolve_paths(config, directory)
+    added = {}
+    if config.path != directory / file.FILE_NAME:
+        added[file.FILE_NAME] = toml_text.format_tables(tables, description.NAMED_TABLES).encode()
+
+    def write_layout(output: BinaryIO) -> None:
+        output.write(host.layout.model_dump_json().encode())
+
+    def write_files(output: BinaryIO) -> None:
+        excluded = _list_excluded(host) | {directory / name for name in added}
+        try:
+            archive.pack(directory, output, excluded.__contains__, added)
+        except OSError as error:
+            raise StorageError(f"{error.filename or target}: {error.strerror}") from error
+
+    others = {LAYOUT_FILE: write_layout, FILES: write_files}
+    manifest = create.create_backup(host, target, tell, others)
+    for line in _list_outside(tables, directory):
+        tell(f"not in the backup: {line}")
+    return manifest
+
+
+def _list_excluded(host: LocalHost) -> set[Path]:
+    directory = host.layout.directory
+    excluded = {path for pattern in TRANSIENT for path in directory.glob(pattern)}
+    for folder in (directory, host.agent_folder):
+        excluded |= {folder / name for name in TRANSIENT_PER_SUPERVISOR}
+    for place in host.places().values():
+        if place.database:
+            names = [place.database + suffix for suffix in ("", "-wal", "-shm", "-journal")]
+            excluded |= {place.folder / name for name in (*names, create.BACKUPS)}
+        else:
+            excluded.add(place.folder)
+    return excluded
+
+
+def _resolve_paths(config: file.ConfigFile, directory: Path) -> Tables:
+    """Return the deployment's tables, such that they mean the same in another folder."""
+    if config.generated and os.access(config.path, os.F_OK):
+        config = file.ConfigFile.read(config.path)
+    tables, folder = dict(config.tables), config.path.parent
+    for key in tables.keys() & description.NAMED_TABLES:
+        tables[key] = {name: locate_files(table, folder) for name, table in tables[key].items()}
+    local = description.read_local_agents(config.tables, folder, directory)
+    if not tables and (saved := own_agent.load(directory)):  # release 0.3 is running
+        tables["agents"], local = {"scout": {}}, {"scout": saved}
+    for name, agent in local.items():
+        for_bridge = agents.read_bridge_settings(tables["agents"][name], folder)
+        tables["agents"][name] = agents.describe_agent(agent) | for_bridge
+    return tables
+
+
+def _list_outside(tables: Tables, directory: Path) -> list[str]:
+    lines = []
+    for key in description.NAMED_TABLES:
+        for name, table in tables.get(key, {}).items():
+            paths = [value for setting, value in table.items() if setting.endswith("_file")]
+            paths += [table.get("working_directory"), *table.get("env_files", ())]
+            outside = [path for path in paths if path and not Path(path).is_relative_to(directory)]
+            lines += [f"{path} ({key}.{name})" for path in outside]
+    return [*lines, "the agents' programs, logins and histories, such as ~/.claude or ~/.codex"]

@@ -1,0 +1,144 @@
+"""`corral restore --dir`: restore a deployment's backup, into any folder and for any user."""
+
+import asyncio
+import grp
+import json
+import os
+import tempfile
+from collections.abc import Callable
+from contextlib import ExitStack
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote
+
+from corral.backup import archive, synapse
+from corral.backup.manifest import Manifest
+from corral.backup.paths import DEPLOYMENT
+from corral.backup.restore import RestoreRun, verify_backup
+from corral.core import files
+from corral.core.errors import ConfigError, StorageError, UnavailableError, UsageError
+from corral.local.backups.layout import FILES, LAYOUT_FILE, REPLACED, Layout, LocalHost
+from corral.local.servers import config_files
+from corral.local.servers.postgres import choose_postgres
+from corral.local.servers.redis import check_socket_path, write_private
+from corral.local.stack import lifecycle, location
+from corral.local.stack.bridge import create_databases
+
+GENERATED: Final = (
+    "bridge.json", "synapse/homeserver.json", "agents/gateway/gateway.json",
+    "agents/config/*/sources.json", "config/*/sources.json",
+)  # fmt: skip
+DESCRIPTIONS: Final = ("corral.toml", ".corral.toml.generated", "agent.json")
+Tell = Callable[[str], None]
+
+
+def restore(directory: Path, source: Path, tell: Tell, *, replace: bool) -> None:
+    """A refusal changes nothing. With `replace`, existing state is moved into a subfolder."""
+    manifest = verify_backup(source, tell)
+    if f"{DEPLOYMENT}/{LAYOUT_FILE}" not in manifest.files:
+        raise ConfigError(f"{source} is the backup of a NixOS host", hint="leave out --dir")
+    original = Layout.model_validate_json((source / DEPLOYMENT / LAYOUT_FILE).read_bytes())
+    host = LocalHost.of(original.model_copy(update={"directory": directory}))
+    _check_target(host, source)
+    with lifecycle.locked(directory):
+        _clear_folder(directory, tell, replace=replace)
+        directory.chmod(0o711 if host.has_bridge else 0o700)
+        try:
+            archive.unpack(source / DEPLOYMENT / FILES, directory)
+        except OSError as error:
+            raise StorageError(f"{error.filename or directory}: {error.strerror}") from error
+        _relocate_files(original.directory, directory)
+        run = RestoreRun(host, source, tell, _adopt(manifest, host), False, host.synapse)
+        _restore_stores(host, run)
+        os.sync()
+        (directory / location.RESTORING).unlink()
+        files.sync_folder(directory)
+
+
+def _check_target(host: LocalHost, source: Path) -> None:
+    directory, major = host.layout.directory, host.layout.postgres_major
+    if source.resolve().is_relative_to(directory):
+        raise UsageError(f"{source} is inside the deployment", hint="move it elsewhere")
+    if lifecycle.running(directory):
+        raise UsageError(
+            f"`corral up` is running in {directory}",
+            hint="stop it first; for the service: systemctl --user stop corral",
+        )
+    for agent in host.agents:
+        check_socket_path(host.agent_folder / "run" / agent / "control.sock")
+    if major is not None and choose_postgres().major < major:
+        raise UnavailableError(f"this backup needs PostgreSQL {major} or later", hint="install it")
+
+
+def _clear_folder(directory: Path, tell: Tell, *, replace: bool) -> None:
+    kept = (lifecycle.LOCK_FILE, ".gitignore", "lost+found", location.RESTORING)
+    state = [path for path in directory.iterdir() if path.name not in kept]
+    state = [path for path in state if not path.name.startswith(REPLACED)]
+    if state and not replace:
+        raise StorageError(
+            f"{directory} is not empty", hint="choose an empty folder, or use --replace"
+        )
+    write_private(directory / location.RESTORING, "")
+    if state:
+        prefix = f"{REPLACED}{datetime.now(UTC):%Y-%m-%d}-"
+        aside = Path(tempfile.mkdtemp(prefix=prefix, dir=directory))
+        for path in state:
+            path.rename(aside / path.name)
+        tell(f"the previous state is in {aside}; delete it when you no longer need it")
+
+
+def _adopt(manifest: Manifest, host: LocalHost) -> Manifest:
+    """Give the files to the current user, whose name may differ from the one in the backup."""
+    owner = {"user": host.bridge_user, "group": grp.getgrgid(os.getegid()).gr_name}
+    folders = {
+        name: [folder.model_copy(update=owner) for folder in chain]
+        for name, chain in manifest.folders.items()
+    }
+    copies = {name: file.model_copy(update=owner) for name, file in manifest.files.items()}
+    return manifest.model_copy(update={"folders": folders, "files": copies})
+
+
+def _restore_stores(host: LocalHost, run: RestoreRun) -> None:
+    for place in host.places().values():
+        run.restore_place(place)
+    if run.server is None:
+        return
+    postgres = host.postgres
+    os.environ["PATH"] = host.search_path(os.environ.get("PATH", os.defpath))
+    postgres.prepare(durable=True)
+    with ExitStack() as stack:
+        stack.callback(postgres.stop)
+        postgres.start()
+        asyncio.run(create_databases(postgres))
+        run.restore_bridge()
+        run.server.restore(run.source / synapse.PART, replace=False)
+    run.tell(f"{synapse.PART}: database, signing key and uploads restored")
+
+
+def _relocate_files(old: Path, new: Path) -> None:
+    """A start generates its files again, except those that the user wrote or edited."""
+    if old == new:
+        return
+    before, after = (json.dumps(f"{folder}/", ensure_ascii=False)[:-1] for folder in (old, new))
+    for name in DESCRIPTIONS:
+        if (path := new / name).exists():
+            write_private(path, files.read_text(path).replace(before, after))
+    generated = [path for pattern in GENERATED for path in new.glob(pattern)]
+    for path in filter(config_files.edited, generated):
+        for version in (path, config_files.locate_copy(path)):
+            config = _relocate(json.loads(files.read_text(version)), old, new)
+            # The edited file stays different from its copy, even if the edit was only cosmetic.
+            write_private(version, json.dumps(config, indent=2) + "\n" * (1 + (version == path)))
+
+
+def _relocate(value: Any, old: Path, new: Path) -> Any:
+    if isinstance(value, dict):
+        return {key: _relocate(item, old, new) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_relocate(item, old, new) for item in value]
+    if isinstance(value, str) and value.startswith("unix:"):
+        return value.replace(quote(f"{old}/"), quote(f"{new}/"), 1)
+    if isinstance(value, str) and f"{value}/".startswith(f"{old}/"):
+        return f"{new}{value.removeprefix(str(old))}"
+    return value

@@ -1,0 +1,52 @@
+"""Print what `corral say` receives: every event, only the final reply, or one JSON object."""
+
+import json
+import sys
+from dataclasses import dataclass, field
+from typing import Final
+
+from corral.core.text import has_control, printable
+
+ANSWERED: Final = "answered"
+QUESTION: Final = "input_required"  # a question that got no answer
+ACCEPTED: Final = "accepted"  # a command that has no reply
+SUCCESSES: Final = (ANSWERED, QUESTION, ACCEPTED, "reply_blank", "nothing_to_report")
+
+
+@dataclass
+class Output:
+    """`style` is `events`, `plain` or `json`. `parts` are the texts of the final reply."""
+
+    style: str = "events"
+    message_id: str = ""
+    outcome: str = ANSWERED
+    parts: list[str] = field(default_factory=list)
+    attachments: list[str] = field(default_factory=list)
+
+    def add(self, kind: str, text: str, *, is_final: bool) -> None:
+        if kind == "attachment":
+            self.attachments.append(text)
+        elif is_final:
+            self.parts.append(text)
+        if self.style == "events":
+            print(f"{kind}: {_escape(text.expandtabs())}", flush=True)
+
+    def show_question(self, text: str) -> None:
+        """Show a question before its prompt, unless it was printed already."""
+        if self.style != "events":
+            print(_escape(text), file=sys.stderr, flush=True)
+
+    def finish(self, *, ok: bool) -> None:
+        text = "\n".join(self.parts)
+        if self.style == "json":
+            fields = {"ok": ok, "outcome": self.outcome, "id": self.message_id, "text": text}
+            print(json.dumps(fields | {"attachments": self.attachments}))
+        elif self.style == "plain" and text:
+            print(_escape(text), file=sys.stdout if ok else sys.stderr)
+
+
+def _escape(text: str) -> str:
+    return "\n".join(
+        printable(line) if has_control(line.replace("\t", "")) else line
+        for line in text.splitlines()
+    )

@@ -1,0 +1,38 @@
+"""Who runs a deployment: a program, a person in a terminal, or systemd."""
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from corral.local import hints
+from corral.local.servers.redis import write_private
+from corral.local.stack.resident import Resident
+
+USAGE_FILE: Final = "usage.txt"
+
+
+@dataclass(frozen=True)
+class Mode:
+    """`owns_process`: no caller waits for a return, so the process may replace its program."""
+
+    owns_process: bool = False
+    is_service: bool = False
+
+    def choose_greeting(self, directory: Path, summary: str, usage: str) -> str:
+        """`usage` has a password and a token, which must not reach the journal."""
+        write_private(directory / USAGE_FILE, usage + "\n")
+        if self.is_service:
+            return f"{summary}; `{hints.program()} service status` shows how to use it"
+        return f"{summary}; Ctrl-C ends it\n{usage}"
+
+    async def stay(self, resident: Resident) -> None:
+        if self.owns_process:
+            resident.replace_process()
+        try:
+            await resident.run()
+        finally:
+            os.close(resident.console.descriptor)
+
+
+EMBEDDED: Final = Mode()

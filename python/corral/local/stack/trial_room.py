@@ -1,0 +1,154 @@
+"""The account `you` of `corral up --bridge`, and its room with the agents.
+
+Both belong to the user, who may change the password, close registration or remove an agent. So
+each agent is invited once, and no failure here stops the deployment.
+"""
+
+import hmac
+import json
+import secrets
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote
+
+from corral.core import files
+from corral.core.errors import CorralError
+from corral.local.servers import wait
+from corral.local.servers.matrix_client import SERVER_TROUBLE, TROUBLE, MatrixError, Person
+from corral.local.servers.ports import LOOPBACK
+from corral.local.servers.redis import write_private
+from corral.local.stack.bridge import PERSON, SERVER_NAME, SYNAPSE, BridgeStack, room_alias
+
+TOKEN_FILE: Final = "access_token"  # noqa: S105
+RECORD_FILE: Final = "invited.json"
+ADMIN_API: Final = "/_synapse/admin/v1"
+JOIN_TIMEOUT_S: Final = 60.0
+
+
+async def set_up(stack: BridgeStack) -> bool:
+    """Invite the agents that are new. Return whether this created the account."""
+    file, database = stack.base / SYNAPSE / RECORD_FILE, stack.options.synapse_database
+    created = False
+    try:
+        record = files.read_config(file) if file.exists() else {}
+        invited = record.get(database, [])
+        if new := [ghost for ghost in stack.ghosts if ghost not in invited]:
+            created = not invited and await _create_account(stack)
+            await _invite_once(stack, new, may_create=not invited)
+            write_private(file, json.dumps(record | {database: invited + new}))
+    except (CorralError, *TROUBLE) as error:
+        _warn(error)
+    return created
+
+
+async def _create_account(stack: BridgeStack) -> bool:
+    async with Person(stack.homeserver.url, PERSON) as person:
+        try:
+            token = await _register(person, stack.base, PERSON, stack.facts["password"])
+        except MatrixError as error:
+            if error.errcode != "M_USER_IN_USE":
+                raise
+            return False
+    write_private(stack.base / TOKEN_FILE, token)
+    return True
+
+
+async def _invite_once(stack: BridgeStack, ghosts: list[str], *, may_create: bool) -> None:
+    """A refusal is final, unlike an outage, which raises an error."""
+    try:
+        async with open_session(stack.base) as person:
+            if room_id := await find_room(person):
+                members = await person.members(room_id)
+                for ghost in (ghost for ghost in ghosts if ghost not in members):
+                    await person.invite(room_id, ghost)
+            elif may_create:
+                name = room_alias(PERSON)[1:].partition(":")[0]
+                room_id = await person.create_room("Try the bridge", ghosts, room_alias_name=name)
+            else:
+                return
+            await wait_for_joins(person, room_id, ghosts)
+    except MatrixError as error:
+        if error.status >= SERVER_TROUBLE:
+            raise
+        _warn(error)
+
+
+def _warn(error: Exception) -> None:
+    message = f"could not set up the room 'Try the bridge': {error}"
+    print(f"up: warning: {message}; invite the agents yourself", file=sys.stderr, flush=True)
+
+
+async def find_room(person: Person) -> str | None:
+    try:
+        entry = await person.call("GET", f"/directory/room/{quote(room_alias(PERSON))}")
+    except MatrixError as error:
+        if error.status != 404:
+            raise
+        return None
+    return str(entry["room_id"])
+
+
+async def wait_for_joins(person: Person, room_id: str, ghosts: list[str]) -> None:
+    """Wait until the ghosts have accepted or declined their invitations."""
+
+    async def decided() -> bool:
+        members = await person.members(room_id)
+        return all(members.get(ghost) != "invite" for ghost in ghosts)
+
+    await wait.until_async(decided, JOIN_TIMEOUT_S, f"{' and '.join(ghosts)} to join")
+
+
+@asynccontextmanager
+async def open_session(directory: Path) -> AsyncIterator[Person]:
+    """Log in as `you`. The token is kept, so that the account does not collect devices."""
+    facts, file = files.read_config(directory / "facts.json"), directory / TOKEN_FILE
+    url, user_id = f"http://{LOOPBACK}:{facts['synapse_port']}", f"@{PERSON}:{SERVER_NAME}"
+    token = file.read_text(encoding="ascii").strip() if file.exists() else ""
+    async with Person(url, PERSON, user_id, token) as person:
+        if not await _is_logged_in(person):
+            person.token = ""
+            await _log_in(person, directory, facts["password"])
+            with suppress(OSError):
+                write_private(file, person.token)
+        yield person
+
+
+async def _is_logged_in(person: Person) -> bool:
+    try:
+        await person.call("GET", "/account/whoami")
+    except MatrixError as error:
+        if error.status != 401:
+            raise
+        return False
+    return True
+
+
+async def _log_in(person: Person, directory: Path, password: str) -> None:
+    """If the password has changed, a new administrator gets the token. Its password is not kept."""
+    try:
+        await person.login(password)
+    except MatrixError as error:
+        if error.status >= SERVER_TROUBLE:
+            raise
+        name = f"corral-admin-{secrets.token_hex(4)}"
+        token = await _register(person, directory, name, secrets.token_hex(24), admin=True)
+        admin = replace(person, token=token, api=ADMIN_API)
+        login = await admin.call("POST", f"/users/{quote(person.user_id)}/login", {})
+        person.token = login["access_token"]
+
+
+async def _register(
+    client: Person, directory: Path, name: str, password: str, *, admin: bool = False
+) -> str:
+    """Register with Synapse's shared secret, which works while registration is closed."""
+    secret = files.read_secret(directory / SYNAPSE / "shared.secret")
+    client = replace(client, api=ADMIN_API)
+    nonce = (await client.call("GET", "/register"))["nonce"]
+    signed = "\0".join([nonce, name, password, "admin" if admin else "notadmin"])
+    body: dict[str, Any] = {"nonce": nonce, "username": name, "password": password, "admin": admin}
+    body["mac"] = hmac.new(secret.encode(), signed.encode(), "sha1").hexdigest()
+    return str((await client.call("POST", "/register", body))["access_token"])

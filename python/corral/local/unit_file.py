@@ -1,0 +1,83 @@
+"""The systemd user unit that runs a `corral up`, and the private file with its variables."""
+
+import json
+import os
+import re
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from corral.core import files
+from corral.core.errors import UsageError
+
+UNIT: Final = "corral.service"
+VARIABLES_FILE: Final = "service.env"
+_MARK: Final = "X-Corral-Directory="
+_TEMPLATE: Final = """\
+# Written by `corral service install`. Make your changes with `systemctl --user edit corral`.
+[Unit]
+Description=Corral
+StartLimitIntervalSec=0
+{mark}
+
+[Service]
+Type=notify
+ExecStart={command}
+EnvironmentFile={variables}
+Restart=always
+RestartSec=10
+# A mistake in the configuration needs a person.
+RestartPreventExitStatus=64 78
+TimeoutStartSec=15min
+TimeoutStopSec=3min
+# `corral up` stops its processes in order, and restarts one that is killed for lack of memory.
+KillMode=mixed
+OOMPolicy=continue
+
+[Install]
+WantedBy=default.target
+"""
+
+
+def find_path() -> Path:
+    home = Path(os.environ.get("XDG_CONFIG_HOME", ""))
+    return (home if home.is_absolute() else Path.home() / ".config") / "systemd/user" / UNIT
+
+
+def read_directory() -> Path | None:
+    """Return the deployment of the installed unit, if there is one."""
+    path = find_path()
+    if not path.exists():
+        return None
+    for line in files.read_text(path).splitlines():
+        if line.startswith(_MARK):
+            return Path(json.loads(line.removeprefix(_MARK)))
+    raise UsageError(f"`corral service` did not write {path}", hint="remove or rename it")
+
+
+def format_unit(directory: Path, *, bridge: bool) -> str:
+    if not str(directory).isprintable():
+        raise UsageError("systemd cannot use this directory's name", hint="choose another --dir")
+    words = [sys.executable, "-P", "-m", "corral.overview.main", "up", "--service"]
+    words += ["--dir", str(directory), *(["--bridge"] if bridge else [])]
+    command = " ".join(_quote(word).replace("$", "$$") for word in words)
+    variables = re.sub(r"[*?[\\]", r"\\\g<0>", str(directory / VARIABLES_FILE))  # it is a pattern
+    return _TEMPLATE.format(
+        mark=_MARK + json.dumps(str(directory)),
+        command=command.replace("%", "%%"),
+        variables=variables.replace("%", "%%"),
+    )
+
+
+def format_variables(variables: Mapping[str, str]) -> str:
+    return "".join(f"{name}={_quote(value)}\n" for name, value in variables.items())
+
+
+def read_variables(directory: Path) -> dict[str, str]:
+    path = directory / VARIABLES_FILE
+    return files.parse_env(files.read_text(path)) if os.access(path, os.F_OK) else {}
+
+
+def _quote(text: str) -> str:
+    return '"' + text.replace("\\", "\\\\").replace('"', '\\"') + '"'

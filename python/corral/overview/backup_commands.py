@@ -1,0 +1,144 @@
+"""The commands `corral backup` and `corral restore`."""
+
+import os
+import shlex
+from pathlib import Path
+from typing import Final
+
+import click
+
+from corral.core.cli import Output, json_option
+from corral.core.errors import UsageError
+
+BLOCKED: Final = (
+    "If `cowboy status` shows a source as blocked, Redis is newer than the ledger: run"
+    " `cowboy adopt AGENT` and follow its advice, or restore another backup."
+)
+folder = click.argument("folder", metavar="DIR", type=click.Path(path_type=Path, file_okay=False))
+deployment_option = click.option(
+    "--dir",
+    "deployment",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="The directory of a `corral up`, instead of the NixOS host.",
+)
+
+
+@click.command()
+@folder
+@deployment_option
+@json_option
+@click.pass_obj
+def backup(output: Output, folder: Path, deployment: Path | None = None) -> None:
+    """Back up a `corral up`, or all services of a NixOS host, into DIR.
+
+    DIR must be new or empty. The services keep running. The backup contains messages, secrets and
+    encryption keys: keep it as private as the host. Run it as root on a NixOS host.
+
+    \b
+    Examples:
+      corral backup --dir "$(corral up --bridge --print-dir)" ~/corral-monday
+      corral backup /var/backup/corral/monday
+    """
+    from corral.backup import create
+    from corral.backup.paths import Host
+
+    if deployment := _choose_deployment(deployment):
+        from corral.local.backups.create import create_backup
+
+        os.umask(0o077)
+        done = create_backup(deployment, folder.absolute(), _print_progress)
+    else:
+        _prepare_process()
+        done = create.create_backup(Host(), folder.absolute(), _print_progress)
+    text = f"{folder}: {len(done.files)} files"
+    output.show({"path": str(folder), **done.model_dump(exclude={"format"})}, text)
+
+
+@click.command()
+@folder
+@deployment_option
+@click.option("--check", is_flag=True, help="Verify the checksums in DIR; restore nothing.")
+@click.option("--replace", is_flag=True, help="Overwrite existing state, which is lost.")
+@click.option("--keep-synapse", is_flag=True, help="Restore everything except Synapse.")
+@json_option
+@click.pass_obj
+def restore(
+    output: Output,
+    folder: Path,
+    check: bool,
+    replace: bool,
+    keep_synapse: bool = False,
+    deployment: Path | None = None,
+) -> None:
+    """Restore the backup in DIR.
+
+    Stop the services first. On a NixOS host, leave PostgreSQL running and run this as root. Nothing
+    is changed if a file is damaged, a service is running, or state exists and --replace is not
+    given. If a restore is interrupted, repeat it with --replace before you start anything.
+
+    \b
+    Examples:
+      corral restore --check /var/backup/corral/monday
+      corral restore --dir ~/corral ~/corral-monday
+      corral restore /var/backup/corral/monday
+    """
+    from corral.backup.paths import Host
+    from corral.backup.restore import restore, verify_backup
+
+    if check:
+        manifest = verify_backup(folder.absolute(), _print_progress)
+        output.show(manifest.model_dump(exclude={"format"}), f"{folder} is intact")
+        return
+    if deployment and keep_synapse:
+        raise UsageError("--keep-synapse cannot be combined with --dir")
+    if deployment:
+        commands = _restore_deployment(deployment.resolve(), folder.absolute(), replace=replace)
+    else:
+        _prepare_process()
+        commands = restore(
+            Host(), folder.absolute(), _print_progress, replace=replace, keep_synapse=keep_synapse
+        )
+    lines = ["Next:", *(f"  {command}" for command in commands), BLOCKED]
+    output.show({"restored": str(folder), "next": commands}, "\n".join(lines))
+
+
+def _choose_deployment(chosen: Path | None) -> Path | None:
+    """Without --dir, the host's services come before the current directory's deployment."""
+    from corral.backup.paths import Host
+    from corral.local.stack.location import find_deployment
+
+    if chosen:
+        return find_deployment(chosen)
+    if os.geteuid() == 0 and Host().places():
+        return None
+    try:
+        return find_deployment(None)
+    except UsageError:
+        return None
+
+
+def _restore_deployment(directory: Path, source: Path, *, replace: bool) -> list[str]:
+    """Return the commands to run next."""
+    from corral.local import hints
+    from corral.local.backups.restore import restore
+
+    os.umask(0o077)
+    restore(directory, source, _print_progress, replace=replace)
+    option = shlex.join(["--dir", str(directory)])
+    return [f"{hints.program()} {command} {option}" for command in ("up", "doctor")]
+
+
+def _prepare_process() -> None:
+    if os.geteuid() != 0:
+        raise UsageError(
+            "this command needs the files of every service",
+            hint="run it as root, or pass the --dir of a `corral up`",
+        )
+    from corral.backup.paths import Host
+
+    os.umask(0o077)
+    os.environ["PATH"] = Host().search_path(os.environ.get("PATH", os.defpath))
+
+
+def _print_progress(line: str) -> None:
+    click.echo(line, err=True)
