@@ -41,12 +41,9 @@ rec {
   inherit (cowboy) redisClient;
   turnTimeout = agent: cowboy.turnTimeout agent.name agent.source;
   isLiveSession = agent: cowboy.isLiveSession agent.name agent.source;
-  hasScheduleTool =
-    agent:
-    let
-      source = cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
-    in
-    source.schedule_tool or false && (source.runner.kind or null) == "acp";
+  sourceOf = agent: cowboy.topology.agents.${agent.name}.sources.${agent.source} or { };
+  isAcp = agent: ((sourceOf agent).runner.kind or null) == "acp";
+  hasScheduleTool = agent: (sourceOf agent).schedule_tool or false && isAcp agent;
 
   # The URLs at which a bridge can reach an agent.
   urls =
@@ -64,6 +61,7 @@ rec {
       skills = lib.mapNullable (map (skill: removeAttrs skill [ "_module" ])) options.skills;
       turn_timeout_s = turnTimeout options;
       schedule_tool = if hasScheduleTool options then true else null;
+      shared_files = if isAcp options then true else null;
     };
 
   metricsDirectory = config.services.cowboy.metrics.directory;

@@ -20,11 +20,14 @@ RETENTION_PARAMETER: Final = "retentionSeconds"
 TURN_TIMEOUT_URI: Final = "urn:corral:a2a:turn-timeout:1"
 TURN_TIMEOUT_PARAMETER: Final = "turnTimeoutSeconds"
 LATE_OUTPUT_URI: Final = "urn:corral:a2a:late-output:1"  # also a key in ListTasks and in its tasks
+CHAT_URI: Final = "urn:corral:a2a:chat:1"  # also a key in a message's metadata; see `chats`
+SHARED_FILES_PARAMETER: Final = "sharedFiles"  # one conversation can read the others
 IN_REPLY_TO_KEY: Final = "urn:corral:a2a:in-reply-to:1"  # in a message's metadata
 # In a failed task's status message, `{"outcome": …}`: its text is the server's, not the agent's.
 NOTICE_KEY: Final = "urn:corral:a2a:notice:1"
 INTERRUPTED_OUTCOMES: Final = ("interrupted", "poisoned")  # the agent may have done any part
-COST_KEY: Final = "urn:corral:a2a:cost:1"  # in a task's metadata: `{"amount": …}`, so far
+# In a task's metadata: `{"amount": …}`, and `"pending": true` while an ended task may add more.
+COST_KEY: Final = "urn:corral:a2a:cost:1"
 
 # Item keys and their names in a 1.0 part and in the `file` object of a 0.3 part.
 PART_FIELDS: Final = {

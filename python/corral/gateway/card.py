@@ -20,6 +20,7 @@ class Profile:
     turn_timeout_s: float | None = None
     input_modes: Sequence[str] = ("text/plain", "application/json", "*/*")
     schedule_tool: bool = False
+    shared_files: bool = False
 
 
 def build_card(
@@ -40,6 +41,9 @@ def build_card(
     ]
     about = "ListTasks can wait for tasks that the agent has started in the client's contexts."
     extensions.append(_build_extension(a2a.LATE_OUTPUT_URI, about, {}))
+    about = "A message's metadata can describe its chat: `place`, `group` and `admin`."
+    shared = {a2a.SHARED_FILES_PARAMETER: profile.shared_files}
+    extensions.append(_build_extension(a2a.CHAT_URI, about, shared))
     if (limit := profile.turn_timeout_s) is not None:
         about = "The longest time that the agent may work on one message."
         extensions.append(
@@ -81,5 +85,5 @@ def without_old_fields(document: Mapping[str, Any]) -> dict[str, Any]:
     return kept | {"securitySchemes": {"bearer": _BEARER}}
 
 
-def _build_extension(uri: str, description: str, params: dict[str, float]) -> dict[str, Any]:
+def _build_extension(uri: str, description: str, params: Mapping[str, float]) -> dict[str, Any]:
     return {"uri": uri, "description": description, "required": False, "params": params}

@@ -17,10 +17,11 @@ it. A reply that arrives in a terminal state is recorded but not shown.
 
 import hmac
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Final
 
+from corral.core.chats import Chat
 from corral.core.ids import digest, hex_id
 from corral.core.text import storable as storable  # noqa: PLC0414  re-exported
 
@@ -108,6 +109,7 @@ class Task:
     attachments: bytes = b""  # of the reply or question in `text`
     notice: str = ""  # the outcome, if the task failed without the agent saying so
     cost_micros: int = 0  # of all its turns, as the agent reported it
+    cost_pending: bool = False  # it has ended, but its last turn has not
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +124,7 @@ class Send:
     traceparent: str = ""
     attachments: bytes = b""
     in_reply_to: str = ""  # message id of the question that the user saw
+    chat: Chat = Chat()  # noqa: RUF009  frozen
     # An encoded attachment that follows the others. It may differ when the message is resent.
     schedule_context: bytes = b""
 
@@ -140,6 +143,7 @@ class Delivery:
     traceparent: str
     attachments: bytes = b""
     approval: str = ""
+    chat: str = ""  # encoded
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,6 +199,13 @@ def context_id(client: str, message_id: str) -> str:
 def channel(client: str, context_id: str) -> str:
     """Derive the cowboy channel. Clients that choose the same context id get different ones."""
     return hex_id("corral.gateway.channel/1", client, context_id)
+
+
+def scope_chat(client: str, chat: Chat) -> Chat:
+    """Derive the place that cowboy sees. Clients that name the same place get different ones."""
+    if not chat.place:
+        return chat
+    return replace(chat, place=hex_id("corral.gateway.place/1", client, chat.place))
 
 
 def status_id(task_id: str, generation: int) -> str:

@@ -286,6 +286,8 @@ def inbox_fields(delivery: Delivery) -> list[str]:
             fields["corral_attachments"] = delivery.attachments.decode()
         if delivery.approval:
             fields["corral_approval"] = delivery.approval
+        if delivery.chat:
+            fields["corral_chat"] = delivery.chat
     return [word for pair in fields.items() for word in pair]
 
 

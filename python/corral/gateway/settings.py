@@ -1,6 +1,6 @@
 """Settings of the gateway, read from `GATEWAY_*` variables (see `corral.core.settings`)."""
 
-from dataclasses import fields
+from dataclasses import fields, replace
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -53,6 +53,9 @@ class AgentEntry(BaseModel):
     )
     schedule_tool: bool = Field(
         default=False, description="Ask the bridge for the sender's time zone and schedules."
+    )
+    shared_files: bool = Field(
+        default=False, description="State in the card that one conversation can read the others."
     )
 
 
@@ -173,9 +176,10 @@ class GatewaySettings(RedisSettings):
         skills = [
             skill.model_dump() | {"tags": skill.tags or (skill.id,)} for skill in entry.skills
         ]
+        profile = Profile(skills, entry.turn_timeout_s, shared_files=entry.shared_files)
         if self.attachments_max_bytes:
-            return Profile(skills, entry.turn_timeout_s, schedule_tool=entry.schedule_tool)
-        return Profile(skills, entry.turn_timeout_s, input_modes=("text/plain",))
+            return replace(profile, schedule_tool=entry.schedule_tool)
+        return replace(profile, input_modes=("text/plain",))
 
     def stream(self, agent: str) -> Stream:
         """Return the location and credentials of an agent's streams."""

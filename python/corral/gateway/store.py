@@ -103,7 +103,7 @@ def send(
     values = key | {
         "task": row["id"], "role": "user", "fingerprint": fingerprint, "text": message.text,
         "user": message.user, "traceparent": message.traceparent, "approval": row["approval"],
-        "now_ms": now_ms,
+        "chat": domain.scope_chat(caller.client, message.chat).encode(), "now_ms": now_ms,
     }  # fmt: skip
     message_row = _insert_message(
         conn, values, join_encoded(message.attachments, message.schedule_context)
@@ -190,6 +190,8 @@ def end_task(
     if untaken < len(messages):  # the agent may have received a message
         values = {"task": row["id"], "kind": "cancel", "message": None}
         conn.execute(_SQL["insert_delivery"], values)
+        if not untaken and row["state"] != State.INPUT_REQUIRED:
+            conn.execute(_SQL["expect_cost"], {"task": row["id"]})
 
 
 # ---- publishing and agent replies -------------------------------------------------------------
@@ -273,6 +275,7 @@ def _load_delivery(conn: sqlite3.Connection, row: sqlite3.Row) -> Delivery:
         traceparent=row["traceparent"] or "",
         attachments=attached["items"] if attached else b"",
         approval=row["approval"] or "",
+        chat=row["chat"] or "",
     )
 
 
@@ -355,14 +358,15 @@ def apply_to_task(conn: sqlite3.Connection, row: sqlite3.Row, answer: Answer, no
     progress = answer.state is State.WORKING
     if progress and answer.approval:
         return _close_withdrawn_question(conn, row, answer.approval, now_ms)
-    if not domain.accepts(State(row["state"]), answer.state):
+    accepted = domain.accepts(State(row["state"]), answer.state)
+    if not progress and (row["cost_pending"] or (accepted and answer.cost_micros)):
+        conn.execute(_SQL["add_cost"], {"task": row["id"], "cost_micros": answer.cost_micros})
+    if not accepted:
         if not progress:
             values = {"task": row["id"], "state": answer.state.value, "now_ms": now_ms}
             conn.execute(_SQL["insert_late"], values)
         return False
     _transition(conn, row, answer.state, answer.text, now_ms, answer.notice)
-    if answer.cost_micros:
-        conn.execute(_SQL["add_cost"], {"task": row["id"], "cost_micros": answer.cost_micros})
     if answer.partial or answer.approval:
         values = {
             "task": row["id"], "partial": answer.partial, "approval": answer.approval,
@@ -401,7 +405,7 @@ def _close_withdrawn_question(
 def _insert_message(
     conn: sqlite3.Connection, values: Mapping[str, Any], attachments: bytes
 ) -> int | None:
-    message = conn.execute(_SQL["insert_message"], values).lastrowid
+    message = conn.execute(_SQL["insert_message"], {"chat": "", **values}).lastrowid
     if attachments:
         conn.execute(_SQL["insert_attachments"], {"message": message, "items": attachments})
     return message
@@ -512,6 +516,7 @@ def _task_from_rows(row: sqlite3.Row, messages: list[sqlite3.Row]) -> Task:
         approval=row["approval"],
         notice=row["notice"],
         cost_micros=row["cost_micros"],
+        cost_pending=bool(row["cost_pending"]),
     )
 
 

@@ -9,8 +9,9 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
 
-from corral.core import a2a
+from corral.core import a2a, chats
 from corral.core.a2a import IN_REPLY_TO_KEY, VERSION_HEADER
+from corral.core.decisions import APPROVAL_KEY as APPROVAL_KEY  # noqa: PLC0414  re-exported
 from corral.core.schedule_requests import CONTEXT_KEY
 from corral.core.text import has_control, is_storable
 from corral.gateway import attachments, domain
@@ -28,8 +29,7 @@ from corral.gateway.errors import (
     VersionError,
 )
 
-# Keys in a message's metadata.
-APPROVAL_KEY: Final = "urn:corral:a2a:approval:1"
+# A key in a message's metadata.
 OMITTED_KEY: Final = "urn:corral:a2a:attachments-omitted:1"
 REPLY_ARTIFACT: Final = "reply"
 
@@ -197,6 +197,7 @@ def _parse_send(given: Envelope, method: Method, limits: Limits, *, old: bool) -
         text=text,
         attachments=attached,
         in_reply_to=question,
+        chat=chats.from_json(metadata.get(a2a.CHAT_URI)),
         schedule_context=_parse_schedule_context(metadata, message["parts"], attached, limits),
         context_id=_read_id(message, "contextId", limits) if message.get("contextId") else None,
         task_id=_read_id(message, "taskId", limits) if message.get("taskId") else None,
@@ -340,8 +341,11 @@ def build_task(task: Task, *, old: bool, history: int, artifacts: bool = True) -
     }  # fmt: skip
     if artifacts and (results := _build_artifacts(task, old=old)):
         result["artifacts"] = results
-    if task.cost_micros:
-        result["metadata"] = {a2a.COST_KEY: {"amount": task.cost_micros / 1_000_000}}
+    if task.cost_micros or task.cost_pending:
+        cost: dict[str, float] = {"amount": task.cost_micros / 1_000_000}
+        if task.cost_pending:
+            cost["pending"] = True
+        result["metadata"] = {a2a.COST_KEY: cost}
     if history and task.messages:
         result["history"] = [
             _build_message(task, message, old=old) for message in task.messages[-history:]

@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from corral.core import sockets
-from corral.core.a2a import COST_KEY, TURN_TIMEOUT_URI
+from corral.core.a2a import CHAT_URI, COST_KEY, TURN_TIMEOUT_URI
 from corral.core.ids import digest
 from corral.core.sqlite import SqliteWriter
 from corral.gateway import attachments, domain, expiry, relay, store, wire
@@ -308,6 +308,26 @@ async def test_a_body_in_another_format_is_an_unsupported_content_type(ends):
     headers = {"Authorization": f"Bearer {CLIENTS['ann']}", "Content-Type": "text/xml"}
     async with ends.http.post(URL, data=b"<a/>", headers=headers) as response:
         assert (await response.json())["error"]["code"] == -32005
+
+
+async def test_a_canceled_task_expects_the_cost_of_its_turn(ends):
+    task = await ends.send("hi")
+    entry = await ends.inbox()
+    canceled = await ends.call("CancelTask", id=task["id"])
+    assert canceled["metadata"] == {COST_KEY: {"amount": 0, "pending": True}}
+    for _ in range(2):  # a Redis failover can repeat a notice
+        ended = await ends.outbox(entry, "cancelled", corral_cost_micros=250_000)
+        assert ended["metadata"] == {COST_KEY: {"amount": 0.25}}
+
+
+async def test_a_chat_reaches_the_inbox_with_a_place_of_the_clients_own(ends):
+    chats = []
+    for client in list(CLIENTS)[:2]:
+        chat = {"place": "room", "group": True, "admin": "yes"}
+        await ends.send("hi", client=client, metadata={CHAT_URI: chat})
+        chats.append(json.loads((await ends.inbox())["corral_chat"]))
+    assert chats[0].pop("place") != chats[1].pop("place")
+    assert chats == [{"group": True}] * 2
 
 
 async def test_a_task_reports_the_cost_of_all_its_turns(ends):

@@ -39,9 +39,9 @@ VALUES (:task_id, :agent, :client, :context_id, :channel, 'submitted', 1, '', :n
 
 -- name: insert_message
 INSERT INTO messages (task, client, role, message_id, fingerprint, text, user, traceparent,
-                      approval, at_ms)
+                      approval, at_ms, chat)
 VALUES (:task, :client, :role, :message_id, :fingerprint, :text, :user, :traceparent,
-        :approval, :now_ms);
+        :approval, :now_ms, :chat);
 
 -- name: insert_attachments
 INSERT INTO attachments (message, items) VALUES (:message, :items);
@@ -59,7 +59,11 @@ UPDATE tasks SET partial = :partial, approval = :approval, expires_at_ms = :expi
 WHERE id = :task;
 
 -- name: add_cost
-UPDATE tasks SET cost_micros = min(cost_micros + :cost_micros, 1 << 60) WHERE id = :task;
+UPDATE tasks SET cost_micros = min(cost_micros + :cost_micros, 1 << 60), cost_pending = 0
+WHERE id = :task;
+
+-- name: expect_cost
+UPDATE tasks SET cost_pending = 1 WHERE id = :task;
 
 -- name: insert_late
 INSERT INTO late (task, state, at_ms) VALUES (:task, :state, :now_ms);
@@ -74,7 +78,7 @@ FROM deliveries d CROSS JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.
 WHERE t.agent = :agent AND d.taken = :taken ORDER BY d.id;
 
 -- name: delivery
-SELECT d.id, d.kind, t.task_id, m.message_id, m.text, m.user, m.traceparent, m.approval
+SELECT d.id, d.kind, t.task_id, m.message_id, m.text, m.user, m.traceparent, m.approval, m.chat
 FROM deliveries d JOIN tasks t ON t.id = d.task LEFT JOIN messages m ON m.id = d.message
 WHERE d.id = :delivery;
 

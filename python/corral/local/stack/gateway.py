@@ -58,6 +58,8 @@ class Front:
             sources = parse_sources(json.dumps(topology.sources[agent])).sources
             if sources[SOURCE].schedule_tool and sources[SOURCE].runner.kind == "acp":
                 agents[agent]["schedule_tool"] = True
+            if sources[SOURCE].runner.kind == "acp":
+                agents[agent]["shared_files"] = True
         return {
             "socket": str(self.socket),
             "socket_mode": 0o600,

@@ -1,0 +1,45 @@
+"""What a producer knows about the chat that a message comes from. No I/O.
+
+It travels as an A2A message's metadata under `a2a.CHAT_URI`, and as the inbox field `corral_chat`.
+"""
+
+import json
+from dataclasses import asdict, dataclass
+from typing import Final
+
+PLACE_MAX_CHARS: Final = 256
+
+
+@dataclass(frozen=True, slots=True)
+class Chat:
+    """`place` identifies the room or thread. Unlike a channel, it outlasts `!new`."""
+
+    place: str = ""
+    group: bool = False  # several people can write there
+    admin: bool = False  # the sender administers the room
+
+    def to_json(self) -> dict[str, object]:
+        return {key: value for key, value in asdict(self).items() if value}
+
+    def encode(self) -> str:
+        """Return the inbox field, which is empty if nothing is known."""
+        known = self.to_json()
+        return json.dumps(known, separators=(",", ":")) if known else ""
+
+
+def from_json(value: object) -> Chat:
+    """Read a parsed object. Unknown keys and invalid values are ignored."""
+    if not isinstance(value, dict):
+        return Chat()
+    place = value.get("place")
+    if not isinstance(place, str) or len(place) > PLACE_MAX_CHARS or not place.isprintable():
+        place = ""
+    return Chat(place, group=value.get("group") is True, admin=value.get("admin") is True)
+
+
+def decode(field: bytes | None) -> Chat:
+    """Read the inbox field. One that is not JSON counts as absent."""
+    try:
+        return from_json(json.loads(field)) if field else Chat()
+    except (ValueError, RecursionError):
+        return Chat()
