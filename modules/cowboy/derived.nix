@@ -20,6 +20,8 @@ let
     else
       noRunner;
 
+  projectsOf = options: if options.projects or null == null then { } else options.projects;
+
   # A placeholder, so that assertions.nix can report the missing runner.
   noRunner = {
     kind = "echo";
@@ -170,6 +172,15 @@ rec {
   # Whether live sessions of the agent's user answer.
   wakes =
     agent: lib.any (source: (runnerOf agent source).kind == "tamq") (lib.attrValues agent.sources);
+
+  # Whether the agent's runner clones a project.
+  clones =
+    agent:
+    lib.any (project: project.checkout != "shared") (
+      lib.concatMap (source: lib.attrValues (projectsOf (runnerOf agent source))) (
+        lib.attrValues agent.sources
+      )
+    );
 
   # Whether programs of the agent's user may call `cowboy post`.
   posts = agent: lib.elem true (lib.catAttrs "late_output" (lib.attrValues agent.sources));

@@ -20,6 +20,7 @@ let
         command = lib.mkDefault preset.command;
         mode = lib.mkDefault (preset.mode or null);
         linked_files = lib.mkDefault (preset.linked_files or null);
+        shared_memory = lib.mkDefault (preset.shared_memory or null);
         environment = lib.mapAttrs (_: lib.mkDefault) (preset.environment or { });
       };
     };
@@ -81,6 +82,10 @@ let
           };
           note = "Each file is the name of one of the agent's `credentials`, or an absolute path.";
         };
+        projects = {
+          example.shop.path = "/srv/shop";
+          note = "The agent's user must be able to read each path. A clone adds git to its `path`.";
+        };
         working_directory.nixType = types.strMatching "/.*";
       }
       // {
@@ -93,8 +98,8 @@ let
           '';
         };
         preset = setting (types.enum (lib.attrNames presets)) "claude" ''
-          Sets `kind`, `command`, `environment`, `mode` and `linked_files` for a known ACP agent.
-          Add the agent's package to `path`.
+          Sets `kind`, `command`, `environment`, `mode`, `linked_files` and `shared_memory` for a
+          known ACP agent. Add the agent's package to `path`.
         '';
       };
   };

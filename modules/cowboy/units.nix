@@ -160,7 +160,11 @@ let
         (runDefaults options)
         {
           description = "cowboy, the runner of agent ${agent}";
-          path = options.path ++ [ pkgs.bash ] ++ lib.optional (derived.posts options) cfg.package;
+          path =
+            options.path
+            ++ [ pkgs.bash ]
+            ++ lib.optional (derived.clones options) pkgs.git
+            ++ lib.optional (derived.posts options) cfg.package;
           restartTriggers = [ (runnerTrigger agent options) ];
           environment = {
             COWBOY_CONFIG = "/etc/cowboy/${agent}/settings.json";

@@ -2,11 +2,13 @@
 
 import base64
 import json
+import subprocess
 import sys
 import uuid
 
+from corral.local.stack.cowboy import RUNNER
 from corral.local.testing import acp_scripted
-from tests.contract.kit import PAIRS, House
+from tests.contract.kit import AGENT, PAIRS, House
 
 PATIENCE_S = 90
 
@@ -23,6 +25,33 @@ def house_with(runner, arms=None, **settings):
     return House(PAIRS[0], only=("a2a",), changes={"a2a": source}, arms=arms)
 
 
+async def replace_runner(house, runner):
+    """Restart the runner with other settings."""
+    file = house.deployment.topology.config_dir / AGENT / "sources.json"
+    config = json.loads(file.read_text())
+    config["sources"]["a2a"]["runner"] = runner
+    file.write_text(json.dumps(config))
+    await house.stop(RUNNER)
+    await house.start(RUNNER)
+
+
+def git(directory, *arguments):
+    identity = ("-c", "user.name=Ann", "-c", "user.email=ann@example.org")
+    command = ["git", "-C", directory, *identity, *arguments]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.strip()
+
+
+def create_repository(directory, **files):
+    """Commit the files, with `.md` added to their names, and return the project's settings."""
+    directory.mkdir(exist_ok=True)
+    git(directory, "init", "--initial-branch=main")
+    for name, text in files.items():
+        (directory / f"{name}.md").write_text(text)
+    git(directory, "add", ".")
+    git(directory, "commit", "--message=Start")
+    return {"path": str(directory)}
+
+
 def lines(path):
     return path.read_text().splitlines() if path.exists() else []
 
@@ -35,12 +64,13 @@ def files_of(reply):
 class Chat:
     """A new channel, in which ann writes unless another sender is given."""
 
-    def __init__(self, house, source="a2a"):
+    def __init__(self, house, source="a2a", **chat):
+        self.fields = {"corral_chat": json.dumps(chat)} if chat else {}
         self.house, self.source, self.channel = house, source, uuid.uuid4().hex
 
     async def send(self, text, sender="ann", **fields):
         return await self.house.send(
-            self.source, text, sender=sender, channel=self.channel, **fields
+            self.source, text, sender=sender, channel=self.channel, **self.fields | fields
         )
 
     async def entries(self, entry, *slots):

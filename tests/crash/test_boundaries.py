@@ -19,9 +19,12 @@ def test_kill(trial: Trial, trials: Trials) -> None:
 
 def test_every_crash_point_is_exercised() -> None:
     exercised = {point for boundary in boundaries.BOUNDARIES for point in boundary.points}
-    assert exercised | {*boundaries.LIVE_SESSION, *boundaries.ACP, *boundaries.LATE} == set(
-        known_points()
-    )
+    assert exercised | {
+        *boundaries.LIVE_SESSION,
+        *boundaries.ACP,
+        *boundaries.PROJECTS,
+        *boundaries.LATE,
+    } == set(known_points())
 
 
 def test_every_point_is_killed_in_the_quick_suite() -> None:

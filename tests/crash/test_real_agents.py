@@ -188,7 +188,6 @@ async def approve_all(chat, reply):
 @pytest.mark.parametrize("agent", EVERY)
 async def test_a_working_session(lab, agent):
     model, mode, wider_mode = CHOICES[agent.removesuffix("-node22")]
-    (lab.work / "report.txt").write_text("figures")
     (lab.root / "vault").write_text("value-in-the-vault\n")
     files = {"VAULT": str(lab.root / "vault")}
     server = {"command": sys.executable, "args": ["-c", MCP_SERVER], "env_files": files}
@@ -197,6 +196,7 @@ async def test_a_working_session(lab, agent):
         share_channels(house.deployment, lab)
         await house.start()
         chat = Chat(house)
+        await approve_all(chat, await chat.say("RUN{{printf figures > report.txt}} ESCALATE"))
         reply = await chat.say("WORD-old SAY{{Here: [report](report.txt)}}")
         assert files_of(reply) == {"report.txt": b"figures"}, await chat.output(reply)
 

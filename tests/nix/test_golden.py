@@ -133,7 +133,8 @@ FULL = """{
         kind = "acp"; command = [ "x" ]; environment.K = "v"; permissions = "deny"; mode = "plan";
         turn_timeout_s = 1; reply_max_bytes = 2; approval_timeout_s = 3; processes_max = 4;
         idle_timeout_s = 5; working_directory = "/srv"; allow_always = true; modes = [ "ask" ];
-        background_timeout_s = 7; background_max = 0;
+        background_timeout_s = 7; background_max = 0; shared_memory = false; checkouts_max = 3;
+        projects.p = { path = "/srv/p"; checkout = "shared"; }; default_project = "p";
         linked_files = "offer"; mcp_servers.m = { command = "m"; env_files.T = "token"; };
       };
       g.runner = {

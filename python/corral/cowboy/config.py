@@ -28,6 +28,7 @@ SOURCES_MAX = 64
 PAYLOAD_CEILING_BYTES = 8 * 1024 * 1024
 BACKGROUND_TIMEOUT_MAX_S = 604_800
 ENVIRONMENT_MAX = 128
+DEFAULT_PROJECT = "default"  # in `!project`, it stands for `default_project`
 ARGUMENTS_MAX = 256
 ARGUMENT_MAX_CHARS = 32_000  # at most 128,000 bytes: Linux allows 128 KiB per string
 # TAMQ accepts 8 KiB; the rest is for the turn id and the reply instructions.
@@ -185,6 +186,20 @@ class McpServer(_Model):
         return self
 
 
+class Project(_Model):
+    """A directory that a conversation can choose by name, with `!project`."""
+
+    path: Annotated[Text, AfterValidator(_absolute_path)] = Field(
+        description="Absolute path; for `clone`, of a git repository.", examples=["/srv/shop"]
+    )
+    checkout: Literal["clone", "shared"] = Field(
+        default="clone",
+        description="`clone` gives each conversation its own clone and branch; with `shared`, all "
+        "work in `path`.",
+    )
+    description: Text = Field(default="", description="Shown in the list of projects.")
+
+
 class AcpRunner(_Model):
     """Talks to an Agent Client Protocol agent: one warm process and one session per channel."""
 
@@ -247,6 +262,32 @@ class AcpRunner(_Model):
     mcp_servers: dict[Text, McpServer] = Field(
         default_factory=dict, max_length=64, description="MCP servers for the agent, by name."
     )
+    projects: dict[Name, Project] = Field(
+        default_factory=dict, max_length=64, description="Projects that senders may choose."
+    )
+    default_project: Name | None = Field(
+        default=None,
+        description="Project of a new conversation; null starts it in `working_directory`.",
+    )
+    checkouts_max: int = Field(
+        default=20,
+        ge=1,
+        le=10_000,
+        description="Clones at one time. The longest unused one without work makes room.",
+    )
+    shared_memory: bool | None = Field(
+        default=None,
+        description="Whether the agent may keep notes for its other conversations; null leaves "
+        "that to the agent.",
+    )
+
+    @model_validator(mode="after")
+    def _names_a_project(self) -> Self:
+        if DEFAULT_PROJECT in self.projects:
+            raise KeyPathError(("projects", DEFAULT_PROJECT), "this name is reserved")
+        if self.default_project is not None and self.default_project not in self.projects:
+            raise KeyPathError(("default_project",), "must be one of projects")
+        return self
 
 
 class EchoRunner(_Model):
@@ -505,6 +546,7 @@ def json_schema() -> dict[str, Any]:
         runner = schema["$defs"][name]["properties"]
         _close_keys(runner["environment"], _ENVIRONMENT_PATTERN)
         runner["command"]["prefixItems"] = [{"pattern": _PROGRAM_PATTERN}]
+    _close_keys(schema["$defs"]["AcpRunner"]["properties"]["projects"], NAME_PATTERN)
     untitled: dict[str, Any] = _without_titles(schema)
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",

@@ -162,6 +162,7 @@ _METADATA_KEYS = tuple(name.encode() for name in METADATA_FIELDS)
 APPROVAL_FIELD = "corral_approval"
 EXPIRES_FIELD = "corral_expires_at_ms"
 COST_FIELD = "corral_cost_micros"
+CHAT_KEY = b"corral_chat"
 RESENT_KEY = b"corral_resent"  # the producer saw Redis lose this message and has no reply to it
 LARGE_BYTES = 32 * 1024  # from this size, a message or reply counts against the byte limits
 _APPROVAL_KEY, _ATTACHMENTS_KEY = APPROVAL_FIELD.encode(), attachments.FIELD.encode()
@@ -231,6 +232,7 @@ class Parsed(_ParsedFields):
 
     attachments: bytes | None = None
     approval: bytes | None = None  # id of the permission request that this message answers
+    chat: bytes | None = None  # see `core.chats`
 
 
 def _check_metadata(value: bytes, limit: int) -> tuple[bytes | None, bool]:
@@ -295,7 +297,9 @@ def parse(fields: Mapping[bytes, bytes], limits: Limits) -> Parsed:
         traceparent,
     )
     if (_ATTACHMENTS_KEY in fields or _APPROVAL_KEY in fields) and kind is Kind.MESSAGE:
-        return _with_extras(parsed, fields, limits)
+        parsed = _with_extras(parsed, fields, limits)
+    if CHAT_KEY in fields and len(fields[CHAT_KEY]) <= limits.metadata_max_bytes:
+        parsed.chat = fields[CHAT_KEY]
     return parsed
 
 

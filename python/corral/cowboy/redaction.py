@@ -1,5 +1,6 @@
 """Find the values of an agent's credentials, and replace them in what it writes.
 
+Files are never rewritten, which would damage them: one that contains a secret is withheld.
 This stops accidents, such as a printed environment. An agent that encodes a secret gets past it.
 """
 
@@ -17,6 +18,7 @@ from urllib.parse import quote, unquote
 from corral.cowboy.attachments import LABEL_MAX_CHARS, Attachment
 
 MASK = b"[redacted]"
+WITHHELD = "it contains one of the agent's secrets"
 SECRET_MIN_CHARS = 8
 PREFIX_SHOWN_MAX_BYTES = 3  # of a secret that unfinished text may end in
 FILE_MAX_BYTES = 64 * 1024
@@ -35,6 +37,12 @@ _SECRET_NAME = re.compile(
 )
 _RANDOM_RUN = re.compile(r"(?=[A-Za-z]*\d)(?=\d*[A-Za-z])[A-Za-z\d]{20}")
 _URL_PASSWORD = re.compile(r"://[^/:@\s]*:([^/@\s]+)@")
+_URL_LOGIN = re.compile(
+    r"([a-z][\w+.-]{0,63})://([^/:@\s]*):([^/@\s]+)@[^/?\s]*/?([^/?#\s'\"]*)", re.IGNORECASE
+)
+_NAME_PAIR = re.compile(
+    r"(?:user(?:name)?|db|database|dbname)=['\"]?([a-z_-]+)(?![^\s;&,'\"])", re.IGNORECASE
+)
 _URL_PART = re.compile(r"[^/@?&=\s]+")
 # In headers, connection strings and queries.
 _PAIR = re.compile(r"(?<![\w-])([\w-]++)(?:=|: *)(?!//)(?:Bearer |Basic )?([^\s;&,]+)")
@@ -49,6 +57,9 @@ class Secrets:
     ) -> None:
         self._files = [*files]
         self._values: list[bytes] = []
+        self._public = {*_find_public(json.dumps(settings, default=str))}
+        for name, value in environment.items():
+            self._public.update(_find_public(f"{name}={value}"))
         home = Path(environment.get("HOME") or os.path.expanduser("~"))  # noqa: PTH111  never raises
         for variable, default, name in LOGIN_FILES:
             self._files.append(Path(environment.get(variable) or home / default, name))
@@ -70,7 +81,12 @@ class Secrets:
         """Read the files again, because logins are refreshed. Earlier values stay secret."""
         for path in self._files:
             with contextlib.suppress(OSError, RecursionError):
-                self._add(_find_in_file(path))
+                text = _read_file(path)
+                self._public.update(_find_public(text))
+                self._add(_find_in_value("secret", text))
+
+    def is_in_file(self, item: Attachment) -> bool:
+        return item.kind == "base64" and any(value in item.body for value in self._values)
 
     def redact(self, data: bytes) -> bytes:
         for value in self._values:
@@ -118,7 +134,24 @@ class Secrets:
             for raw in [secret.encode(errors="replace")]
             for form in (raw, quote(raw, safe="").encode(), json.dumps(secret)[1:-1].encode())
         }
-        self._values = sorted(forms.union(self._values), key=len, reverse=True)
+        public = {word.encode(errors="replace") for word in self._public}
+        self._values = sorted(forms.union(self._values) - public, key=len, reverse=True)
+
+
+def add_withheld_note(text: bytes, name: str) -> bytes:
+    """Append the note that a file was not sent. The result still has to be redacted."""
+    label = " ".join(name.replace("`", "'").split()) or "A file"
+    note = f"(`{label}` was not sent: {WITHHELD}.)".encode(errors="replace")
+    return text.rstrip() + b"\n\n" + note if text.strip() else note
+
+
+def _find_public(text: str) -> Iterator[str]:
+    """Yield what is no secret even as a password: names, as in `postgres://postgres:postgres@db`."""
+    for scheme, user, password, database in _URL_LOGIN.findall(text):
+        names = {*scheme.split("+"), scheme, unquote(user), unquote(database)}
+        if unquote(password) in names and not _RANDOM_RUN.search(password):
+            yield from (password, unquote(password))
+    yield from _NAME_PAIR.findall(text)
 
 
 def _find_in_value(name: str, value: str) -> Iterator[str]:
@@ -154,13 +187,13 @@ def _find_in_json(value: object, name: str = "") -> Iterator[str]:
                 yield from _find_in_json(item, key)
 
 
-def _find_in_file(path: Path) -> Iterable[str]:
+def _read_file(path: Path) -> str:
     status = path.stat()
     if not stat.S_ISREG(status.st_mode) or status.st_size > FILE_MAX_BYTES:
-        return ()
+        return ""
     data = path.read_bytes()
     encoding = "utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig"
-    return _find_in_value("secret", data.decode(encoding, errors="replace"))
+    return data.decode(encoding, errors="replace")
 
 
 def _split_secret(value: str) -> Iterator[str]:

@@ -64,7 +64,7 @@ def newest_agent(state):
 @pytest.mark.quick
 async def test_only_the_askers_plain_yes_to_the_shown_request_approves(chat, state):
     first = await chat.say("run build deploy")
-    assert b'Run build\n{\n  "command": "build"\n}' in first.content
+    assert b"```\nRun build\nbuild\n```" in first.content
     assert b"Only the person" in (await chat.answer(first, "yes", sender="bob")).content
     assert b"not a plain yes" in (await chat.answer(first, "yes, but later")).content
     assert b"by replying" in (await chat.say("yes")).content
@@ -156,6 +156,7 @@ async def test_the_explanation_comes_first_and_always_is_passed_on(chat, state):
     tokens = MarkdownIt().parse(question.content.decode())
     explanation, request = (token.content for token in tokens if token.type == "fence")
     assert (explanation, request[:8]) == ("it is missing\n", "Run curl")
+    assert b"in other rooms too" in question.content
     await chat.answer(question, "always")
     assert lines(state / "outcomes")[-1] == "Always"
 
@@ -187,12 +188,12 @@ async def test_a_secret_reaches_no_progress_question_reply_or_file(chat, state):
     assert progress.content == b"it is "
     (state / "API_KEY").touch()
     question = await chat.reply(entry)
-    assert b'"command": "[redacted]"' in question.content
+    assert b"\n[redacted]\n" in question.content
     reply = await chat.answer(question, "yes")
-    assert reply.content == b"it is [redacted]\n\nran [redacted] file"
+    assert reply.content.startswith(b"it is [redacted]\n\nran [redacted] [file](leak.txt)")
+    assert b"leak.txt was not sent: it contains one of the agent's secrets" in reply.content
     assert KEY[10:].encode() not in question.content
-    assert files_of(reply) == {"leak.txt": b"[redacted]"}
-    assert files_of(await chat.say("link leak.txt")) == {"leak.txt": b"[redacted]"}
+    assert files_of(reply) == files_of(await chat.say("link leak.txt")) == {}
     assert b"outside the agent's workspace" in (await chat.say(f"link {state}/token")).content
 
 

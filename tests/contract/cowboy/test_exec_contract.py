@@ -84,12 +84,12 @@ async def test_the_envelope_and_the_echo_runner_return_data(house):
 
 
 @pytest.mark.quick
-async def test_a_programs_credentials_are_redacted_in_its_text_and_files(house):
+async def test_a_programs_credentials_are_kept_out_of_its_text_and_files(house):
     login = """mkdir ~/.codex; echo '{"access_token": "saved-just-now"}' > ~/.codex/auth.json"""
     leak = 'echo $API_KEY saved-just-now | tee "$CORRAL_OUTPUT_DIR/saved-just-now"'
     reply = await Chat(house).say(f"{login}; {leak}")
-    assert reply.content == b"[redacted] [redacted]\n"
-    assert files_of(reply) == {"[redacted]": reply.content}
+    assert reply.content.startswith(b"[redacted] [redacted]\n\n(`[redacted]` was not sent")
+    assert files_of(reply) == {}
     escaped = r'"\u006dade-up\/key"'
     attached = f'[{{"data": [{escaped}]}}, {{"url": "https://example.org/?made-up%2Fkey"}}]'
     envelope = f'{{"state": "input_required", "text": {escaped}, "attachments": {attached}}}'

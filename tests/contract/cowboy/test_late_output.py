@@ -81,7 +81,13 @@ async def test_work_that_also_answers_the_prompt_is_the_reply(chat):
     assert await chat.late() == []
 
 
-async def test_files_are_sent_and_secrets_are_not(chat, start, state):
+async def test_a_file_of_background_work_is_sent(chat, start):
+    gate, _ = await start(chat, "marked sh echo 1 > built; echo '[it](built)'")
+    gate.touch()
+    assert files_of((await chat.late(1))[0]) == {"built": b"1\n"}
+
+
+async def test_secrets_are_not_sent(chat, start, state):
     gate, _ = await start(chat, "marked leak API_KEY")
     (state / "API_KEY").touch()
     gate.touch()
@@ -89,7 +95,8 @@ async def test_files_are_sent_and_secrets_are_not(chat, start, state):
     assert text.content == b"it is [redacted]"
     assert (await chat.answer(question, "yes")).content == b"Approved."
     *_, report = entries = await chat.late(3)
-    assert files_of(report) == {"leak.txt": b"[redacted]"}
+    assert b"leak.txt was not sent" in report.content
+    assert files_of(report) == {}
     assert not any(KEY.encode() in value for entry in entries for value in entry.fields.values())
 
 
@@ -106,7 +113,7 @@ async def test_a_late_request_is_asked(chat, start, state, answer, reply, verdic
     gate, _ = await start(chat, f"marked run {tool}")
     gate.touch()
     (question,) = await chat.late(1)
-    assert f'"command": "{tool}"'.encode() in question.content
+    assert f"\n{tool}\n".encode() in question.content
     refused = await chat.answer(question, "yes", sender="bob")
     assert refused.content.startswith(b"Only the person")
     assert (await chat.answer(question, answer)).content.decode() == reply

@@ -34,11 +34,12 @@ async def house():
 
 async def test_a_program_posts_without_its_secrets(house):
     chat = Chat(house)
-    script = f'echo "$API_KEY" > log.txt; {POST} --attach log.txt "half done: $API_KEY"'
+    script = f'echo "$API_KEY" > log.txt; echo 1 > ok.txt; {POST} --attach log.txt'
+    script += ' --attach ok.txt "half done: $API_KEY"'
     assert (await chat.say(script, thread="t-1")).content.endswith(b"status 0\n")
     (post,) = await chat.late(1)
-    assert (post.content, post.fields[b"thread"]) == (b"half done: [redacted]", b"t-1")
-    assert files_of(post) == {"log.txt": b"[redacted]\n"}
+    assert post.content.startswith(b"half done: [redacted]\n\n(`log.txt` was not sent")
+    assert (files_of(post), post.fields[b"thread"]) == ({"ok.txt": b"1\n"}, b"t-1")
 
 
 async def test_without_a_turn_id_it_posts_to_its_channel(house):

@@ -165,7 +165,7 @@ class AgentLab(contextlib.ExitStack):
     def command(self, *argv):
         """Return a command line that becomes `argv` inside, in the caller's working directory.
 
-        Of the caller's environment, only CORRAL_*, COWBOY_* and TAMQ_* are kept.
+        Of the caller's environment, only CORRAL_*, COWBOY_*, TAMQ_* and *_AUTO_MEMORY are kept.
         """
         return [str(self.root / "enter"), *map(str, argv)]
 
@@ -271,7 +271,8 @@ class AgentLab(contextlib.ExitStack):
         write_script(
             self.root / "enter",
             "for name in $(compgen -e); do",
-            '  case $name in CORRAL_* | COWBOY_* | TAMQ_* | PWD) ;; *) unset "$name" ;; esac',
+            "  case $name in CORRAL_* | COWBOY_* | TAMQ_* | PWD | *_AUTO_MEMORY) ;;",
+            '  *) unset "$name" ;; esac',
             "done",
             "export " + shlex.join(f"{k}={v}" for k, v in self._environment.items()),
             f'exec {system_tool("nsenter")} -t {pid} {user} --net --mount env -C "$PWD" "$@"',

@@ -8,6 +8,7 @@ Directives in the newest user message select the response:
 | `SAY{{text}}`        | reply with the text, or write it before the tool call           |
 | `RUN{{command}}`     | call the shell tool; with `ESCALATE`, outside Codex's sandbox   |
 | `CALL{{tool json }}` | call the tool whose name ends in `tool`                         |
+| `THEN{{text}}`       | after the tool's result, reply as if to `SAY{{text}}`           |
 | `LINES20`            | stream 20 numbered lines before the reply                       |
 | `HOLD{{gate}}`       | stop halfway until the file DIRECTORY/gate exists               |
 | `DELAY200`           | wait 200 ms first                                               |
@@ -102,7 +103,7 @@ def number(directive, prompt):
 def tool_call(prompt, tools):
     if call := argument("CALL", prompt):
         suffix, _, arguments = call.partition(" ")
-        for name, namespace in tools.items():
+        for name, namespace in sorted(tools.items(), key=lambda tool: tool[0] != suffix):
             if name.endswith(suffix):
                 return Response(tool=name, arguments=json.loads(arguments), namespace=namespace)
         return Response([f"no tool {suffix} among {', '.join(tools)}"])
@@ -250,6 +251,9 @@ class Handler(BaseHTTPRequestHandler):
             message = argument("ERROR", prompt) or "scripted failure"
             error = {"type": "invalid_request_error", "message": message}
             self.send_json({"type": "error", "error": error}, status)
+        elif role == "tool" and (conclusion := argument("THEN", prompt)):
+            chunks = reply_chunks(f"SAY{{{{{conclusion}}}}} {prompt}", body, directory)
+            self.respond(Response(chunks), body)
         elif role == "tool":
             self.respond(Response([f"tool result: {text[:400]}"]), body)
         else:

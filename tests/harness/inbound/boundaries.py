@@ -97,6 +97,8 @@ ACP = (
     "runner.acp.prompt.ended",
     "runner.acp.chosen",
 )
+# The points of choosing a project; see tests/crash/test_project_kills.py.
+PROJECTS = ("runner.acp.cloning", "runner.acp.cloned", "runner.acp.project.chosen")
 
 # The points of late output and posts; see tests/crash/test_late_kills.py.
 LATE = (

@@ -35,6 +35,7 @@ _PROGRAMS = {
     "findutils": "find xargs",
     "gawk": "awk gawk",
     "getent": "getent",
+    "git": "git",
     "gnugrep": "egrep fgrep grep",
     "gnused": "sed",
     "gnutar": "tar",

@@ -53,14 +53,21 @@ def post(
     import base64
 
     from corral.core.ids import new_uuid
-    from corral.cowboy.redaction import Secrets
+    from corral.cowboy.redaction import Secrets, add_withheld_note
 
     socket, target = _find_conversation(turn)
     # Only this process has the agent's environment. Corral's own ids are not secrets.
     secrets = Secrets({k: v for k, v in os.environ.items() if not k.startswith("CORRAL_")})
     secrets.reload()
-    body = secrets.redact(read_body(text, file) if text or file or not attach else b"")
-    files = [_read_file(path, secrets) for path in attach]
+    body = read_body(text, file) if text or file or not attach else b""
+    files = []
+    for path in attach:
+        if item := _read_file(path, secrets):
+            files.append(item)
+        else:
+            body = add_withheld_note(body, path.name)
+            click.echo(f"{path} contains a secret, and is not sent", err=True)
+    body = secrets.redact(body)
     if len(body) + sum(len(item["base64"]) * 3 // 4 for item in files) > POST_MAX_BYTES:
         raise UsageError(f"a post can have at most {POST_MAX_BYTES} bytes, with its files")
     content = {"body": base64.b64encode(body).decode(), "attachments": files}
@@ -95,7 +102,8 @@ def _find_conversation(turn: str | None) -> tuple[Path, dict[str, str]]:
     return Path(environ[POST_SOCKET_VARIABLE]), target
 
 
-def _read_file(path: Path, secrets: "Secrets") -> dict[str, Any]:
+def _read_file(path: Path, secrets: "Secrets") -> dict[str, Any] | None:
+    """Return the file as an attachment, or None if it contains a secret."""
     import base64
     import mimetypes
 
@@ -106,9 +114,11 @@ def _read_file(path: Path, secrets: "Secrets") -> dict[str, Any]:
         raise UsageError(f"{path} cannot be read: {error.strerror}") from error
     if len(body) > POST_MAX_BYTES:
         raise UsageError(f"{path} is larger than a post's limit of {POST_MAX_BYTES} bytes")
+    if secrets.redact(body) != body:
+        return None
     media_type, compression = mimetypes.guess_type(path)
     return {
         "name": secrets.redact(os.fsencode(path.name)).decode(errors="replace"),
         "media_type": media_type if media_type and not compression else "application/octet-stream",
-        "base64": base64.b64encode(secrets.redact(body)).decode(),
+        "base64": base64.b64encode(body).decode(),
     }

@@ -215,6 +215,7 @@ class Daemon:
             turn.attachments,
             turn.approval,
             turn.thread,
+            turn.chat,
         )
 
 

@@ -196,6 +196,7 @@ class Intake:
             content=parsed.content,
             attachments=parsed.attachments,
             approval=parsed.approval if machine.asks_permission else None,
+            chat=None if machine.echoes else parsed.chat,
         )
 
     def _enqueue_or_park(self, turn: Turn) -> None:

@@ -209,7 +209,7 @@ class TurnMachine:
             if not result.went:
                 self.redispatch_unstarted(turn)
             elif cancelled:
-                self.finish_cancellation(turn)
+                self.finish_cancellation(turn, result.cost_micros)
             else:
                 self.apply_interrupt_policy(turn)
             return
@@ -218,7 +218,7 @@ class TurnMachine:
             return
         if cancelled and result.approval:  # the agent has only paused, so the cancel is in time
             self.turns.orders.kill.append((turn_id, attempt))
-            self.finish_cancellation(turn)
+            self.finish_cancellation(turn, result.cost_micros)
             return
         self.record_result(turn, result)
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_TOO_LATE)
@@ -363,9 +363,11 @@ class TurnMachine:
         self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
         return True
 
-    def finish_cancellation(self, turn: Turn) -> None:
+    def finish_cancellation(self, turn: Turn, cost_micros: int = 0) -> None:
         """Mark a turn without a live run cancelled, and persist the notices in the same commit."""
         self.queue_reply(turn, State.CANCELLED, Outcome.CANCELLED)
+        if cost_micros:
+            self._add_reply_fields(turn, {COST_FIELD: b"%d" % cost_micros})
         self.reply_to_cancel_entries(turn, Outcome.CANCEL_APPLIED)
 
     def reply_to_cancel_entries(self, turn: Turn, outcome: Outcome) -> None:

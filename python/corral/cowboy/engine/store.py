@@ -117,10 +117,10 @@ class SourceLedger:
         return turns
 
     def load_attachments(self, turns: Iterable[Turn]) -> None:
-        """Read the attachments of turns that are about to need them."""
+        """Read the attachments and the chat of turns that are about to need them."""
         for turn in turns:
-            row = self.conn.execute(EXTRAS_SQL["attachments"], (turn.row,)).fetchone()
-            turn.attachments = row[0] if row else None
+            extras = dict(self.conn.execute(EXTRAS_SQL["of_message"], (turn.row,)))
+            turn.attachments, turn.chat = extras.get("attachments"), extras.get("chat")
 
     def parked_counts(self) -> dict[bytes, int]:
         return dict(self.conn.execute(SQL["parked_counts"], (self.source_id,)).fetchall())
@@ -217,6 +217,8 @@ class SourceLedger:
         for turn in batch.created:
             if turn.approval is not None:
                 added.append((turn.row, "approval", turn.approval))
+            if turn.chat is not None:
+                added.append((turn.row, "chat", turn.chat))
             if turn.attachments is not None:
                 added.append((turn.row, "attachments", turn.attachments))
                 turn.attachments = None  # a backlog of files would not fit in memory

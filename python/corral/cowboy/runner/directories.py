@@ -11,6 +11,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from corral.core import chats
 from corral.cowboy.attachments import COUNT_MAX, Attachment, AttachmentError
 from corral.cowboy.runner.plan import session_uuid
 
@@ -25,12 +26,18 @@ class OutputTooLargeError(AttachmentError):
 class Channel:
     """The persistent state of one channel. Methods raise `OSError`."""
 
-    def __init__(self, root: Path, session: str) -> None:
+    def __init__(self, root: Path, session: str, scope: str = "") -> None:
+        self._scope = scope  # keeps the places of different agents and sources apart
         self.directory = root / session_uuid(session)
         self._session_file = self.directory.with_suffix(".session")
 
     def create(self) -> None:
         _make_private(self.directory)
+
+    def find_place(self, chat: bytes | None) -> "Channel":
+        """Return the holder of the records that outlast this channel. Without a place, itself."""
+        place = chats.decode(chat).place
+        return Channel(self.directory.parent, f"{self._scope}\n{place}") if place else self
 
     def remove_if_empty(self) -> None:
         """Most channels never store anything, and a producer may use one per message."""
@@ -50,13 +57,16 @@ class Channel:
 
     def clear_session(self) -> None:
         """Durably forget the session, and then its records."""
-        for suffix in (".session", ".choices", ".usage"):
+        for suffix in (".session", ".choices", ".usage", ".files"):
             self._session_file.with_suffix(suffix).unlink(missing_ok=True)
         with contextlib.suppress(FileNotFoundError):
             _flush(self._session_file.parent)
 
+    def has_record(self, name: str) -> bool:
+        return os.path.lexists(self._session_file.with_suffix(f".{name}"))
+
     def read_record(self, name: str) -> dict[str, Any]:
-        """Return the session's `choices` or `usage`. A missing or damaged record is empty."""
+        """Return a record, such as `choices` or `usage`. A missing or damaged record is empty."""
         try:
             record = json.loads(self._session_file.with_suffix(f".{name}").read_bytes())
         except (OSError, ValueError, RecursionError):

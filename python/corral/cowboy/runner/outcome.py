@@ -7,7 +7,7 @@ from enum import StrEnum
 
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
-from corral.cowboy.redaction import Secrets
+from corral.cowboy.redaction import Secrets, add_withheld_note
 from corral.cowboy.runner.plan import OutputRules
 from corral.cowboy.runner.protocol import REPLY_OUTCOMES, RunOutcome, RunResult
 
@@ -89,13 +89,18 @@ def with_attachments(
 
 
 def redact_reply(rules: OutputRules, result: RunResult, secrets: Secrets) -> RunResult:
-    """Replace the secrets in a reply and its attachments. The limits apply again afterwards."""
+    """Replace the secrets in a reply, and withhold files that have any. The limits apply again."""
     if not secrets.longest_bytes:
         return result
-    text = secrets.redact(result.reply)
+    text, items = result.reply, []
+    for item in attachments.decode(result.attachments):
+        if secrets.is_in_file(item):
+            text = add_withheld_note(text, item.name)
+        else:
+            items.append(secrets.redact_attachment(item))
+    text = secrets.redact(text)
     if len(text) > rules.reply_max_bytes:
         return reply_too_large(rules)
-    items = [*map(secrets.redact_attachment, attachments.decode(result.attachments))]
     return with_attachments(rules, replace(result, reply=text, attachments=b""), items)
 
 

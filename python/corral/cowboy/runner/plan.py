@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from corral.core import chats
 from corral.core.ids import digest
 from corral.cowboy.attachments import FIELD_MAX_BYTES
 from corral.cowboy.runner.protocol import PrepareRequest
@@ -91,6 +92,10 @@ class AcpPlan:
     background_timeout_s: float = 14_400
     background_max: int = 2
     schedule_tool: bool = False
+    projects: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    default_project: str | None = None
+    checkouts_max: int = 20
+    shared_memory: bool | None = None
 
 
 Plan = ExecPlan | TamqPlan | EchoPlan | AcpPlan
@@ -110,6 +115,7 @@ def run_environment(
         b"CORRAL_TURN_ID": request.turn.encode(),
         b"CORRAL_ENTRY_ID": _encode_text("CORRAL_ENTRY_ID", request.entry),
         b"CORRAL_SENDER": request.sender,
+        b"CORRAL_GROUP": b"1" if chats.decode(request.chat).group else None,
         b"CORRAL_RESUMED": b"1" if request.resumed else b"0",
         b"TRACEPARENT": request.traceparent,
     }

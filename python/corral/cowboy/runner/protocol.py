@@ -138,6 +138,7 @@ class PrepareRequest:
     attachments: bytes | None = None
     approval: bytes | None = None
     thread: bytes | None = None
+    chat: bytes | None = None  # see `core.chats`
 
 
 @dataclass(frozen=True, slots=True)
@@ -340,6 +341,7 @@ _OMITTED_IF_EMPTY = frozenset(
         "result",
         "withdrawn",
         "thread",
+        "chat",
     }
 )
 
@@ -375,6 +377,7 @@ def _decode_prepare(frame: Fields) -> PrepareRequest:
         attachments=frame.octets_or_none("attachments"),
         approval=frame.octets_or_none("approval"),
         thread=frame.octets_or_none("thread"),
+        chat=frame.octets_or_none("chat"),
     )
 
 

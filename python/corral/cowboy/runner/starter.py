@@ -10,6 +10,7 @@ from corral.core import logs
 from corral.cowboy import attachments
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp.pool import Pool
+from corral.cowboy.runner.acp.provenance import Activity
 from corral.cowboy.runner.acp.run import AcpRun
 from corral.cowboy.runner.directories import Channel, TurnFiles, remove_tree
 from corral.cowboy.runner.plan import (
@@ -74,8 +75,9 @@ class Starter:
         self._launcher = Launcher(store, boot, cgroup_root)
         spare_fds = self._launcher.nofile_hard - FDS_RESERVED
         self.runs_max = max(1, min(RUNS_MAX, spare_fds // FDS_PER_RUN))
+        activity = Activity()  # sources can share a directory
         self._pools = {
-            source: Pool(agent, plan, channels, self._launcher, source)
+            source: Pool(agent, plan, channels, self._launcher, source, activity)
             for source, plan in plans.items()
             if isinstance(plan, AcpPlan) and channels is not None
         }

@@ -4,8 +4,8 @@ INSERT OR REPLACE INTO turn_extras (turn, name, value) VALUES (?, ?, ?);
 -- name: kept_in_memory
 SELECT name, value FROM turn_extras WHERE turn = ? AND (name = 'approval' OR name GLOB 'corral_*');
 
--- name: attachments
-SELECT value FROM turn_extras WHERE turn = ? AND name = 'attachments';
+-- name: of_message
+SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('attachments', 'chat');
 
 -- name: output_tails
 SELECT name, value FROM turn_extras WHERE turn = ? AND name IN ('stderr', 'stdout');

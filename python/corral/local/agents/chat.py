@@ -69,6 +69,8 @@ def save(path: Path, history: list[Exchange]) -> None:
 def reply(options: argparse.Namespace, prompt: str) -> str:
     if "CORRAL_CHANNEL_DIR" not in os.environ:  # started by hand
         return complete(options, [], prompt)
+    if os.environ.get("CORRAL_GROUP") and (sender := os.environ.get("CORRAL_SENDER")):
+        prompt = f"Message from {sender}:\n{prompt}"
     path, turn = Path(os.environ["CORRAL_CHANNEL_DIR"], "chat.json"), os.environ["CORRAL_TURN_ID"]
     history: list[Exchange] = json.loads(path.read_bytes()) if path.exists() else []
     if history and history[-1]["turn"] == turn:  # a resumed turn that had already finished

@@ -17,6 +17,13 @@ The first word of a prompt selects the behaviour:
     narrate N     write N numbered lines
     silent        stop without text
     link PATH     reply with a resource link
+    sh COMMAND    run a shell command as a tool, and reply with its output
+    read PATH     read a file with a tool
+    write PATH …  write the other words to a file, with a tool that does not ask
+    edit PATH …   the same, with a tool that asks
+    check TEXT    write a sentence, call a tool, and then write TEXT
+    costly NAME   like `run`, and report a cost of 1 only afterwards
+    notes         reply with the chat client's notes in this prompt
     leak NAME     write a variable's value into text, a title and a question, in pieces
     escalate      switch to the mode `yolo`
     config        reply with the model, the mode and the MCP servers
@@ -126,10 +133,7 @@ class ScriptedAgent:
         text = next((text for text in texts if not text.startswith("Note from the chat")), "")
         self._append(self._session, json.dumps(text))
         self._cancelled = False
-        self._cost += 0.25
-        await self._update(
-            "usage_update", used=500, size=2000, cost={"amount": self._cost, "currency": "USD"}
-        )
+        await self._spend(0.25)
         await self._behave(text, prompt)
         return schema.PromptResponse(stop_reason="cancelled" if self._cancelled else "end_turn")
 
@@ -150,6 +154,8 @@ class ScriptedAgent:
             case ["picture"]:
                 image = {"type": "image", "data": PIXEL_PNG, "mimeType": "image/png"}
                 await self._update("agent_message_chunk", content=image)
+            case ["notes"]:
+                await self._say(" ".join(block.text for block in prompt[:-1]) or "no notes")
             case ["fail"]:
                 raise acp.RequestError(-32603, "the model is overloaded")
             case ["crash"]:
@@ -274,6 +280,44 @@ class ScriptedAgent:
         link = {"type": "resource_link", "uri": Path(path).absolute().as_uri(), "name": path}
         await self._update("agent_message_chunk", content=link)
 
+    async def _do_sh(self, *words: str) -> None:
+        await self._update("tool_call", toolCallId="sh", title="sh", kind="execute")
+        process = await asyncio.create_subprocess_shell(
+            " ".join(words), stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE
+        )
+        printed, _ = await process.communicate()
+        await self._update("tool_call_update", toolCallId="sh", status="completed")
+        await self._say(printed.decode().strip())
+
+    async def _do_read(self, path: str) -> None:
+        call = {"toolCallId": path, "title": "Read", "kind": "read", "locations": [{"path": path}]}
+        await self._update("tool_call", status="completed", **call)
+
+    async def _do_write(self, path: str, *words: str) -> None:
+        Path(path).write_text(" ".join(words))
+        call = {"toolCallId": path, "title": "Write", "kind": "edit", "locations": [{"path": path}]}
+        await self._update("tool_call", status="completed", **call)
+
+    async def _do_edit(self, path: str, *words: str) -> None:
+        diff = {"type": "diff", "path": path, "newText": " ".join(words)}
+        options = {"Once": "allow_once", "No": "reject_once"}
+        if await self._request({"kind": "edit", "content": [diff]}, options) == "Once":
+            await self._do_write(path, *words)
+
+    async def _do_costly(self, name: str) -> None:
+        await self._run_tool(name)
+        await self._spend(1.0)
+
+    async def _spend(self, amount: float) -> None:
+        self._cost += amount
+        cost = {"amount": self._cost, "currency": "USD"}
+        await self._update("usage_update", used=500, size=2000, cost=cost)
+
+    async def _do_check(self, *words: str) -> None:
+        await self._say("I will read the status file.")
+        await self._do_read("status")
+        await self._say(" ".join(words))
+
     async def _do_leak(self, name: str) -> None:
         secret = os.environ[name]
         await self._update("tool_call", toolCallId=name, title=f"Use {secret}")
@@ -306,7 +350,7 @@ class ScriptedAgent:
     async def _say(self, text: str) -> None:
         await self._update("agent_message_chunk", content={"type": "text", "text": text})
 
-    async def _update(self, kind: str, **fields: object) -> None:
+    async def _update(self, kind: str, /, **fields: object) -> None:
         update = {"sessionUpdate": kind, **fields}
         await self._client.session_update(session_id=self._session, update=update)
 

@@ -80,7 +80,7 @@ def test_an_edit_shows_its_changed_lines():
     text, attached = approvals.format_question(
         {"kind": "edit", "title": "a", "content": [edit, deletion]}, 600
     )
-    assert "```\nedit: a\n" in text
+    assert "- **deleted** `/b` (-1)\n- **changed** `/a` (-1)\n\n```diff\n" in text
     assert "\n line 899\n-line 900\n line 901\n" in text
     assert "Changes to /b:\n@@ -1 +0,0 @@\n-gone\n" in text
     assert attached == []

@@ -1,22 +1,29 @@
 """Permission requests: the question shown to a person, and the meaning of their answer."""
 
 import asyncio
-import difflib
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 from corral.core.decisions import ALWAYS, NO, YES, split_words
 from corral.cowboy.attachments import Attachment
-from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices, make_visible
+from corral.cowboy.runner.acp import tool_calls
+from corral.cowboy.runner.acp.choices import Choice, find_choice, format_choices
+from corral.cowboy.runner.acp.choices import make_visible as make_visible  # noqa: PLC0414  re-exported
+from corral.cowboy.runner.acp.shapes import as_list as as_list  # noqa: PLC0414  re-exported
+from corral.cowboy.runner.acp.shapes import as_object as as_object  # noqa: PLC0414  re-exported
 
-SHOWN_MAX_CHARS = 4000
+SHOWN_MAX_CHARS = tool_calls.SHOWN_MAX_CHARS
 MARKDOWN_MAX_BYTES = 10_000  # of a plan, which must fit one chat message with the rest
 ANSWER_MAX_BYTES = 512
-DIFF_LINE_PAIRS_MAX = 25_000_000  # difflib is quadratic, and it blocks the runner
+DIFF_LINE_PAIRS_MAX = tool_calls.DIFF_LINE_PAIRS_MAX
 UNCLEAR = "That was not a plain yes or no."
+ALWAYS_REACH = (
+    '"Always" also covers other people\'s requests. The agent may keep it for good, and for all '
+    "its conversations, in other rooms too."
+)
 
 
 @dataclass(slots=True, eq=False)
@@ -31,6 +38,7 @@ class Permission:
     options: Sequence[Choice] = ()
     response: dict[str, object] = field(default_factory=lambda: build_response(None))
     has_advice: bool = False
+    cwd: Path | None = None  # the agent's
 
     def only(self, kind: str) -> Choice | None:
         """Return the option of this kind, unless there are several: those are a real choice."""
@@ -47,8 +55,10 @@ class Permission:
         """Return the question as Markdown, after the agent's explanation."""
         replies = ["**yes**"] * bool(self.only("allow_once"))
         replies += ["**always**"] * bool(self.only("allow_always"))
-        text, attached = format_question(self.tool_call, left_s, self._listed, ", ".join(replies))
-        if plan := _find_plan(self.tool_call).strip():  # Codex also writes it as a message
+        text, attached = format_question(
+            self.tool_call, left_s, self._listed, ", ".join(replies), self.cwd
+        )
+        if plan := find_plan(self.tool_call).strip():  # Codex also writes it as a message
             explanation = "" if explanation in plan else close_fence(explanation.replace(plan, ""))
         return f"{explanation.rstrip()}\n\n{text}".lstrip("\n"), attached
 
@@ -132,10 +142,10 @@ def find_option(options: object, kind: str) -> str | None:
 
 def format_question(
     tool_call: Mapping[str, Any], left_s: float,
-    options: Sequence[Choice] = (), replies: str = "**yes**",
+    options: Sequence[Choice] = (), replies: str = "**yes**", cwd: Path | None = None,
 ) -> tuple[str, list[Attachment]]:  # fmt: skip
     """Return the question as Markdown, with the whole request attached if it is too long."""
-    plan = _find_plan(tool_call)
+    plan = find_plan(tool_call)
     shown_plan, attached = shorten(plan, "plan.md")
     if plan:
         arguments = as_object(tool_call.get("rawInput")).items()
@@ -145,17 +155,13 @@ def format_question(
             "rawInput": {key: value for key, value in arguments if key != "plan"},
             "content": [item for item in content if _find_text(item) != plan],
         }
-    details = _format_details(tool_call)
-    shown = details[:SHOWN_MAX_CHARS]
-    fence = "`" * max(3, 1 + max(map(len, re.findall("`+", shown)), default=0))
-    paragraphs = [shown_plan, "The agent asks for permission to use a tool:"]
-    paragraphs.append(f"{fence}\n{shown}\n{fence}")
-    if shown != details:
-        hidden = len(details) - len(shown)
-        paragraphs.append(f"**{hidden} more characters are not shown.** See request.txt.")
-        attached.append(Attachment("base64", details.encode(), "request.txt", "text/plain"))
+    details, whole = tool_calls.describe(tool_call, cwd)
+    attached += whole
+    paragraphs = [shown_plan, "The agent asks for permission to use a tool:", details]
     left = format_duration(left_s)
     paragraphs.append(format_choices(options))
+    if "always" in replies or any(option.kind == "allow_always" for option in options):
+        paragraphs.append(ALWAYS_REACH)
     words = " or ".join(filter(None, [replies, "**no**"]))
     choices = ", or with an option's number or name" * bool(options)
     paragraphs.append(f"Reply {words}{choices}. No answer within {left} means no.")
@@ -186,7 +192,7 @@ def close_fence(markdown: str) -> str:
     return f"{markdown}\n{last.markup}" if last.type == "fence" else markdown
 
 
-def _find_plan(tool_call: Mapping[str, Any]) -> str:
+def find_plan(tool_call: Mapping[str, Any]) -> str:
     if isinstance(plan := as_object(tool_call.get("rawInput")).get("plan"), str):
         return plan
     texts = map(_find_text, as_list(tool_call.get("content")))
@@ -195,37 +201,3 @@ def _find_plan(tool_call: Mapping[str, Any]) -> str:
 
 def _find_text(item: object) -> str:
     return str(as_object(as_object(item).get("content")).get("text") or "")
-
-
-def _format_details(tool_call: Mapping[str, Any]) -> str:
-    tool = tool_call.get("name") or tool_call.get("kind")  # a title may be only a file's path
-    lines = [": ".join(map(str, filter(None, [tool, tool_call.get("title")]))) or "unnamed tool"]
-    arguments, content = tool_call.get("rawInput"), tool_call.get("content")
-    if arguments:
-        lines.append(json.dumps(arguments, indent=2, ensure_ascii=False))
-    for item in content if isinstance(content, list) else ():
-        match item:
-            case {"type": "diff", "path": str(path)}:
-                old, new = (str(item.get(key) or "") for key in ("oldText", "newText"))
-                lines += [f"Changes to {path}:", *_diff(old, new)]
-            case {"content": {"text": str(text)}} if not arguments:
-                lines.append(text)
-    if not arguments and tool_call.get("locations"):
-        lines.append(json.dumps(tool_call["locations"], ensure_ascii=False))
-    return make_visible("\n".join(lines))
-
-
-def _diff(old: str, new: str) -> list[str]:
-    """Return the changed lines. Some agents send the whole file, before and after."""
-    before, after = (text.split("\n") if text else [] for text in (old, new))
-    if len(before) * len(after) > DIFF_LINE_PAIRS_MAX:
-        return [*(f"-{line}" for line in before), *(f"+{line}" for line in after)]
-    return list(difflib.unified_diff(before, after, lineterm=""))[2:]
-
-
-def as_object(value: object) -> dict[str, Any]:
-    return value if isinstance(value, dict) else {}
-
-
-def as_list(value: object) -> list[Any]:
-    return value if isinstance(value, list) else []

@@ -13,12 +13,15 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from corral.core import chats
+from corral.core.quiet import QUIET_REPLY, is_quiet_word
 from corral.core.schedule_requests import SCHEDULE_KEY
 from corral.cowboy import attachments
 from corral.cowboy.attachments import Attachment, AttachmentError
-from corral.cowboy.redaction import Secrets
+from corral.cowboy.redaction import WITHHELD, Secrets
 from corral.cowboy.runner.acp.approvals import as_list, as_object, close_fence
 from corral.cowboy.runner.acp.choices import escape
+from corral.cowboy.runner.acp.tool_calls import FIRST_TITLE
 from corral.cowboy.runner.acp.workspace import Workspace, local_path, replace_links
 from corral.cowboy.runner.directories import write_attachments
 from corral.cowboy.runner.plan import OutputRules
@@ -40,6 +43,8 @@ _MODEL_IMAGES = re.compile(
     re.DOTALL,
 )
 _TOOL_FIELDS = ("name", "title", "kind", "rawInput", "content", "locations")
+_SLASH_COMMAND = re.compile(rb"\s*/[\w:.-]+(\s|\Z)")
+_SENDER_NOTE = "Note from the chat client: this is a group chat. The next message is from {}."
 _RESUMED = "An earlier attempt at this message was interrupted. Part of it may already be done."
 
 
@@ -48,6 +53,9 @@ def prompt_blocks(
 ) -> list[dict[str, object]]:
     """Build the prompt. Attached files are also written to `directory`. Raises `OSError`."""
     texts = [request.prompt.decode(errors="replace"), _RESUMED if request.resumed else ""]
+    if request.sender and chats.decode(request.chat).group and not is_slash_command(request.prompt):
+        sender = " ".join(request.sender.decode(errors="replace").split())
+        texts.insert(0, _SENDER_NOTE.format(sender))
     blocks: list[dict[str, object]] = [{"type": "text", "text": t} for t in texts if t.strip()]
     for attachment in attachments.decode(request.attachments):
         if attachment.kind == "url":
@@ -57,6 +65,11 @@ def prompt_blocks(
             (path,) = write_attachments(directory, [attachment])
             blocks.append(_file_block(attachment, path, capabilities))
     return blocks
+
+
+def is_slash_command(prompt: bytes) -> bool:
+    """Agents recognise their commands only at the very start of a prompt."""
+    return _SLASH_COMMAND.match(prompt) is not None
 
 
 def _file_block(
@@ -86,6 +99,9 @@ class Transcript:
         self.text = bytearray()
         self.files: list[Attachment] = []
         self.has_answer = False  # the text is more than blanks and the runner's notes
+        self.may_be_quiet = False  # its reader takes `QUIET_REPLY` for no reply
+        self._conclusion_start = 0  # of the text after the last tool call
+        self._has_notes = False
         self._rules, self._secrets, self._workspace = rules, secrets or Secrets({}), workspace
         self._tool_calls: dict[str, dict[str, Any]] = {}
         self._new_paragraph = False
@@ -143,6 +159,8 @@ class Transcript:
 
     def build_reply(self) -> tuple[bytes, list[Attachment]]:
         """Return the text and the files, within their limits. Overflow becomes a file."""
+        if self._is_quiet():
+            return QUIET_REPLY.encode()[: self._rules.reply_max_bytes], []
         self.text = bytearray(self._secrets.redact(bytes(self.text)))
         note = "(Earlier text was left out.)"
         whole = b"[Earlier text was left out.]\n" * bool(self._dropped_bytes) + self.text
@@ -162,6 +180,13 @@ class Transcript:
         text = f"{note}\n\n{self.read_end(max(limit - len(note) - 2, 1))}"
         return text.encode()[:limit].decode(errors="ignore").encode(), self.files
 
+    def _is_quiet(self) -> bool:
+        """Whether the agent has only narrated its tool calls, and then found nothing to report."""
+        has_more = self._has_notes or self.files or self._pending_links or self._file_notes
+        if has_more or not (self.may_be_quiet and self._conclusion_start):
+            return False
+        return is_quiet_word(self.text[self._conclusion_start :].decode(errors="replace"))
+
     def update(self, update: dict[str, Any]) -> None:
         """Apply one `session/update`. Thoughts are never shown, and plans only as progress."""
         match update.get("sessionUpdate"):
@@ -171,7 +196,11 @@ class Transcript:
                 self._add_block(update.get("content"))
             case "tool_call" | "tool_call_update" as kind:
                 self._new_paragraph |= kind == "tool_call"
+                if kind == "tool_call":
+                    self._conclusion_start = len(self.text.rstrip())
                 call = self.tool_call(update)
+                if self._workspace is not None and update.get("status") == "completed":
+                    self._workspace.note_success(call)
                 # What a tool has only read is not for the room. A screenshot or a chart is.
                 made = call.get("kind") not in ("read", "search", "fetch")
                 if made and update.get("status") == "completed":
@@ -192,6 +221,8 @@ class Transcript:
         # Some models give every call the same id. A new call must not show an old one's arguments.
         if update.get("toolCallId") and update.get("sessionUpdate") != "tool_call":
             call = earlier | call
+        elif update.get("sessionUpdate") == "tool_call" and "title" in call:
+            call[FIRST_TITLE] = call["title"]
         if update.get("status") not in ("completed", "failed"):
             self._tool_calls[key] = call
         if len(self._tool_calls) > OPEN_TOOL_CALLS_MAX:
@@ -202,7 +233,14 @@ class Transcript:
         """Add a remark of the runner's as a paragraph of its own."""
         self.add_paragraph(f"({sentence})")
 
+    def add_remark(self, text: str) -> None:
+        """Add a paragraph that does not by itself make a quiet reply worth posting."""
+        had_notes = self._has_notes
+        self.add_paragraph(text)
+        self._has_notes, self._conclusion_start = had_notes, len(self.text)
+
     def add_paragraph(self, text: str) -> None:
+        self._has_notes |= bool(text)
         self._new_paragraph = True
         self._add_text(text)
         self._new_paragraph = True
@@ -258,6 +296,7 @@ class Transcript:
                 excess += 1
             del self.text[:excess]
             self._dropped_bytes += excess
+            self._conclusion_start = max(self._conclusion_start - excess, 0)
             self._explained_bytes = max(self._explained_bytes - excess, 0)
 
     def _add_file(self, name: str, media_type: object, **body: object) -> None:
@@ -284,6 +323,9 @@ class Transcript:
 
     def _attach(self, file: Attachment, *, first: bool = False) -> bool:
         """Add a file if it fits. `first` puts it in front, and leaves the note to the caller."""
+        if self._secrets.is_in_file(file):
+            self._note_unsent(file.name, WITHHELD)
+            return False
         file = self._secrets.redact_attachment(file)
         if file in self.files:
             return True

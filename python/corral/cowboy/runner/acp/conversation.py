@@ -3,16 +3,15 @@
 import asyncio
 import contextlib
 import logging
-import os
 import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
-from corral.core import logs
+from corral.core import chats, logs
 from corral.core.crashpoints import crashpoint
 from corral.core.decisions import FORM_SUFFIX
+from corral.core.quiet import QUIET_REPLY
 from corral.cowboy.redaction import Secrets
 from corral.cowboy.runner.acp import (
     approvals,
@@ -21,6 +20,7 @@ from corral.cowboy.runner.acp import (
     gemini,
     late_output,
     mcp,
+    memory,
     session,
     workspace,
 )
@@ -28,13 +28,15 @@ from corral.cowboy.runner.acp.approvals import Permission as Permission  # noqa:
 from corral.cowboy.runner.acp.approvals import as_object
 from corral.cowboy.runner.acp.background import Background
 from corral.cowboy.runner.acp.choices import Choice
-from corral.cowboy.runner.acp.content import Transcript, prompt_blocks
+from corral.cowboy.runner.acp.content import Transcript, is_slash_command, prompt_blocks
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
 from corral.cowboy.runner.acp.forms import Form
 from corral.cowboy.runner.acp.process import AgentProcess
+from corral.cowboy.runner.acp.projects import Order, parse_order
 from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool, split_context
 from corral.cowboy.runner.acp.session import MODE, USAGE
 from corral.cowboy.runner.acp.settings import SessionSettings
+from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel, remove_tree
 from corral.cowboy.runner.outcome import End
 from corral.cowboy.runner.plan import AcpPlan, agent_environment
@@ -52,6 +54,7 @@ ACP_VERSION = 1
 AUTH_REQUIRED = -32000
 RESOURCE_NOT_FOUND = -32002
 CANCEL_GRACE_S = 3.0
+COST_DELAY_MAX_S = 1.0  # Claude may report a cancelled prompt's cost after its response
 REPLAY_QUIET_S = 0.3
 REPLAY_LATE_QUIET_S = 2.0
 LOAD_RETRY_DELAYS_S = (0.5, 2.0)
@@ -111,6 +114,7 @@ class Conversation:
         self, agent: str, plan: AcpPlan, channel: Channel, launcher: Launcher,
         on_exit: Callable[["Conversation"], None], spool: Spool | None = None,
         on_activity: Callable[["Conversation"], None] = lambda _: None,
+        workplace: Workplace | None = None,
     ) -> None:  # fmt: skip
         self.secrets = Secrets(plan.environment, mcp.list_secret_files(plan), plan.mcp_servers)
         self.transcript = Transcript(plan.output, self.secrets)
@@ -126,7 +130,8 @@ class Conversation:
         self.closing: asyncio.Task[None] | None = None
         self._agent, self._plan, self._channel, self._launcher = agent, plan, channel, launcher
         self._on_exit, self._on_activity = on_exit, on_activity
-        self._cwd = Path(plan.working_directory or channel.directory)
+        self.workplace = workplace or Workplace(plan, channel)
+        self._cwd = self.workplace.directory
         self._attachments = channel.directory / "corral-attachments"
         self._connection: Connection | None = None
         self._session_id = ""
@@ -143,7 +148,8 @@ class Conversation:
         self._mcp_servers: list[dict[str, object]] = []
         self.schedules = ScheduleTool(channel)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
-        self._workspace: workspace.Workspace | None = None
+        self._resets_cost: bool | None = None
+        self._cost_reported = asyncio.Event()
         self._record: RunRecord | None = None
         self._own_cycle: Literal["possible", "ended", "none"] = "none"  # see `_note_cycle_end`
         spool = spool or Spool(agent, "", channel.directory.parent)
@@ -152,11 +158,25 @@ class Conversation:
     def take_cost_micros(self) -> int:
         return self._settings.take_cost_micros()
 
+    def is_payer(self, request: PrepareRequest) -> bool:
+        """Whether the cost that is not yet reported was caused by this request's sender."""
+        return self._settings.is_payer(request)
+
+    def post_cost(self) -> None:
+        """Report the cost of a prompt that was cancelled between turns, without a message."""
+        if self.late.enabled and self._settings.usage.get("unreported"):
+            self.late.post_nothing()
+
+    def report_activity(self) -> None:
+        working = self.closing is None and (self._prompting or self.late.working)
+        self.workplace.provenance.set_working(working=working)
+
     def prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
         """Send a prompt in the background. A new process starts only after `room` returns."""
         earlier = self.transcript.read_end(self._plan.output.reply_max_bytes // 2 + 1)
         self.secrets.reload()
         self.transcript = self._new_transcript()
+        self.transcript.may_be_quiet = QUIET_REPLY.encode() in request.prompt
         if self.undelivered and earlier:
             self.transcript.note("The agent finished the previous request with this text.")
             self.transcript.add_paragraph(f"{earlier}\n\n---")
@@ -179,12 +199,17 @@ class Conversation:
         """Cancel the prompt. Return whether the agent has stopped in time and can be used again."""
         self.question, self._follow_up, self._cancelled = None, None, True
         self.late.flush()  # a prompt may be waiting for that
+        expects_cost = self._prompting and self._agent_name == late_output.CLAUDE
+        self._cost_reported.clear()
         if self._task is not None and (self._prompting or self.late.enabled):
             with contextlib.suppress(OSError):  # includes the timeout
                 async with asyncio.timeout(CANCEL_GRACE_S):
                     await self._send_cancel()
                     self._cancel_pending()
                     await asyncio.wait([self._task])
+        if expects_cost and self.result == "cancelled":
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._cost_reported.wait(), COST_DELAY_MAX_S)
         return isinstance(self.result, str)
 
     def close(self, stopped_because: str = "") -> asyncio.Task[None]:
@@ -206,17 +231,9 @@ class Conversation:
         self.late.post_transcript(self.transcript)
 
     def _new_transcript(self) -> Transcript:
-        return Transcript(self._plan.output, self.secrets, self._find_workspace())
-
-    def _find_workspace(self) -> workspace.Workspace | None:
-        """Resolve it once, and not through the channel's directory, which the agent can replace."""
-        if self._workspace is None and self._plan.linked_files != "ignore":
-            channels = Path(os.path.realpath(self._channel.directory.parent))
-            root = channels / self._channel.directory.name
-            if self._plan.working_directory:
-                root = Path(os.path.realpath(self._cwd))
-            self._workspace = workspace.Workspace(root, channels)
-        return self._workspace
+        transcript = Transcript(self._plan.output, self.secrets, self.workplace.workspace)
+        transcript.may_be_quiet = True  # as late output
+        return transcript
 
     async def _close(self, stopped_because: str) -> None:
         if self._task is not None:
@@ -230,6 +247,7 @@ class Conversation:
             with contextlib.suppress(OSError):
                 await self._connection.close()
         self.late.close(stopped_because)
+        self.report_activity()
         self.schedules.close()
         remove_tree(self._attachments)
         self._channel.remove_if_empty()
@@ -257,6 +275,7 @@ class Conversation:
         prompted, self._prompting, question = self._prompting, False, self.question
         if prompted and self.closing is None:
             self.late.end_prompt(self.transcript)
+        self.report_activity()
         keeps = self.late.enabled and isinstance(self.result, str) and not self._cancelled
         if keeps and question is not None:
             keeps = (
@@ -271,22 +290,25 @@ class Conversation:
     async def _serve(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> str:
         """Run a command or a prompt, and return the stop reason."""
         request, schedule_context = split_context(request)
-        clears, text = session.split_clear(request.prompt)
-        command, argument = session.parse_command(text)
-        if clears:  # the pool has retired the channel's process
-            await room()
-            self._channel.clear_session()
-            self.transcript.add_paragraph("Started a new conversation.")
-            if not (text or request.attachments):
-                return "end_turn"
+        order = parse_order(request.prompt)
+        command, argument = session.parse_command(order.text)
+        self._settings.set_sender(request)
+        if not await self._apply_order(request, order, room):
+            return "end_turn"
         if command == USAGE:
             self.transcript.add_paragraph(session.format_usage(self._channel.read_record(USAGE)))
             return "end_turn"
         if self.process is None:
             await room()
+            await self.workplace.enter(self.transcript)
+            chat = chats.decode(request.chat)
+            if chat.place and not chat.group and self._channel.session_id() is None:
+                self._settings.locks.lift()  # in a direct chat, `!new` was the sender's own
             await self._launch(request)
             await self._open_session()
         await self._settings.enforce_mode()
+        if note := await self._settings.enforce_locks():
+            self.transcript.note(note)
         if command:
             self.transcript.add_paragraph(await self._settings.run_command(command, argument))
             return "end_turn"
@@ -299,7 +321,7 @@ class Conversation:
         self.late.begin_prompt(request.sender)
         if self._plan.schedule_tool:
             self.schedules.open(schedule_context)
-        stop_reason = await self._send_prompt(replace(request, prompt=text))
+        stop_reason = await self._send_prompt(replace(request, prompt=order.text))
         while (follow_up := self._follow_up) is not None:
             self._follow_up, self.denied = None, False
             self.transcript.add_paragraph("")
@@ -307,9 +329,33 @@ class Conversation:
         crashpoint(crashpoints.PROMPT_ENDED)
         return stop_reason
 
+    async def _apply_order(
+        self, request: PrepareRequest, order: Order, room: Callable[[], Awaitable[None]]
+    ) -> bool:
+        """Run `/clear` and `!project`, and return whether the request asks for more.
+
+        If they end the session, the pool has already retired its process.
+        """
+        if order.clears:
+            await room()
+            self._channel.clear_session()
+            self._settings.locks.lift()
+            self.transcript.add_paragraph("Started a new conversation.")
+        if listing := self.workplace.list_projects(order):
+            self.transcript.add_paragraph(listing)
+            return False
+        if order.project:
+            await room()
+            if await self.workplace.enter(self.transcript):
+                self._settings.locks.lift()
+            self.workplace.confirm_choice(request, order, self.transcript)
+        return bool(order.text or request.attachments) or not (order.clears or order.project)
+
     async def _send_prompt(self, request: PrepareRequest) -> str:
+        self.workplace.provenance.set_working(working=True)
+        self._settings.start_spending(request)
         blocks = prompt_blocks(request, self._prompt_capabilities, self._attachments)
-        if not (self._instructed or request.prompt.lstrip().startswith(b"/")):
+        if not (self._instructed or is_slash_command(request.prompt)):
             blocks.insert(0, {"type": "text", "text": workspace.INSTRUCTIONS})
             self._instructed = True
         self._prompting, self._last_chunk = True, {}
@@ -350,9 +396,12 @@ class Conversation:
         self._channel.create()
         if not self._cwd.is_dir():
             raise AgentError(RunOutcome.START_FAILED, "working_directory does not exist")
+        self.workplace.provenance.restore()
+        self._settings.restore_usage()
         token = secrets.token_hex(16)
         environment = agent_environment(self._plan, self._agent, request, token)
         environment[b"CORRAL_CHANNEL_DIR"] = bytes(self._channel.directory)
+        memory.configure(environment, shared=self._plan.shared_memory)
         environment[b"PWD"] = bytes(self._cwd)
         record = self._launcher.record(f"acp-{token}", 1, token).at(RecordPhase.WENT)
         launched = self._launcher.launch(record, self._plan.command, environment, self._cwd)
@@ -368,6 +417,7 @@ class Conversation:
             "initialize", protocolVersion=ACP_VERSION, clientCapabilities=offered
         )
         self._agent_name = str(as_object(hello.get("agentInfo")).get("name") or "")
+        self._resets_cost = session.is_cost_reset(as_object(hello.get("agentInfo")))
         if hello.get("protocolVersion") != ACP_VERSION:
             raise AgentError(RunOutcome.START_FAILED, f"it does not speak ACP {ACP_VERSION}")
         capabilities = as_object(hello.get("agentCapabilities"))
@@ -493,12 +543,15 @@ class Conversation:
                 if ours and kind in ("current_mode_update", "config_option_update"):
                     self._settings.selectors.apply(update)
                 elif ours and kind == "usage_update":
-                    session.add_usage(self._settings.usage, update)
+                    session.add_usage(self._settings.usage, update, resets=self._resets_cost)
+                    if "cost" in update:
+                        self._cost_reported.set()
                     self._note_cycle_end(update)
                 elif ours and self._prompting:
                     self._apply_to_prompt(kind, update)
                 elif ours and self.late.enabled and late_output.is_output(update):
                     self.late.update(update)
+                    self.report_activity()
                     self._on_activity(self)
                 elif kind.endswith(("_chunk", "tool_call")):
                     self._updates_ignored += 1
@@ -517,8 +570,10 @@ class Conversation:
     def _apply_to_prompt(self, kind: str, update: dict[str, Any]) -> None:
         # Split only once more text follows: that cycle may have answered the prompt too.
         if self._own_cycle == "ended" and kind in ("agent_message_chunk", "tool_call"):
+            may_be_quiet, self.transcript.may_be_quiet = self.transcript.may_be_quiet, True
             self.late.post_transcript(self.transcript)
             self.transcript, self._own_cycle = self._new_transcript(), "possible"
+            self.transcript.may_be_quiet = may_be_quiet
         self._last_chunk = update if kind == "agent_message_chunk" else self._last_chunk
         self.transcript.update(update)
 
@@ -556,12 +611,16 @@ class Conversation:
 
         options = [*filter(is_offered, approvals.list_options(request.get("options")))]
         permission = Permission(self.secrets.redact_json(tool_call), asyncio.Future(), options)
+        permission.cwd = self._cwd
         if self._is_interrupted:
             return permission.response
         if not self._can_ask:
             permission.select(None)
-        elif not any(option.kind.startswith("allow") for option in options):
-            transcript.note("A request was denied because it could not be allowed just once.")
+        elif refusal := self._find_refusal(permission):
+            plan = approvals.find_plan(permission.tool_call).strip()
+            if plan.encode(errors="replace") not in transcript.text:
+                transcript.add_paragraph(approvals.close_fence(plan))
+            transcript.note(refusal)
             if is_late:
                 self.late.touch()
             permission.select(None)
@@ -571,6 +630,17 @@ class Conversation:
             await self._ask(permission)
         self.denied |= not (is_late or permission.allowed.result())
         return permission.response
+
+    def _find_refusal(self, permission: Permission) -> str:
+        """Return why a request is denied without a question, or nothing."""
+        call, plan = permission.tool_call, self._plan
+        if not any(option.kind.startswith("allow") for option in permission.options):
+            return "A request was denied because it could not be allowed just once."
+        if plan.shared_memory is False and memory.edits_notes(call, plan.environment, self._cwd):
+            return memory.REFUSAL
+        if call.get("kind") == "switch_mode" or gemini.is_plan_request(call):
+            return self._settings.find_objection()
+        return ""
 
     @property
     def _is_interrupted(self) -> bool:

@@ -8,3 +8,6 @@ ASKED = register("runner.acp.asked", "the agent waits for permission; no result 
 DECIDED = register("runner.acp.decided", "the answer is accepted, but not sent to the agent")
 PROMPT_ENDED = register("runner.acp.prompt.ended", "the agent has finished; no result is held")
 CHOSEN = register("runner.acp.chosen", "a model or mode is stored; no result is held")
+CLONING = register("runner.acp.cloning", "a clone has its temporary name, and no branch yet")
+CLONED = register("runner.acp.cloned", "the checkout is complete; the choice is not stored")
+PROJECT_CHOSEN = register("runner.acp.project.chosen", "a project is stored; no result is held")

@@ -10,6 +10,10 @@ _MODE_UPDATE = re.compile(r"\[MODE_UPDATE\] (\w+)")
 _PLAN_REQUEST = "Requesting plan approval for: "
 
 
+def is_plan_request(tool_call: dict[str, Any]) -> bool:
+    return str(tool_call.get("title")).startswith(_PLAN_REQUEST)
+
+
 class Translator:
     """It sends a change of mode as reply text, and asks to approve a plan by its path alone."""
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from corral.core.clock import mono_s
+from corral.core.quiet import QUIET_REPLY
 from corral.cowboy.late import RateLimit, Route
 from corral.cowboy.runner.acp.approvals import as_object
 from corral.cowboy.runner.acp.background import Background, ProcessKey
@@ -178,6 +179,11 @@ class LateOutput:
         result = RunResult(RunOutcome.COMPLETED, text.strip(), "", went=True)
         if not (result := with_attachments(self._plan.output, result, files)).blank:
             self.post(self._spool.new_id(), result)
+
+    def post_nothing(self) -> None:
+        """Post the reply that a producer does not show, so that it carries the cost so far."""
+        result = RunResult(RunOutcome.COMPLETED, QUIET_REPLY.encode(), "", went=True)
+        self.post(self._spool.new_id(), result)
 
     def post(self, turn: str, result: RunResult) -> None:
         """The last output of the work replaces the reserved notice."""

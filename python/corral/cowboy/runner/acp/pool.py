@@ -6,8 +6,12 @@ from pathlib import Path
 
 from corral.core import logs
 from corral.core.clock import mono_s
-from corral.cowboy.runner.acp import approvals, questions, session
+from corral.cowboy.runner.acp import approvals, questions
+from corral.cowboy.runner.acp.checkouts import Checkouts
 from corral.cowboy.runner.acp.conversation import Conversation
+from corral.cowboy.runner.acp.projects import Projects, parse_order
+from corral.cowboy.runner.acp.provenance import Activity
+from corral.cowboy.runner.acp.workplace import Workplace
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
 from corral.cowboy.runner.protocol import AGENT_BUSY, CHANNEL_BUSY, PrepareRequest
@@ -24,7 +28,13 @@ class Pool:
     """A conversation is claimed by a turn, waits for an answer, has background work, or is idle."""
 
     def __init__(
-        self, agent: str, plan: AcpPlan, channels: Path, launcher: Launcher, source: str = ""
+        self,
+        agent: str,
+        plan: AcpPlan,
+        channels: Path,
+        launcher: Launcher,
+        source: str = "",
+        activity: Activity | None = None,
     ) -> None:
         importlib.import_module("acp")  # now, so that it does not block the first turn
         self.plan = plan
@@ -35,11 +45,15 @@ class Pool:
         self._unclaimed: dict[Conversation, asyncio.TimerHandle] = {}  # least recently used first
         self._closing: set[Conversation] = set()
         self._cancelling: set[asyncio.Task[None]] = set()
+        self._scope, self._activity = f"{agent}.{source}", activity or Activity()
+        directory = channels / f"checkouts-{agent}" / source
+        self._checkouts = Checkouts(plan, directory, launcher, self._is_busy, self._vacate)
+        self._projects = Projects(plan, self._checkouts)
 
     @property
     def leaders(self) -> set[int]:
         """Pids that only their own conversation may reap."""
-        return {
+        return self._checkouts.leaders | {
             conversation.process.pid
             for conversation in (*self._open.values(), *self._closing)
             if conversation.process
@@ -67,16 +81,18 @@ class Pool:
         """Reserve the conversation of a turn that need not wait. None for a stale answer."""
         if self._is_stale_answer(request):
             return None
+        channel = Channel(self._channels, request.session, self._scope)
         if warm := self._open.get(request.session):
-            if warm.question is not None or not session.split_clear(request.prompt)[0]:
+            if warm.question is not None or not self._ends_session(warm, channel, request):
                 self._unclaimed.pop(warm).cancel()
                 return warm
             self.retire(warm)
         self._make_room()
-        channel = Channel(self._channels, request.session)
+        location = self._projects.locate(channel, request)
+        workplace = Workplace(self.plan, channel, location, self._projects, self._activity)
         created = Conversation(
             self.agent, self.plan, channel, self._launcher, self._on_exit, self.spool,
-            self._on_activity,
+            self._on_activity, workplace,
         )  # fmt: skip
         self._open[request.session] = created
         return created
@@ -93,7 +109,9 @@ class Pool:
         """Close the open question and cancel its prompt. An agent that stops in time stays warm."""
 
         async def cancel_and_release() -> None:
-            if await conversation.cancel():
+            stopped = await conversation.cancel()
+            conversation.post_cost()
+            if stopped:
                 self.release(conversation)
             else:
                 self.retire(conversation)
@@ -153,6 +171,24 @@ class Pool:
         open_id = question.approval_id.encode() if question else None
         return request.approval not in (None, open_id)
 
+    def _ends_session(self, warm: Conversation, channel: Channel, request: PrepareRequest) -> bool:
+        order = parse_order(request.prompt)
+        if order.clears or not order.project:
+            return order.clears
+        return self._projects.locate(channel, request) != warm.workplace.location
+
+    def _is_busy(self, directory: Path) -> bool:
+        idle = [other for other in self._list_stoppable() if not other.late.working]
+        there = (one for one in self._open.values() if one.workplace.directory == directory)
+        return any(conversation not in idle for conversation in there)
+
+    async def _vacate(self, directory: Path) -> None:
+        """Stop the idle agent that works in a directory, and wait until it is gone."""
+        for conversation in list(self._open.values()):
+            if conversation.workplace.directory == directory:
+                self.retire(conversation)
+        await self.wait_for_closing()
+
     def _list_stoppable(self) -> list[Conversation]:
         return [conversation for conversation in self._unclaimed if conversation.question is None]
 
@@ -170,6 +206,7 @@ class Pool:
         """Ask a question that no turn will ask, and set the conversation's one timer."""
         if conversation.question is None and conversation.late.enabled:
             self._ask_late(conversation)
+        conversation.report_activity()
         if timer := self._unclaimed.get(conversation):
             timer.cancel()
         late, plan, now_s = conversation.late, self.plan, mono_s()

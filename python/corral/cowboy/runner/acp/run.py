@@ -117,7 +117,7 @@ class AcpRun(BaseRun):
             self.stderr_bytes = process.stderr_bytes
         if isinstance(conversation.result, AgentError):
             stderr += conversation.result.diagnosis.encode(errors="replace")
-        if not cancelled:  # nobody reads a cancelled turn's result, so the next one carries it
+        if conversation.is_payer(self._request):
             result = replace(result, cost_micros=conversation.take_cost_micros())
         self._finish(add_diagnostics(result, stdout, stderr, exceeded))
 

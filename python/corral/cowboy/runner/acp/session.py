@@ -76,21 +76,64 @@ def _list_choices(options: object, key: str) -> list[Choice]:
     ]
 
 
-def add_usage(usage: dict[str, Any], report: Mapping[str, Any]) -> None:
-    """Merge a `usage_update`, or the `usage` of a prompt's response, into a stored record."""
+def is_cost_reset(agent_info: Mapping[str, Any]) -> bool | None:
+    """Whether this agent counts its cost from zero in each process. None if that is not known."""
+    match = re.match(r"(\d{1,9})\.(\d{1,9})", str(agent_info.get("version")))
+    if match is None or not str(agent_info.get("name")).endswith("/claude-agent-acp"):
+        return None
+    version = int(match[1]), int(match[2])
+    if version <= (0, 49):
+        return True
+    return False if version >= (0, 101) else None
+
+
+def add_usage(
+    usage: dict[str, Any], report: Mapping[str, Any], *, resets: bool | None = None
+) -> None:
+    """Merge a `usage_update`, or the `usage` of a prompt's response, into a stored record.
+
+    `resets` says whether the agent's total starts from zero in each process, if that is known.
+    """
     for key in ("used", "size", "inputTokens", "outputTokens"):
         if _is_amount(report.get(key)):
             usage[key] = report[key]
     cost = as_object(report.get("cost"))
     if _is_amount(amount := cost.get("amount", "")):
-        # The amount is cumulative, but some agents count from zero again after a restart.
-        last, total = (usage[k] if _is_amount(usage.get(k)) else 0 for k in ("amount", "cost"))
-        if usage.pop("restarted", False) and (amount < last or usage.get("resets")):
-            last, usage["resets"] = 0, True
+        last, total = _read_amount(usage, "amount"), _read_amount(usage, "cost")
+        if usage.pop("restarted", False):
+            last = usage["start"] = _find_start(usage, amount, resets=resets)
         spent = amount - last if amount >= last else amount
         usage["cost"], usage["unreported"] = total + spent, take_unreported(usage) + spent
         usage["amount"] = amount
         usage["currency"] = re.sub("[^A-Z]", "", str(cost.get("currency")).upper())[:3]
+
+
+def _find_start(usage: dict[str, Any], amount: float, *, resets: bool | None) -> float:
+    """Return the total that a new process has started from, given its first report.
+
+    ACP's total is per session. But an agent may count from zero again, or from what it had saved
+    before the previous process, if that was killed.
+    """
+    last = _read_amount(usage, "amount")
+    if resets or (resets is None and usage.get("resets")):
+        return 0
+    if amount > last or not usage.get("prompted", True):  # without a prompt, nothing was spent
+        return min(amount, last)
+    if amount > (earlier := _read_amount(usage, "start")) > 0:
+        return earlier
+    usage["resets"] = last > 0
+    return 0
+
+
+def change_payer(usage: dict[str, Any], payer: str) -> None:
+    """Keep an unreported cost for its own sender's next turn, and bring up this sender's."""
+    if (former := usage.get("payer", payer)) != payer:
+        owed = as_object(usage.get("owed"))
+        if amount := take_unreported(usage):
+            owed[str(former)] = amount
+        usage["unreported"], usage["owed"] = _read_amount(owed, payer), owed
+        owed.pop(payer, None)
+    usage["payer"] = payer
 
 
 def take_unreported(usage: dict[str, Any]) -> float:
@@ -113,6 +156,10 @@ def format_usage(usage: Mapping[str, Any]) -> str:
         amount = f"{cost:.4f}" if 0 < cost < 0.01 else f"{cost:.2f}"
         lines.append(f"- Cost of this conversation: {amount} {usage.get('currency', '')}")
     return "\n".join(lines) or "The agent has reported no usage for this conversation."
+
+
+def _read_amount(record: Mapping[str, Any], key: str) -> float:
+    return float(record[key]) if _is_amount(record.get(key)) else 0.0
 
 
 def _is_amount(value: Any) -> bool:

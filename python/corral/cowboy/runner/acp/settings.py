@@ -4,13 +4,23 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
+from corral.core import chats
 from corral.core.crashpoints import crashpoint
 from corral.cowboy.runner.acp import crashpoints
 from corral.cowboy.runner.acp.choices import escape, find_choice, format_choices
 from corral.cowboy.runner.acp.errors import AgentError
-from corral.cowboy.runner.acp.session import MODE, MODEL, USAGE, Selectors, take_unreported
+from corral.cowboy.runner.acp.mode_locks import ModeLocks, is_as_strict
+from corral.cowboy.runner.acp.session import (
+    MODE,
+    MODEL,
+    USAGE,
+    Selectors,
+    change_payer,
+    take_unreported,
+)
 from corral.cowboy.runner.directories import Channel
 from corral.cowboy.runner.plan import AcpPlan
+from corral.cowboy.runner.protocol import PrepareRequest
 
 COST_MAX_MICROS = 10**15
 
@@ -27,11 +37,28 @@ class SessionSettings:
         self._base_mode = ""
         self._choices: dict[str, Any] = {}
         self._saved_usage: dict[str, Any] = {}
+        self.locks = ModeLocks(channel)
+
+    def set_sender(self, request: PrepareRequest) -> None:
+        """Decide changes of the mode for this request's sender from now on."""
+        place, admin = self._channel.find_place(request.chat), chats.decode(request.chat).admin
+        self.locks = ModeLocks(place, _name_sender(request), admin=admin)
+
+    def start_spending(self, request: PrepareRequest) -> None:
+        """Charge this request's sender for what the agent reports from now on."""
+        change_payer(self.usage, _name_sender(request))
+        self.usage["prompted"] = True
+
+    def is_payer(self, request: PrepareRequest) -> bool:
+        return self.usage.get("payer") == _name_sender(request)
+
+    def restore_usage(self) -> None:
+        """Call it before the session is loaded, when an agent may already report its total."""
+        self.usage = self._channel.read_record(USAGE) | {"restarted": True, "prompted": False}
 
     async def restore(self) -> list[str]:
         """Select the operator's mode, and then what senders have chosen. Return any notes."""
         notes = []
-        self.usage = self._channel.read_record(USAGE) | {"restarted": True}
         self._choices = {k: str(v) for k, v in self._channel.read_record("choices").items()}
         initial = self._choices.get("initial_mode") or self.selectors[MODE].current
         self._base_mode = self._plan.mode or initial
@@ -51,6 +78,30 @@ class SessionSettings:
         """Leave a mode that the agent has entered by itself, if it is not permitted."""
         if self._base_mode and not self._is_permitted(MODE, self.selectors[MODE].current):
             await self._select(MODE, self._choices.get(MODE) or self._base_mode)
+
+    async def enforce_locks(self) -> str:
+        """Return to a stricter mode that somebody has set. Return a note if that was needed."""
+        owner, mode = self.locks.find_required_mode()
+        if not mode or is_as_strict(self.selectors[MODE].current, mode):
+            return ""
+        offered = any(choice.value == mode for choice in self.selectors[MODE].choices)
+        if not (offered and self._is_permitted(MODE, mode)):
+            self.locks.drop(mode)
+            return ""
+        await self._select(MODE, mode)
+        self._record_choice(MODE, mode)
+        return f"The mode is still {escape(mode)}, as {_mention(owner)} has set it."
+
+    def find_objection(self, mode: str | None = None) -> str:
+        """Return why the sender may not change to this mode, or to any other. Empty if they may."""
+        owner = self.locks.find_objector(mode)
+        if owner is None:
+            return ""
+        return f"Only {_mention(owner)}, who set this mode, or a room admin can leave it."
+
+    def _record_choice(self, category: str, value: str) -> None:
+        self._choices |= {category: value, "initial_mode": self._base_mode}
+        self._channel.write_record("choices", self._choices, flush=True)
 
     def _is_permitted(self, category: str, value: str) -> bool:
         """A mode decides what the agent asks about, so only the operator's modes are permitted."""
@@ -78,9 +129,13 @@ class SessionSettings:
             return f"This agent offers no choice of {category}."
         permitted = [c for c in selector.choices if self._is_permitted(category, c.value)]
         choice = find_choice(permitted, argument)
+        if choice and category == MODE and (objection := self.find_objection(choice.value)):
+            return objection
         if choice and await self._try_select(category, choice.value):
-            self._choices |= {category: choice.value, "initial_mode": self._base_mode}
-            self._channel.write_record("choices", self._choices, flush=True)
+            if category == MODE:
+                previous = self._choices.get(MODE) or self._base_mode
+                self.locks.record_choice(choice.value, previous, self._base_mode)
+            self._record_choice(category, choice.value)
             crashpoint(crashpoints.CHOSEN)
             return f"The {category} is now **{escape(choice.name)}**."
         problem = f"There is no such {category}. " if argument else ""
@@ -109,6 +164,19 @@ class SessionSettings:
             self._channel.write_record(USAGE, self.usage, flush=False)
         for category, selector in self.selectors.items():
             chosen = self._choices.get(category, selector.current)
-            if chosen != selector.current and self._is_permitted(category, selector.current):
-                self._choices[category] = selector.current
-                self._channel.write_record("choices", self._choices, flush=True)
+            if chosen == selector.current:
+                continue
+            if category == MODE and self.find_objection(selector.current):
+                continue  # the next turn returns to the locked mode
+            if self._is_permitted(category, selector.current):
+                if category == MODE:
+                    self.locks.lift(selector.current)
+                self._record_choice(category, selector.current)
+
+
+def _name_sender(request: PrepareRequest) -> str:
+    return (request.sender or b"").decode(errors="replace")
+
+
+def _mention(sender: str) -> str:
+    return escape(sender) or "another sender"

@@ -4,16 +4,20 @@ import mimetypes
 import os
 import re
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from typing import Any
 from urllib.parse import unquote
 
 from corral.cowboy.attachments import Attachment, AttachmentError
+from corral.cowboy.runner.acp.provenance import Provenance
+from corral.cowboy.runner.acp.tool_calls import list_paths
 
 INSTRUCTIONS = (
     "Note from the chat client: the user cannot open your files. To send one, link it in your "
     "final reply, like [report.pdf](out/report.pdf), and it is attached. It must be inside your "
-    "working directory. Do not link files that you only mention."
+    "working directory, and you must have read, written or copied it in this conversation. Do not "
+    "link files that you only mention."
 )
 
 _CODE_OR_LINK = re.compile(
@@ -46,8 +50,13 @@ def replace_links(text: str, attach: Callable[[str], bool]) -> str:
 class Workspace:
     """`root` has no symbolic links. `channels` holds other conversations, and may be inside it."""
 
-    def __init__(self, root: Path, channels: Path) -> None:
-        self._root, self._channels = root, channels
+    def __init__(self, root: Path, channels: Path, provenance: Provenance | None = None) -> None:
+        self._root, self._channels, self._provenance = root, channels, provenance
+
+    def note_success(self, tool_call: Mapping[str, Any]) -> None:
+        """Note the files of a completed call. A command's locations prove nothing."""
+        if self._provenance is not None and tool_call.get("kind") in ("read", "edit", "move"):
+            self._provenance.add_files(list_paths(tool_call))
 
     def read(self, link: str, max_bytes: int) -> Attachment | None:
         """Return the linked file, or None if the link names none. Raises `AttachmentError`."""
@@ -82,13 +91,18 @@ class Workspace:
             body = file.read(max_bytes + 1) if status.st_size <= max_bytes else None
         if body is None or len(body) > max_bytes:
             raise AttachmentError("it is too large")
+        if self._provenance is not None:
+            version = handle.stat().st_ctime_ns  # after the read, so that it covers these bytes
+            if objection := self._provenance.find_objection(handle.readlink(), version):
+                raise AttachmentError(objection)
         media_type, compression = mimetypes.guess_type(name)
         if media_type is None or compression:
             media_type = "application/octet-stream"
         return Attachment("base64", body, os.fsencode(name).decode(errors="replace"), media_type)
 
     def _check(self, real: Path) -> None:
-        foreign = real.is_relative_to(self._channels) and self._root.parent != self._channels
+        is_own = self._channels in self._root.parents  # a channel's directory, or a checkout
+        foreign = real.is_relative_to(self._channels) and not is_own
         if foreign or not real.is_relative_to(self._root):
             raise AttachmentError("it is outside the agent's workspace")
         # Agents' own rules protect .env, .git and logins, and a link would get around them.

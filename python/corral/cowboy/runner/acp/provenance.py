@@ -1,0 +1,103 @@
+"""Track which files a conversation has read or made. Only those may be attached to its replies.
+
+A file's version is its `st_ctime_ns`, which every write, rename and copy sets to the current time.
+"""
+
+import contextlib
+import os
+import time
+from collections import deque
+from collections.abc import Iterable
+from pathlib import Path
+
+from corral.cowboy.runner.directories import Channel
+
+RECORD = "files"
+FILES_MAX = 512
+PERIODS_MAX = 128
+_CLOCK_REALTIME_COARSE = 5  # the clock of file timestamps; it lags by a few milliseconds
+
+
+class Activity:
+    """The conversations of one runner that are working now."""
+
+    def __init__(self) -> None:
+        self._working: set[Provenance] = set()
+
+    def set_working(self, conversation: "Provenance", *, working: bool) -> None:
+        if working:
+            self._working.add(conversation)
+        else:
+            self._working.discard(conversation)
+            conversation.set_alone(alone=False)
+        for one in self._working:
+            others = self._working - {one}
+            one.set_alone(alone=not any(map(one.shares_directory, others)))
+
+
+class Provenance:
+    """`root` is the conversation's real directory, which may be inside `channels`."""
+
+    def __init__(self, channel: Channel, root: Path, channels: Path, activity: Activity) -> None:
+        self._channel, self._root, self._activity = channel, root, activity
+        self._private = root.is_relative_to(channels)
+        self._versions: dict[str, int] = {}  # by path, as a tool call left the file
+        self._periods: deque[list[int]] = deque(maxlen=PERIODS_MAX)  # when it worked alone
+        self._alone_since_ns: int | None = None
+        self._working = False
+
+    def restore(self) -> None:
+        """Continue from the record of an earlier process."""
+        record = self._channel.read_record(RECORD)
+        with contextlib.suppress(AttributeError, KeyError, TypeError, ValueError):
+            self._versions = {path: int(ns) for path, ns in record["versions"].items()}
+            self._periods.extend([int(start), int(end)] for start, end in record["periods"])
+
+    def set_working(self, *, working: bool) -> None:
+        """Report whether a prompt or background work is running."""
+        if working == self._working:
+            return
+        self._working = working
+        self._activity.set_working(self, working=working)
+        if not working:
+            record = {"versions": self._versions, "periods": list(self._periods)}
+            with contextlib.suppress(OSError):  # a full disk must not cost the reply
+                self._channel.write_record(RECORD, record, flush=False)
+
+    def set_alone(self, *, alone: bool) -> None:
+        now_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)
+        if alone and self._alone_since_ns is None:
+            self._alone_since_ns = now_ns
+        elif not alone and self._alone_since_ns is not None:
+            # If another conversation starts, its first change may carry this very timestamp.
+            end_ns = now_ns - 1 if self._working else time.time_ns()
+            self._periods.append([self._alone_since_ns, end_ns])
+            self._alone_since_ns = None
+
+    def shares_directory(self, other: "Provenance") -> bool:
+        if self._private or other._private:
+            return self._root == other._root
+        return self._root.is_relative_to(other._root) or other._root.is_relative_to(self._root)
+
+    def add_files(self, paths: Iterable[str]) -> None:
+        """Record the files that a tool call has read or written."""
+        for path in paths:
+            with contextlib.suppress(OSError, ValueError):
+                real = Path(os.path.realpath(self._root / path))
+                if real.is_relative_to(self._root):
+                    self._versions.pop(str(real), None)
+                    self._versions[str(real)] = real.stat().st_ctime_ns
+        while len(self._versions) > FILES_MAX:
+            del self._versions[next(iter(self._versions))]
+
+    def find_objection(self, real: Path, version: int) -> str | None:
+        """Return why this version of a file is not the conversation's own, or None if it is."""
+        if self._versions.get(str(real)) == version:
+            return None
+        if self._alone_since_ns is not None and version >= self._alone_since_ns:
+            return None
+        if any(start <= version <= end for start, end in self._periods):
+            return None
+        if str(real) in self._versions:
+            return "it has changed since the agent used it, perhaps in another conversation"
+        return "the agent is not known to have read or written it in this conversation"

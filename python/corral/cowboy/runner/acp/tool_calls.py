@@ -1,0 +1,283 @@
+"""Describe a tool call to the person who approves it: its files, and then its command or diff.
+
+Agents send the same edit as arguments and as a diff. It is shown once, and no other argument is
+left out.
+"""
+
+import difflib
+import itertools
+import json
+import os
+import re
+import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from corral.cowboy.attachments import Attachment
+from corral.cowboy.runner.acp.choices import make_visible
+from corral.cowboy.runner.acp.shapes import as_list, as_object
+
+SHOWN_MAX_CHARS = 4000
+FILE_LIST_MAX_CHARS = 8000
+LINE_SHOWN_MAX_CHARS = 200  # in a diff that is too long to show whole
+DIFF_LINE_PAIRS_MAX = 25_000_000  # difflib is quadratic, and it blocks the runner
+FIRST_TITLE = "first_title"  # a key that the runner adds: later updates replace a call's title
+
+_ACTIONS = ("deleted", "overwritten", "moved", "changed", "created", "read")  # in the list's order
+_ACTION_OF_KIND = {"delete": "deleted", "move": "moved", "edit": "changed", "read": "read"}
+_WRITES_WHOLE_FILE = re.compile(r"writ(e|ing)\b", re.IGNORECASE)
+
+
+@dataclass(slots=True)
+class FileChange:
+    """`source` is set if the file comes from another path."""
+
+    action: str
+    path: str
+    source: str = ""
+    diff: list[str] = field(default_factory=list)
+
+
+def list_paths(tool_call: Mapping[str, Any]) -> list[str]:
+    """Return the files that a call names in its locations and diffs."""
+    paths = [*_list_locations(tool_call), *(diff["path"] for diff in _list_diffs(tool_call))]
+    return list(dict.fromkeys(paths))
+
+
+def describe(tool_call: Mapping[str, Any], cwd: Path | None) -> tuple[str, list[Attachment]]:
+    """Return Markdown, and the whole request as a file if that had to be shortened."""
+    changes = _list_changes(tool_call, cwd)
+    items = [_format_change(change, cwd) for change in changes]
+    sizes = itertools.accumulate(map(len, items))
+    listed = items[: sum(size <= FILE_LIST_MAX_CHARS for size in sizes)]
+    paragraphs = ["\n".join(listed)]
+    head = _format_arguments(tool_call, changes, cwd)
+    details = _join_details(head, changes, cwd)
+    shown, kept_lines = details, 64
+    while len(shown) > SHOWN_MAX_CHARS and kept_lines:
+        shown, kept_lines = _join_details(head, changes, cwd, kept_lines), kept_lines // 2
+    shown = shown[:SHOWN_MAX_CHARS]
+    if shown:
+        fence = _make_fence(shown, 3)
+        language = "diff" if any(change.diff for change in changes) else ""
+        paragraphs.append(f"{fence}{language}\n{shown}\n{fence}")
+    hidden = []
+    if len(listed) < len(items):
+        hidden.append(f"{len(items) - len(listed)} more files")
+    if shown != details:
+        hidden.append(f"{max(len(details) - len(shown), 1)} more characters")
+    attached = []
+    if hidden:
+        paragraphs.append(f"**{' and '.join(hidden)} are not shown.** See request.txt.")
+        whole = "\n".join([*items, details])
+        attached.append(Attachment("base64", whole.encode(), "request.txt", "text/plain"))
+    return "\n\n".join(filter(None, paragraphs)), attached
+
+
+# ---------------------------------------------------------------- files
+
+
+def _list_changes(tool_call: Mapping[str, Any], cwd: Path | None) -> list[FileChange]:
+    diffs, locations = _list_diffs(tool_call), _list_locations(tool_call)
+    changes: dict[str, FileChange] = {}
+    for diff in diffs:  # some agents send one for each hunk
+        action = _find_action(tool_call, diff, cwd)
+        change = changes.setdefault(diff["path"], FileChange(action, diff["path"]))
+        change.diff += _compare(str(diff.get("oldText") or ""), str(diff.get("newText") or ""))
+    for file in _list_patched_files(tool_call):
+        if file.get("type") == "delete":
+            path = file["filePath"]
+            changes.setdefault(path, FileChange("", path)).action = "deleted"
+    moves = _find_moves(tool_call, changes)
+    for source, target in moves.items():
+        change = changes.setdefault(target, FileChange("", target))
+        change.source, change.action = source, "overwritten" if _exists(target, cwd) else "moved"
+    if action := _ACTION_OF_KIND.get(str(tool_call.get("kind")), "changed" if diffs else ""):
+        for path in locations:
+            if path not in moves:
+                changes.setdefault(path, FileChange(action, path))
+    return sorted(changes.values(), key=lambda change: _ACTIONS.index(change.action))
+
+
+def _find_moves(tool_call: Mapping[str, Any], changes: Mapping[str, FileChange]) -> dict[str, str]:
+    """Return the new path for each old one. ACP's diffs cannot express a move."""
+    if files := _list_patched_files(tool_call):
+        moved = (file for file in files if isinstance(file.get("movePath"), str))
+        return {file["filePath"]: file["movePath"] for file in moved}
+    # Codex sends a diff of the new path, and only the old path as a location.
+    locations = _list_locations(tool_call)
+    sources = [path for path in locations if path not in changes]
+    targets = [path for path in changes if path not in locations]
+    marked = all("kind" in as_object(diff.get("_meta")) for diff in _list_diffs(tool_call))
+    return (
+        dict(zip(sources, targets, strict=True)) if marked and len(sources) == len(targets) else {}
+    )
+
+
+def _list_patched_files(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the files of a patch by opencode."""
+    files = map(as_object, as_list(as_object(tool_call.get("rawInput")).get("files")))
+    is_edit = tool_call.get("kind") == "edit"
+    return [file for file in files if is_edit and isinstance(file.get("filePath"), str)]
+
+
+def _find_action(tool_call: Mapping[str, Any], diff: Mapping[str, Any], cwd: Path | None) -> str:
+    deletes = "delete" in (tool_call.get("kind"), as_object(diff.get("_meta")).get("kind"))
+    if deletes or diff.get("newText") is None:
+        return "deleted"
+    if not diff.get("oldText"):  # agents call it a new file even if it exists
+        return "overwritten" if _exists(diff["path"], cwd) else "created"
+    title = str(tool_call.get(FIRST_TITLE) or tool_call.get("title"))
+    return "overwritten" if _WRITES_WHOLE_FILE.match(title) else "changed"
+
+
+def _format_change(change: FileChange, cwd: Path | None) -> str:
+    text = _format_code(_name_file(change.path, cwd))
+    if target := _find_link_target(change.path, cwd):
+        text += f", which leads to {_format_code(target)}"
+    if change.source:
+        source = _format_code(_name_file(change.source, cwd))
+        is_move = change.action == "moved"
+        text = f"{source} to {text}" if is_move else f"{text} by {source}, which is **moved**"
+    counts = [(sign, sum(line[0] == sign for line in change.diff)) for sign in "+-"]
+    sizes = " ".join(f"{sign}{count}" for sign, count in counts if count)
+    return f"- **{change.action}** {text}" + (f" ({sizes})" if sizes else "")
+
+
+def _name_file(path: str, cwd: Path | None) -> str:
+    """Shorten a path inside the working directory. Any other stays as the agent wrote it."""
+    inside = cwd is not None and Path(path).is_relative_to(cwd) and ".." not in Path(path).parts
+    name = os.path.relpath(path, cwd) if inside else path
+    return make_visible(name).replace("\n", r"\n")
+
+
+def _find_link_target(path: str, cwd: Path | None) -> str:
+    """Return where a path leads, if symbolic links or `..` take it elsewhere."""
+    if cwd is None or "\0" in path or not path.isprintable():
+        return ""
+    root = Path(os.path.realpath(cwd))
+    real = os.path.realpath(cwd / path)
+    return "" if Path(real) == root / _name_file(path, cwd) else _name_file(real, root)
+
+
+def _exists(path: str, cwd: Path | None) -> bool:
+    return os.path.lexists((cwd or Path("/")) / path)
+
+
+def _list_diffs(tool_call: Mapping[str, Any]) -> list[dict[str, Any]]:
+    items = map(as_object, as_list(tool_call.get("content")))
+    return [i for i in items if i.get("type") == "diff" and isinstance(i.get("path"), str)]
+
+
+def _list_locations(tool_call: Mapping[str, Any]) -> list[str]:
+    paths = (as_object(item).get("path") for item in as_list(tool_call.get("locations")))
+    return list(dict.fromkeys(path for path in paths if isinstance(path, str)))
+
+
+# ---------------------------------------------------------------- the command and the arguments
+
+
+def _format_arguments(
+    tool_call: Mapping[str, Any], changes: list[FileChange], cwd: Path | None
+) -> list[str]:
+    """Return the lines about the call that neither the list of files nor a diff has."""
+    raw = tool_call.get("rawInput")
+    arguments = dict(raw) if isinstance(raw, dict) else {"input": raw} if raw else {}
+    command = _take_command(arguments)
+    lines = [_format_title(tool_call, command, changes), command]
+    known: list[object] = [change.path for change in changes]
+    diffs = _list_diffs(tool_call)
+    known += [diff.get(key) for diff in diffs for key in ("oldText", "newText")]
+    # opencode repeats its diffs as patches.
+    if diffs and "diff" in arguments and len(diffs) == max(len(_list_patched_files(tool_call)), 1):
+        known += [arguments.get(key) for key in ("diff", "files", "filepath")]
+    for key, value in arguments.items():
+        is_default = (key, value) in (("replace_all", False), ("cwd", str(cwd)))
+        if not (is_default or (diffs and value in known)):
+            lines.append(_format_argument(key, value))
+    if not raw:
+        contents = (as_object(item).get("content") for item in as_list(tool_call.get("content")))
+        lines += [str(as_object(content).get("text") or "") for content in contents]
+        lines += [] if changes else _list_locations(tool_call)
+    return [line for line in lines if line]
+
+
+def _take_command(arguments: dict[str, Any]) -> str:
+    match arguments.get("command"):
+        case str(command) if command.strip():
+            pass
+        case list(words) if words and all(isinstance(word, str) for word in words):
+            command = shlex.join(words)
+        case _:
+            return ""
+    del arguments["command"]
+    return command
+
+
+def _format_title(tool_call: Mapping[str, Any], command: str, changes: list[FileChange]) -> str:
+    """Return the tool's name and title, unless the command or the diff says the same."""
+    kind, title = tool_call.get("kind"), str(tool_call.get("title") or "")
+    if kind == "edit" and any(change.diff for change in changes):
+        return ""
+    if command and title and command.startswith(title.strip("`").rstrip(".…")):
+        title = ""
+    if kind == "execute" and (command or title):
+        return title
+    name = str(tool_call.get("name") or kind or "")  # a title may be only a file's path
+    return ": ".join(filter(None, [name, title])) or "unnamed tool"
+
+
+def _format_argument(key: str, value: object) -> str:
+    """Text keeps its lines, indented so that it cannot pass for another argument."""
+    if not isinstance(value, str) or not value or value != value.strip(" "):
+        value = json.dumps(value, ensure_ascii=False)
+    return f"{key}: {value}".replace("\n", "\n    ")
+
+
+# ---------------------------------------------------------------- diffs
+
+
+def _join_details(
+    head: list[str], changes: list[FileChange], cwd: Path | None, kept_lines: int | None = None
+) -> str:
+    lines = list(head)
+    for change in changes:
+        if change.diff and len(changes) > 1:
+            lines.append(f"Changes to {_name_file(change.path, cwd)}:")
+        lines += change.diff if kept_lines is None else _abridge(change.diff, kept_lines)
+    return make_visible("\n".join(lines))
+
+
+def _abridge(diff: list[str], kept_lines: int) -> list[str]:
+    """Shorten each block of removed or added lines, so that every change stays in sight."""
+    lines = []
+    for sign, group in itertools.groupby(diff, key=lambda line: line[0]):
+        block = list(group)
+        for line in block[:kept_lines]:
+            is_long = len(line) > LINE_SHOWN_MAX_CHARS
+            lines.append(f"{line[:LINE_SHOWN_MAX_CHARS]}…" if is_long else line)
+        if sign in "+-" and len(block) > kept_lines:
+            verb = "added" if sign == "+" else "removed"
+            lines.append(f"… {len(block) - kept_lines} more lines {verb}")
+    return lines
+
+
+def _compare(old: str, new: str) -> list[str]:
+    """Return the changed lines. Some agents send the whole file, before and after."""
+    if all(text.endswith("\n") for text in (old, new) if text) and "\n" not in (old, new):
+        old, new = old.removesuffix("\n"), new.removesuffix("\n")
+    before, after = (text.split("\n") if text else [] for text in (old, new))
+    if len(before) * len(after) > DIFF_LINE_PAIRS_MAX:
+        return [*(f"-{line}" for line in before), *(f"+{line}" for line in after)]
+    return list(difflib.unified_diff(before, after, lineterm=""))[2:]
+
+
+def _format_code(text: str) -> str:
+    fence = _make_fence(text, 1)
+    return f"{fence} {text} {fence}" if "`" in text or not text else f"`{text}`"
+
+
+def _make_fence(text: str, length_min: int) -> str:
+    return "`" * max(length_min, 1 + max(map(len, re.findall("`+", text)), default=0))

@@ -1,0 +1,64 @@
+"""The directory of one conversation: its project, and the files that it may send from there."""
+
+import os
+from pathlib import Path
+
+from corral.cowboy.runner.acp.content import Transcript
+from corral.cowboy.runner.acp.projects import Location, Order, Projects
+from corral.cowboy.runner.acp.provenance import Activity, Provenance
+from corral.cowboy.runner.acp.workspace import Workspace
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.plan import AcpPlan
+from corral.cowboy.runner.protocol import PrepareRequest
+
+
+class Workplace:
+    """A location is fixed for an agent's process. Methods raise `AgentError` and `OSError`."""
+
+    def __init__(
+        self,
+        plan: AcpPlan,
+        channel: Channel,
+        location: Location | None = None,
+        projects: Projects | None = None,
+        activity: Activity | None = None,
+    ) -> None:
+        self.location = location or Location("", Path(plan.working_directory or channel.directory))
+        self._channel, self._projects = channel, projects
+        channels = Path(os.path.realpath(channel.directory.parent))
+        root = Path(os.path.realpath(self.directory))
+        if self.location.branch or self.directory == channel.directory:
+            # Not through the directory itself, which the agent can replace with a link.
+            root = channels / self.directory.relative_to(channel.directory.parent)
+        self.provenance = Provenance(channel, root, channels, activity or Activity())
+        self.workspace: Workspace | None = None
+        if plan.linked_files != "ignore":
+            self.workspace = Workspace(root, channels, self.provenance)
+
+    @property
+    def directory(self) -> Path:
+        return self.location.directory
+
+    def list_projects(self, order: Order) -> str | None:
+        """Return the reply to a `!project` that chooses none, or None for any other prompt."""
+        if self._projects is None or order.project is None:
+            return None
+        if self._projects.find_name(order.project):
+            return None
+        return self._projects.format_list(self.location, order)
+
+    async def enter(self, transcript: Transcript) -> bool:
+        """Prepare the directory before the agent starts. Return whether that ends a session."""
+        if self._projects is None:
+            return False
+        if note := await self._projects.prepare(self._channel, self.location):
+            transcript.note(note)
+        ended = self._projects.record(self._channel, self.location)
+        if ended:
+            transcript.add_paragraph("Started a new conversation.")
+        return ended
+
+    def confirm_choice(self, request: PrepareRequest, order: Order, transcript: Transcript) -> None:
+        if self._projects is not None and (name := self._projects.find_name(order.project)):
+            self._projects.record_choice(self._channel, request, name)
+            transcript.add_remark(self._projects.describe_location(self.location))

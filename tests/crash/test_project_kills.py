@@ -1,0 +1,59 @@
+"""SIGKILL while a project is chosen: no agent starts in half a clone, and the choice stays."""
+
+import shutil
+
+import pytest
+
+from corral.local.stack.cowboy import RUNNER
+from tests.contract.agents import Chat, create_repository, house_with, lines, scripted
+from tests.crash.test_acp_kills import assert_one_reply_each, in_turn
+from tests.harness.agents.lab import write_script
+from tests.harness.armed import alive
+from tests.harness.inbound.boundaries import PROJECTS
+
+INSPECT = "sh cat report.md; git status --porcelain; ls -A .. | grep -c 'shop\\|temporary'"
+
+
+async def test_the_runner_dies_at_every_point(tmp_path):
+    projects = {"shop": create_repository(tmp_path / "shop", report="whole\n")}
+    runner = scripted(tmp_path, projects=projects)
+    async with house_with(runner, {RUNNER: in_turn(PROJECTS)}) as house:
+        await house.start()
+        chat = Chat(house)
+        for where in (b"in no project", b"in no project", b"works on **shop**"):
+            assert (await chat.say("!project shop hello")).outcome == "interrupted"
+            assert where in (await chat.say("!project")).content
+        assert (await chat.say(INSPECT)).content == b"whole\n1"
+        assert sorted(house.kills()) == sorted(PROJECTS)
+        await assert_one_reply_each(house)
+
+
+@pytest.mark.parametrize("end", ["kill", "cancel"])
+async def test_git_is_stopped_halfway_through_a_clone(tmp_path, end):
+    """The first `git clone` loses a file of its result, and then hangs in a child process."""
+    real, pids = shutil.which("git"), tmp_path / "git-pids"
+    write_script(
+        tmp_path / "bin/git",
+        f'[[ $1 != clone || -e {pids} ]] && exec {real} "$@"',
+        f'{real} "$@" && rm "${{@: -1}}/report.md"',
+        f"tail -f /dev/null & echo $! > {pids}; wait",
+    )
+    runner = scripted(
+        tmp_path,
+        projects={"shop": create_repository(tmp_path / "shop", report="whole\n")},
+        environment={"PATH": f"{tmp_path}/bin:/usr/bin:/bin"},
+    )
+    async with house_with(runner, on_interrupt="resume") as house:
+        await house.start()
+        chat = Chat(house)
+        entry = await chat.send(f"!project shop {INSPECT}")
+        (pid,) = await house.until(lambda: lines(pids), "the clone")
+        if end == "kill":
+            await house.slay(RUNNER)
+            await house.start(RUNNER)
+        else:
+            await chat.say(None, kind="cancel", cancels=entry)
+            assert (await chat.reply(entry)).outcome == "cancelled"
+            entry = await chat.send(f"!project shop {INSPECT}")
+        assert (await chat.reply(entry)).content.endswith(b"\n\nwhole\n1")
+        await house.until(lambda: not alive(int(pid)), "git's child to die")
