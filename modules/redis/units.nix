@@ -4,6 +4,7 @@ let
   cfg = config.services.cowboy;
   derived = import ../cowboy/derived.nix { inherit lib cfg; };
   inherit (derived.topology.redis) settings;
+  data = config.services.redis.servers.cowboy.settings.dir;
 
   # Options of nixpkgs' module; the other settings are written as they are.
   own = [
@@ -37,6 +38,8 @@ in
       {
         startLimitIntervalSec = 0;
         serviceConfig = {
+          # A power cut can leave zero bytes at the end of the append-only file.
+          ExecStartPre = [ "-${lib.getExe' cfg.package "cowboy"} strip-aof-zeros ${data}/appendonlydir" ];
           Restart = "always";
           RestartSec = "1s";
           # The server is ready when it has read its append-only file, however long that takes.

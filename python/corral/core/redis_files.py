@@ -2,13 +2,10 @@
 
 A file system may record a file's new size before its content, so the file ends in zero bytes that
 were never acknowledged. Redis refuses such a file, although it accepts one that ends too early.
-
-`python -m corral.core.redis_files FOLDER` repairs the folder `appendonlydir` of a stopped Redis.
 """
 
 import os
 import shutil
-import sys
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -70,7 +67,3 @@ def _keep_copy(path: Path, copy: Path) -> Path:
         finally:
             os.close(descriptor)
     return copy
-
-
-if __name__ == "__main__" and (repair := strip_trailing_zeros(Path(sys.argv[1]))):
-    sys.stderr.write(f"{repair}\n")

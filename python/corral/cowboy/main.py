@@ -82,6 +82,16 @@ def run(agent: str, log_level: str) -> None:
     asyncio.run(run_daemon(settings_of_host(), agent))
 
 
+@cli.command("strip-aof-zeros", hidden=True)
+@click.argument("folder", type=click.Path(path_type=Path))
+def strip_aof_zeros(folder: Path) -> None:
+    """Remove trailing zeros from the `appendonlydir` of a stopped Redis. Its unit runs this."""
+    from corral.core.redis_files import strip_trailing_zeros
+
+    if repair := strip_trailing_zeros(folder):
+        click.echo(repair, err=True)
+
+
 @cli.command()
 @agent_argument()
 @log_level_option

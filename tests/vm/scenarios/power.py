@@ -38,6 +38,12 @@ for number in range(FAILURES):
             machine.wait_for_unit(f"{unit}.service")
         assert int(machine.succeed(f"cat {RECORD}/sent.jsonl | wc -l")) >= count
 
+with subtest("Redis starts although its append-only file ends in zeros"):
+    machine.succeed("systemctl stop redis-cowboy")
+    machine.succeed("truncate -s +4096 /var/lib/redis-cowboy/appendonlydir/*.incr.aof")
+    machine.succeed("systemctl start " + " ".join(UNITS))
+    machine.succeed("test -s /var/lib/redis-cowboy/*.incr.aof.damaged-*")
+
 with subtest("everything that was sent before is answered, and new messages are"):
     machine.succeed("corral-vm client --seed 1 --count 5 --seconds 0.5 --plain", timeout=700)
 
