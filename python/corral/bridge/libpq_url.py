@@ -3,10 +3,13 @@
 asyncpg sends each unknown option to the server as a setting, and the server rejects libpq's own.
 """
 
+import os
 import re
 import socket
+import ssl
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
@@ -49,11 +52,14 @@ class DatabaseUrl:
     dsn: str
     connect_timeout_s: int  # 0: not set
     socket_options: tuple[tuple[int, int, int], ...]  # arguments of `setsockopt`, for TCP
+    # All options of the URL, if it trusts the system's CAs. asyncpg cannot do that itself.
+    system_tls: Mapping[str, str] | None = field(default=None, repr=False)
 
 
 def parse_url(url: str) -> DatabaseUrl:
     """Raises `ConfigError` with the name of an option that cannot be honoured."""
     address, _, query = url.partition("?")
+    given: dict[str, str] = {}
     kept, numbers = [], dict.fromkeys(_NUMBER_MAX, 0) | {"keepalives": 1}
     for item in filter(None, query.split("&")):
         name, equals, value = map(unquote, item.partition("="))
@@ -61,6 +67,7 @@ def parse_url(url: str) -> DatabaseUrl:
             raise ConfigError("database: each option of the URL must have the form name=value")
         if not value or name == "fallback_application_name":  # the bridge always sets a name
             continue
+        given[name] = value
         allowed = _UNSUPPORTED.get(name, _CHOICES.get(name))
         if allowed is not None and value not in allowed:
             hint = f"remove it, or use one of: {', '.join(allowed)}" if allowed else "remove it"
@@ -75,4 +82,51 @@ def parse_url(url: str) -> DatabaseUrl:
     options = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, numbers["keepalives"])]
     options += [(socket.IPPROTO_TCP, v, numbers[k]) for k, v in _TCP_OPTIONS.items() if numbers[k]]
     dsn = f"{address}?{'&'.join(kept)}" if kept else address
-    return DatabaseUrl(dsn, numbers["connect_timeout"], tuple(options))
+    system_tls = given if _trusts_system(given) else None
+    return DatabaseUrl(dsn, numbers["connect_timeout"], tuple(options), system_tls)
+
+
+def _trusts_system(options: Mapping[str, str]) -> bool:
+    """Any name can get a certificate from a public CA, so libpq insists on checking the name."""
+    if _read_option(options, "sslrootcert") != "system":
+        return False
+    if _read_option(options, "sslmode") not in (None, "verify-full"):
+        raise ConfigError(
+            "database: sslrootcert=system allows no other sslmode than verify-full",
+            hint="remove sslmode, or name a CA file",
+        )
+    return True
+
+
+def _read_option(options: Mapping[str, str], name: str) -> str | None:
+    return options.get(name) or os.environ.get("PG" + name.replace("_", "").upper()) or None
+
+
+def build_system_tls(options: Mapping[str, str]) -> ssl.SSLContext:
+    """Build libpq's context for `sslrootcert=system`. Blocks. Raises `OSError`."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.set_default_verify_paths()
+    context.set_alpn_protocols(["postgresql"])
+    if revoked := _find_file(options, "sslcrl", "root.crl"):
+        context.load_verify_locations(revoked)
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+    if certificate := _find_file(options, "sslcert", "postgresql.crt"):
+        key = _find_file(options, "sslkey", "postgresql.key")
+        context.load_cert_chain(certificate, key, options.get("sslpassword", ""))
+    if oldest := _read_option(options, "ssl_min_protocol_version"):
+        context.minimum_version = _parse_tls_version(oldest)
+    if newest := _read_option(options, "ssl_max_protocol_version"):
+        context.maximum_version = _parse_tls_version(newest)
+    return context
+
+
+def _find_file(options: Mapping[str, str], name: str, default_name: str) -> str | None:
+    default = Path(os.environ.get("HOME", "/"), ".postgresql", default_name)
+    return _read_option(options, name) or (str(default) if os.access(default, os.R_OK) else None)
+
+
+def _parse_tls_version(text: str) -> ssl.TLSVersion:
+    try:
+        return ssl.TLSVersion[text.replace(".", "_")]
+    except KeyError:
+        raise ConfigError("database: a TLS version must be written like TLSv1.3") from None

@@ -44,6 +44,17 @@ class NotReplicatedError(RedisError):
     """The primary has a write, but too few replicas confirmed it. A failover may lose it."""
 
 
+# By OpenSSL's error code: what Python 3.13 and later require of a certificate, unlike `redis-cli`.
+_STRICT_PROBLEMS: Final = {
+    85: "a certificate lacks the extension authorityKeyIdentifier; issue it again with that",
+    86: "the CA's certificate lacks the extension subjectKeyIdentifier; create it again with that",
+    89: "the CA's extension basicConstraints is not critical; create its certificate again with "
+    "-addext basicConstraints=critical,CA:TRUE",
+    92: "the CA's certificate lacks the extension keyUsage; create it again with "
+    "-addext keyUsage=critical,keyCertSign,cRLSign",
+}
+
+
 class _TcpConnection(Connection):
     """Looks up the primary and reloads the certificates each time it connects."""
 
@@ -57,7 +68,11 @@ class _TcpConnection(Connection):
             self._tls = await asyncio.to_thread(tls_context, self._endpoint)
         if self._endpoint.sentinels:
             self.host, self.port = await discover_primary(self._endpoint)
-        await super()._connect()  # type: ignore[no-untyped-call]
+        try:
+            await super()._connect()  # type: ignore[no-untyped-call]
+        except ssl.SSLCertVerificationError as error:
+            problem = _STRICT_PROBLEMS.get(error.verify_code, error.verify_message)
+            raise RedisConnectionError(f"TLS: certificate verify failed: {problem}") from None
 
     async def on_connect_check_health(self, check_health: bool = True) -> None:
         try:

@@ -99,6 +99,7 @@ class Relay:
                 _log.warning(
                     "Redis request failed; retrying", leg=role, agent=self._stream.agent,
                     kind=type(error).__name__, pause_s=round(pause_s, 2),
+                    **({"problem": str(error)} if str(error).startswith("TLS: ") else {}),
                 )  # fmt: skip
                 await asyncio.sleep(pause_s)
             finally:

@@ -27,7 +27,13 @@ def test_an_empty_secret_file_is_refused(name, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     "option",
-    ["connect_timeout=soon", "channel_binding=require", "hostaddr=127.0.0.1", "sslmode=on"],
+    [
+        "connect_timeout=soon",
+        "channel_binding=require",
+        "hostaddr=127.0.0.1",
+        "sslmode=on",
+        "sslrootcert=system&sslmode=require",
+    ],
 )
 def test_an_unusable_database_option_is_refused_by_name(option):
     with pytest.raises(ConfigError, match=f"database: .*{option.partition('=')[0]}") as caught:

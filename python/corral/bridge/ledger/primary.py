@@ -19,7 +19,7 @@ from weakref import WeakSet
 import asyncpg
 
 from corral.bridge.errors import LedgerError
-from corral.bridge.libpq_url import parse_url
+from corral.bridge.libpq_url import build_system_tls, parse_url
 from corral.core.errors import ConfigError
 from corral.core.sqlfiles import load_sql
 
@@ -187,6 +187,8 @@ async def _connect(dsn: str, options: dict[str, Any]) -> Any:
     url = parse_url(dsn)
     if url.connect_timeout_s:
         options = options | {"timeout": url.connect_timeout_s}
+    if url.system_tls is not None:
+        options = options | {"ssl": await asyncio.to_thread(build_system_tls, url.system_tls)}
     try:
         connection = await asyncpg.connect(url.dsn, **options)
     except (
