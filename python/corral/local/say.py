@@ -23,11 +23,11 @@ import redis.asyncio
 from corral.bridge.domain import Reason
 from corral.bridge.matrix.messages import (
     CONTINUED,
-    HOW_TO_ANSWER,
     NOTICES,
     PARTIAL,
     PLACEHOLDER,
     SEPARATE,
+    is_question,
 )
 from corral.core import files
 from corral.core.errors import CorralError, UnavailableError, UsageError
@@ -45,7 +45,6 @@ from corral.local.stack.topology import load_rendered
 
 ROOM_ALIAS = f"#{AGENT_NAME}-{PERSON}:{SERVER_NAME}"
 STARTING_S = 5.0  # time for a `corral up` that has just started to take its lock
-QUESTION = "dev.corral.question"
 LEDGER_POLL_S = 1.0
 LEDGER_TIMEOUT_S = 60.0
 SQL = load_sql("corral.local", "sql/say.sql")
@@ -88,12 +87,12 @@ class Conversation:
             body = shown(event)
             is_file = event["content"].get("msgtype") in FILE_TYPES
             is_progress = label(event) == "thread" or PARTIAL in event["content"]
-            is_final = not (is_progress or body == PLACEHOLDER or _is_question(event))
+            is_final = not (is_progress or body == PLACEHOLDER or is_question(event))
             self.output.add("attachment" if is_file else label(event), body, is_final=is_final)
             if body == PLACEHOLDER:
                 if self.cancel:
                     await self.person.react(self.room_id, event["event_id"], "\N{CROSS MARK}")
-            elif _is_question(event):
+            elif is_question(event):
                 answer = _answer(self.answer, body, self.output)
                 if answer is None:
                     return body
@@ -125,11 +124,6 @@ def related(event: Event) -> set[str]:
     """Return the ids of the events that this one relates to."""
     relation = event.get("content", {}).get("m.relates_to", {})
     return {event_id for event_id in (relation.get("event_id"), replies_to(event)) if event_id}
-
-
-def _is_question(event: Event) -> bool:
-    """Release 0.3 and earlier marked a question only by its closing words."""
-    return event["content"].get(QUESTION) is True or shown(event).endswith(HOW_TO_ANSWER)
 
 
 def _thread_root(event: Event) -> str | None:
@@ -310,9 +304,9 @@ async def _say_in_inbox(
                 reply[b"content"].decode(errors="replace"),
                 reply[b"outcome"].decode(),
             )
-            is_question = outcome == say_output.QUESTION
+            asks = outcome == say_output.QUESTION
             output.outcome = say_output.ANSWERED if outcome == "completed" else outcome
-            output.add(reply[b"slot"].decode(), content, is_final=not is_question)
+            output.add(reply[b"slot"].decode(), content, is_final=not asks)
             for sent in attachments.decode(reply.get(attachments.FIELD.encode())):
                 name = sent.name if sent.kind == "base64" else sent.body.decode()
                 output.add("attachment", name, is_final=True)
@@ -321,7 +315,7 @@ async def _say_in_inbox(
             if approval and approval == reply.get(b"corral_approval"):
                 given.answer = None  # it was neither yes nor no
             approval = reply.get(b"corral_approval", b"")
-            text = _answer(given.answer, content, output) if is_question else None
+            text = _answer(given.answer, content, output) if asks else None
 
 
 async def _find_reply(server: redis.asyncio.Redis, outbox: str, entry: bytes) -> dict[bytes, bytes]:
