@@ -159,21 +159,21 @@ def read_memory(way: Way) -> dict[str, float]:
     """Each service's proportional set size in MiB, with its child processes. Synapse is omitted."""
     services = way.bridge.supervisor.services | way.deployment.supervisor.services
     sizes = {
-        name: _read_pss_kib(service.process.pid) / 1024
+        name: read_pss_kib(service.process.pid) / 1024
         for name, service in services.items()
         if name != SYNAPSE and service.process
     }
     return sizes | {"total": sum(sizes.values())}
 
 
-def _read_pss_kib(pid: int | str) -> int:
+def read_pss_kib(pid: int | str) -> int:
     proc = Path(f"/proc/{pid}")
     try:
         own = (proc / "smaps_rollup").read_text().partition("\nPss:")[2].split()[0]
         children = " ".join(path.read_text() for path in proc.glob("task/*/children"))
     except (FileNotFoundError, ProcessLookupError):  # such as an autovacuum worker
         return 0
-    return int(own) + sum(map(_read_pss_kib, children.split()))
+    return int(own) + sum(map(read_pss_kib, children.split()))
 
 
 async def together(way: Way, count: int) -> dict[str, float]:

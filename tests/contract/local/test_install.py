@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tomllib
 import venv
 import zipfile
 from pathlib import Path
@@ -18,6 +19,7 @@ from corral.local.servers.ports import free_port
 from corral.local.stack.topology import IMPORT_ROOT
 from tests.contract.local.kit import Shell
 from tests.contract.local.test_chat_agent import completion, model_api
+from tests.harness import conda
 from tests.harness.bridge.homeserver import ready_to_start
 from tests.harness.console import Console
 from tests.lint import repository
@@ -71,6 +73,25 @@ def test_the_installed_program_runs_the_readmes_commands(reachable):
         console.check_files()
         assert [one["origin"] for one in console.get("messages")["messages"]] == ["matrix"]
     assert shell.run("demo", *demo).stdout.strip().startswith("PASS")
+
+
+def test_the_newest_python_works_and_the_installer_refuses_the_next(reachable):
+    ready_to_start()
+    project = tomllib.loads((repository.ROOT / "pyproject.toml").read_text())["project"]
+    minor = int(project["requires-python"].rpartition("<3.")[2])
+    wheel, prefix = build(".", reachable), reachable / "env"
+    dry_run = ["--no-deps", "--dry-run", "--python-version", f"3.{minor}", "--target", prefix]
+    refused = subprocess.run([*PIP, "install", *dry_run, wheel], capture_output=True, text=True)
+    assert "requires a different Python" in refused.stderr
+
+    python = conda.install("python", f"3.{minor - 1}", "python")
+    subprocess.run([python, "-I", "-m", "venv", "--without-pip", prefix], check=True)
+    subprocess.run([*PIP, "--python", prefix, "install", "--no-compile", wheel], check=True)
+    variables = {"PATH": os.environ["PATH"], synapse.PYTHON_VARIABLE: str(synapse.find_python())}
+    shell = Shell(reachable, variables, (str(prefix / "bin/corral"),))
+    with shell.up("--bridge", "--", "rev"):
+        assert shell.say("stressed") == "desserts"
+        assert shell.run("doctor").stdout.endswith(" 0 failed\n")
 
 
 def readme_up(option):
