@@ -1,8 +1,9 @@
 """Daily budgets for runs, run time and cost. No I/O: the time and the usage are arguments."""
 
 import functools
+import math
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, time, timedelta, tzinfo
 from enum import StrEnum
@@ -17,6 +18,7 @@ class Scope(StrEnum):
     AGENT = "agent"  # all work of one agent
     UNPROMPTED = "unprompted"  # its work that no message started
     SENDER = "sender"  # one user's or one webhook's work, with all agents
+    SHARE = "share"  # one user's or one webhook's part of `UNPROMPTED`, named "AGENT PAYER"
 
 
 Account = tuple[Scope, str]
@@ -49,9 +51,20 @@ class Budgets:
 
     by_account: Mapping[Account, Budget] = field(default_factory=dict, hash=False)
     time_zone: str = "UTC"
+    share: float = 1.0  # of what others have left of an unprompted budget, for one payer
 
     def get(self, account: Account) -> Budget:
         return self.by_account.get(account) or self.by_account.get((account[0], ANY), Budget())
+
+    def compute_share(self, ghost: str, others: Usage) -> Budget:
+        """Return what one payer may use of an agent's unprompted budget, beside the others."""
+        whole = self.get((Scope.UNPROMPTED, ghost))
+        part: dict[str, Any] = {}
+        for name in MEASURES:
+            if (most := getattr(whole, name)) is not None and self.share < 1:
+                allowed = round(self.share * max(0, most - getattr(others, name)), 6)
+                part[name] = math.ceil(allowed) if name == "runs" else allowed
+        return Budget(**part)
 
     def limit(self, *scopes: Scope) -> bool:
         """Whether there is any limit in these scopes."""
@@ -79,11 +92,12 @@ def load_zone(name: str) -> tzinfo:
 
 def accounts_of(ghost: str, payer: str, *, unprompted: bool) -> list[Account]:
     """Return the accounts that a job is charged to. `payer` is empty if it has no owner."""
-    return [
-        (Scope.AGENT, ghost),
-        *([(Scope.UNPROMPTED, ghost)] if unprompted else []),
-        *([(Scope.SENDER, payer)] if payer else []),
-    ]
+    accounts = [(Scope.AGENT, ghost)]
+    if unprompted:
+        accounts += [(Scope.UNPROMPTED, ghost), (Scope.SHARE, f"{ghost} {payer}".strip())]
+    if payer:
+        accounts.append((Scope.SENDER, payer))
+    return accounts
 
 
 class Spending:
@@ -99,10 +113,23 @@ class Spending:
                 usage.run_time_s += row["run_time_s"]
                 usage.cost = round(usage.cost + row["cost"], 6)
 
-    def find_exhausted(self, accounts: Iterable[Account]) -> Scope | None:
+    def get_budget(self, account: Account) -> Budget:
+        scope, name = account
+        if scope is not Scope.SHARE:
+            return self._budgets.get(account)
+        ghost = name.partition(" ")[0]
+        whole, own = self.usage[Scope.UNPROMPTED, ghost], self.usage[account]
+        others = Usage(*(getattr(whole, measure) - getattr(own, measure) for measure in MEASURES))
+        return self._budgets.compute_share(ghost, others)
+
+    def find_exhausted(
+        self, accounts: Iterable[Account], measures: Collection[str] = MEASURES
+    ) -> Scope | None:
         """Return the scope of the first account that cannot pay for another run."""
         for account in accounts:
-            if self.usage[account].exhausts(self._budgets.get(account)):
+            if any(
+                name in measures for name in self.usage[account].exhausts(self.get_budget(account))
+            ):
                 return account[0]
         return None
 

@@ -190,6 +190,7 @@ class Reason(StrEnum):
     AGENT_BUDGET = "agent_budget_exhausted"
     UNPROMPTED_BUDGET = "unprompted_budget_exhausted"
     SENDER_BUDGET = "sender_budget_exhausted"
+    SHARE_BUDGET = "share_budget_exhausted"
 
 
 # The terminal state that each reason leads to: `denied`, unless it is listed.
@@ -222,6 +223,7 @@ BUDGET_REASON_OF: Final[Mapping[Scope, Reason]] = {
     Scope.AGENT: Reason.AGENT_BUDGET,
     Scope.UNPROMPTED: Reason.UNPROMPTED_BUDGET,
     Scope.SENDER: Reason.SENDER_BUDGET,
+    Scope.SHARE: Reason.SHARE_BUDGET,
 }
 BUDGET_REASONS: Final = tuple(BUDGET_REASON_OF.values())
 # Refusals that get one notice per window: a notice for each would feed an auto-responder.
@@ -237,6 +239,7 @@ class ScheduleLimits:
     interval_min_s: float = 60.0
     catch_up_s: float = 3_600.0
     failures_max: int = 5
+    budgets: Budgets = field(default_factory=Budgets)  # for the warning about a new schedule
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +252,7 @@ class Limits:
     progress_posts_max: int = 3
     agent_queue_capacity: int | None = None
     budgets: Budgets = field(default_factory=Budgets)
-    schedules: ScheduleLimits = ScheduleLimits()
+    schedules: ScheduleLimits = field(default_factory=ScheduleLimits)
 
     @property
     def agent_jobs_max(self) -> int:

@@ -1,5 +1,6 @@
 """Types that intake passes to the ledger: a classified transaction and its result."""
 
+import base64
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
@@ -22,6 +23,14 @@ class Attachment:
     media_type: str
     size: int = 0
     encrypted: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
+
+    @classmethod
+    def embed(cls, data: bytes, name: str, media_type: str) -> "Attachment":
+        """Return a file that is stored with its job, as a `data:` URI."""
+        return cls(f"data:;base64,{base64.b64encode(data).decode()}", name, media_type, len(data))
+
+    def read_embedded(self) -> bytes:
+        return base64.b64decode(self.uri.partition(",")[2])
 
 
 def pack_attachments(files: Sequence[Attachment]) -> str | None:
@@ -73,6 +82,7 @@ class Mention:
     needs_mention: bool = False  # it has none, and somebody else may have written since a question
     addressed: bool = True  # False: it is meant for the agent only if it answers a question
     interrupts: str | None = None  # the request that it cancels before it runs
+    time_zone: str | None = None  # from the sender's profile; read only for `!schedule`
 
     @property
     def prompt(self) -> str:

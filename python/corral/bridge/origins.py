@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from corral.bridge.budgets import Account, accounts_of
+
 UNPROMPTED_SHARE: Final = 0.5  # of each queue limit; the rest is kept for messages
 # A queue may be full of turns that wait for the answer to a late question.
 QUEUE_HEADROOM: Final = 32
@@ -31,6 +33,13 @@ class OriginRules:
     header: str = ""  # begins its replies, notices and questions
     needs_reply: bool = False  # only a reply, or the question's code, answers its question
     may_schedule: bool = False  # the agent's reply may create schedules
+
+    def list_accounts(self, ghost: str, owner: str | None, name: str | None) -> list[Account]:
+        """Return the accounts whose budgets must allow a job."""
+        if self.payer is None:
+            return []
+        payer = self.payer.format(owner=owner or "", name=name)
+        return accounts_of(ghost, payer, unprompted=not self.has_event)
 
     def fits(self, open_jobs: int, unprompted: int, capacity: int) -> bool:
         """Whether a queue takes another job. `unprompted` of its open jobs have no message."""

@@ -292,6 +292,13 @@ class BridgeSettings(ServiceSettings):
     unprompted_budget: BudgetSettings | None = Field(
         default=None, description="Daily budget of each agent for schedules and webhooks."
     )
+    unprompted_share: float = Field(
+        default=0.8,
+        gt=0,
+        le=1,
+        description="The share of `unprompted_budget` that one owner or webhook may use, of what "
+        "the others have left.",
+    )
     sender_budget: BudgetSettings | None = Field(
         default=None, description="Daily budget of each user and each webhook."
     )
@@ -466,6 +473,7 @@ class BridgeSettings(ServiceSettings):
                 self.schedule_interval_min_s,
                 self.schedule_catch_up_s,
                 self.schedule_failures_max,
+                self.budgets,
             ),
         )
 
@@ -477,7 +485,7 @@ class BridgeSettings(ServiceSettings):
             given[Scope.AGENT, key] = agent.budget or self.agent_budget
             given[Scope.UNPROMPTED, key] = agent.unprompted_budget or self.unprompted_budget
         budgets = {account: Budget(**dict(budget)) for account, budget in given.items() if budget}
-        return Budgets(budgets, self.time_zone)
+        return Budgets(budgets, self.time_zone, self.unprompted_share)
 
     @property
     def loop_turns(self) -> int:

@@ -103,7 +103,7 @@ def number(directive, prompt):
 def tool_call(prompt, tools):
     if call := argument("CALL", prompt):
         suffix, _, arguments = call.partition(" ")
-        for name, namespace in sorted(tools.items(), key=lambda tool: tool[0] != suffix):
+        for name, namespace in sorted(tools.items(), key=lambda tool: len(tool[0])):
             if name.endswith(suffix):
                 return Response(tool=name, arguments=json.loads(arguments), namespace=namespace)
         return Response([f"no tool {suffix} among {', '.join(tools)}"])

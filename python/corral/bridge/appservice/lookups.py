@@ -6,6 +6,7 @@ room that keeps failing must not block all others: after a few attempts, intake 
 
 import asyncio
 import copy
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -89,6 +90,12 @@ class Lookups:
     async def members(self, ghost: str, room_id: str) -> list[dict[str, Any]]:
         request = partial(self._client.member_events, ghost, room_id)
         return await self._fetch(room_id, "members", request) or []
+
+    async def time_zone(self, ghost: str, user: str) -> str | None:
+        """Read the zone in the user's profile, once per transaction."""
+        max_age_s = math.inf if (user, "time_zone") in self._skipped else 0.0
+        self._skipped.add((user, "time_zone"))
+        return await self.directory.time_zone(ghost, user, max_age_s)
 
     async def decrypt(self, ghost: str, event: dict[str, Any]) -> dict[str, Any]:
         request = partial(self._client.decrypt, ghost, event)

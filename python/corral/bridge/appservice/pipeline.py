@@ -27,6 +27,7 @@ from corral.bridge.incoming import (
     Refusal,
     RoomNotice,
 )
+from corral.bridge.schedules.commands import is_creation
 
 
 async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
@@ -52,7 +53,7 @@ async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list
     if not isinstance(request, Mention):
         return [request]
     if isinstance(intent, Command):
-        return [_resolve_command(facts, request, intent)]
+        return [await _resolve_command(batch, facts, request, intent)]
     if isinstance(intent, Request) and intent.starts_conversation:
         return [RoomNotice.in_reply(NoticeKind.NEW, request), request]
     return [request]
@@ -99,12 +100,16 @@ async def _compose_within_limits(
     return verdict
 
 
-def _resolve_command(facts: Facts, request: Mention, intent: Command) -> Classified:
+async def _resolve_command(
+    batch: Batch, facts: Facts, request: Mention, intent: Command
+) -> Classified:
     if facts.room.known and request.ghost not in facts.room.ghosts:
         return request  # the worker reports that the agent is not a member
     if intent.command is commands.CANCEL:
         return RoomNotice.in_reply(NoticeKind.NOTHING_TO_CANCEL, request)
     if intent.command is commands.SCHEDULE:
+        if is_creation(request.text):
+            request.time_zone = await batch.lookups.time_zone(request.ghost, request.sender)
         return replace(RoomNotice.in_reply(NoticeKind.SCHEDULE, request), command=request)
     return RoomNotice.in_reply(intent.command.kind, request)
 

@@ -1,14 +1,14 @@
-"""The command `webhooks`."""
+"""The commands `webhooks` and `webhooks allow`."""
 
 from typing import Any
 
 import click
 
-from corral.bridge.cli.jobs import with_ledger
+from corral.bridge.cli.jobs import change_ledger, with_ledger
 from corral.core.cli import Output, json_option
 
 
-@click.command()
+@click.group(invoke_without_command=True)
 @json_option
 @click.pass_obj
 def webhooks(output: Output) -> None:
@@ -22,9 +22,31 @@ def webhooks(output: Output) -> None:
     from corral.bridge.webhooks.store import list_hooks
     from corral.core.settings import load
 
+    if click.get_current_context().invoked_subcommand:
+        return
     hooks = load(BridgeSettings).webhooks
     rows = with_ledger(lambda ledger: list_hooks(ledger, hooks))
     output.show({"webhooks": rows}, "\n".join(map(_format_row, rows)) or "no webhooks")
+
+
+@webhooks.command()
+@click.argument("name")
+@click.argument("any_id", metavar="ID")
+@json_option
+@click.pass_obj
+def allow(output: Output, name: str, any_id: str) -> None:
+    """Let a failed delivery run once more.
+
+    It runs when the sender redelivers it. NAME is the webhook, and ID a delivery id or job id.
+
+    \b
+    Example:
+      a2a-bridge webhooks allow ci 3fa9c2d4
+    """
+    from corral.bridge.webhooks.store import allow_redelivery
+
+    row = change_ledger(lambda ledger, by: allow_redelivery(ledger, name, any_id, by))
+    output.show(row, "redeliver {delivery_id} from its sender within {days} days".format_map(row))
 
 
 def _format_row(row: dict[str, Any]) -> str:

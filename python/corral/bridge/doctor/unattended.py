@@ -23,7 +23,7 @@ _HINTS: Final[Mapping[str, str]] = {
     Result.SIGNATURE_MISSING: _SIGNATURE_HINT,
     Result.SIGNATURE_WRONG: _SIGNATURE_HINT,
     Result.TIMESTAMP_STALE: "synchronise the clocks of this host and the sender",
-    Result.TOO_LARGE: "raise body_max_bytes, or the agent's prompt_max_bytes",
+    Result.TOO_LARGE: "raise body_max_bytes (4 MiB at most), or have the sender send less at once",
     Result.RATE_LIMITED: "raise rate_per_min and burst, then redeliver what the sender gave up",
 }
 

@@ -5,7 +5,7 @@ from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
-from corral.bridge.budgets import ANY, Budgets, Spending
+from corral.bridge.budgets import ANY, Budget, Budgets, Scope, Spending
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Reason
 from corral.core.ids import digest
@@ -54,14 +54,18 @@ async def list_budgets(connection: Connection, budgets: Budgets) -> list[dict[st
     spending = await read_spending(connection, budgets)
     resets_at = budgets.day_of(datetime.now(UTC))[1].isoformat()
     named = {account for account in budgets.by_account if account[1] != ANY}
+    limits = {
+        account: spending.get_budget(account) for account in sorted({*named, *spending.usage})
+    }
     return [
         {
             "scope": account[0].value,
             "name": account[1],
             "used": asdict(spending.usage[account]),
-            "limit": asdict(budgets.get(account)),
-            "exhausted": spending.usage[account].exhausts(budgets.get(account)),
+            "limit": asdict(limit),
+            "exhausted": spending.usage[account].exhausts(limit),
             "resets_at": resets_at,
         }
-        for account in sorted(named | spending.usage.keys())
+        for account, limit in limits.items()
+        if account[0] is not Scope.SHARE or limit != Budget()
     ]

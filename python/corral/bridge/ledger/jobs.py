@@ -20,9 +20,9 @@ from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/jobs.sql")
 # Transitions that release the lease.
-RELEASING: Final = frozenset({"release", "failed", "never_left", "finish", "control_again"})
+RELEASING: Final = frozenset({"release", "failed", "never_left", "finish", "deny", "control_again"})
 # Transitions that also end controls. They lock the job first, so that they see every control.
-LOCKING: Final = frozenset({"finish"})
+LOCKING: Final = frozenset({"finish", "deny"})
 
 Change = tuple[str, *tuple[Any, ...]]  # a statement's name and its arguments
 

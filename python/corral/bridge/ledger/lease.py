@@ -160,6 +160,10 @@ class LeasedJob:
     async def finish(self) -> None:
         await self.change("finish")
 
+    async def deny(self, reason: Reason, *, also: Write | None = None) -> None:
+        """End a pending job as admission would have, so that its notice can be limited."""
+        await self.commit(("deny", reason.value), also=also)
+
     # ---- controls
 
     async def add_control(self, kind: ControlKind, slot: int, text: str | None, limit: int) -> None:
@@ -215,6 +219,11 @@ class LeasedJob:
         """The context id of this room's conversation with the agent."""
         context_id: str | None = await self._ledger.fetchval(SQL["conversation"], self.job.job_id)
         return context_id
+
+    async def read_with(self, read: Callable[[Connection], Awaitable[T]]) -> T:
+        """Run a read that is not about this job's row."""
+        async with self._ledger.connection() as connection:
+            return await read(connection)
 
     async def _retry_read(self, fetch: Callable[[str, str], Awaitable[T]], statement: str) -> T:
         """An outage must not discard a response that is not yet recorded."""

@@ -87,7 +87,7 @@ class JobMetrics:
         ratios: dict[tuple[str, str, str], float] = {}
         for account, measure in product(accounts, MEASURES):
             if (limit := account["limit"][measure]) is not None:
-                agent = "" if account["scope"] == Scope.SENDER else account["name"]
+                agent = "" if account["scope"] == Scope.SENDER else account["name"].split()[0]
                 labels = account["scope"], agent, measure
                 ratio = account["used"][measure] / limit if limit else 1.0
                 ratios[labels] = max(ratio, ratios.get(labels, 0.0))

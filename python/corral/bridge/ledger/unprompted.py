@@ -9,9 +9,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from corral.bridge import context_keys, ids
-from corral.bridge.budgets import Account, Scope, accounts_of
+from corral.bridge.budgets import Account, Scope
 from corral.bridge.connection import Connection
 from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Queue, Reason, storable
+from corral.bridge.incoming import Attachment, pack_attachments
 from corral.bridge.ledger import budgets
 from corral.bridge.origins import RULES_OF
 from corral.core import logs
@@ -41,6 +42,7 @@ class UnpromptedJob:
     plain: bool = False  # answered as in a direct chat, without a placeholder
     quiet: bool = False  # a reply that is empty or `domain.QUIET_REPLY` is not posted
     denial: Reason | None = None  # it does not run, and the room gets this notice
+    attachments: tuple[Attachment, ...] = ()
 
     @property
     def identity(self) -> str:
@@ -61,10 +63,7 @@ class UnpromptedJob:
     @property
     def accounts(self) -> list[Account]:
         """The budgets that must allow it."""
-        if (payer := RULES_OF[self.origin].payer) is None:
-            return []
-        payer = payer.format(owner=self.owner or "", name=self.name)
-        return accounts_of(self.ghost, payer, unprompted=True)
+        return RULES_OF[self.origin].list_accounts(self.ghost, self.owner, self.name)
 
     @property
     def seen_key(self) -> bytes:
@@ -150,6 +149,7 @@ def _build_row(verdict: Verdict) -> tuple[Any, ...]:
         job.seen_key, job_id, job.identity, job.origin.value, job.name, job.room_id, job.ghost,
         job.owner or "", job.thread_root, storable(job.prompt), ids.message(job_id), context_key,
         job.task_id, job.context_id, job.plain, job.quiet, verdict.refusal,
+        None if verdict.refusal else pack_attachments(job.attachments),
     )  # fmt: skip
 
 

@@ -13,6 +13,7 @@ from corral.bridge.matrix import portals
 from corral.bridge.matrix.fields import as_dict, as_id, as_int
 from corral.bridge.matrix.portals import Portal
 from corral.bridge.matrix.room_state import find_content
+from corral.bridge.matrix.time_zones import TimeZones
 from corral.bridge.ports import Forbidden, Problem, Unreachable
 
 if TYPE_CHECKING:  # mautrix is slow to import
@@ -57,6 +58,7 @@ class RoomDirectory:
         self._client = client
         self._ghosts = {client.user_id(ghost): ghost for ghost in client.options.ghosts}
         self._entries: dict[str, _Entry] = {}
+        self.time_zone = TimeZones(client).get
 
     async def get(self, room_id: str, max_age_s: float = MAX_AGE_S) -> Room | Problem:
         entry, now_s = self._entries.get(room_id), time.monotonic()

@@ -143,6 +143,9 @@ _TEXTS: Final[Mapping[Reason, str]] = {
     Reason.UNPROMPTED_BUDGET: (
         "This agent's daily budget for schedules and webhooks is used up, so they are skipped."
     ),
+    Reason.SHARE_BUDGET: (
+        "This webhook, or this schedule's owner, has used up its share of the agent's daily budget."
+    ),
     Reason.SENDER_BUDGET: "The daily budget of this sender is used up. Nothing more runs today.",
     Reason.UNDECRYPTABLE: (
         "I could not decrypt this message because its key did not arrive. If it is for me and has "

@@ -40,7 +40,7 @@ async def _apply_verb(connection: Connection, schedule: Schedule, verb: str, by:
     """Return why that is not possible, or None."""
     name = schedule.schedule_id
     if verb == "pause":
-        await store.pause_schedule(connection, schedule)
+        await store.pause_schedule(connection, schedule, by_operator=True)
         text = f"The operator paused schedule `{name}`."
     elif verb == "resume":
         text = texts.format_resumed(await store.resume_schedule(connection, schedule))

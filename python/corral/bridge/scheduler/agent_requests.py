@@ -7,6 +7,8 @@ The room gets a notice for each request, whether it is applied or refused.
 import asyncio
 import json
 from collections.abc import Sequence
+from datetime import datetime
+from typing import Final
 
 from corral.bridge.connection import Connection
 from corral.bridge.context_keys import remove_branch
@@ -14,10 +16,13 @@ from corral.bridge.domain import Origin, ScheduleLimits
 from corral.bridge.ledger.jobs import Job
 from corral.bridge.ports import Artifact
 from corral.bridge.schedules import store, texts
-from corral.bridge.schedules.schedule import Source
+from corral.bridge.schedules.budget_warning import warn_of_budget
+from corral.bridge.schedules.schedule import Schedule, Source
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
-from corral.core.recurrence import RecurrenceError, parse_whole
-from corral.core.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX
+from corral.core.recurrence import Recurrence, RecurrenceError, parse_whole
+from corral.core.schedule_requests import SCHEDULE_KEY, SCHEDULE_REQUESTS_MAX, Context, Listed
+
+LISTED_TEXT_MAX_CHARS: Final = 200
 
 
 def split_requests(artifacts: Sequence[Artifact]) -> tuple[list[object], list[Artifact]]:
@@ -56,24 +61,71 @@ async def _apply_request(
     connection: Connection, job: Job, by: Requester, request: object, limits: ScheduleLimits
 ) -> str:
     match request:
+        case {"move": str(name), "when": str(when)}:
+            timing = await _parse_timing(connection, job, when, limits)
+            schedule = await _lock_own(connection, job, by, name)
+            schedule = await store.move_schedule(connection, schedule, timing, limits)
+            text = f"The agent moved schedule `{name}`: {texts.format_timing(schedule)}."
         case {"when": str(when), "prompt": str(prompt), **rest}:
-            # Otherwise a schedule could multiply, and a webhook's payload could install one.
-            if not job.rules.may_schedule:
-                raise ScheduleError("it can make one only in reply to a person's message")
-            now = await connection.fetchval(SQL["now"])
-            timing = await asyncio.to_thread(parse_whole, when, now, limits.time_zone)
+            timing = await _parse_timing(connection, job, when, limits)
             quiet = rest.get("quiet") is True
-            created = await store.create_schedule(
+            schedule = await store.create_schedule(
                 connection, by, timing, prompt, limits, quiet=quiet
             )
-            return texts.format_created(created)
+            text = texts.format_created(schedule)
         case {"remove": str(name)}:
-            schedule = await store.lock_schedule(connection, name)
-            here = by.room_id, by.ghost, by.sender
-            if schedule is None or (schedule.room_id, schedule.ghost, schedule.owner) != here:
-                raise ScheduleError("the person who asked has no such schedule here")
-            if not job.has_event and (job.origin, job.origin_name) != (Origin.SCHEDULE, name):
-                raise ScheduleError("without a person's message, it can end only its own schedule")
+            schedule = await _lock_own(connection, job, by, name)
             await store.remove_schedule(connection, schedule, by.sender)
             return f"The agent removed schedule `{name}`."
-    raise ScheduleError("it needs `when` and `prompt`, or `remove`")
+        case _:
+            raise ScheduleError("it needs `when` and `prompt`, `move` and `when`, or `remove`")
+    return text + await warn_of_budget(connection, schedule, limits.budgets)
+
+
+async def _parse_timing(
+    connection: Connection, job: Job, when: str, limits: ScheduleLimits
+) -> tuple[Recurrence, datetime]:
+    # Otherwise a schedule could multiply, and a webhook's payload could install one.
+    if not job.rules.may_schedule:
+        raise ScheduleError("it can make or move one only in reply to a person's message")
+    now = await connection.fetchval(SQL["now"])
+    return await asyncio.to_thread(parse_whole, when, now, limits.time_zone)
+
+
+async def _lock_own(connection: Connection, job: Job, by: Requester, name: str) -> Schedule:
+    schedule = await store.lock_schedule(connection, name)
+    here = by.room_id, by.ghost, by.sender
+    if schedule is None or (schedule.room_id, schedule.ghost, schedule.owner) != here:
+        raise ScheduleError("the person who asked has no such schedule here")
+    if not _may_change(job, name):
+        raise ScheduleError("without a person's message, it can end only its own schedule")
+    return schedule
+
+
+def _may_change(job: Job, name: str) -> bool:
+    return job.has_event or (job.origin, job.origin_name) == (Origin.SCHEDULE, name)
+
+
+async def read_context(job: Job, limits: ScheduleLimits, connection: Connection) -> Context:
+    """Return what the agent's tool needs. A webhook's run is shown no schedules."""
+    rows = []
+    if job.has_event or job.rules.acts_for_owner:
+        rows = await connection.fetch(SQL["in_room"], job.room_id, job.sender)
+    listed = [
+        Listed(
+            id=schedule.schedule_id,
+            when=texts.format_timing(schedule),
+            text=(schedule.prompt or "")[:LISTED_TEXT_MAX_CHARS],
+            changeable=schedule.source != Source.CONFIG and _may_change(job, schedule.schedule_id),
+        )
+        for schedule in map(Schedule.of, rows)
+        if (schedule.ghost, schedule.owner) == (job.ghost, job.sender)
+    ]
+    owned = await connection.fetchval(SQL["count_owned"], job.sender)
+    return Context(
+        time_zone=limits.time_zone,
+        interval_min_s=limits.interval_min_s,
+        from_message=job.rules.may_schedule,
+        free=max(0, limits.per_user_max - owned),
+        schedules=listed[: texts.LISTED_MAX],
+    )

@@ -3,13 +3,14 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from corral.bridge import periodic
 from corral.bridge.ledger.admin import OPERATOR
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.ports import Problem
+from corral.bridge.ports import Forbidden, Problem
 from corral.bridge.schedules import store
-from corral.bridge.schedules.schedule import StopReason
+from corral.bridge.schedules.schedule import ScheduleState, Source, StopReason
 from corral.bridge.schedules.settings import ScheduleSettings
 from corral.bridge.schedules.store import SQL
 from corral.core import logs
@@ -57,11 +58,32 @@ class DeclaredSchedules:
         if not isinstance(room_id, str):
             code = getattr(room_id, "code", "limited")
             _log.warning("schedule's room not found; retrying", schedule=name, code=code)
+            if stored and stored["source"] == Source.CONFIG:
+                await self._end_if_outdated(stored, is_refused=isinstance(room_id, Forbidden))
             return False
+        values = await self._build_row(given, room_id)
+        async with self.ledger.connection() as connection, connection.transaction():
+            await connection.execute(SQL["declare"], name, *values)
+            await connection.execute(SQL["set_address"], name, given.room)
+        return True
+
+    async def _build_row(self, given: ScheduleSettings, room_id: str) -> tuple[Any, ...]:
+        """Return the arguments of the statement `declare` after the name. The first is a digest."""
         now = await self.ledger.fetchval(SQL["now"])
         recurrence, first_at = await asyncio.to_thread(parse_whole, given.when, now, self.time_zone)
         prompt, zone = storable(given.prompt), recurrence.time_zone
         fields = room_id, given.agent, given.owner, given.quiet, recurrence.rule, zone, prompt
-        declaration = digest("corral.bridge.declaration/1", *map(str, fields))
-        await self.ledger.execute(SQL["declare"], name, declaration, *fields, first_at)
-        return True
+        return digest("corral.bridge.declaration/1", *map(str, fields)), *fields, first_at
+
+    async def _end_if_outdated(self, stored: Mapping[str, Any], *, is_refused: bool) -> None:
+        """While its room is not found, a schedule goes on only if its settings are unchanged."""
+        name = stored["schedule_id"]
+        given = self.declared[name]
+        declaration, *_ = await self._build_row(given, stored["room_id"])
+        is_changed = declaration != stored["declaration"] or stored["address"] not in (
+            None,
+            given.room,
+        )
+        if is_changed or (is_refused and stored["state"] == ScheduleState.ACTIVE):
+            async with self.ledger.connection() as connection, connection.transaction():
+                await store.end_schedules(connection, [name], StopReason.NO_ROOM, OPERATOR)

@@ -14,13 +14,20 @@ NAMED_MAX: Final = 10
 async def diagnose_schedules(target: Target, declared: Collection[str]) -> list[Finding]:
     async with connection(target) as database:
         with faults_named():
-            return list(check_schedules(await database.fetchrow(SQL["summary"]), declared))
+            summary = dict(await database.fetchrow(SQL["summary"]))
+            stopped = [row["schedule_id"] for row in await database.fetch(SQL["without_room"])]
+    return list(check_schedules(summary | {"without_room": stopped}, declared))
 
 
 def check_schedules(summary: Mapping[str, Any], declared: Collection[str]) -> Iterator[Finding]:
     missing = sorted(set(declared) - set(summary["declared"]))
-    if missing:
-        text = f"declared, but not started: {', '.join(missing[:NAMED_MAX])}"
+    if stopped := [name for name in missing if name in summary.get("without_room", ())]:
+        names = ", ".join(stopped[:NAMED_MAX])
+        text = f"stopped, because the agent has not joined the declared room: {names}"
+        hint = "invite the agent to that room; the schedule then starts by itself"
+        yield fault("schedules", "schedule_room", text, hint)
+    if waiting := [name for name in missing if name not in stopped]:
+        text = f"declared, but not started: {', '.join(waiting[:NAMED_MAX])}"
         hint = "invite the agent to the schedule's room, and restart the bridge after a change"
         yield fault("schedules", "schedule_not_started", text, hint)
     if summary["failing"]:

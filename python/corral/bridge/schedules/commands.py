@@ -10,6 +10,7 @@ from corral.bridge.connection import Connection
 from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import Mention
 from corral.bridge.schedules import store, texts
+from corral.bridge.schedules.budget_warning import warn_of_budget
 from corral.bridge.schedules.schedule import Schedule, Source, StopReason
 from corral.bridge.schedules.store import SQL, Requester, ScheduleError
 from corral.core.recurrence import AHEAD_MAX, RecurrenceError, parse_when
@@ -92,7 +93,7 @@ async def _create(
     age_s = min(max(command.age_s or 0, 0), AHEAD_MAX.total_seconds())  # another server's claim
     written_at = await connection.fetchval(SQL["now"]) - timedelta(seconds=age_s)
     recurrence, first_at, prompt = await asyncio.to_thread(
-        parse_when, text, written_at, limits.time_zone
+        parse_when, text, written_at, command.time_zone or limits.time_zone
     )
     quoted = f"{prompt}\n\n{command.quote}"
     if prompt and len(quoted.encode()) <= SCHEDULE_PROMPT_MAX_BYTES:
@@ -103,7 +104,7 @@ async def _create(
     )  # fmt: skip
     timing = recurrence, first_at
     created = await store.create_schedule(connection, by, timing, prompt, limits, quiet=quiet)
-    return texts.format_created(created)
+    return texts.format_created(created) + await warn_of_budget(connection, created, limits.budgets)
 
 
 async def _remove(connection: Connection, command: Mention, argument: str) -> str:
@@ -127,6 +128,8 @@ async def _pause_or_resume(
     if verb == "pause":
         reason = StopReason.REQUESTED if is_own else StopReason.ROOM_ADMIN
         return texts.format_paused(await store.pause_schedule(connection, schedule, reason=reason))
+    if schedule.paused_by_operator:
+        raise ScheduleError("the operator has paused it, so only the operator can resume it")
     if by_admin and not (by_power and schedule.room_id == command.room_id):
         raise ScheduleError("an admin of its room has paused it, so only an admin can resume it")
     if not by_admin and not is_own:

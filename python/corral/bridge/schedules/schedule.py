@@ -10,6 +10,7 @@ from corral.bridge.domain import BUDGET_REASONS, Reason, ScheduleLimits
 from corral.core.recurrence import Recurrence
 
 RETENTION: Final = timedelta(days=30)  # of skips, and of schedules that are paused or have ended
+OPERATOR: Final = "operator"  # in `paused_by`
 _SUCCESSES: Final = frozenset({Reason.ANSWERED, Reason.NOTHING_TO_REPORT})
 _NEUTRAL: Final = frozenset(
     {None, Reason.CANCELED, Reason.TASK_CANCELED, Reason.CALL_ABANDONED, *BUDGET_REASONS}
@@ -39,6 +40,7 @@ class StopReason(StrEnum):
     UNDECLARED = "undeclared"
     EDITED = "edited"
     ROOM_ADMIN = "room_admin"
+    NO_ROOM = "no_room"  # declared for a room that its agent has not joined
 
 
 class SkipReason(StrEnum):
@@ -70,10 +72,18 @@ class Schedule:
     failures: int = 0
     skips: int = 0
     last_reason: str | None = None
+    paused_by: str | None = None
 
     @classmethod
     def of(cls, row: Mapping[str, Any]) -> "Schedule":
-        return cls(**{column.name: row[column.name] for column in fields(cls)})
+        return cls(
+            **{column.name: row[column.name] for column in fields(cls) if column.name in row}
+        )
+
+    @property
+    def paused_by_operator(self) -> bool:
+        is_requested = (self.state, self.reason) == (ScheduleState.PAUSED, StopReason.REQUESTED)
+        return is_requested and self.paused_by == OPERATOR
 
     @property
     def recurrence(self) -> Recurrence:

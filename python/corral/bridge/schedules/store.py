@@ -10,7 +10,7 @@ from corral.bridge import ids
 from corral.bridge.connection import Connection
 from corral.bridge.domain import ScheduleLimits
 from corral.bridge.incoming import NoticeKind
-from corral.bridge.schedules.schedule import Schedule, ScheduleState, Source, StopReason
+from corral.bridge.schedules.schedule import OPERATOR, Schedule, ScheduleState, Source, StopReason
 from corral.core.ids import hex_id
 from corral.core.recurrence import Recurrence
 from corral.core.schedule_requests import SCHEDULE_PROMPT_MAX_BYTES
@@ -57,9 +57,7 @@ async def create_schedule(
         raise ScheduleError("write what the agent should do after the time")
     if len(prompt.encode()) > SCHEDULE_PROMPT_MAX_BYTES:
         raise ScheduleError(f"the text is longer than {SCHEDULE_PROMPT_MAX_BYTES} bytes")
-    gap_s = await asyncio.to_thread(recurrence.shortest_gap_s, first_at)
-    if gap_s is not None and gap_s < limits.interval_min_s:
-        raise ScheduleError(f"runs must be at least {limits.interval_min_s:g} s apart")
+    await _check_gap(recurrence, first_at, limits)
     await connection.execute(SQL["lock_creation"])
     if await connection.fetchval(SQL["count_owned"], by.sender) >= limits.per_user_max:
         raise ScheduleError(f"you have {limits.per_user_max} schedules, which is the limit")
@@ -73,6 +71,12 @@ async def create_schedule(
         )  # fmt: skip
         attempt += 1
     return Schedule.of(row)
+
+
+async def _check_gap(recurrence: Recurrence, first_at: datetime, limits: ScheduleLimits) -> None:
+    gap_s = await asyncio.to_thread(recurrence.shortest_gap_s, first_at)
+    if gap_s is not None and gap_s < limits.interval_min_s:
+        raise ScheduleError(f"runs must be at least {limits.interval_min_s:g} s apart")
 
 
 async def lock_schedule(connection: Connection, schedule_id: str) -> Schedule | None:
@@ -97,14 +101,37 @@ async def remove_schedule(connection: Connection, schedule: Schedule, by: str) -
     await end_schedules(connection, [schedule.schedule_id], StopReason.REQUESTED, by)
 
 
-async def pause_schedule(
-    connection: Connection, schedule: Schedule, *, reason: StopReason = StopReason.REQUESTED
+async def move_schedule(
+    connection: Connection,
+    schedule: Schedule,
+    timing: tuple[Recurrence, datetime],
+    limits: ScheduleLimits,
 ) -> Schedule:
-    """An admin's pause replaces an earlier one, which the owner could have undone."""
-    if schedule.state == ScheduleState.PAUSED and reason is not StopReason.ROOM_ADMIN:
+    """Give a schedule another time. A paused one stays paused. Raises `ScheduleError`."""
+    if schedule.source == Source.CONFIG:
+        raise ScheduleError("the bridge's configuration declares it, so it can only be paused")
+    recurrence, first_at = timing
+    await _check_gap(recurrence, first_at, limits)
+    rule = recurrence.rule, recurrence.time_zone
+    return Schedule.of(
+        await connection.fetchrow(SQL["set_time"], schedule.schedule_id, *rule, first_at)
+    )
+
+
+async def pause_schedule(
+    connection: Connection,
+    schedule: Schedule,
+    *,
+    reason: StopReason = StopReason.REQUESTED,
+    by_operator: bool = False,
+) -> Schedule:
+    """The operator's pause replaces any other, and an admin's one that the owner could undo."""
+    outranks = by_operator or (reason is StopReason.ROOM_ADMIN and not schedule.paused_by_operator)
+    if schedule.state == ScheduleState.PAUSED and not outranks:
         return schedule
-    await connection.execute(SQL["pause"], schedule.schedule_id, reason)
-    return replace(schedule, state=ScheduleState.PAUSED, reason=reason)
+    by = OPERATOR if by_operator else None
+    await connection.execute(SQL["pause"], schedule.schedule_id, reason, by)
+    return replace(schedule, state=ScheduleState.PAUSED, reason=reason, paused_by=by)
 
 
 async def resume_schedule(connection: Connection, schedule: Schedule) -> Schedule:

@@ -84,7 +84,7 @@ def format_paused(schedule: Schedule) -> str:
     how = f"Its owner can send `!schedule resume {name}`"
     if schedule.reason == StopReason.ROOM_ADMIN:
         how = f"An admin of this room can send `!schedule resume {name}`"
-    elif schedule.owner is None:
+    elif schedule.owner is None or schedule.paused_by_operator:
         how = f"The operator can run `a2a-bridge schedules resume {name}`"
     limit = "" if schedule.source == Source.CONFIG else f" within {RETENTION.days} days"
     return f"Schedule `{name}` is paused{why}. {how}{limit}."

@@ -91,10 +91,12 @@ UPDATE bridge_delegations
 RETURNING *;
 
 -- name: task_known
+-- The agent has a webhook's payload now, so no poll need read it again.
 WITH job AS (
     UPDATE bridge_delegations
        SET generation = generation + 1, state = 'awaiting_task', task_id = $4, context_id = $5,
-           task_known_at = statement_timestamp(), failures = 0, faults = 0, error_code = NULL
+           task_known_at = statement_timestamp(), failures = 0, faults = 0, error_code = NULL,
+           attachments = CASE WHEN origin = 'message' THEN attachments END
      WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'a2a_prepared'
     RETURNING *
 ), conversation AS (
@@ -287,6 +289,25 @@ WITH job AS (
            prompt = NULL, result = NULL, artifacts = NULL,
            lease_owner = NULL, lease_expires_at = NULL, failures = 0, faults = 0, deadline_at = NULL
      WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'reply_pending'
+    RETURNING *
+), ended AS (
+    UPDATE bridge_delegation_controls
+       SET state = 'dead', error_code = coalesce(error_code, 'job_ended'), payload = NULL,
+           terminal_at = statement_timestamp()
+     WHERE job_id IN (SELECT job_id FROM job) AND terminal_at IS NULL
+), woken AS (
+    SELECT pg_notify('bridge_work', '') FROM job
+)
+SELECT job.*, (SELECT count(*) FROM woken) AS woken FROM job;
+
+-- name: deny
+-- End a job that has not been sent, with the reason $4. Its notice is posted out of turn.
+WITH job AS (
+    UPDATE bridge_delegations
+       SET generation = generation + 1, state = 'denied', reason = $4, notice_pending = $4,
+           terminal_at = statement_timestamp(), due_at = statement_timestamp(), prompt = NULL,
+           lease_owner = NULL, lease_expires_at = NULL, failures = 0, faults = 0
+     WHERE job_id = $1 AND lease_owner = $2 AND generation = $3 AND state = 'pending'
     RETURNING *
 ), ended AS (
     UPDATE bridge_delegation_controls

@@ -40,6 +40,12 @@ SELECT schedule_id FROM bridge_schedules
 SELECT * FROM bridge_schedules WHERE room_id = $1 AND state <> 'ended'
  ORDER BY owner IS DISTINCT FROM $2, state, next_at, schedule_id;
 
+-- name: repeating
+SELECT * FROM bridge_schedules WHERE owner = $1 AND ghost = $2 AND state = 'active' AND rule <> 'once';
+
+-- name: without_room
+SELECT schedule_id FROM bridge_schedules WHERE state = 'ended' AND reason = 'no_room';
+
 -- name: find
 SELECT * FROM bridge_schedules WHERE schedule_id = $1 AND state <> 'ended' FOR UPDATE;
 
@@ -80,15 +86,25 @@ RETURNING open_job_id;
 
 -- name: pause
 UPDATE bridge_schedules
-   SET state = 'paused', reason = $2, wake_at = NULL, stopped_at = statement_timestamp(),
-       generation = generation + 1
+   SET state = 'paused', reason = $2, paused_by = $3, wake_at = NULL,
+       stopped_at = statement_timestamp(), generation = generation + 1
  WHERE schedule_id = $1 AND state <> 'ended';
 
 -- name: resume
 UPDATE bridge_schedules
    SET state = 'active', reason = NULL, next_at = $2, wake_at = $2, stopped_at = NULL, failures = 0,
-       generation = generation + 1
+       paused_by = NULL, generation = generation + 1
  WHERE schedule_id = $1 AND state = 'paused';
+
+-- name: set_time
+UPDATE bridge_schedules
+   SET rule = $2, time_zone = $3, next_at = $4, generation = generation + 1,
+       wake_at = CASE WHEN state = 'active' THEN $4::timestamptz END
+ WHERE schedule_id = $1 AND state <> 'ended'
+RETURNING *;
+
+-- name: set_address
+UPDATE bridge_schedules SET address = $2 WHERE schedule_id = $1 AND source = 'config';
 
 -- name: move
 -- Ghost $2 has followed the upgrade of room $1 to room $3, which has none of its threads.

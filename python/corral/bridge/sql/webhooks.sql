@@ -1,9 +1,33 @@
--- Webhooks and their deliveries. A payload is stored only as its job's prompt.
+-- Webhooks and their deliveries. A payload is stored only with its job, until that ends.
 
--- name: find_body
--- The job of a delivery of hook $1 whose body had the fingerprint $2, while that still counts.
-SELECT job_id FROM bridge_webhook_deliveries
- WHERE hook = $1 AND fingerprint = $2 AND deduplicate_until > statement_timestamp() LIMIT 1;
+-- name: find_copies
+-- Deliveries of hook $1 that have the id $2, or whose body had the fingerprint $3 while that counts.
+SELECT delivery_id, job_id, coalesce(rerun_until > statement_timestamp(), false) AS may_rerun
+  FROM bridge_webhook_deliveries
+ WHERE hook = $1 AND job_id IS NOT NULL
+   AND (delivery_id = $2 OR fingerprint = $3 AND deduplicate_until > statement_timestamp());
+
+-- name: allow_rerun
+UPDATE bridge_webhook_deliveries SET rerun_until = statement_timestamp() + $3::interval
+ WHERE hook = $1 AND job_id = $2;
+
+-- name: replace_jobs
+-- The job $3 is the rerun of the jobs $2.
+UPDATE bridge_webhook_deliveries SET job_id = $3, rerun_until = NULL
+ WHERE hook = $1 AND job_id = ANY ($2::text[]);
+
+-- name: find_delivery
+-- $2 is a delivery id or a job id. The job may have been purged.
+SELECT d.delivery_id, d.job_id, j.reason, j.job_id IS NOT NULL AND j.terminal_at IS NULL AS is_open
+  FROM bridge_webhook_deliveries AS d LEFT JOIN bridge_delegations AS j USING (job_id)
+ WHERE d.hook = $1 AND d.job_id IS NOT NULL AND $2 IN (d.delivery_id, d.job_id) LIMIT 1;
+
+-- name: restore
+-- Record the delivery $2 again, if its deduplication key $4 is known. $3 stands for its purged job.
+INSERT INTO bridge_webhook_deliveries (hook, delivery_id, event, job_id, deduplicate_until)
+SELECT $1, $2, '', $3, statement_timestamp() FROM bridge_seen WHERE mention = $4
+ON CONFLICT (delivery_id, hook) DO UPDATE SET job_id = excluded.job_id
+RETURNING delivery_id, job_id, NULL AS reason, false AS is_open;
 
 -- name: record
 -- $4 is NULL for a skipped delivery. If the filter changes, its redelivery can still run.
@@ -13,7 +37,7 @@ VALUES ($1, $2, $3, $4, $5, statement_timestamp() + $6::interval)
 ON CONFLICT (delivery_id, hook) DO UPDATE
    SET job_id = excluded.job_id, fingerprint = excluded.fingerprint,
        deduplicate_until = excluded.deduplicate_until, received_at = excluded.received_at
- WHERE d.job_id IS NULL;
+ WHERE d.job_id IS NULL OR d.job_id = excluded.job_id;
 
 -- name: find_skipped
 SELECT hook, event FROM bridge_webhook_deliveries WHERE delivery_id = $1 AND job_id IS NULL LIMIT 1;
@@ -51,6 +75,6 @@ SELECT name, h.room_id, h.refusal,
 -- $1 retention
 DELETE FROM bridge_webhook_deliveries
  WHERE received_at < statement_timestamp() - $1::interval
-   AND deduplicate_until < statement_timestamp()
+   AND greatest(deduplicate_until, rerun_until) < statement_timestamp()
    AND NOT EXISTS (SELECT FROM bridge_delegations AS j
                     WHERE j.job_id = bridge_webhook_deliveries.job_id);

@@ -130,10 +130,13 @@ class WebhookServer:
         self._counter.labels(hook.name, result.value).inc()
         if status >= 400:
             self._refusals[hook.name] = result
+        headers = {"Retry-After": str(RETRY_AFTER_S)} if status == 503 else {}
+        if status == 401 and hook.settings.auth == "basic":
+            headers["WWW-Authenticate"] = 'Basic realm="webhook"'
         return web.json_response(
             {"result": result.value} | ({"job_id": receipt.job_id} if receipt.job_id else {}),
             status=status,
-            headers={"Retry-After": str(RETRY_AFTER_S)} if status == 503 else None,
+            headers=headers,
         )
 
     async def _receive(self, hook: Hook, request: web.Request) -> Receipt:
@@ -144,8 +147,8 @@ class WebhookServer:
             if problem := signatures.verify(settings.auth, hook.key, headers, body, time.time()):
                 return Receipt(Result(problem))
             crashpoint(crashpoints.VERIFIED)
-            delivery = hook.parse(headers, body)
             limit = self._settings.agents[settings.agent].prompt_max_bytes
+            delivery = hook.parse(headers, body, limit)
             if limit and len((delivery.prompt or "").encode()) > limit:
                 return Receipt(Result.TOO_LARGE)
             return await self._store_within_rate(hook, delivery)

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any, ClassVar, Final
 
 from corral.bridge.connection import Connection
-from corral.bridge.domain import BUDGET_REASONS, Limits, Origin
+from corral.bridge.domain import BUDGET_REASONS, Limits, Origin, Reason
 from corral.bridge.errors import NoSuchJobError
 from corral.bridge.ledger import unprompted
 from corral.bridge.ledger.database import Ledger
@@ -14,14 +14,20 @@ from corral.bridge.ledger.unprompted import UnpromptedJob
 from corral.bridge.webhook_settings import HookSettings
 from corral.bridge.webhooks import crashpoints
 from corral.bridge.webhooks.deliveries import Delivery, Hook, Result
+from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.errors import UsageError
+from corral.core.ids import new_uuid
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/webhooks.sql")
+RERUN_WITHIN: Final = timedelta(days=30)
+
+_log = logs.get("bridge.audit")
 
 
 class SkippedDeliveryError(NoSuchJobError):
-    """The id belongs to a delivery that the event filter skipped."""
+    """The id belongs to a delivery that the hook's filter skipped."""
 
     code: ClassVar[str] = "delivery_skipped"
 
@@ -40,27 +46,72 @@ async def store_delivery(
     if delivery.prompt is None:
         await ledger.execute(SQL["record"], *source, None, None, timedelta())
         return Receipt(Result.SKIPPED)
-    settings = hook.settings
-    job = UnpromptedJob(
-        origin=Origin.WEBHOOK, name=hook.name, key=delivery.delivery_id, room_id=room_id,
-        ghost=settings.agent, prompt=delivery.prompt, owner=settings.approver,
-        isolated=settings.isolated, quiet=settings.quiet,
-    )  # fmt: skip
     fingerprint = delivery.fingerprint if delivery.deduplicate_s else None
-    record = *source, job.job_id, fingerprint, timedelta(seconds=delivery.deduplicate_s)
+    window = timedelta(seconds=delivery.deduplicate_s)
     async with ledger.connection() as connection, connection.transaction():
         await unprompted.lock_intake(connection)
-        if first := await connection.fetchval(SQL["find_body"], hook.name, fingerprint):
-            return Receipt(Result.DUPLICATE, first)
+        copies = await connection.fetch(
+            SQL["find_copies"], hook.name, delivery.delivery_id, fingerprint
+        )
+        if final := [copy["job_id"] for copy in copies if not copy["may_rerun"]]:
+            return Receipt(Result.DUPLICATE, final[0])
+        earlier = [copy["job_id"] for copy in copies]
+        is_same_id = any(copy["delivery_id"] == delivery.delivery_id for copy in copies)
+        job = _build_job(hook, delivery, room_id, min(earlier) if is_same_id else None)
         [verdict] = await unprompted.admit(connection, [job], limits)
+        over_budget = verdict.refusal in BUDGET_REASONS
         if verdict.stored:
-            await connection.execute(SQL["record"], *record)
+            if earlier:
+                await connection.execute(SQL["replace_jobs"], hook.name, earlier, job.job_id)
+            await connection.execute(SQL["record"], *source, job.job_id, fingerprint, window)
+            if over_budget:
+                await allow_rerun(connection, hook.name, job.job_id)
             crashpoint(crashpoints.WRITTEN)
     if not verdict.stored:
         return Receipt(Result.DUPLICATE, job.job_id) if verdict.duplicate else Receipt(Result.FULL)
     unprompted.log_verdicts([verdict])
-    over_budget = verdict.refusal in BUDGET_REASONS
     return Receipt(Result.OVER_BUDGET if over_budget else Result.ACCEPTED, job.job_id)
+
+
+def _build_job(hook: Hook, delivery: Delivery, room_id: str, replaces: str | None) -> UnpromptedJob:
+    """The id of a redelivery is used up, so its key also names the job that it `replaces`."""
+    settings, key = hook.settings, delivery.delivery_id
+    return UnpromptedJob(
+        origin=Origin.WEBHOOK,
+        name=hook.name,
+        key=f"{key}#{replaces}" if replaces else key,
+        room_id=room_id,
+        ghost=settings.agent,
+        prompt=delivery.prompt or "",
+        owner=settings.approver,
+        isolated=settings.isolated,
+        quiet=settings.quiet,
+        attachments=(delivery.file,) if delivery.file else (),
+    )
+
+
+async def allow_rerun(connection: Connection, hook: str, job_id: str) -> None:
+    """Let the next redelivery of the job's delivery run."""
+    await connection.execute(SQL["allow_rerun"], hook, job_id, RERUN_WITHIN)
+
+
+async def allow_redelivery(ledger: Ledger, hook: str, any_id: str, by: str) -> dict[str, Any]:
+    """Allow a rerun of a delivery whose job has not succeeded. Raises `UsageError`."""
+    async with ledger.connection() as connection, connection.transaction():
+        await unprompted.lock_intake(connection)
+        row = await connection.fetchrow(SQL["find_delivery"], hook, any_id)
+        if row is None:  # after its record has expired, only its id is known
+            job = UnpromptedJob(origin=Origin.WEBHOOK, name=hook, key=any_id, room_id="", ghost="")
+            row = await connection.fetchrow(SQL["restore"], hook, any_id, new_uuid(), job.seen_key)
+        if row is None:
+            hint = "give the id that the sender shows, or one from a2a-bridge jobs list"
+            raise UsageError(f"webhook {hook} has accepted no delivery {any_id!r}", hint=hint)
+        if row["is_open"] or row["reason"] in (Reason.ANSWERED, Reason.NOTHING_TO_REPORT):
+            state = "has not ended" if row["is_open"] else "has succeeded"
+            raise UsageError(f"its job {state}", hint=f"see a2a-bridge jobs explain {any_id}")
+        await allow_rerun(connection, hook, row["job_id"])
+    _log.info("operator allowed redelivery", hook=hook, delivery_id=row["delivery_id"], by=by)
+    return {"hook": hook, "delivery_id": row["delivery_id"], "days": RERUN_WITHIN.days}
 
 
 async def list_hooks(
@@ -80,5 +131,5 @@ async def explain_delivery(ledger: Ledger, delivery_id: str) -> SkippedDeliveryE
         return None
     return SkippedDeliveryError(
         f"webhook {row['hook']} skipped the delivery {delivery_id} of type {row['event'] or '-'}",
-        hint=f"add that type to webhooks.{row['hook']}.events, and redeliver it",
+        hint=f"check `events` and `match` of webhooks.{row['hook']}, and redeliver it",
     )

@@ -7,7 +7,7 @@ import json
 import random
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Final, cast
 
@@ -16,7 +16,7 @@ from corral.bridge.a2a import content
 from corral.bridge.domain import Limits, Reason, State, storable
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob
-from corral.bridge.scheduler.agent_requests import apply_requests, split_requests
+from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core.crashpoints import crashpoint
 
@@ -115,6 +115,7 @@ class JobRun:
     rejected_by_agent: bool = False  # the agent has refused our credentials during this lease
     # The transaction ids that were sent. None if an earlier lease may have sent any.
     sent_txn_ids: set[str] | None = None
+    schedule_context: Mapping[str, object] | None = None  # of the message being sent
     refused_file: str = ""  # the name of an attachment that could not be loaded
 
     def __post_init__(self) -> None:
@@ -150,7 +151,10 @@ class JobRun:
         requests: Sequence[object] = (),
     ) -> None:
         """Commit the job's outcome and reply, atomically with `together` and schedule requests."""
-        apply = functools.partial(apply_requests, self.job, requests, self.policy.limits.schedules)
+        apply = None
+        if requests:
+            limits = await self._read_schedule_limits()
+            apply = functools.partial(apply_requests, self.job, requests, limits)
         if self.job.quiet and reason is Reason.ANSWERED and not artifacts:
             reason = Reason.NOTHING_TO_REPORT if domain.is_quiet_reply(text) else reason
         await self.lease.store_result(
@@ -161,9 +165,22 @@ class JobRun:
             task_id=task_id,
             code=code,
             together=together,
-            also=apply if requests else None,
+            also=apply,
         )
         crashpoint(crashpoints.RESULT)
+
+    async def load_schedule_context(self, card: ports.Card) -> None:
+        """Read the asker's time zone and schedules, if the agent's card asks for them."""
+        if card.schedule_context:
+            read = functools.partial(read_context, self.job, await self._read_schedule_limits())
+            self.schedule_context = await self.lease.read_with(read)
+
+    async def _read_schedule_limits(self) -> domain.ScheduleLimits:
+        """Return the limits, with the asker's own time zone if they have one."""
+        job, limits, zone = self.job, self.policy.limits.schedules, None
+        if job.rules.may_schedule:
+            zone = await self.homeserver.directory.time_zone(job.ghost, job.sender)
+        return replace(limits, time_zone=zone or limits.time_zone)
 
     def build_submission(
         self, message_id: str, text: str | None, task_id: str | None
@@ -180,6 +197,7 @@ class JobRun:
             traceparent=job.traceparent,
             files=self.files,
             question_id=None if task_id is None else job.question_id,
+            schedule_context=self.schedule_context if task_id is None else None,
         )
 
     async def commit_reply(self, response: ports.Reply, together: Sequence[Change] = ()) -> None:

@@ -65,7 +65,7 @@ class DenialNotices:
         source = row["event_id"], row["thread_root"], row["origin"], row["origin_name"]
         where = replace(messages.locate_job(room_id, *source), canceled_by=row["canceled_by"])
         if row["notice_pending"] in BUDGET_REASONS:
-            reset = self.policy.limits.budgets.describe_reset(row["created_at"])
+            reset = self.policy.limits.budgets.describe_reset(row["terminal_at"])
             where = replace(where, note=reset)
         content = self.contents.notice(where, row["notice_pending"], our_id=txn_id)
         room = await self.homeserver.directory.get(room_id, self.homeserver.cache_age_s)

@@ -44,6 +44,9 @@ class _SendOnly:
     async def get(self, *_: object) -> Room:
         return Room(known=False)
 
+    async def time_zone(self, *_: object) -> None:
+        return None
+
     def invalidate(self, _room_id: str) -> None:
         pass
 

@@ -132,6 +132,11 @@ async def download_files(
     """Return `loaded` and the stored attachments, which share the size limit."""
     if stored is None:
         return loaded
+    if not run.job.has_event and stored == run.job.attachments:  # a webhook's payload
+        return tuple(
+            Artifact(file.name, file.name, data=file.read_embedded(), media_type=file.media_type)
+            for file in unpack_attachments(stored)
+        )
     for file in unpack_attachments(stored):
         used_bytes = sum(len(artifact.data or b"") for artifact in loaded)
         data = await _download_file(

@@ -13,7 +13,7 @@ from corral.bridge.domain import ControlKind, ControlState, Reason
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.jobs import Change
 from corral.bridge.scheduler.agent_requests import split_requests
-from corral.bridge.worker import blocking, merge, preflight
+from corral.bridge.worker import blocking, budget_check, merge, preflight
 from corral.bridge.worker.context import AgentPolicy, JobRun, Released, pack_artifacts
 from corral.core import a2a
 from corral.core.crashpoints import crashpoint
@@ -55,7 +55,7 @@ async def _attempt_call(run: JobRun) -> None:
     if job.task_id is not None:
         await run.lease.adopt_task(task_timeout_s=policy.task_timeout_s)
         crashpoint(crashpoints.TASK)
-    else:
+    elif not await budget_check.deny_over_budget(run):
         await _call_agent(run, policy, clocks.since_created_s)
 
 
@@ -65,6 +65,7 @@ async def _call_agent(run: JobRun, policy: AgentPolicy, waited_s: float) -> None
     if card is None:
         return
     await merge.merge_waiting(run)
+    await run.load_schedule_context(card)
     known = await run.lease.read_context_id()
     # The agent chooses a new conversation's id, unless reconciliation needs one to search by.
     proposed = ids.context(job.job_id) if policy.reconcile and card.protocol == "1.0" else None
@@ -265,6 +266,7 @@ async def _resend_message(run: JobRun) -> bool:
         if isinstance(card, ports.Card):
             if not await _is_within_retention(run, card):
                 return False
+            await run.load_schedule_context(card)
             response = await _send_message(run)
             if isinstance(
                 response, ports.Refused

@@ -80,6 +80,15 @@ async def test_the_owner_gets_a_scheduled_question_and_loses_access_by_leaving(
     assert bridge.prompts() == ["ask Which?", "blue"]
 
 
+async def test_a_time_is_in_the_zone_of_its_authors_profile(bridge, alice, direct):
+    url = f"{bridge.url}/_matrix/client/v3/profile/{alice.user_id}/m.tz"
+    headers = {"Authorization": f"Bearer {alice.client.access_token}"}
+    for zone, used in (("Asia/Tokyo", "Asia/Tokyo"), ("../nowhere", "UTC")):
+        (await bridge.http.put(url, json={"m.tz": zone}, headers=headers)).raise_for_status()
+        await alice.say(direct, "!schedule tomorrow at 9:00 p.m. stretch")
+        await alice.sees(direct, ECHO, f"21:00 {used}")
+
+
 async def test_a_schedule_among_several_agents_needs_a_mention(bridge, alice):
     room_id = await alice.room(ECHO, SCRIBE)
     await alice.say(room_id, "!schedule in 9d stretch")

@@ -169,6 +169,36 @@ async def test_alertmanager_retries_a_503_and_its_repeats_run_once(
     assert len(bridge.prompts()) == 1
 
 
+@pytest.mark.timeout(600)
+async def test_a_large_outage_reaches_the_agent_as_a_file(
+    bridge, alice, group, alertmanager, tmp_path
+):
+    port = free_port()
+    url = f"http://{LOOPBACK}:{port}"
+    async with hooked(bridge, group, auth="basic", match={"commonLabels.severity": "page"}) as hook:
+        login = {"basic_auth": {"username": "alertmanager", "password": SECRET}}
+        config = {
+            "route": {"receiver": "corral", "group_wait": "2s", "group_by": ["severity"]},
+            "receivers": [
+                {"name": "corral", "webhook_configs": [{"url": hook, "http_config": login}]}
+            ],
+        }
+        (tmp_path / "config.yml").write_text(json.dumps(config))
+        argv = [alertmanager, f"--config.file={tmp_path}/config.yml", f"--storage.path={tmp_path}"]
+        argv += [f"--web.listen-address={LOOPBACK}:{port}", "--cluster.listen-address="]
+        async with serving(argv, f"{url}/-/ready"):
+            alerts = [
+                {"labels": {"host": str(n), "severity": "page"}, "annotations": {"a": "x" * 600}}
+                for n in range(450)
+            ]
+            alerts.append({"labels": {"severity": "info"}})
+            (await bridge.http.post(f"{url}/api/v2/alerts", json=alerts)).raise_for_status()
+            await alice.sees(group, ECHO, "payload.json")
+            await counted(bridge, "skipped", 1)
+    [(_, _, data)] = bridge.received[0].files
+    assert len(json.loads(data)["alerts"]) == 450
+
+
 async def test_a_direct_chat_gets_deliveries_from_a_homeserver_outage(bridge, alice, direct):
     async with hooked(bridge, alice.user_id, events=["wanted"]) as url:
         assert await post(bridge, url, b'{"type": "other"}', "skipped-id") == "skipped"
@@ -178,10 +208,12 @@ async def test_a_direct_chat_gets_deliveries_from_a_homeserver_outage(bridge, al
         assert await post(bridge, url, b'{"type": "wanted"}', "wanted-id") == "accepted"
         bridge.failing.clear()
         await alice.sees(direct, ECHO, '{"type": "wanted"}')
+        await bridge.until("SELECT bool_and(terminal_at IS NOT NULL) FROM bridge_delegations")
         assert "webhook:in:wanted-id" in await run_command(bridge, "jobs", "explain", "wanted-id")
         assert "of type other" in await run_command(bridge, "jobs", "explain", "skipped-id")
         [row] = json.loads(await run_command(bridge, "webhooks"))["webhooks"]
         assert (row["room_id"], row["skipped"] > 0) == (direct, True)
+        assert "has succeeded" in await run_command(bridge, "webhooks", "allow", "in", "wanted-id")
         accounts = json.loads(await run_command(bridge, "budgets"))["budgets"]
         assert "webhook:in" in [account["name"] for account in accounts]
 

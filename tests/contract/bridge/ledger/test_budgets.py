@@ -1,5 +1,6 @@
 """Daily budgets are checked at admission for every origin, and refusals get one notice."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -71,6 +72,33 @@ async def test_the_unprompted_budget_posts_one_notice_and_spares_people_and_repo
         await bridge.quiet(5)
         said = sorted(bridge.world.rooms.said())
         assert said == ["NOTICE unprompted_budget_exhausted", "a", "built"]
+
+
+@pytest.mark.quick
+async def test_one_owner_or_webhook_leaves_a_share_for_the_others(one_target):
+    budgets = Budgets({(Scope.UNPROMPTED, "scout"): Budget(runs=10)}, ZONE, share=0.8)
+    async with Bridge(one_target, limits=Limits(budgets=budgets)) as bridge:
+        checks = [job(str(n), "reply ok", origin=Origin.SCHEDULE, owner=ALICE) for n in range(10)]
+        await admit(bridge, *checks, job("b", "reply ok", origin=Origin.SCHEDULE, owner=BOB))
+        await admit(bridge, job("1", "reply ok"), job("2"))
+        assert await reasons(bridge, 13) == [
+            *["answered"] * 8,
+            *["share_budget_exhausted"] * 2,
+            *["answered"] * 2,
+            "unprompted_budget_exhausted",
+        ]
+        assert (await used(bridge))["share", f"scout {ALICE}"]["runs"] == 8
+
+
+async def test_a_waiting_message_is_refused_once_the_budget_is_used_up(one_target, monkeypatch):
+    monkeypatch.setattr(
+        OneTask, "view", lambda task, view=OneTask.view: replace(view(task), cost=1)
+    )
+    async with limited(one_target, Scope.SENDER, ALICE, cost=1) as bridge:
+        senders = {"a": ALICE, "b": ALICE, "c": ALICE, "d": BOB}
+        await bridge.receive(*(mention(n, text=f"task 0 {n}", sender=senders[n]) for n in senders))
+        await bridge.quiet(4)
+        assert sorted(bridge.world.rooms.said()) == ["NOTICE sender_budget_exhausted", "a", "d"]
 
 
 async def test_a_job_that_never_reaches_its_agent_costs_nothing(one_target):

@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from corral.bridge import ports
+from corral.bridge.budgets import Budget, Budgets, Scope
 from corral.bridge.domain import Limits, Origin, ScheduleLimits
 from corral.bridge.incoming import NoticeKind, Redaction, RoomNotice
 from corral.bridge.scheduler import admin, doctor
@@ -185,6 +186,86 @@ async def test_declared_schedules_follow_the_settings(bridge):
     assert [row["state"] for row in await admin.list_schedules(bridge.pool)] == ["paused"]
     await start()
     assert await admin.list_schedules(bridge.pool) == []
+
+
+@pytest.mark.parametrize("problem", [ports.Forbidden("not_in_room"), ports.Unreachable("timeout")])
+async def test_a_declared_schedule_stops_until_its_new_room_is_found(one_target, bridge, problem):
+    active, rooms = asyncio.Event(), {"#old:b": ROOM}
+    active.set()
+
+    async def resolve(_agent, address, _known):
+        return rooms.get(address, problem)
+
+    async def start(room):
+        fields = {"when": "every 1h", "agent": "scout", "room": room, "prompt": "reply x"}
+        declared = {"digest": await asyncio.to_thread(ScheduleSettings, **fields)}
+        schedules = DeclaredSchedules(bridge.pool, declared, "UTC", resolve)
+        running = asyncio.create_task(schedules.run(active))
+        await schedules.current.wait()
+        return [running]
+
+    await asyncio.gather(*await start("#old:b"))
+    waiting = await start("#new:b")
+    await tick(bridge, seconds=1)
+    assert await bridge.rows() == []
+    [finding] = await doctor.diagnose_schedules(one_target, ["digest"])
+    assert finding.code == "schedule_room"
+    rooms["#new:b"] = "!new"
+    await asyncio.gather(*waiting)
+    await tick(bridge, seconds=1)
+    assert [row["room_id"] for row in await bridge.rows()] == ["!new"]
+
+
+async def test_only_the_operator_undoes_the_operators_pause(bridge):
+    name = (await command(bridge, "!schedule every 1h x")).split("`")[1]
+    await command(bridge, "!schedule pause")
+    await admin.change_schedule(bridge.pool, name, "pause", "root")
+    assert "The operator can run" in await command(bridge, "!schedule pause")
+    assert "only the operator can resume" in await command(bridge, "!schedule resume")
+    assert (await admin.change_schedule(bridge.pool, name, "resume", "root"))["state"] == "active"
+    await command(bridge, "!schedule pause")
+    assert "Resumed" in await command(bridge, "!schedule resume")
+
+
+@pytest.mark.parametrize(
+    ("budget", "warning"),
+    [
+        (Budget(runs=100), "run 168 times a day, and your budget allows 80"),
+        (Budget(cost=10), "run 168 times a day. If they use up"),
+    ],
+)
+async def test_a_schedule_that_can_use_up_a_budget_gets_a_warning(one_target, budget, warning):
+    limits = ScheduleLimits(budgets=Budgets({(Scope.UNPROMPTED, "scout"): budget}, share=0.8))
+    async with Bridge(one_target, limits=Limits(schedules=limits)) as bridge:
+        assert "Warning" not in await command(bridge, "!schedule every 1h x")
+        assert warning in await command(bridge, "!schedule every 10m x")
+        assert "Warning" not in await command(bridge, "!schedule every 1h x", sender=BOB)
+
+
+async def test_an_agent_sees_and_moves_only_the_askers_schedules(bridge):
+    own = (await command(bridge, "!schedule in 1h sesame")).split("`")[1]
+    others = (await command(bridge, "!schedule in 1h x", sender=BOB)).split("`")[1]
+    await command(bridge, "!schedule in 1h x", room="!other")
+    moves = [{"move": name, "when": "every day at 9pm"} for name in (own, others)]
+    data, contexts = json.dumps({SCHEDULE_KEY: moves}).encode(), []
+
+    async def card(_):
+        return ports.Card("scout", "1.0", schedule_context=True)
+
+    async def reply(submission):
+        contexts.append(submission.schedule_context)
+        return ports.Reply("Sure.", "c", (ports.Artifact("a", "", data=data, structured=True),))
+
+    bridge.world.agent.card, bridge.world.agent.send = card, reply
+    await bridge.receive(mention("a"))
+    await admit(bridge, job("1", "payload", origin=Origin.WEBHOOK, owner=ALICE))
+    await bridge.quiet(2)
+    seen = [[(one["id"], one["text"]) for one in context["schedules"]] for context in contexts]
+    assert seen == [[(own, "sesame")], []]
+    moved, foreign, *by_webhook = await notices(bridge)
+    assert f"moved schedule `{own}`: at 21:00 every day" in moved
+    assert "no such schedule" in foreign
+    assert all("only in reply to a person" in text for text in by_webhook)
 
 
 async def test_only_schedules_that_stopped_a_month_ago_are_purged(bridge):

@@ -4,7 +4,10 @@ import asyncio
 import base64
 import contextlib
 import gzip
+import io
 import json
+from collections import Counter
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from urllib.parse import urlencode
 
@@ -14,19 +17,20 @@ import pytest
 from corral.bridge.errors import LedgerError
 from corral.bridge.ledger import admin, unprompted
 from corral.bridge.settings import BridgeSettings
-from corral.bridge.webhook_settings import HookSettings
+from corral.bridge.webhook_settings import BODY_MAX_BYTES, HookSettings
 from corral.bridge.webhooks import store as webhooks
 from corral.bridge.webhooks.deliveries import Hook, load_hook
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.webhooks.signatures import derive_key
-from corral.core.errors import ConfigError
+from corral.core.errors import ConfigError, UsageError
 from corral.core.metrics import Metrics
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
 from tests.contract.bridge.ledger.kit import ALICE, ROOM, mention
 from tests.harness.bridge.webhook_sender import SECRET, sign
+from tests.harness.bridge.world import OneTask
 
 SCHEMES = ("standard", "github", "gitea", "bearer", "basic")
 OTHER = "whsec_" + base64.b64encode(b"another secret entirely").decode()
@@ -176,11 +180,23 @@ async def test_size_encoding_and_path_are_checked(one_target):
         assert await sender.send(b"x" * 1_000) == (202, "accepted")
         assert await sender.send(b"x" * 1_001) == (413, "too_large")
         assert await sender.post(chunks(), headers) == (413, "too_large")
-        assert await sender.send(b"\xff" * 1_000) == (413, "too_large")  # for the agent
         compressed = gzip.compress(b"{}"), headers | {"Content-Encoding": "gzip"}
         assert await sender.post(*compressed) == (415, "compressed")
         for path in ("/hooks/other", "/metrics", "/_matrix/app/v1/ping"):
             assert (await sender.post(b"{}", headers, path))[0] == 404
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    "body", [b"\xff" * 1_000, b'["%s"]' % (b"x" * (BODY_MAX_BYTES - 4))], ids=len
+)
+async def test_a_payload_that_is_too_large_for_the_prompt_arrives_as_a_file(one_target, body):
+    async with listening(one_target) as sender:
+        assert await sender.post(io.BytesIO(body), sign("bearer", b"")) == (202, "accepted")
+        [prompt] = await sender.prompts()
+        [file] = sender.bridge.world.agent.sends[0].files
+        assert (file.data, file.name in prompt, len(prompt.encode())) == (body, True, 2_000)
+        assert [row["attachments"] for row in await sender.bridge.rows()] == [None]
 
 
 async def test_the_filter_records_what_it_skips(one_target):
@@ -220,6 +236,66 @@ async def test_a_delivery_over_budget_is_recorded_and_the_room_told_once(one_tar
         assert [await sender.send(body) for body in (b"1", b"2")] == [(202, "over_budget")] * 2
         await sender.bridge.quiet(2)
         assert sender.bridge.world.rooms.said() == ["NOTICE unprompted_budget_exhausted"]
+
+
+async def expire_jobs(pool):
+    await pool.execute("DELETE FROM bridge_delegations")
+    await pool.execute(webhooks.SQL["purge"], timedelta())
+
+
+@pytest.mark.parametrize(
+    ("auth", "ids"), [("standard", "111"), ("gitea", "123"), ("github", "121")]
+)
+async def test_a_delivery_that_was_over_budget_runs_once_when_redelivered(one_target, auth, ids):
+    async with listening(one_target, auth, {"unprompted_budget": {"runs": 0}}) as sender:
+        for _ in range(2):
+            assert await sender.send(b"{}", ids[0]) == (202, "over_budget")
+        await expire_jobs(sender.bridge.pool)
+    async with listening(one_target, auth) as sender:
+        results = [(await sender.send(b"{}", key))[1] for key in (*ids[1:], ids[0])]
+        assert results == ["accepted", "duplicate", "duplicate"]
+        assert len(await sender.prompts()) == 1
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize("expired", [False, True])
+async def test_the_operator_lets_a_failed_delivery_run_once_more(one_target, expired):
+    async with listening(one_target, "standard", prompt="fail now") as sender:
+        pool = sender.bridge.pool
+        await sender.send(b"{}", "1")
+        await sender.bridge.quiet()
+        if expired:
+            await expire_jobs(pool)
+        assert await sender.send(b"{}", "1") == (200, "duplicate")
+        with pytest.raises(UsageError, match="no delivery"):
+            await webhooks.allow_redelivery(pool, "ci", "2", "root")
+        await webhooks.allow_redelivery(pool, "ci", "1", "root")
+    async with listening(one_target, "standard") as sender:
+        assert [(await sender.send(b"{}", "1"))[1] for _ in "ab"] == ["accepted", "duplicate"]
+        assert len(await sender.prompts()) == 1
+        with pytest.raises(UsageError, match="has succeeded"):
+            await webhooks.allow_redelivery(sender.bridge.pool, "ci", "1", "root")
+
+
+@pytest.mark.quick
+async def test_a_storm_stops_at_the_cost_limit_and_can_be_redelivered(one_target, monkeypatch):
+    monkeypatch.setattr(
+        OneTask, "view", lambda task, view=OneTask.view: replace(view(task), cost=0.25)
+    )
+    settings = {"unprompted_budget": {"cost": 1}, "room_queue_capacity": 128}
+    async with listening(one_target, bridge=settings, burst=64) as sender:
+        await sender.bridge.receive(mention("a", text="task inf busy"))
+        await sender.bridge.reaches("awaiting_task")
+        sent = await asyncio.gather(*(sender.send(b"{}", str(number)) for number in range(30)))
+        assert set(sent) == {(202, "accepted")}
+        sender.bridge.world.agent.finish()
+        reasons = Counter(reason for _, reason in (await sender.bridge.quiet(31))[1:])
+        assert reasons == {"answered": 4, "unprompted_budget_exhausted": 26}
+        assert sender.bridge.world.rooms.said().count("NOTICE unprompted_budget_exhausted") == 1
+        await sender.bridge.pool.execute("DELETE FROM bridge_usage")
+        last = (await sender.bridge.rows())[-1]["event_id"].rpartition(":")[2]
+        assert await sender.send(b"{}", last) == (202, "accepted")
+        assert (await sender.bridge.quiet(32))[-1] == ("delivered", "answered")
 
 
 @pytest.mark.parametrize("budget", [{"runs": 3}, {"run_time_s": 60}, {"cost": 0.8}], ids=str)

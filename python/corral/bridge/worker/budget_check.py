@@ -1,0 +1,37 @@
+"""Check a job's budgets again when it leaves the queue."""
+
+from typing import Final
+
+from corral.bridge import crashpoints
+from corral.bridge.budgets import Scope
+from corral.bridge.connection import Connection
+from corral.bridge.domain import BUDGET_REASON_OF, Origin, State
+from corral.bridge.ledger import budgets
+from corral.bridge.webhooks.store import allow_rerun
+from corral.bridge.worker.context import JobRun
+from corral.core.crashpoints import crashpoint
+
+MEASURES: Final = ("run_time_s", "cost")  # admission has reserved the job's run
+
+
+async def deny_over_budget(run: JobRun) -> bool:
+    """End the job if earlier ones have used up one of its budgets, and return whether they have."""
+    job, limits = run.job, run.policy.limits.budgets
+    accounts = job.rules.list_accounts(job.ghost, job.sender, job.origin_name)
+    if job.state is not State.PENDING or not accounts or not limits.limit(*Scope):
+        return False
+    spending = await run.lease.read_with(lambda reader: budgets.read_spending(reader, limits))
+    scope = spending.find_exhausted(accounts, MEASURES)
+    if scope is None:
+        return False
+    source = job.sender if job.has_event else f"{job.origin}:{job.origin_name}"
+    denial = budgets.Denial(job.job_id, BUDGET_REASON_OF[scope], job.room_id, job.ghost, source)
+
+    async def record(connection: Connection) -> None:
+        await budgets.limit_notices(connection, [denial], limits, unprompted=not job.has_event)
+        if job.origin is Origin.WEBHOOK:
+            await allow_rerun(connection, job.origin_name or "", job.job_id)
+
+    await run.lease.deny(denial.reason, also=record)
+    crashpoint(crashpoints.FINISHED)
+    return True
