@@ -127,6 +127,12 @@ def test_the_proxy_forwards_webhooks_only_if_there_are_any(evaluated):
     assert ["/hooks/" in paths for paths in forwarded] == [False, True]
 
 
+def test_a_host_with_a_webhook_holds_a_burst_of_deliveries(evaluated):
+    plain, hooked = (json.loads(evaluated[name]["bridge"]) for name in ("default", "hooked"))
+    assert "room_queue_capacity" not in plain
+    assert (hooked["room_queue_capacity"], hooked["webhooks"]["ci"]["burst"]) == (128, 64)
+
+
 def test_ports_and_paths_follow_the_options_of_other_modules(evaluated):
     moved = evaluated["moved"]
     assert (moved["refused"], moved["ports"]) == ([], [80, 8443])

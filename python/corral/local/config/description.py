@@ -35,7 +35,8 @@ BRIDGE_DEFAULTS: Final[Mapping[str, Any]] = {
 }
 # A schedule or webhook also defaults to the first agent and the trial room.
 SCHEDULE_DEFAULTS: Final[Mapping[str, Any]] = {"owner": USER}
-HOOK_DEFAULTS: Final[Mapping[str, Any]] = {"auth": "bearer", "approver": USER}
+HOOK_DEFAULTS: Final[Mapping[str, Any]] = {"auth": "bearer", "approver": USER, "burst": 64}
+HOOK_ROOM_CAPACITY: Final = 128  # webhooks get half of it
 # TOML has no null, so `false` removes these defaults.
 REMOVABLE: Final = ("unprompted_budget", "runs", "run_time_s", "cost", "owner", "approver")
 # Settings that connect the services to each other. Another value would keep them from starting.
@@ -169,6 +170,9 @@ def _refuse_managed_settings(tables: Tables) -> None:
 def _read_bridge_settings(tables: Tables, folder: Path, default_agent: str) -> dict[str, Any]:
     defaults = {**BRIDGE_DEFAULTS, "time_zone": find_local_zone()}
     settings = _apply_defaults(defaults, tables.get("bridge", {}))
+    total = settings.get("global_queue_capacity", HOOK_ROOM_CAPACITY)
+    if tables.get("webhooks") and isinstance(total, int):
+        settings.setdefault("room_queue_capacity", min(HOOK_ROOM_CAPACITY, total))
     place = {"agent": default_agent, "room": room_alias(PERSON)}
     for key, own_defaults in (("schedules", SCHEDULE_DEFAULTS), ("webhooks", HOOK_DEFAULTS)):
         for name, table in tables.get(key, {}).items():

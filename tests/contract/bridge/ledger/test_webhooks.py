@@ -25,6 +25,7 @@ from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.webhooks.signatures import derive_key
 from corral.core.errors import ConfigError, UsageError
 from corral.core.metrics import Metrics
+from corral.local.config.description import describe
 from corral.local.servers.ports import free_port
 from corral.local.servers.wait import until_async
 from tests.contract.bridge.ledger.bridge import PATIENCE_S, Bridge
@@ -150,6 +151,21 @@ async def test_a_full_queue_answers_503_and_accepts_the_retry(one_target):
         sender.bridge.world.agent.finish()
         await sender.bridge.quiet()
         assert await sender.send(b"2") == (202, "accepted")
+
+
+async def test_corral_up_holds_a_burst_from_a_forge_and_leaves_room_for_people(
+    one_target, tmp_path
+):
+    tables = {"webhooks": {"ci": {"prompt": "Look."}}}
+    given = (await asyncio.to_thread(describe, tables, tmp_path, tmp_path)).bridge
+    queues = {
+        name: given[name] for name in ("room_queue_capacity", "agent_share", "unprompted_budget")
+    }
+    hook = {"burst": given["webhooks"]["ci"]["burst"], "prompt": "task inf Look."}
+    async with listening(one_target, "github", queues, **hook) as sender:
+        sent = await asyncio.gather(*(sender.send(b"%d" % n, str(n)) for n in range(64)))
+        assert set(sent) == {(202, "accepted")}
+        assert (await sender.bridge.receive(mention("a"))).accepted == 1
 
 
 async def test_only_stored_deliveries_use_up_the_rate(one_target):
