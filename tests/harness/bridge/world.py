@@ -318,8 +318,8 @@ class Rooms(Ghosts):
     async def state_events(self, ghost, room_id):
         return []
 
-    async def profile(self, _ghost, _user):
-        return {}
+    async def get(self, _ghost, _path):
+        return {}  # a profile
 
     async def joined_members(self, ghost, room_id):
         return frozenset([ALICE, BOB, *map(self.user_id, {*self.options.ghosts} - self.absent)])

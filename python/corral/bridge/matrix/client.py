@@ -550,9 +550,6 @@ class MatrixRooms:
             self._prepared.add(ghost)
         return None
 
-    async def profile(self, ghost: str, user: str) -> dict[str, Any] | Problem:
-        return await self.get(ghost, Path.v3.profile[user])
-
     async def set_avatar(self, ghost: str) -> Problem | None:
         """Apply the configured avatar. An unchanged file is not uploaded again."""
         avatar = self.options.avatars.get(ghost)
@@ -560,7 +557,7 @@ class MatrixRooms:
             return None
 
         async def request(client: ClientAPI) -> None:
-            profile = as_dict(await self.profile(ghost, client.mxid))
+            profile = as_dict(await self.get(ghost, Path.v3.profile[client.mxid]))
             current, uri = profile.get("avatar_url"), avatar
             if not MXC_URI.fullmatch(avatar):
                 data = await asyncio.to_thread(pathlib.Path(avatar).read_bytes)

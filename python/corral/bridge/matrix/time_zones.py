@@ -29,9 +29,11 @@ class TimeZones:
         read_at_s, zone = self._known.get(user, (None, None))
         if read_at_s is not None and time.monotonic() - read_at_s < max_age_s:
             return zone
+        from mautrix.api import Path
+
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(TIMEOUT_S):
-                profile = await self._client.profile(ghost, user)
+                profile = await self._client.get(ghost, Path.v3.profile[user])
             if isinstance(profile, dict):
                 zone = await asyncio.to_thread(_parse_zone, profile)
         self._known.pop(user, None)
