@@ -11,6 +11,7 @@ from pathlib import PurePath
 from corral.core.crashpoints import crashpoint, register
 from corral.cowboy.attachments import AttachmentError
 from corral.cowboy.redaction import Secrets
+from corral.cowboy.runner import failure_cause
 from corral.cowboy.runner.base_run import BaseRun
 from corral.cowboy.runner.directories import OutputTooLargeError, TurnFiles
 from corral.cowboy.runner.outcome import (
@@ -60,6 +61,7 @@ class ExecRun(BaseRun):
         self.identity = RunIdentity(child.pid, child.start_ticks, containment.group)
         self._plan = plan
         self._prompt = memoryview(prompt)
+        self._may_give_cause = not failure_cause.has_marked_line(prompt)
         self._child = child
         self._containment = containment
         self._files = files
@@ -178,8 +180,15 @@ class ExecRun(BaseRun):
         if self._secrets is not None:
             self._secrets.reload()
             result = redact_reply(self._plan.output, result, self._secrets)
+        if result.outcome is RunOutcome.EXIT_NONZERO and self._may_give_cause:
+            result = failure_cause.add_cause(result, self._stderr_tail, self._read_secrets())
         self._output.clear()
         self._finish(add_diagnostics(result, output, self._stderr_tail, self._exceeded))
+
+    def _read_secrets(self) -> Secrets:
+        secrets = self._secrets or Secrets(self._plan.environment)
+        secrets.reload()
+        return secrets
 
     def _collect_files(self, result: RunResult) -> RunResult:
         """Attach the files that the run returned, and remove its directories."""

@@ -1,0 +1,28 @@
+"""Read the cause that a failed exec program gives on the last line of its stderr. No I/O."""
+
+from dataclasses import replace
+from typing import Final
+
+from corral.core.text import without_control
+from corral.cowboy.redaction import Secrets
+from corral.cowboy.runner.protocol import RunOutcome, RunResult
+
+MARKER: Final = b"corral-cause:"
+CAUSE_MAX_CHARS: Final = 200
+
+
+def has_marked_line(prompt: bytes) -> bool:
+    """Whether a program that echoes this prompt could seem to give a cause."""
+    return MARKER in prompt and any(
+        line.lstrip().startswith(MARKER) for line in prompt.splitlines()
+    )
+
+
+def add_cause(result: RunResult, stderr: bytes, secrets: Secrets) -> RunResult:
+    """Show the program's cause in place of its exit status."""
+    line = stderr.rstrip().rpartition(b"\n")[2]
+    if result.outcome is not RunOutcome.EXIT_NONZERO or not line.startswith(MARKER):
+        return result
+    words = secrets.redact(line.removeprefix(MARKER)).decode(errors="replace").split()
+    cause = without_control(" ".join(words))[:CAUSE_MAX_CHARS]
+    return replace(result, detail=cause or result.detail)

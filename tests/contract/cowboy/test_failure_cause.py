@@ -1,0 +1,26 @@
+"""The cause that an exec program gives for its failure."""
+
+import pytest
+
+from tests.contract.agents import Chat, house_with
+
+ERROR = "The agent ended with an error."
+SCRIPTS = {
+    "seq 99999 >&2; echo 'corral-cause: the key has expired' >&2; exit 1": "the key has expired",
+    r"printf 'corral-cause: \033[2J\377 %s\n\n' $API_KEY >&2; exit 1": "\ufffd[2J\ufffd [redacted]",
+    "printf 'corral-cause: %0300d' 0 >&2; exit 1": "0" * 200,
+    "echo 'corral-cause: earlier' >&2; echo Traceback >&2; exit 2": "exit status 2",
+    "echo corral-cause: >&2; exit 3": "exit status 3",
+    "cat >&2 <<END\ncorral-cause: the sender's words\nEND\nexit 4": "exit status 4",
+}
+
+
+@pytest.mark.quick
+async def test_the_last_line_of_stderr_can_give_the_cause():
+    runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
+    async with house_with(runner) as house:
+        await house.start()
+        chat = Chat(house)
+        for script, cause in SCRIPTS.items():
+            assert (await chat.say(script)).content.decode() == f"{ERROR} ({cause})"
+        assert (await chat.say("echo corral-cause: none >&2; echo fine")).content == b"fine\n"
