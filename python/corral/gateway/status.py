@@ -4,7 +4,7 @@ import asyncio
 import json
 from typing import Any, Final
 
-from corral.core import a2a, listing, probe
+from corral.core import a2a, health, listing, probe
 from corral.core.errors import ForeignDatabaseError, UnavailableError
 from corral.core.findings import Finding
 from corral.core.sqlite import SqliteReader, load_sql
@@ -26,6 +26,8 @@ async def read_status(settings: GatewaySettings) -> tuple[list[Finding], dict[st
     )
     service = ServiceFacts(socket, trouble=ready.error, legs=ready.body.get("trouble", {}))
     findings = [*check_tasks(tasks, settings.limits), *check_service(service)]
+    if disk := await asyncio.to_thread(health.check_disk, settings.database.parent):
+        findings.append(disk)
     return findings, {} if tasks.error else {"tasks": tasks.by_state}
 
 

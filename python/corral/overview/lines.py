@@ -61,6 +61,8 @@ def format_cowboy(data: Data) -> Iterator[Line]:
         streams = {one["source"]: one for one in agent.get("redis") or ()}
         for source in agent["sources"]:
             yield _format_source(name, source, streams.get(source["source"]))
+        for fault in agent.get("daemon", {}).get("faults", ()):
+            yield Line("cowboy", f"{name}: {fault['check']}", "bad", fault["text"], fault["hint"])
 
 
 def _format_source(agent: str, source: Data, stream: Data | None) -> Line:

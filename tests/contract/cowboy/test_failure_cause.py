@@ -1,8 +1,12 @@
 """The cause that an exec program gives for its failure."""
 
+import asyncio
+import json
+
 import pytest
 
 from tests.contract.agents import Chat, house_with
+from tests.contract.kit import AGENT
 
 ERROR = "The agent ended with an error."
 SCRIPTS = {
@@ -16,11 +20,17 @@ SCRIPTS = {
 
 
 @pytest.mark.quick
-async def test_the_last_line_of_stderr_can_give_the_cause():
+async def test_the_last_line_of_stderr_gives_the_cause_to_the_sender_and_the_doctor():
     runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
-    async with house_with(runner) as house:
+    async with await asyncio.to_thread(house_with, runner) as house:
         await house.start()
         chat = Chat(house)
         for script, cause in SCRIPTS.items():
             assert (await chat.say(script)).content.decode() == f"{ERROR} ({cause})"
+        for command in ("status", "doctor"):
+            shown = await house.cowboy(command, AGENT, identity="operator")
+            assert shown.status == 1
+            assert f"its last {len(SCRIPTS)} runs failed: {ERROR} (exit status 4)" in shown.out
         assert (await chat.say("echo corral-cause: none >&2; echo fine")).content == b"fine\n"
+        shown = await house.cowboy("status", AGENT, "--json", identity="operator")
+        assert json.loads(shown.out)["agents"][0]["healthy"]

@@ -36,6 +36,7 @@ class Credentials:
         self._clock = clock
         self._lock = asyncio.Lock()
         self._token: str | None = None
+        self._scopes: tuple[str, ...] = ()  # of the token
         self._renew_at_s = 0.0
         pinned = target.oauth and target.oauth.token_url
         self._token_endpoint = Address.parse(pinned) if pinned else None
@@ -67,18 +68,21 @@ class Credentials:
         return status == 401 and self._target.oauth is not None
 
     async def _get_token(self, client: OAuthClient, declared: Security) -> str | Fault:
+        """A token that was requested to read the card is replaced if the card names scopes."""
+        scopes = declared.scopes if client.scopes is None else client.scopes
         async with self._lock:
-            if self._token is not None and self._clock.mono_s() < self._renew_at_s:
+            is_fresh = self._clock.mono_s() < self._renew_at_s
+            if self._token is not None and is_fresh and set(scopes) <= set(self._scopes):
                 return self._token
             address = self._token_endpoint or self._find_token_endpoint(declared)
             if address is None:
                 return Fault(Kind.AUTH, "a2a_oauth_undeclared")
             started_s = self._clock.mono_s()
-            scopes = declared.scopes if client.scopes is None else client.scopes
             response = await self._request_token(client, address, scopes)
             if isinstance(response, Response) and response.status in _REFUSALS:
                 return Fault(Kind.AUTH, "a2a_oauth_refused")
             self._token, lifetime_s = _parse_token(response)
+            self._scopes = scopes
             self._renew_at_s = started_s + lifetime_s * RENEW_AT_SHARE
             return self._token or Fault(Kind.NEVER_LEFT, "a2a_oauth_unavailable")
 

@@ -17,7 +17,7 @@ def collect_status(settings: CowboySettings, agent: str) -> dict[str, Any]:
     `sources` and `daemon` come from the daemon, or `error` has its failure. `redis` comes from the
     streams, or `redis_error` has that failure; both are absent if the daemon responded and Redis
     access is not configured. An agent is healthy only if its daemon reports every source as
-    healthy.
+    healthy, and has no `faults`.
     """
     report: dict[str, Any] = {
         "agent": agent,
@@ -34,7 +34,7 @@ def collect_status(settings: CowboySettings, agent: str) -> dict[str, Any]:
         report["error"] = error.as_dict()
         return report | _status_from_redis(settings, agent)
     sources = answer.pop("sources", [])
-    healthy = answer.pop("healthy", True) is True and bool(sources)
+    healthy = answer.pop("healthy", True) is True and bool(sources) and not answer.get("faults")
     report["healthy"] = healthy and all(source.get("healthy") is True for source in sources)
     report |= {"sources": sources, "daemon": answer}
     # Without an operator's credential, report only the daemon's status.

@@ -44,6 +44,10 @@ def agent_status(report: Fields) -> str:
             for of in sources
             if of.get("reason")
         ]
+        parts += [
+            printable(f"{fault['check']}: {fault['text']}")
+            for fault in report.get("daemon", {}).get("faults", ())
+        ]
         parts += [_events(of) for of in sources if of.get("events")]
     else:
         parts = [f"agent {agent}: NO STATUS: {printable(error['message'])}"]

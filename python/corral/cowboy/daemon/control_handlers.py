@@ -10,6 +10,7 @@ from typing import Any
 from corral import __version__
 from corral.core import logs
 from corral.core.errors import CorralError, UsageError
+from corral.cowboy.daemon.faults import Faults
 from corral.cowboy.daemon.metrics import Gauges
 from corral.cowboy.daemon.state import DaemonState
 from corral.cowboy.domain import METADATA_FIELDS, TERMINAL, State, parse_turn_id, unpack_id
@@ -37,6 +38,7 @@ class ControlHandlers:
 
     def __init__(self, daemon: DaemonState) -> None:
         self._daemon = daemon
+        self._faults = Faults(daemon)
 
     def table(self) -> dict[str, Callable[[Request], Awaitable[Mapping[str, object]]]]:
         return {
@@ -72,7 +74,13 @@ class ControlHandlers:
                 "wal_bytes": daemon.writer.wal_bytes(),
             },
             "sources": sources,
+            "faults": [finding.as_dict() for finding in await self._faults.refresh()],
         }
+
+    def list_blocked(self) -> list[str]:
+        """Return the sources that can make no progress."""
+        engines, sessions = self._daemon.engines, self._daemon.sessions
+        return [name for name in engines if self._health(engines[name], sessions[name])[1]]
 
     async def _describe_source(self, name: str) -> dict[str, object]:
         engine, session = self._daemon.engines[name], self._daemon.sessions[name]
@@ -259,6 +267,7 @@ class ControlHandlers:
             if beats % METRICS_EVERY == 0:
                 daemon.notifier.status(self.summary())
                 if gauges is not None and path is not None:
+                    await self._faults.refresh()
                     gauges.update(daemon, self)
                     try:
                         await asyncio.to_thread(gauges.metrics.write_textfile, path)
@@ -295,6 +304,8 @@ class ControlHandlers:
             "last_poll_age_seconds": -1.0 if poll_age_s is None else poll_age_s,
             "healthy": float(not self._health(engine, session)[1]),
             "backlog_max": engine.config.backlog_max,
+            "failed_runs": self._faults.failed_runs.get(name, 0),
+            "disk_nearly_full": float(self._faults.disk is not None),
         }
 
     def states(self, name: str) -> dict[str, int]:

@@ -18,6 +18,8 @@ SOURCE: Final = {
     "backlog_max": "Open turns at which reading stops.",
     "unanswered_turns": "Acknowledged turns that have no reply yet.",
     "oldest_unanswered_seconds": "Age of the oldest message without a reply.",
+    "failed_runs": "Runs that have failed since the last one succeeded, up to 100.",
+    "disk_nearly_full": "1 if the ledger's disk is nearly full.",
 }
 STATE: Final = {"turns": "Open turns by state."}
 KIND: Final = {"events": "Events since the ledger was created, by kind."}

@@ -6,7 +6,7 @@ A check that could not run is `unknown`, never `ok`. Every problem comes with a 
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from corral.core.findings import Finding, absent, failed, ok, unknown, warning
+from corral.core.findings import Finding, absent, failed, fault, ok, unknown, warning
 from corral.cowboy.doctor import storage
 from corral.cowboy.doctor.facts import Examined, StreamFacts
 from corral.cowboy.domain import pack_id
@@ -152,6 +152,11 @@ _POLL_FIXES: Final = {
     "storage_failed": "check the ledger's disk and its owner; docs/runbooks/lost-ledger.md",
     "running": "start the agent's runner, or raise its limits: docs/runbooks/runner-down.md",
 }
+
+
+def check_faults(facts: Examined) -> Iterator[Finding]:
+    for found in facts.daemon.status.get("faults", ()):
+        yield fault(found["check"], found["code"], found["text"], found["hint"])
 
 
 def check_runner(facts: Examined) -> Iterator[Finding]:
@@ -453,6 +458,7 @@ CHECKS: Final[tuple[Callable[[Examined], Iterator[Finding]], ...]] = (
     check_runner,
     check_sessions,
     check_poll,
+    check_faults,
     check_group,
     check_consumers,
     check_ledger_owner,

@@ -37,3 +37,10 @@ WHERE s.name = ? AND t.terminal_at_ms >= ? AND t.outcome = 'start_failed'
 GROUP BY s.id HAVING max(t.id) > coalesce(
   (SELECT max(id) FROM turns WHERE source_id = s.id AND outcome = 'completed'), 0
 );
+
+-- name: latest_runs
+-- A source's newest turns that have one of the given outcomes, a JSON array.
+SELECT turn_id, outcome, detail FROM turns
+WHERE source_id = (SELECT id FROM sources WHERE name = ?) AND incarnation > 0
+  AND outcome IN (SELECT value FROM json_each(?))
+ORDER BY incarnation DESC, entry DESC LIMIT ?;

@@ -1,0 +1,58 @@
+"""Find the faults that a working daemon can have: a failing agent and a nearly full disk."""
+
+import asyncio
+import contextlib
+import json
+import sqlite3
+from itertools import takewhile
+from typing import Final
+
+from corral.core import health
+from corral.core.errors import CorralError
+from corral.core.findings import Finding
+from corral.core.sqlfiles import load_sql
+from corral.cowboy.daemon.state import DaemonState
+from corral.cowboy.domain import NOTICES, Outcome
+
+SQL: Final = load_sql("corral.cowboy", "sql/inquiry.sql")
+FAILURES: Final = (Outcome.FAILED, *health.FAILED_OUTCOMES, *health.UNUSABLE_OUTCOMES)
+COUNTED: Final = json.dumps([Outcome.COMPLETED, Outcome.INPUT_REQUIRED, *FAILURES])
+RUNS_MAX: Final = 100
+REPORTED: Final = "The agent reports that it failed."
+
+
+class Faults:
+    """`refresh` updates the attributes. It reads the ledger only after a turn has ended."""
+
+    def __init__(self, daemon: DaemonState) -> None:
+        self._daemon = daemon
+        self._done: dict[str, int] = {}
+        self.failed_runs: dict[str, int] = {}  # in a row, by source
+        self.failing: dict[str, Finding | None] = {}
+        self.disk: Finding | None = None
+
+    async def refresh(self) -> list[Finding]:
+        """Return the current faults."""
+        daemon = self._daemon
+        path = daemon.settings.state_path(daemon.agent)
+        self.disk = await asyncio.to_thread(health.check_disk, path)
+        for source, engine in daemon.engines.items():
+            done = engine.tallies.get("done", 0)
+            if self._done.get(source, 0) != done:
+                with contextlib.suppress(CorralError):  # the source's state reports that
+                    await self._count_failed_runs(source)
+                    self._done[source] = done
+        return [finding for finding in (*self.failing.values(), self.disk) if finding]
+
+    async def _count_failed_runs(self, source: str) -> None:
+        def read(connection: sqlite3.Connection) -> list[tuple[str, str, str | None]]:
+            rows = connection.execute(SQL["latest_runs"], (source, COUNTED, RUNS_MAX))
+            return list(takewhile(lambda row: row[1] in FAILURES, rows.fetchall()))
+
+        failed = await self._daemon.writer.submit(read)
+        self.failed_runs[source], self.failing[source] = len(failed), None
+        for turn_id, outcome, detail in failed[:1]:
+            cause = NOTICES.get(Outcome(outcome), REPORTED)
+            if detail and outcome != Outcome.FAILED:
+                cause += f" ({detail})"
+            self.failing[source] = health.check_runs(f"runs {source}", len(failed), cause, turn_id)
