@@ -1,6 +1,5 @@
 """The cause that an exec program gives for its failure."""
 
-import asyncio
 import json
 
 import pytest
@@ -22,7 +21,7 @@ SCRIPTS = {
 @pytest.mark.quick
 async def test_the_last_line_of_stderr_gives_the_cause_to_the_sender_and_the_doctor():
     runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
-    async with await asyncio.to_thread(house_with, runner) as house:
+    async with house_with(runner) as house:
         await house.start()
         chat = Chat(house)
         for script, cause in SCRIPTS.items():

@@ -42,7 +42,10 @@ class Credentials:
         self._token_endpoint = Address.parse(pinned) if pinned else None
 
     async def build_headers(self, declared: Security | None) -> dict[str, str] | Fault:
-        """`declared` is None until the card is known; then only the settings apply."""
+        """`declared` is None until the card is known; then only the settings apply.
+
+        A token endpoint may refuse a request without scopes. The card is then read without a token.
+        """
         target, headers = self._target, {}
         try:
             if target.token_file is not None:
@@ -55,7 +58,8 @@ class Credentials:
             if target.oauth is not None and (declared or target.oauth.token_url):
                 token = await self._get_token(target.oauth, declared or Security())
                 if isinstance(token, Fault):
-                    return token
+                    needs_scopes = declared is None and target.oauth.scopes is None
+                    return headers if needs_scopes and token.kind is Kind.AUTH else token
                 headers["Authorization"] = f"Bearer {token}"
         except (ConfigError, files.FileError):
             return Fault(Kind.AUTH, "a2a_token_unreadable")

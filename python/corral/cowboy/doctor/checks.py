@@ -117,6 +117,8 @@ def check_daemon(facts: Examined) -> Iterator[Finding]:
         yield failed("daemon", text, "restart the daemon after the upgrade")
     else:
         yield ok("daemon", f"answers, version {version}")
+    for found in facts.daemon.status.get("faults", ()):
+        yield fault(found["check"], found["code"], found["text"], found["hint"])
 
 
 def check_poll(facts: Examined) -> Iterator[Finding]:
@@ -152,11 +154,6 @@ _POLL_FIXES: Final = {
     "storage_failed": "check the ledger's disk and its owner; docs/runbooks/lost-ledger.md",
     "running": "start the agent's runner, or raise its limits: docs/runbooks/runner-down.md",
 }
-
-
-def check_faults(facts: Examined) -> Iterator[Finding]:
-    for found in facts.daemon.status.get("faults", ()):
-        yield fault(found["check"], found["code"], found["text"], found["hint"])
 
 
 def check_runner(facts: Examined) -> Iterator[Finding]:
@@ -458,7 +455,6 @@ CHECKS: Final[tuple[Callable[[Examined], Iterator[Finding]], ...]] = (
     check_runner,
     check_sessions,
     check_poll,
-    check_faults,
     check_group,
     check_consumers,
     check_ledger_owner,

@@ -110,10 +110,14 @@ async def secured_agent(card, *, basic=True):
         if request.path == "/t":
             form = dict(await request.post())
             secret = aiohttp.BasicAuth.decode(header).password if basic and header else None
-            if form.pop("client_secret", secret) != RIGHT or form["scope"] != "ask read":
+            if form.pop("client_secret", secret) != RIGHT:
                 return web.Response(status=401)
+            if form.get("scope") != "ask read":
+                return web.json_response({"access_token": "reads-only-the-card"})
             tokens.append(f"secret-{len(tokens)}")
             return web.json_response({"access_token": tokens[-1], "expires_in": 3600})
+        if header.endswith("reads-only-the-card"):
+            return web.Response(status=403)
         if request.headers.get("X-Key") != RIGHT and header.removeprefix("Bearer ") not in tokens:
             return web.Response(status=401)
         calls.append(await request.json())
@@ -174,3 +178,12 @@ async def test_a_card_cannot_send_the_client_secret_to_a_socket(secret_file, pro
     ):
         assert await client.send(submission("hi")) == AuthFailed("a2a_oauth_undeclared")
     assert proxy.connections == 0
+
+
+@pytest.mark.quick
+async def test_the_cards_scopes_apply_with_a_configured_token_url(secret_file):
+    async with secured_agent(SCHEMES["1.0"]) as (url, tokens, _):
+        async with agents(url, oauth=OAuthClient("bridge", secret_file, f"{url}t")) as client:
+            for _ in range(2):
+                assert (await client.send(submission("hi"))).text == "hi"
+        assert len(tokens) == 1
