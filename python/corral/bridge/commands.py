@@ -41,6 +41,9 @@ _TEXTS: Final[Mapping[str, str]] = {
         "{name} rejects the bridge's credentials, so your request has to wait. Please tell the "
         "operator. `!cancel` drops the request."
     ),
+    NoticeKind.AGENT_REMOVED: (
+        "`{handle}` has been removed by the operator. Messages to it get no reply."
+    ),
     NoticeKind.ENCRYPTED: NOTICES[Reason.ROOM_ENCRYPTED],
 }
 _STATES: Final = {

@@ -175,6 +175,7 @@ class NoticeKind(StrEnum):
     MOVED = "moved"  # the ghost has joined it; nothing is posted
     WAITING = "waiting"
     AUTH_FAILED = "auth_failed"
+    AGENT_REMOVED = "agent_removed"  # the ledger keeps one for each room and ghost
     RETRY = "retry"  # only names the command: a retry is a job
     HELP = "help"
     AGENTS = "agents"

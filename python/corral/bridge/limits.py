@@ -176,6 +176,8 @@ class Policy:
     agent_inviters: dict[str, AllowList] = field(default_factory=dict)
     default_inviters: AllowList = EVERYBODY  # for agents without an entry in `agent_inviters`
     bridged: BridgedUsers | None = None  # None: they count as local users
+    removed_users: frozenset[str] = frozenset()  # created by `create-users`, and no longer declared
+    removed_agents: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:
         self._by_sender = Buckets(self.sender_rate, self.keys_max)
@@ -198,7 +200,9 @@ class Policy:
 
     def may_invite(self, sender: str, room_id: str, ghost: str = "") -> bool:
         return (
-            self.inviters.allows(sender)
+            sender not in self.removed_users
+            and ghost not in self.removed_agents
+            and self.inviters.allows(sender)
             and self.rooms.allows(room_id)
             and self.agent_inviters.get(ghost, self.default_inviters).allows(sender)
             and self.agent_rooms.get(ghost, EVERYBODY).allows(room_id)
@@ -211,6 +215,10 @@ class Policy:
         """
         if unlisted := self.unwelcome(sender, room_id):
             return _REASON_OF_UNLISTED[unlisted]
+        if ghost in self.removed_agents:
+            return Reason.AGENT_UNKNOWN
+        if sender in self.removed_users:
+            return Reason.SENDER_NOT_ALLOWED
         if not self.agent_senders.get(ghost, EVERYBODY).allows(sender):
             return Reason.SENDER_NOT_ALLOWED
         if self.bridged and self.bridged.excludes(sender, room_id, ghost):

@@ -26,7 +26,7 @@ from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.appservice.room_notices import RoomNotices
 from corral.bridge.commands import AgentProfile
 from corral.bridge.errors import LedgerError
-from corral.bridge.ledger import conversations
+from corral.bridge.ledger import conversations, declared
 from corral.bridge.ledger.admission import LedgerAdmission
 from corral.bridge.ledger.database import (
     Ledger,
@@ -79,7 +79,7 @@ Loop = Callable[[], Coroutine[Any, Any, None]]
 
 
 def users(settings: BridgeSettings) -> events.Users:
-    localparts = {settings.localpart(key): key for key in settings.agents}
+    localparts = {localpart: key for key, localpart in settings.ghosts.items()}
     names = rooms_options(settings).names
     ghosts = dataclasses.replace(Ghosts.of(settings.server_name, localparts), names=names)
     own = f"@{settings.sender_localpart}:{settings.server_name}"
@@ -92,7 +92,7 @@ def rooms_options(settings: BridgeSettings) -> RoomsOptions:
         server_name=settings.server_name,
         appservice_id=settings.appservice_id,
         as_token=settings.as_token.get_secret_value(),
-        ghosts={key: settings.localpart(key) for key in settings.agents},
+        ghosts=settings.ghosts,
         names={
             key: agent.display_name for key, agent in settings.agents.items() if agent.display_name
         },
@@ -314,9 +314,9 @@ class Bridge:
         """Schedules run in the process that accepts transactions."""
         settings, ledger, active = self.settings, notices.ledger, self.replica.active
         resolve = functools.partial(resolve_room, notices.client, notices.directory)
-        declared = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
+        schedules = DeclaredSchedules(ledger, settings.schedules, settings.time_zone, resolve)
         scheduler = Scheduler(ledger, settings.limits, self.metrics, notices.wake.set)
-        return [lambda: declared.run(active), lambda: scheduler.run(active, declared.current)]
+        return [lambda: schedules.run(active), lambda: scheduler.run(active, schedules.current)]
 
     def _build_late_watcher(self, ledger: Ledger, agents: HttpAgents) -> Loop:
         settings, refusal = self.settings, self._access.access_refusal
@@ -337,6 +337,7 @@ class Bridge:
             key: AgentProfile(rooms.user_id(key), agent.display_name or key, agent.description)
             for key, agent in settings.agents.items()
         }
+        profiles |= {key: AgentProfile(rooms.user_id(key), key) for key in settings.removed_ghosts}
         notices = RoomNotices(ledger, rooms, directory, policy, profiles)
         lookups = Lookups(rooms, directory, store)
         joining: InviteHandler = InviteHandler(
@@ -427,8 +428,12 @@ class Bridge:
                             conversations.SQL["open_by_default"]
                         )
                         bridged = await database.fetchval(conversations.SQL["admits_bridged"])
+                await declared.purge_removal_notices(self.target, self.settings.agents)
+                known = await declared.read_users(self.target)
                 self._access = self.settings.intake_policy(
-                    open_by_default=self._open_by_default, admits_bridged=bridged
+                    open_by_default=self._open_by_default,
+                    admits_bridged=bridged,
+                    created_users=[user_id for user_id, created in known.items() if created],
                 )
                 await check_sessions(self.target)
                 return
@@ -470,7 +475,7 @@ class Bridge:
         """Create the ghosts before anyone invites them. A rejected ghost turns readiness off."""
         await self.replica.active.wait()
         await rooms.whoami()  # which registers the bridge's own user where that is needed
-        backoff, waiting = Backoff(0.2, 30.0), list(rooms.options.ghosts)
+        backoff, waiting = Backoff(0.2, 30.0), list(self.settings.agents)
         while True:
             waiting = [ghost for ghost in waiting if not await self._prepare_ghost(rooms, ghost)]
             if not waiting:

@@ -4,6 +4,7 @@ Names of durations end in their unit. Pass secrets (`as_token`, `hs_token`, `dat
 """
 
 import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Literal, Self
 from zoneinfo import ZoneInfoNotFoundError
@@ -182,6 +183,11 @@ class BridgeSettings(ServiceSettings):
         "them by event id. Use `epoch` for Synapse on SQLite, which reuses ids after a restart.",
     )
     agents: dict[str, AgentSettings] = Field(min_length=1, max_length=1_000)
+    former_ghosts: tuple[str, ...] = Field(
+        default=(),
+        description="Localparts that agents have had. One that no agent has now stays in the "
+        "registration, and tells each room that writes to it once that the agent was removed.",
+    )
 
     concurrency: int = Field(default=16, ge=1, le=1_000, description="Jobs that run at once.")
     order: Literal["room", "conversation"] = Field(
@@ -317,6 +323,11 @@ class BridgeSettings(ServiceSettings):
         description="Users who may invite agents. Unset: users of `server_name`, and those whom "
         "`allowed_senders` lists. Set to an empty list: everybody.",
     )
+    declared_users: tuple[str, ...] | None = Field(
+        default=None,
+        description="Localparts of the users that you declare to `create-users`. If this is set, "
+        "it records whom it creates, and such a user loses access when they are no longer listed.",
+    )
     exclude_bridged_users: bool | None = Field(
         default=None,
         description="People on bridged networks need their own entry in `allowed_senders`; "
@@ -449,6 +460,21 @@ class BridgeSettings(ServiceSettings):
         return self.agents[agent].localpart or agent
 
     @property
+    def removed_ghosts(self) -> dict[str, str]:
+        """The localparts of removed agents, by key. Another agent may have taken over a key."""
+        used = {self.sender_localpart, *map(self.localpart, self.agents)}
+        return {
+            f"@{localpart}" if localpart in self.agents else localpart: localpart
+            for localpart in self.former_ghosts
+            if localpart not in used
+        }
+
+    @property
+    def ghosts(self) -> dict[str, str]:
+        """The localpart of each ghost, by its agent's key. Removed agents come last."""
+        return {key: self.localpart(key) for key in self.agents} | self.removed_ghosts
+
+    @property
     def appservice_url(self) -> str:
         return self.url or f"http://{self.listen_host}:{self.listen_port}"
 
@@ -505,7 +531,11 @@ class BridgeSettings(ServiceSettings):
         return [name for name in names if name not in self.model_fields_set]
 
     def intake_policy(
-        self, *, open_by_default: bool = False, admits_bridged: bool = False
+        self,
+        *,
+        open_by_default: bool = False,
+        admits_bridged: bool = False,
+        created_users: Iterable[str] = (),
     ) -> Policy:
         """`open_by_default`: unset lists allow everybody, as on a ledger of the first release."""
         restricted = [] if open_by_default else self.unset_access
@@ -525,7 +555,15 @@ class BridgeSettings(ServiceSettings):
             },
             default_inviters=AllowList(inviters),
             bridged=self._bridged_users() if self.excludes_bridged(admits_bridged) else None,
+            removed_users=self._find_removed_users(created_users),
+            removed_agents=frozenset(self.removed_ghosts),
         )
+
+    def _find_removed_users(self, created_users: Iterable[str]) -> frozenset[str]:
+        if self.declared_users is None:
+            return frozenset()
+        declared = {f"@{localpart}:{self.server_name}" for localpart in self.declared_users}
+        return frozenset(created_users) - declared
 
     def excludes_bridged(self, ledger_admits: bool) -> bool:
         chosen = self.exclude_bridged_users

@@ -40,6 +40,9 @@ async def resolve_message(batch: Batch, facts: Facts) -> list[Classified]:
 
 async def _resolve_for(batch: Batch, facts: Facts, recipient: Recipient) -> list[Classified]:
     refusal = access.find_refusal(facts, recipient.ghost, batch.policy, batch.rules)
+    if refusal is Reason.AGENT_UNKNOWN:
+        message = facts.message.to(recipient.ghost, "")
+        return [RoomNotice.in_reply(NoticeKind.AGENT_REMOVED, message)]
     intent = intents.interpret_message(facts, recipient)
     if isinstance(intent, Stop) and refusal is not Reason.MESSAGE_TOO_OLD:
         return [_make_cancel(facts, recipient, intent)]  # stopping one's own work needs no access

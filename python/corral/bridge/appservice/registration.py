@@ -39,7 +39,7 @@ def from_settings(settings: "BridgeSettings") -> Registration:
         url=settings.appservice_url,
         server_name=settings.server_name,
         sender_localpart=settings.sender_localpart,
-        ghosts=tuple(settings.localpart(key) for key in settings.agents),
+        ghosts=tuple(settings.ghosts.values()),
         as_token=settings.as_token.get_secret_value(),
         hs_token=settings.hs_token.get_secret_value(),
     )

@@ -56,9 +56,9 @@ async def key_clients(settings: BridgeSettings) -> AsyncIterator[dict[str, KeyCl
             agent: KeyClient(
                 lambda token: Api(settings.homeserver_url, token, http),
                 settings.as_token.get_secret_value(),
-                f"@{settings.localpart(agent)}:{settings.server_name}",
+                f"@{localpart}:{settings.server_name}",
             )
-            for agent in settings.agents
+            for agent, localpart in settings.ghosts.items()
         }
 
 

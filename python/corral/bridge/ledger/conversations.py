@@ -19,7 +19,12 @@ from corral.core.text import storable
 SQL: Final = load_sql("corral.bridge", "sql/conversations.sql")
 _INTAKE: Final = load_sql("corral.bridge", "sql/intake.sql")
 _DEFAULT_LIMITS: Final = ScheduleLimits()
-_NOT_COMMANDS: Final = (NoticeKind.AUTH_FAILED, NoticeKind.EDIT_TOO_LATE, NoticeKind.COMMAND_EDITED)
+_NOT_COMMANDS: Final = (
+    NoticeKind.AGENT_REMOVED,
+    NoticeKind.AUTH_FAILED,
+    NoticeKind.EDIT_TOO_LATE,
+    NoticeKind.COMMAND_EDITED,
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
 """Create declared users on Synapse, each with a direct chat with every agent that they may use.
 
-Only the homeserver holds state, and each step first checks what exists. So a run that was killed,
-or that follows a restore, can simply be repeated.
+Each step first checks what exists, so a run that was killed, or that follows a restore, can simply
+be repeated. With `declared_users`, the ledger records a new user before the account is created.
 """
 
 import asyncio
@@ -17,6 +17,9 @@ from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 from pydantic import BaseModel, ConfigDict
 
+from corral.bridge.errors import LedgerError
+from corral.bridge.ledger import declared as ledger
+from corral.bridge.ledger.database import Target
 from corral.bridge.matrix.api import Api, HomeserverError
 from corral.bridge.matrix.directory import DECLARED_CHAT
 from corral.bridge.matrix.fields import as_dict, as_list
@@ -60,7 +63,7 @@ async def create_users(
         while True:
             try:
                 await provisioner.run()
-            except (HomeserverError, MatrixConnectionError, TimeoutError) as error:
+            except (HomeserverError, LedgerError, MatrixConnectionError, TimeoutError) as error:
                 if time.monotonic() >= deadline_s:
                     raise UnavailableError(
                         f"could not create the users on {settings.homeserver_url}: {error!r}",
@@ -97,7 +100,12 @@ class _Provisioner:
         user_id = self._user_id(localpart)
         exists = user.password_file.exists()
         password = read_secret(user.password_file, allow_empty=True) if exists else ""
-        if await self._get_or_none(f"{CLIENT}/profile/{quote(user_id, safe='')}") is None:
+        is_new = await self._get_or_none(f"{CLIENT}/profile/{quote(user_id, safe='')}") is None
+        if is_new and not password:
+            raise ConfigError("the password file is missing or empty")
+        if self.settings.declared_users is not None:
+            await self._record(user_id, rooms, is_new=is_new)
+        if is_new:
             await self._register(localpart, password, admin=user.admin)
 
         invitations = {}
@@ -116,6 +124,26 @@ class _Provisioner:
             await self._request(Method.POST, f"{CLIENT}/logout", {}, token=token)
             del self.tokens[user_id]
 
+    async def _record(
+        self, user_id: str, rooms: dict[str, dict[str, Members]], *, is_new: bool
+    ) -> None:
+        """Release 0.3 kept no record. A user to whom it gave a chat counts as created by it."""
+        target = Target(self.settings.database.get_secret_value(), self.settings.database_pooled)
+        if is_new or user_id not in await ledger.read_users(target):
+            created = is_new or await self._has_declared_chat(user_id, rooms)
+            await ledger.record_user(target, user_id, created=created)
+
+    async def _has_declared_chat(self, user_id: str, rooms: dict[str, dict[str, Members]]) -> bool:
+        for agent, members_by_room in rooms.items():
+            ghost = self._ghost_id(agent)
+            for room_id, members in members_by_room.items():
+                if members.keys() != {ghost, user_id}:
+                    continue
+                path = f"{CLIENT}/rooms/{quote(room_id, safe='')}/state/m.room.create"
+                if (await self._request(Method.GET, path, ghost=ghost)).get(DECLARED_CHAT):
+                    return True
+        return False
+
     def _usable_agents(self, user_id: str) -> list[str]:
         """An agent that is limited to listed rooms cannot be used in a new one."""
         policy, new_room = self.settings.intake_policy(), f"!new:{self.settings.server_name}"
@@ -125,8 +153,6 @@ class _Provisioner:
         return [agent for agent in agents if not policy.access_refusal(user_id, new_room, agent)]
 
     async def _register(self, localpart: str, password: str, *, admin: bool) -> None:
-        if not password:
-            raise ConfigError("the password file is missing or empty")
         nonce = (await self._request(Method.GET, REGISTER))["nonce"]
         signed = "\0".join((nonce, localpart, password, "admin" if admin else "notadmin"))
         secret = read_secret(self.declared.registration_secret_file)

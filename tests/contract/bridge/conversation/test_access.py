@@ -1,5 +1,6 @@
 """Access control for agents, and the reason given to unauthorised senders."""
 
+import json
 import time
 
 import nio
@@ -182,3 +183,29 @@ async def test_a_member_posts_the_refusal_of_an_absent_agent(bridge, bob, group)
     await bridge.settled(await bob.say(group, "@vault open"))
     await bob.sync(0)
     assert shown(bob.messages(group, ECHO)[-1])["body"] == NOTICES["sender_not_allowed"]
+
+
+async def test_each_chat_of_a_removed_agent_gets_one_notice(bridge, alice, group):
+    chat = await alice.room(SCRIBE, is_direct=True)
+    await alice.sees(chat, SCRIBE, "Hi, I am")
+    ok(await alice.client.room_invite(group, SCRIBE))
+    await alice.membership(group, SCRIBE, "join")
+    agents = json.loads(bridge.stack.config_file.read_text())["agents"]
+    others = {key: agent for key, agent in agents.items() if key != "scribe"}
+    told = "SELECT room_id FROM bridge_room_notices WHERE kind = 'agent_removed' ORDER BY seq"
+
+    async with bridge.configured(agents=others, former_ghosts=list(agents)):
+        for room_id, text in [(chat, "hello"), (chat, "anybody?"), (group, "lunch?")]:
+            await bridge.settled(await alice.say(room_id, text))
+        await alice.sees(chat, SCRIBE, "has been removed")
+        async with bridge.bridge_down():
+            again = await alice.say(chat, "!help")
+        await bridge.settled(again)
+        await bridge.settled(await alice.say(group, "@scribe note this"))
+        await alice.sees(group, SCRIBE, "has been removed")
+        await bridge.settled(await alice.say(group, "@echo still here"))
+        assert [row["room_id"] for row in await bridge.sql.fetch(told)] == [chat, group]
+
+    await bridge.settled(await alice.say(chat, "back"))
+    assert bridge.prompts() == ["still here", "back"]
+    assert await bridge.sql.fetch(told) == []

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import pytest
 
+from corral.bridge.matrix.messages import NOTICES
 from corral.local.servers.matrix_client import Person, shown
 from tests.contract.bridge.conversation.deployment import ECHO, VAULT
 from tests.lint.repository import ROOT
@@ -90,3 +91,35 @@ async def test_a_repeated_run_adds_missing_chats(bridge, tmp_path, password):
         counts = len(rooms.get("join", {})), len(rooms.get("invite", {}))
         usable = len(bridge.stack.settings.agents) - 1
         assert counts == ((usable, 0) if password == PASSWORD else (0, usable))
+
+
+async def write_to_echo(bridge, name, text):
+    """Return everything in the user's chat with Echo, once the bridge has handled the text."""
+    async with Person(bridge.url, name) as person:
+        await person.login(PASSWORD)
+        (room_id,) = (await direct_chats(person))[ECHO]
+        await bridge.settled(await person.say(room_id, text, txn=secrets.token_hex(8)))
+        return [shown(event) for event in await person.history(room_id)]
+
+
+async def test_a_removed_user_loses_access_only_if_the_command_created_them(bridge, tmp_path):
+    kept, removed, older, own = (f"{name}-{secrets.token_hex(3)}" for name in "krao")
+    # `older` was created as by release 0.3. `own` has an account, and no chat yet.
+    await create_users(bridge, tmp_path, {older: PASSWORD})
+    await create_users(bridge, tmp_path, {own: PASSWORD}, allowed_rooms=["!ops:test"])
+    names = [kept, removed, older, own]
+    for _ in range(2):
+        passwords = dict.fromkeys(names, PASSWORD)
+        status, output = await create_users(bridge, tmp_path, passwords, declared_users=names)
+        assert status == 0, output
+    await write_to_echo(bridge, removed, "before")
+
+    async with bridge.configured(declared_users=[kept]):
+        chats = {name: await write_to_echo(bridge, name, name) for name in names}
+        assert bridge.prompts() == ["before", kept, own]
+        assert any("before" in text for text in chats[removed])
+        assert any(NOTICES["sender_not_allowed"] in text for text in chats[removed])
+
+    async with bridge.configured(declared_users=names):
+        await write_to_echo(bridge, removed, "back")
+    assert bridge.prompts()[-1] == "back"

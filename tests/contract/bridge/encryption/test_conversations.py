@@ -28,7 +28,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 REPEATED = {
     test_access: (
-        "an_agents_own_lists", "an_agent_outside_the_room", "a_kicked_ghost",
+        "an_agents_own_lists", "an_agent_outside_the_room", "a_kicked_ghost", "each_chat_of",
     ),
     test_addressing: (
         "a_direct_chat", "a_message_sent_before", "typed_mentions", "chatter", "an_edit_that_adds",
