@@ -49,7 +49,7 @@ from corral.bridge.ports import Forbidden, Joined, JoinResult, Problem
 from corral.bridge.scheduler.declared import DeclaredSchedules
 from corral.bridge.scheduler.loop import Scheduler
 from corral.bridge.settings import AgentSettings, BridgeSettings
-from corral.bridge.webhooks.deliveries import load_hook
+from corral.bridge.webhooks.deliveries import load_hooks
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.server import WebhookServer
 from corral.bridge.worker.context import AgentPolicy, Policy
@@ -210,7 +210,7 @@ class Bridge:
         self._open_by_default = False
         self._access = settings.intake_policy()  # until the ledger's defaults are known
         self._users = users(settings)
-        self._hooks = {name: load_hook(name, hook) for name, hook in settings.webhooks.items()}
+        self._hooks = load_hooks(settings.webhooks)
         self._directory: RoomDirectory | None = None
         self._rejected_ghosts: set[str] = set()
 

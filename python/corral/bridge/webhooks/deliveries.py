@@ -14,7 +14,7 @@ from corral.bridge.incoming import Attachment
 from corral.bridge.limits import AllowList
 from corral.bridge.webhook_settings import HookSettings
 from corral.bridge.webhooks import filters, signatures
-from corral.core import files
+from corral.core import files, logs
 from corral.core.errors import ConfigError
 from corral.core.ids import new_uuid
 
@@ -36,6 +36,8 @@ _EVENT_HEADERS: Final = {
 _ID: Final = re.compile(r"[\w.:+=/-]{1,128}", re.ASCII)
 _EVENT: Final = re.compile(r"[\w.:/-]{1,100}", re.ASCII)
 
+_log = logs.get("bridge.webhooks")
+
 
 class Result(StrEnum):
     """What became of a request. Each value is in the response, and is a metric label."""
@@ -54,6 +56,7 @@ class Result(StrEnum):
     RATE_LIMITED = "rate_limited"
     FULL = "full"
     ROOM_UNAVAILABLE = "room_unavailable"
+    SECRET_UNUSABLE = "secret_unusable"  # noqa: S105
     UNAVAILABLE = "unavailable"
 
 
@@ -70,7 +73,7 @@ class Delivery:
 
 
 class Hook:
-    """A configured webhook. `key` is its secret."""
+    """A configured webhook. `key` is its secret, or empty if that could not be loaded."""
 
     def __init__(self, name: str, settings: HookSettings, key: bytes) -> None:
         self.name, self.settings, self.key = name, settings, key
@@ -143,6 +146,18 @@ def load_hook(name: str, settings: HookSettings) -> Hook:
     except ValueError as error:
         hint = "use the sender's secret, or the output of `openssl rand -base64 32`"
         raise ConfigError(f"{key}: the secret {error}", hint=hint) from None
+
+
+def load_hooks(webhooks: Mapping[str, HookSettings]) -> dict[str, Hook]:
+    """Read every hook's secret. A missing or weak one stops only its own hook."""
+    hooks = {}
+    for name, settings in webhooks.items():
+        try:
+            hooks[name] = load_hook(name, settings)
+        except ConfigError as error:
+            hooks[name] = Hook(name, settings, b"")
+            _log.error("webhook has no usable secret", hook=name, hint=error.message)
+    return hooks
 
 
 def _find_header(headers: Mapping[str, str], names: tuple[str, ...]) -> str:

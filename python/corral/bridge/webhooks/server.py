@@ -20,12 +20,12 @@ from corral.bridge.limits import Buckets, Rate
 from corral.bridge.settings import BridgeSettings
 from corral.bridge.webhook_settings import BODY_MAX_BYTES
 from corral.bridge.webhooks import crashpoints, signatures
-from corral.bridge.webhooks.deliveries import Delivery, Hook, Result
+from corral.bridge.webhooks.deliveries import Delivery, Hook, Result, load_hook
 from corral.bridge.webhooks.rooms import HookRooms
 from corral.bridge.webhooks.store import SQL, Receipt, store_delivery
 from corral.core import logs, sockets
 from corral.core.crashpoints import crashpoint
-from corral.core.errors import UnavailableError
+from corral.core.errors import ConfigError, UnavailableError
 from corral.core.httpserver import BodyError, BodyReader, HttpLimits, LimitedRunner
 from corral.core.metrics import Metrics
 
@@ -141,6 +141,11 @@ class WebhookServer:
 
     async def _receive(self, hook: Hook, request: web.Request) -> Receipt:
         settings, headers = hook.settings, request.headers
+        if not hook.key:
+            try:
+                hook.key = (await asyncio.to_thread(load_hook, hook.name, settings)).key
+            except ConfigError:
+                return Receipt(Result.SECRET_UNUSABLE)
         if headers.get("Content-Encoding", "identity").lower() != "identity":
             return Receipt(Result.COMPRESSED)  # aiohttp would not give us the signed bytes
         async with self._bodies.read(request, settings.body_max_bytes) as body:

@@ -226,3 +226,25 @@ async def test_only_the_approver_answers(bridge, alice, bob, group):
         await alice.sees(group, ECHO, "only the person who asked")
         await bob.say(group, "no", reply_to=question["event_id"])
         await bob.sees(group, ECHO, "You said: no")
+
+
+@pytest.mark.parametrize("content", [None, "\n", "short"])
+async def test_an_unusable_secret_stops_only_its_hook_until_it_is_there(
+    bridge, alice, direct, tmp_path, content
+):
+    port, late = free_port(), tmp_path / "late"
+    if content is not None:
+        late.write_text(content)
+    hook = {"agent": "echo", "room": direct, "prompt": "Look.", "auth": "bearer"}
+    files = {"good": write_secret(bridge.stack.base), "late": str(late)}
+    hooks = {name: hook | {"secret_file": file} for name, file in files.items()}
+    url = f"http://{LOOPBACK}:{port}/hooks"
+    body = tmp_path.name.encode()  # a repeated body is a redelivery
+
+    async with bridge.configured(webhooks=hooks, webhook_port=port):
+        assert await post(bridge, f"{url}/good", body) == "accepted"
+        async with bridge.http.post(f"{url}/late", headers={"Authorization": "Bearer "}) as got:
+            assert (got.status, await got.json()) == (503, {"result": "secret_unusable"})
+        late.write_text(SECRET)
+        assert await post(bridge, f"{url}/late", body) == "accepted"
+        await alice.sees(direct, ECHO, tmp_path.name)
