@@ -60,7 +60,9 @@ class RoomNotices:
 
     async def run(self, active: asyncio.Event) -> None:
         """Deliver notices while `active` is set, until cancelled."""
-        await periodic.repeat(self._deliver_due, INTERVAL_S, active=active, wake=self.wake)
+        await periodic.repeat(
+            self._deliver_due, INTERVAL_S, active=active, wake=self.wake, pace=self.ledger.pace
+        )
 
     async def _deliver_due(self) -> None:
         now_s = time.monotonic()

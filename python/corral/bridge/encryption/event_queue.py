@@ -145,15 +145,16 @@ class EventQueue:
         self._draining.clear()
         async with asyncio.TaskGroup() as group:
 
-            async def start_draining() -> None:
+            async def start_draining() -> float | None:
                 rooms = dict(await self._ledger.fetch(SQL["waiting_rooms"]))
                 self._counts.waiting.set(sum(rooms.values()))
                 for room_id in rooms:
                     if room_id not in self._draining:
                         group.create_task(self._drain(room_id, admit))
                     self._draining[room_id] = True
+                return POLL_S if rooms else None  # do not rest before the gauge is 0 again
 
-            await periodic.repeat(start_draining, POLL_S, wake=self._wakeup)
+            await periodic.repeat(start_draining, POLL_S, wake=self._wakeup, pace=self._ledger.pace)
 
     async def _drain(self, room_id: str, admit: Admit) -> None:
         try:

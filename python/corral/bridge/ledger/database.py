@@ -13,6 +13,7 @@ import asyncpg
 from corral.bridge.connection import Connection
 from corral.bridge.errors import LedgerError, PooledError
 from corral.bridge.ledger.primary import Primary, connect_primary, list_primaries
+from corral.bridge.periodic import Pace
 from corral.core.errors import ForeignDatabaseError
 from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql, migrations
@@ -131,6 +132,7 @@ class Ledger:
 
     def __init__(self, target: Target, size: int) -> None:
         self.pooled: Final = target.pooled
+        self.pace: Final = Pace()
         self._pool = asyncpg.create_pool(
             min_size=0,
             max_size=size,

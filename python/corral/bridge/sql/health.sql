@@ -1,5 +1,14 @@
--- The database query of the readiness check.
+-- The queries that an idle bridge repeats.
 
 -- name: probe
 -- Whether the database accepts writes.
 SELECT NOT pg_is_in_recovery() AND current_setting('transaction_read_only') = 'off';
+
+-- name: has_work
+-- Whether any loop that uses `periodic.Pace` may have something to do. A second worker counts,
+-- because it may be dead or stalled.
+SELECT EXISTS (SELECT FROM bridge_delegations WHERE terminal_at IS NULL)
+    OR EXISTS (SELECT FROM bridge_delegations WHERE notice_pending IS NOT NULL)
+    OR EXISTS (SELECT FROM bridge_room_notices WHERE done_at IS NULL)
+    OR EXISTS (SELECT FROM bridge_encrypted_events WHERE outcome IS NULL)
+    OR EXISTS (SELECT FROM bridge_workers OFFSET 1);

@@ -29,7 +29,10 @@ from corral.bridge.worker.denials import DenialNotices
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.sqlfiles import load_sql
 
+HAS_WORK: Final = load_sql("corral.bridge", "sql/health.sql")["has_work"]
+IDLE_METRICS_EVERY_S: Final = 15.0
 PURGE_EVERY_S: Final = 600.0
 METRICS_EVERY_S: Final = 5.0
 PURGE_BATCH: Final = 1_000
@@ -106,15 +109,17 @@ class Coordinator:
 
     async def run(self) -> None:
         """Run until cancelled. Call `drain` first for a graceful shutdown."""
+        pace = self._ledger.pace
         async with asyncio.TaskGroup() as group:
             group.create_task(self.session.run())
+            group.create_task(pace.watch(self._has_work, self._interval_s))
             group.create_task(self._claim_loop())
             group.create_task(self._lease_loop())
             for check in self._take_over_dead_workers, self._correct_clock_jump, self._post_notices:
-                group.create_task(periodic.repeat(check, self._interval_s))
+                group.create_task(periodic.repeat(check, self._interval_s, pace=pace))
             group.create_task(periodic.repeat(self._purge_expired, PURGE_EVERY_S))
             if self._counts is not None:
-                refresh = functools.partial(self._counts.refresh, self._ledger)
+                refresh = functools.partial(self._refresh_metrics, self._counts)
                 group.create_task(periodic.repeat(refresh, METRICS_EVERY_S))
 
     async def drain(self, timeout_s: float) -> None:
@@ -141,6 +146,13 @@ class Coordinator:
 
     # ---- claims
 
+    async def _refresh_metrics(self, counts: JobMetrics) -> float | None:
+        await counts.refresh(self._ledger)
+        return IDLE_METRICS_EVERY_S if self._ledger.pace.is_idle else None
+
+    async def _has_work(self) -> bool:
+        return bool(await self._ledger.fetchval(HAS_WORK))
+
     def _on_work(self, job_id: str) -> None:
         running = self._running.get(job_id)
         if running is not None:
@@ -151,8 +163,9 @@ class Coordinator:
     async def _claim_loop(self) -> None:
         is_first = True
         while True:
+            delay_s = self._ledger.pace.choose_delay_s(self._interval_s, self._woken)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._interval_s):
+                async with asyncio.timeout(delay_s):
                     await self._woken.wait()
             if self._woken.is_set():  # may be set even if the wait timed out
                 crashpoint(crashpoints.CLAIMING)
