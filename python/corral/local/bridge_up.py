@@ -33,6 +33,7 @@ from corral.local.stack.lifecycle import run_until_interrupted
 from corral.local.stack.mode import EMBEDDED, Mode
 from corral.local.stack.resident import Resident
 
+IDLE_SETTINGS = {"catch_up_interval_s": 15}  # the stack's default suits tests, which kill Synapse
 REGISTRATION_CLOSED = "registration-closed"  # exists once the deployment has run as a service
 
 
@@ -43,7 +44,7 @@ def parse(argv: Sequence[str]) -> Options:
 def options_from(given: argparse.Namespace) -> Options:
     configuration = getattr(given, "configuration", None) or file.configure_agent(given, given.own)
     described, directory = configuration.description, given.dir
-    settings = {"merge_messages": _merges(directory), **(described.bridge or {})}
+    settings = {"merge_messages": _merges(directory), **IDLE_SETTINGS, **(described.bridge or {})}
     is_closed = os.access(directory / REGISTRATION_CLOSED, os.F_OK)
     synapse = ({"enable_registration": False} if is_closed else {}) | dict(described.synapse)
     return Options(

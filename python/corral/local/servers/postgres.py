@@ -39,6 +39,7 @@ BASE_SETTINGS: Mapping[str, str] = {
     "port": str(PORT),
     "shared_buffers": "16MB",
     "max_connections": "200",
+    "max_logical_replication_workers": "0",
     "dynamic_shared_memory_type": "mmap",
     "log_min_messages": "warning",
     "unix_socket_permissions": "0700",
@@ -142,7 +143,8 @@ class PostgresServer(ServerProcess):
         self.data = directory / "data"
         self.socket_dir = directory / "run"
         self.log_file = directory / "postgres.log"
-        self._settings = {**BASE_SETTINGS, **(settings or {})}
+        no_io_workers = {"io_method": "sync"} if binaries.major >= 18 else {}
+        self._settings = {**BASE_SETTINGS, **no_io_workers, **(settings or {})}
         self._user = _unprivileged()
         self._bin = binaries.folder
         check_socket_path(self.socket)

@@ -17,6 +17,9 @@ from corral.local.stack.own_agent import OwnAgent
 
 AGENT_NAME: Final = "scout"
 PROCESSES: Final = (REDIS, RUNNER, DAEMON, GATEWAY)
+# Fewer wake-ups while nothing happens. Neither delays a message.
+IDLE_BLOCK_MS: Final = 10_000
+IDLE_REDIS: Final = {"hz": "2"}
 
 
 class GatewaySide:
@@ -32,7 +35,14 @@ class GatewaySide:
         base.mkdir(parents=True, exist_ok=True, mode=0o700)
         self.own_agents = dict(agents or {}) | ({AGENT_NAME: own} if own else {})
         edit = self._serve_rooms if self.own_agents else _use_uppercase_agent
-        options = Options(AGENT_NAME, base=base, sweep=False, edit=edit, agents=self.own_agents)
+        options = Options(
+            AGENT_NAME,
+            base=base,
+            sweep=False,
+            edit=edit,
+            agents=self.own_agents,
+            settings=IDLE_REDIS,
+        )
         self.deployment = Deployment(options)
         self.deployment.keep = True
         first, *others = self.deployment.agents
@@ -44,6 +54,8 @@ class GatewaySide:
         self.supervisor.add(self.front.service())
 
     def _serve_rooms(self, sources: dict[str, Any]) -> None:
+        for source in sources["sources"].values():
+            source.setdefault("block_ms", IDLE_BLOCK_MS)
         sources["sources"][SOURCE] |= {"progress": True, "late_output": True, "schedule_tool": True}
         sources["sources"][SOURCE] |= self.own_agents[sources["agent"]].source
 

@@ -56,6 +56,8 @@ TRIAL_SETTINGS: Final = {
     "lease_s": 5,
     "catch_up_interval_s": 1,
 }
+# The bridge opens up to 30 connections, and Synapse 5. Each slot takes shared memory.
+POSTGRES_SETTINGS: Final = {"max_connections": "80", "shared_buffers": "8MB"}
 KEPT: Final = ("PATH", "HOME", "TMPDIR", "LANG", "LC_ALL")
 
 
@@ -94,7 +96,9 @@ class BridgeStack:
         # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)
         self.facts = self._load_facts()
-        self.postgres = PostgresServer(self.base / "pg", choose_postgres(self.base / "pg"))
+        self.postgres = PostgresServer(
+            self.base / "pg", choose_postgres(self.base / "pg"), settings=POSTGRES_SETTINGS
+        )
         self.config_file = self.base / "bridge.json"
         self.key_file = self.base / "encryption_key"
         self.effects = self.base / "agent-starts.log"

@@ -1,6 +1,7 @@
 """Configure and start the gateway of a local deployment."""
 
 import json
+import os
 import secrets
 import sys
 from collections.abc import Mapping
@@ -88,6 +89,7 @@ class Front:
     def service(self) -> Service:
         program = [sys.executable, "-P", "-m", "corral.gateway.main", "run"]
         environment = base_environment() | self.variables()
+        environment["SSL_CERT_FILE"] = os.devnull  # it uses no TLS, but aiohttp would load all CAs
         return Service(GATEWAY, lambda _: program, environment, self.folder, self._ready)
 
     async def _ready(self) -> bool:

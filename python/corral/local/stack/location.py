@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.errors import ConfigError, UsageError
-from corral.core.ids import hex_id
 
 UP: Final = "up"
 BRIDGE: Final = "bridge"
@@ -61,6 +60,8 @@ def has_only_bridge(directory: Path) -> bool:
 
 
 def _new_parent() -> Path:
+    from corral.core.ids import hex_id  # it loads OpenSSL, which the resident process avoids
+
     state_home = Path(os.environ.get("XDG_STATE_HOME", ""))
     if state_home.is_absolute():
         base = state_home / "corral"

@@ -27,7 +27,7 @@ from corral.local.stack.crash_loops import run_watched
 
 ROTATE_INTERVAL_S: Final = 60.0
 _PROGRAM: Final = (
-    "import sys; sys.path.append({root!r}); "
+    "import sys; sys.path.append({root!r}); sys.modules['ssl'] = None; "  # asyncio can do without
     "from corral.local.stack.resident import resume; sys.exit(resume({descriptor}))"
 )
 
