@@ -33,6 +33,7 @@ rec {
 
   state = "/var/lib/a2a-bridge";
   registrationDirectory = "/run/a2a-bridge-registration";
+  ghostsFile = "${state}/ghosts.json"; # every localpart that an agent has had
   registrationFile = "${registrationDirectory}/registration.yaml";
 
   # The group that may read the registration.
@@ -93,13 +94,18 @@ rec {
     lib.genAttrs (lib.attrNames tokens) tokenFile
     // lib.optionalAttrs (cfg.database.urlFile != null) { database = cfg.database.urlFile; }
     // agentCredentials
-    // hookCredentials;
+    // hookCredentials
+    // {
+      former-ghosts = ghostsFile;
+    };
 
   # systemd does not start a unit that lacks a credential. With these fallbacks, a missing file
   # stops only its webhook or its agent. corral-rotate restarts the bridge when the file is back.
-  blankCredentials = map (name: "${name}:\\n") (
-    lib.attrNames (lib.filterAttrs (_: isOperators) (agentCredentials // hookCredentials))
-  );
+  blankCredentials =
+    map (name: "${name}:\\n") (
+      lib.attrNames (lib.filterAttrs (_: isOperators) (agentCredentials // hookCredentials))
+    )
+    ++ [ "former-ghosts:[]" ];
   isOperators = file: file != null && !lib.hasPrefix "${gateway.tokens}/" file;
 
   # The encryption key is not watched: stored keys cannot be read with another one.

@@ -85,18 +85,26 @@ in
         stopIfChanged = false;
         startLimitIntervalSec = 0;
         restartTriggers = [ settingsFile ];
-        path = [ cfg.package ];
+        path = [
+          cfg.package
+          pkgs.jq
+        ];
         environment = {
           BRIDGE_CONFIG = config';
           # The registration does not depend on the database.
           BRIDGE_DATABASE = "postgresql:///not-the-database";
+          BRIDGE_FORMER_GHOSTS_FILE = derived.ghostsFile;
           TOKENS = lib.concatStringsSep " " derived.made;
         }
         // lib.mapAttrs' (name: lib.nameValuePair "BRIDGE_${variable name}_FILE") (
           lib.genAttrs derived.made derived.tokenFile
         );
         unitConfig.RequiresMountsFor = [ derived.state ];
-        script = builtins.readFile ../common/make-tokens.sh + builtins.readFile ./registration.sh;
+        script = lib.concatMapStrings builtins.readFile [
+          ../common/make-tokens.sh
+          ./ghosts.sh
+          ./registration.sh
+        ];
         serviceConfig = hardening // {
           Type = "oneshot";
           RemainAfterExit = true;

@@ -26,6 +26,7 @@ let
       corral.backup.enable = mkDefault true;
       # Phones encrypt new chats.
       a2a-bridge.encryption.enable = mkDefault true;
+      a2a-bridge.settings.declared_users = lib.attrNames cfg.users;
 
       matrix-synapse = {
         enable = mkDefault true;

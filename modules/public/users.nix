@@ -8,6 +8,7 @@
 let
   inherit (config.services) a2a-bridge matrix-synapse;
   cfg = config.services.corral.public;
+  inherit (a2a-bridge.database) urlFile;
   bridge = import ../bridge/derived.nix { inherit lib config; };
 
   credential = name: "/run/credentials/corral-users.service/${name}";
@@ -58,10 +59,9 @@ in
       ];
       restartTriggers = [ config.environment.etc."a2a-bridge/settings.json".source ];
       startLimitIntervalSec = 0;
-      # Of the bridge's secrets, it needs only the appservice token.
+      # Of the bridge's secrets, it needs only the appservice token and the ledger.
       environment = {
         BRIDGE_CONFIG = "/etc/a2a-bridge/settings.json";
-        BRIDGE_DATABASE = "postgresql:///not-the-database";
         BRIDGE_ENCRYPTION_KEY = "not-the-encryption-key-of-the-bridge";
         BRIDGE_HS_TOKEN = "not-the-token-of-the-homeserver";
       };
@@ -71,11 +71,12 @@ in
         Restart = "on-failure";
         RestartSec = "30s";
         ExecStart = "${lib.getExe' a2a-bridge.package "a2a-bridge"} create-users ${usersFile}";
-        DynamicUser = true;
+        User = bridge.user;
         LoadCredential = [
           "as-token:${bridge.tokenFile "as-token"}"
           "registration-secret:${secretCopy}"
         ]
+        ++ lib.optional (urlFile != null) "database:${urlFile}"
         ++ map (name: "password-${name}:${cfg.users.${name}.passwordFile}") names;
         # A blank fallback, so that a password file can be deleted once its user exists.
         SetCredential = map (name: "password-${name}:\\n") names;

@@ -180,6 +180,7 @@ def test_secrets_are_credentials_of_the_unit() -> None:
         "agent-scout:/run/secrets/scout-token",
         "as-token:/run/secrets/bridge-as-token",
         "database:/run/secrets/bridge-database",
+        "former-ghosts:/var/lib/a2a-bridge/ghosts.json",
         "hs-token:/run/secrets/bridge-hs-token",
     ]
     agents = settings(rendered_hosts.rendered(EXAMPLE))["agents"]
@@ -190,7 +191,7 @@ def test_secrets_are_credentials_of_the_unit() -> None:
 def test_made_tokens_are_those_that_the_bridge_gets() -> None:
     services = evaluated(refused_bridge.bridge('asTokenFile = "/run/secrets/as";'))["services"]
     loaded = services["a2a-bridge"]["serviceConfig"]["LoadCredential"]
-    assert sorted(loaded) == ["as-token:/run/secrets/as", "hs-token:/var/lib/a2a-bridge/hs-token"]
+    assert {"as-token:/run/secrets/as", "hs-token:/var/lib/a2a-bridge/hs-token"} < set(loaded)
     made = services["a2a-bridge-registration"]
     assert made["serviceConfig"]["LoadCredential"] == ["as-token:/run/secrets/as"]
     assert made["environment"]["TOKENS"] == "hs-token"
@@ -390,3 +391,12 @@ def test_the_program_writes_the_registration_of_a_first_boot(place: Path) -> Non
     assert made["as_token"] == (place / "state" / "as-token").read_text().strip()
     assert made["hs_token"] == (place / "state" / "hs-token").read_text().strip()
     assert made["url"] == "http://192.0.2.7:29331"
+
+
+def test_the_ghosts_of_removed_agents_are_remembered(tmp_path):
+    settings, ghosts = tmp_path / "settings.json", tmp_path / "ghosts.json"
+    env = os.environ | {"BRIDGE_CONFIG": str(settings), "BRIDGE_FORMER_GHOSTS_FILE": str(ghosts)}
+    for agents in ({"a": {}, "b": {"localpart": "bee"}}, {"a": {}, "c": {}}):
+        settings.write_text(json.dumps({"agents": agents, "former_ghosts": ["old"]}))
+        subprocess.run(["bash", nix.ROOT / "modules/bridge/ghosts.sh"], env=env, check=True)
+    assert json.loads(ghosts.read_text()) == ["a", "bee", "c", "old"]

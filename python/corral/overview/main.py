@@ -273,7 +273,7 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
     import asyncio
 
     from corral import programs
-    from corral.overview import egress, host, units
+    from corral.overview import egress, host, public, units
     from corral.overview.lines import Line, lines_of
 
     here, variables, _, of_modules = _find_services(chosen)
@@ -289,7 +289,7 @@ def _query_services(command: str, chosen: Sequence[Path], within_s: float) -> li
             for line in lines_of(program.name, responses)
         ]
 
-    checks = [units.check_units, host.check_secrets, egress.check_egress]
+    checks = [units.check_units, host.check_secrets, public.check_public, egress.check_egress]
     on_host = of_modules and command == "doctor"
     of_host = [line for check in checks if on_host for line in check(variables, within_s)]
     return of_host + asyncio.run(ask_all())

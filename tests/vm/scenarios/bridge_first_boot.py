@@ -50,7 +50,7 @@ with subtest("the registration is there before both sides start"):
 
 with subtest("tokens are the bridge's alone, the registration is for both sides"):
     assert stat(STATE).endswith(" 700")
-    assert machine.succeed(f"ls {STATE}").split() == ["as-token", "hs-token"]
+    assert machine.succeed(f"ls {STATE}").split() == ["as-token", "ghosts.json", "hs-token"]
     for token in ("as-token", "hs-token"):
         assert stat(f"{STATE}/{token}").startswith("a2a-bridge:")
         assert stat(f"{STATE}/{token}").endswith(" 400")

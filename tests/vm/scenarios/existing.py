@@ -103,7 +103,6 @@ def read_doctor() -> dict[str, dict[str, str]]:
 
 with subtest("the host is in use, and its cluster is older than the C library"):
     machine.wait_for_unit("multi-user.target")
-    machine.succeed(f"echo the-token-of-the-late >{GIVEN}/late")
     register("carol")
     diary = json.loads(machine.succeed(curl("carol", f"{CLIENT}/createRoom", {})))["room_id"]
     assert_host_works()
@@ -122,6 +121,25 @@ with subtest("Corral is enabled: new and existing users get answers, and the hos
 
 with subtest("a schedule follows the host's time zone"):
     assert "Asia/Tokyo" in machine.succeed("a2a-bridge schedules list")
+
+with subtest("a missing secret stops only its webhook, until the file is there"):
+    machine.succeed(deliver("alerts"))
+    assert "503" in machine.fail(deliver("late"))
+    assert f"{GIVEN}/late is missing" in machine.fail(DOCTOR)
+    machine.succeed(f"echo the-token-of-the-late >{GIVEN}/late")
+    machine.succeed(switch_command("corral"), timeout=400)
+    machine.wait_until_succeeds(deliver("late"), timeout=120)
+    wait_for_text("alice", find_chat("alice", "scout"), "NEWS OF LATE")
+
+with subtest("doctor checks what a phone needs"):
+    machine.wait_until_succeeds(DOCTOR, timeout=300)
+    assert read_doctor()["certificate localhost"]["text"] == "expires in 30 days"
+    machine.succeed("systemctl stop nginx")
+    found = read_doctor()
+    for what in ("nginx.service", "certificate localhost", "/.well-known/matrix/client"):
+        assert found[what]["level"] == "bad", found
+    assert "systemctl restart nginx.service" in found["nginx.service"]["hint"]
+    machine.succeed("systemctl start nginx")
 
 with subtest("PostgreSQL cannot start: the switch names it, and its restarts are paced"):
     machine.succeed("systemctl stop postgresql.target postgresql", timeout=300)
@@ -155,6 +173,23 @@ with subtest("a password that an admin resets, as the guide says, survives a cha
     machine.succeed(f"echo changed >{GIVEN}/alice; systemctl restart corral-users")
     machine.fail(login_command("alice", "changed"))
     log_in("alice", "reset")
+
+with subtest("a removed user loses the agents only if Corral created them"):
+    machine.succeed(switch_command("trimmed"), timeout=400)
+    bobs_chat = find_chat("bob", "scout")
+    say("bob", bobs_chat, "still here")
+    assert_answers("alice")
+    assert_answers("carol")
+    history = machine.succeed(read_command("bob", bobs_chat))
+    assert ("PROBE" in history, "STILL HERE" in history) == (True, False), history
+
+with subtest("the chat of a removed agent gets one notice"):
+    smiths_chat = find_chat("alice", "smith")
+    for text in ("anybody there", "hello"):
+        say("alice", smiths_chat, text)
+    wait_for_text("alice", smiths_chat, "has been removed")
+    assert_answers("alice")
+    assert machine.succeed(read_command("alice", smiths_chat)).count("has been removed") == 1
 
 with subtest("an admin deactivates an account, as the guide says"):
     machine.succeed(curl("admin", f"{ADMIN}/deactivate/@bob:localhost", {}))
