@@ -43,3 +43,9 @@ PARTIAL_SENT = register("bridge.partial.sent", "the placeholder shows partial ou
 SCHEDULE_DUE = register("schedules.run.due", "an instant is due; nothing is written")
 SCHEDULE_WRITTEN = register("schedules.run.written", "a run or skip is written, but not committed")
 SCHEDULE_COMMITTED = register("schedules.run.committed", "a run or skip is committed")
+TOKEN_ISSUED = register("account.token.issued", "the homeserver has issued a token; not recorded")
+BATCH_ADMITTED = register(
+    "account.batch.admitted", "a sync's events are committed, its position not"
+)
+POSITION = register("account.position.committed", "a sync's position is committed, not announced")
+CHAT_CREATED = register("account.chat.created", "a direct chat exists; nobody is invited")

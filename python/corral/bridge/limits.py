@@ -147,6 +147,7 @@ class RoomRules:
     prompt_max_bytes: Mapping[str, int] = field(default_factory=dict)  # by agent, where known
     plain_direct_chats: bool = False
     encryption_device_wait_s: float = 600.0
+    has_accounts: bool = False  # the agents are ordinary accounts, within a server's rate limits
 
     def refusal(self, files: Sequence[Attachment]) -> Reason | None:
         """Check the declared types and sizes. The download enforces the real size."""

@@ -83,7 +83,8 @@ def check_config(output: Output) -> None:
     from corral.bridge.appservice import registration
 
     settings = _load_settings()
-    registration.build_document(registration.from_settings(settings))
+    if not settings.has_accounts:
+        registration.build_document(registration.from_settings(settings))
     HttpAgents(service.agent_targets(settings))
     agents = sorted(settings.agents)
     output.show({"ok": True, "agents": agents}, f"the settings are valid; agents: {agents}")

@@ -5,7 +5,7 @@ import contextlib
 import dataclasses
 import functools
 import signal
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from aiohttp import web
@@ -16,6 +16,8 @@ from corral.bridge.a2a.chunks import Joining as TextJoining
 from corral.bridge.a2a.requests import Version
 from corral.bridge.a2a.target import OAuthClient
 from corral.bridge.a2a.target import Target as AgentTarget
+from corral.bridge.account.service import AccountIntake, locate_homeserver, record_accounts
+from corral.bridge.account.session import Account, open_accounts
 from corral.bridge.appservice import catchup, events, server
 from corral.bridge.appservice.addressing import Addressing
 from corral.bridge.appservice.catchup import CatchUp
@@ -83,10 +85,14 @@ def users(settings: BridgeSettings) -> events.Users:
     names = rooms_options(settings).names
     ghosts = dataclasses.replace(Ghosts.of(settings.server_name, localparts), names=names)
     own = f"@{settings.sender_localpart}:{settings.server_name}"
-    return events.Users(ghosts, frozenset([*ghosts.by_user, own]))
+    return events.Users(
+        ghosts, frozenset(ghosts.by_user) | (set() if settings.has_accounts else {own})
+    )
 
 
-def rooms_options(settings: BridgeSettings) -> RoomsOptions:
+def rooms_options(
+    settings: BridgeSettings, accounts: Mapping[str, Account] | None = None
+) -> RoomsOptions:
     return RoomsOptions(
         homeserver=settings.homeserver_url,
         server_name=settings.server_name,
@@ -99,9 +105,23 @@ def rooms_options(settings: BridgeSettings) -> RoomsOptions:
         timeout_s=settings.request_timeout_s,
         avatars={key: agent.avatar for key, agent in settings.agents.items() if agent.avatar},
         join_on_demand=False,
-        sender_localpart=settings.sender_localpart,
+        sender_localpart="" if accounts else settings.sender_localpart,
+        accounts=accounts or {},
         catch_up_age_max_s=settings.catch_up_age_max_s,
     )
+
+
+@contextlib.asynccontextmanager
+async def open_rooms(settings: BridgeSettings) -> AsyncIterator[MatrixRooms]:
+    """Yield a client for a command. With accounts it uses the stored tokens and never logs in."""
+    target = Target(settings.database.get_secret_value(), settings.database_pooled)
+    async with Ledger(target, 1) as ledger:
+        settings = await locate_homeserver(settings, ledger, discover=False)
+        async with (
+            open_accounts(settings, ledger) as accounts,
+            MatrixRooms(rooms_options(settings, accounts)) as rooms,
+        ):
+            yield rooms
 
 
 def agent_targets(settings: BridgeSettings) -> dict[str, AgentTarget]:
@@ -185,8 +205,8 @@ async def _accept_invitation(
 ) -> JoinResult:
     """Join, then admit the messages written since the invitation: no transaction has them."""
     joined = await rooms.accept(ghost, room_id)
-    if isinstance(joined, Joined):
-        directory.invalidate(room_id)
+    directory.invalidate(room_id)
+    if isinstance(joined, Joined) and not rooms.options.accounts:  # whose sync has them
         early = await rooms.since_invitation(ghost, room_id)
         if isinstance(early, list):
             with contextlib.suppress(CorralError):  # the periodic catch-up finds them later
@@ -213,6 +233,8 @@ class Bridge:
         self._hooks = load_hooks(settings.webhooks)
         self._directory: RoomDirectory | None = None
         self._rejected_ghosts: set[str] = set()
+        self._sessions: Mapping[str, Account] = {}
+        self._accounts: AccountIntake | None = None
 
     async def run(self) -> None:
         """Serve until SIGTERM or SIGINT, then drain."""
@@ -282,20 +304,22 @@ class Bridge:
 
     @contextlib.asynccontextmanager
     async def _matrix_client(self, ledger: Ledger) -> AsyncIterator[MatrixRooms]:
-        settings = self.settings
-        if not settings.encryption:
-            async with MatrixRooms(rooms_options(settings)) as rooms:
-                yield rooms
-            return
-        from corral.bridge.encryption.rooms import EncryptingRooms
-        from corral.bridge.encryption.service import Encryption, key_clients
+        settings = self.settings = await record_accounts(self.settings, ledger)
+        async with open_accounts(settings, ledger, may_log_in=True) as accounts:
+            self._sessions, options = accounts, rooms_options(settings, accounts)
+            if not settings.encryption:
+                async with MatrixRooms(options) as rooms:
+                    yield rooms
+                return
+            from corral.bridge.encryption.rooms import EncryptingRooms
+            from corral.bridge.encryption.service import Encryption, key_clients
 
-        unwelcome = self._access.unwelcome
-        async with key_clients(settings) as clients:
-            self._encryption = Encryption(settings, ledger, clients, self.metrics, unwelcome)
-            await self._encryption.check_key()
-            async with EncryptingRooms(rooms_options(settings), self._encryption) as rooms:
-                yield rooms
+            unwelcome = self._access.unwelcome
+            async with key_clients(settings, accounts) as clients:
+                self._encryption = Encryption(settings, ledger, clients, self.metrics, unwelcome)
+                await self._encryption.check_key()
+                async with EncryptingRooms(options, self._encryption) as rooms:
+                    yield rooms
 
     @contextlib.asynccontextmanager
     async def _serve_webhooks(
@@ -345,10 +369,11 @@ class Bridge:
             policy,
             rooms.options.ghosts,
             accept=lambda ghost, room: _accept_invitation(rooms, directory, intake, ghost, room),
-            decline=rooms.decline,
+            decline=None if settings.has_accounts else rooms.decline,  # it costs an event
         )
+        hs_token = "" if settings.has_accounts else settings.hs_token.get_secret_value()
         intake: server.Intake = server.Intake(
-            server.Options(settings.hs_token.get_secret_value(), settings.transaction_max_bytes),
+            server.Options(hs_token, settings.transaction_max_bytes),
             admission=admission,
             users=self._users,
             policy=policy,
@@ -363,8 +388,23 @@ class Bridge:
             loops=LoopBreaker(self._users.own, settings.loop_turns, settings.loop_gap_s),
         )
         active = self.replica.active
+        loops: list[Loop] = [joining.run, lambda: notices.run(active)]
+        loops.append(lambda: self._prepare_ghosts(rooms))
+        if settings.has_accounts:
+            loops += self._build_account_intake(ledger, intake, joining)
+        else:
+            loops += self._build_catch_up(rooms, intake, joining)
+        loops += self._build_scheduler(notices)
+        if encryption := self._encryption:
+            loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
+        return intake, loops
+
+    def _build_catch_up(
+        self, rooms: MatrixRooms, intake: server.Intake, joining: InviteHandler
+    ) -> list[Loop]:
+        settings = self.settings
         timing = settings.catch_up_interval_s, settings.catch_up_age_max_s
-        options = catchup.Options(*timing, self._users.own, active.is_set)
+        options = catchup.Options(*timing, self._users.own, self.replica.active.is_set)
         catch_up = CatchUp(
             rooms, list(settings.agents), options, admit=intake.catch_up, invited=joining.enqueue
         )
@@ -373,12 +413,25 @@ class Bridge:
             *(["catch_up_failing"] if catch_up.is_failing else []),
             *(["join_failing"] if joining.failing else []),
         ]
-        loops: list[Loop] = [joining.run, catch_up.run, lambda: notices.run(active)]
-        loops += [lambda: self._ping(rooms), lambda: self._prepare_ghosts(rooms)]
-        loops += self._build_scheduler(notices)
-        if encryption := self._encryption:
-            loops.append(lambda: encryption.run(active, rooms.prepare, intake.admit_events))
-        return intake, loops
+        return [catch_up.run, lambda: self._ping(rooms)]
+
+    def _build_account_intake(
+        self, ledger: Ledger, intake: server.Intake, joining: InviteHandler
+    ) -> list[Loop]:
+        devices = self._encryption.account_devices if self._encryption else {}
+        self._accounts = accounts = AccountIntake(
+            self.settings,
+            ledger,
+            self._sessions,
+            devices,
+            intake.admit_synced,
+            joining.enqueue,
+        )
+        intake.warnings = lambda: [
+            *accounts.list_warnings(),
+            *(["join_failing"] if joining.failing else []),
+        ]
+        return [lambda: accounts.run(self.replica.active)]
 
     async def _run_loops(
         self,
@@ -490,6 +543,8 @@ class Bridge:
                 self._rejected_ghosts.add(ghost)
             _log.warning("ghost not ready", ghost=ghost, code=_error_code(problem))
             return False
+        if ghost in rooms.options.accounts and (problem := await rooms.update_name(ghost)):
+            _log.warning("could not set the display name", ghost=ghost, code=_error_code(problem))
         if problem := await rooms.set_avatar(ghost):
             _log.warning("could not set the avatar", ghost=ghost, code=_error_code(problem))
         return True
@@ -513,6 +568,12 @@ class Bridge:
             return "database_read_only"
         if self.settings.takes_transactions and not self.replica.active.is_set():
             return "another_replica_takes_transactions"
+        if (
+            self._accounts
+            and self.replica.active.is_set()
+            and (reason := await self._accounts.explain_unready())
+        ):
+            return reason
         if self._rejected_ghosts:
             return "ghost_not_ready"
         if not coordinator.session.may_claim:

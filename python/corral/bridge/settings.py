@@ -4,15 +4,24 @@ Names of durations end in their unit. Pass secrets (`as_token`, `hs_token`, `dat
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Literal, Self
 from zoneinfo import ZoneInfoNotFoundError
 
-from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    SecretStr,
+    ValidationInfo,
+    field_validator,
+    model_validator,
+)
 from pydantic_settings import SettingsConfigDict
 
 from corral.bridge import domain
+from corral.bridge.account_settings import USER_ID, check_accounts, check_senders, fill_defaults
 from corral.bridge.budgets import ANY, Budget, Budgets, Scope, load_zone
 from corral.bridge.libpq_url import parse_url
 from corral.bridge.limits import AllowList, BridgedUsers, Policy, Rate, RoomRules
@@ -51,6 +60,24 @@ class AgentSettings(BaseModel):
     )
     localpart: str | None = Field(
         default=None, description="Localpart of the ghost's user id. Unset: the agent's key."
+    )
+    account: str | None = Field(
+        default=None,
+        pattern=USER_ID,
+        max_length=255,
+        examples=["@bot:example.org"],
+        description="User id of an [ordinary Matrix account](accounts.md) that the agent uses "
+        "instead of a ghost. Either every agent has one, or none.",
+    )
+    account_password_file: Path | None = Field(
+        default=None, description="File with the account's password."
+    )
+    account_token_file: Path | None = Field(
+        default=None, description="File with an access token, in place of the password."
+    )
+    replace_cross_signing: bool = Field(
+        default=False,
+        description="Replace cross-signing keys that another client gave the account.",
     )
     display_name: str | None = Field(default=None, description="The ghost's display name.")
     protocol: Literal["1.0", "0.3"] | None = Field(
@@ -144,6 +171,9 @@ class AgentSettings(BaseModel):
             raise ValueError("set either token_file or oauth_client_id, not both")
         if self.api_key_header and not self.api_key_file:
             raise ValueError("api_key_header needs api_key_file")
+        secrets = list(filter(None, (self.account_password_file, self.account_token_file)))
+        if len(secrets) != bool(self.account):
+            raise ValueError("an account needs either account_password_file or account_token_file")
         return self
 
 
@@ -152,16 +182,25 @@ class BridgeSettings(ServiceSettings):
 
     model_config = SettingsConfigDict(env_prefix="BRIDGE_")
 
-    homeserver_url: str = Field(description="The base address of the homeserver's client API.")
+    homeserver_url: str = Field(
+        description="The base address of the homeserver's client API. With accounts it is "
+        "optional, and found through `.well-known`."
+    )
     server_name: str = Field(
-        min_length=1, max_length=230, description="The domain part of Matrix user ids."
+        min_length=1,
+        max_length=230,
+        description="The domain part of Matrix user ids. Optional with accounts.",
     )
     appservice_id: str = Field(default="corral-bridge", pattern=r"^[A-Za-z0-9._-]{1,100}$")
     sender_localpart: str = Field(
         default="a2a-bridge", description="Localpart of the bridge's own user, which joins no room."
     )
-    as_token: SecretStr = Field(description="Authenticates the bridge to the homeserver.")
-    hs_token: SecretStr = Field(description="Authenticates the homeserver to the bridge.")
+    as_token: SecretStr = Field(
+        description="Authenticates the bridge to the homeserver. Not used with accounts."
+    )
+    hs_token: SecretStr = Field(
+        description="Authenticates the homeserver to the bridge. Not used with accounts."
+    )
     listen_host: str = Field(default="127.0.0.1", description="Address to listen on.")
     listen_port: int = Field(default=29_331, ge=1, le=65_535)
     url: str | None = Field(
@@ -387,6 +426,21 @@ class BridgeSettings(ServiceSettings):
         default=10_000, ge=1, le=1_000_000, description="Events that may wait for decryption."
     )
 
+    @model_validator(mode="before")
+    @classmethod
+    def _fill_account_defaults(cls, given: object) -> object:
+        return fill_defaults(given) if isinstance(given, Mapping) else given
+
+    @model_validator(mode="after")
+    def _check_mode(self) -> Self:
+        if self.has_accounts:
+            check_accounts([agent.account for agent in self.agents.values()], self.server_name)
+            for agent in self.agents.values():
+                check_senders(agent.account or "", self.allowed_senders, agent.allowed_senders)
+        elif not self.homeserver_url:
+            raise ValueError("homeserver_url: must begin with http:// or https://")
+        return self
+
     @model_validator(mode="after")
     def _has_encryption_key(self) -> Self:
         if self.encryption and len(self.encryption_key or "") < 32:
@@ -424,7 +478,9 @@ class BridgeSettings(ServiceSettings):
 
     @field_validator("homeserver_url", "url")
     @classmethod
-    def _check_url(cls, value: str | None) -> str | None:
+    def _check_url(cls, value: str | None, info: ValidationInfo) -> str | None:
+        if value == "" and info.field_name == "homeserver_url":
+            return value  # allowed with accounts
         if value is not None and not value.startswith(("http://", "https://")):
             raise ValueError("must begin with http:// or https://")
         return value.rstrip("/") if value is not None else None
@@ -457,11 +513,15 @@ class BridgeSettings(ServiceSettings):
     # ------------------------------------------------------------ derived values
 
     def localpart(self, agent: str) -> str:
+        if account := self.agents[agent].account:
+            return account[1:].partition(":")[0]
         return self.agents[agent].localpart or agent
 
     @property
     def removed_ghosts(self) -> dict[str, str]:
         """The localparts of removed agents, by key. Another agent may have taken over a key."""
+        if self.has_accounts:  # a removed agent's account has no credentials any more
+            return {}
         used = {self.sender_localpart, *map(self.localpart, self.agents)}
         return {
             f"@{localpart}" if localpart in self.agents else localpart: localpart
@@ -473,6 +533,17 @@ class BridgeSettings(ServiceSettings):
     def ghosts(self) -> dict[str, str]:
         """The localpart of each ghost, by its agent's key. Removed agents come last."""
         return {key: self.localpart(key) for key in self.agents} | self.removed_ghosts
+
+    @property
+    def has_accounts(self) -> bool:
+        """Whether the agents are ordinary accounts. Otherwise the bridge is an appservice."""
+        return any(agent.account for agent in self.agents.values())
+
+    def list_people(self, agent: str) -> list[str]:
+        """Return those who may use the agent and are listed by their whole user id."""
+        lists = self.allowed_senders, self.agents[agent].allowed_senders
+        named = dict.fromkeys(one for listed in lists for one in listed if "*" not in one)
+        return [one for one in named if all(AllowList(listed).allows(one) for listed in lists)]
 
     @property
     def appservice_url(self) -> str:
@@ -527,7 +598,7 @@ class BridgeSettings(ServiceSettings):
     @property
     def unset_access(self) -> list[str]:
         """The access settings that the operator has not chosen."""
-        names = "allowed_senders", "allowed_inviters"
+        names = () if self.has_accounts else ("allowed_senders", "allowed_inviters")
         return [name for name in names if name not in self.model_fields_set]
 
     def intake_policy(
@@ -542,6 +613,8 @@ class BridgeSettings(ServiceSettings):
         local, agents = f"@*:{self.server_name}", self.agents.items()
         senders = (local,) if "allowed_senders" in restricted else ()
         inviters = (local, *self.allowed_senders) if "allowed_inviters" in restricted else ()
+        if self.has_accounts and not self.allowed_inviters:
+            inviters = self.allowed_senders
         return Policy(
             Rate(self.sender_rate_per_min, self.sender_burst),
             Rate(self.room_rate_per_min, self.room_burst),
@@ -596,4 +669,5 @@ class BridgeSettings(ServiceSettings):
                 if agent.prompt_max_bytes
             },
             encryption_device_wait_s=self.encryption_device_wait_s,
+            has_accounts=self.has_accounts,
         )

@@ -18,6 +18,7 @@ from corral.bridge.appservice.recipients import Via
 from corral.bridge.appservice.room_changes import RoomChanges
 from corral.bridge.domain import Reason
 from corral.bridge.incoming import (
+    REFUSED,
     Cancel,
     Classified,
     Continuation,
@@ -98,7 +99,7 @@ async def _reconsider_event(batch: Batch, position: int, reason: str) -> Sequenc
         return await _resolve_unmentioned(batch, message, position)
     if reason == "reaction":
         return await _resolve_reaction(batch, event, position)
-    if reason == "edit":
+    if reason == "edit" and not event.get(REFUSED):
         return await edits.resolve_edit(batch, event, position)
     if reason == "encrypted" and event.get(UNDECRYPTABLE) and batch.rules.encryption:
         return await _refuse_unreadable(batch, event, position)
@@ -125,7 +126,8 @@ async def _refuse_unreadable(
     message = events.parse_message(blank, position)
     if event[UNDECRYPTABLE] != Reason.KEY_WITHHELD:
         ghosts = (await batch.get_room(message.room_id)).ghosts[:1]
-        return [Refusal(message.to(ghost, ""), Reason.UNDECRYPTABLE) for ghost in ghosts]
+        reason = event.get(REFUSED) or Reason.UNDECRYPTABLE
+        return [Refusal(message.to(ghost, ""), reason) for ghost in ghosts]
     facts = await batch.gather_facts(blank, message, "")
     return [
         Refusal(message.to(recipient.ghost, ""), Reason.KEY_WITHHELD)

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 
 from corral.bridge.ledger.conversations import Conversations
 from corral.bridge.matrix.client import MatrixRooms
-from corral.bridge.matrix.directory import DECLARED_CHAT, Room, RoomDirectory
+from corral.bridge.matrix.directory import CHAT_WITH, DECLARED_CHAT, Room, RoomDirectory
 from corral.bridge.matrix.fields import as_dict, as_id
 from corral.bridge.ports import AuthFailed, Forbidden, Limited, Problem, TooLarge, Unreachable
 from corral.core import logs
@@ -56,6 +56,12 @@ class Lookups:
         """Whether `create-users` made the room."""
         request = partial(self._client.state, ghost, room_id, "m.room.create")
         return DECLARED_CHAT in (await self._fetch(room_id, "create", request) or {})
+
+    async def read_chat_opener(self, ghost: str, room_id: str) -> tuple[object, object]:
+        """Return the account that opened this direct chat and the person it invited, if one did."""
+        request = partial(self._client.state, ghost, room_id, "m.room.create")
+        opened = as_dict(await self._fetch(room_id, "create", request), CHAT_WITH)
+        return opened.get("account"), opened.get("person")
 
     async def event(self, ghost: str, room_id: str, event_id: str) -> dict[str, Any]:
         """Return an event; empty if the ghost cannot read it."""

@@ -34,6 +34,8 @@ class Registration:
 
 def from_settings(settings: "BridgeSettings") -> Registration:
     """Build the registration from the settings."""
+    if settings.has_accounts:
+        raise ConfigError("agents with accounts need no registration")
     return Registration(
         id=settings.appservice_id,
         url=settings.appservice_url,

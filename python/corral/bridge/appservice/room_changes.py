@@ -36,19 +36,33 @@ class RoomChanges:
         ghost, room_id = self.ghosts.by_user.get(event["sender"]), event["room_id"]
         before = as_dict(event, "unsigned", "prev_content").get("membership")
         after = as_dict(event, "content").get("membership")
-        if ghost is None or before == "join" or after != "join":
+        if before == "join" or after != "join":
             return []
+        if ghost is None:
+            return await self._welcome_guest(room_id, event["sender"])
         encrypted = await self._on_encryption(room_id)
         if old_room := await self.lookups.predecessor(ghost, room_id):
             return [
                 *encrypted,
                 _make_notice(NoticeKind.MOVED, room_id, ghost, context_key=old_room),
             ]
-        # A declared user has no device yet, and could never decrypt a welcome.
-        declared = before is None and await self.lookups.is_declared_chat(ghost, room_id)
+        # A declared user has no device yet, and an account is alone in a chat that it opens.
+        declared = before is None and (
+            self.rules.has_accounts or await self.lookups.is_declared_chat(ghost, room_id)
+        )
         welcome = self.rules.welcome and not encrypted and not declared
         kind = NoticeKind.WELCOME if welcome else NoticeKind.JOINED
         return [*encrypted, _make_notice(kind, room_id, ghost)]
+
+    async def _welcome_guest(self, room_id: str, person: str) -> list[RoomNotice]:
+        """Greet the person who has accepted an account's invitation to a direct chat."""
+        if not (self.rules.has_accounts and self.rules.welcome):
+            return []
+        for ghost in (await self.lookups.room(room_id)).ghosts[:1]:
+            account, invited = await self.lookups.read_chat_opener(ghost, room_id)
+            if invited == person and self.ghosts.by_user.get(str(account)) == ghost:
+                return [_make_notice(NoticeKind.WELCOME, room_id, ghost)]
+        return []
 
     async def _on_encryption(self, room_id: str) -> list[RoomNotice]:
         if self.rules.encryption:

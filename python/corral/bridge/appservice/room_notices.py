@@ -100,6 +100,8 @@ class RoomNotices:
                 return await self.client.accept(ghost, room_id, row["sender"].partition(":")[2])
             case NoticeKind.WAITING if row["event_id"]:
                 return await self.client.redact(ghost, room_id, f"{txn_id}-end", row["event_id"])
+            case NoticeKind.WAITING if not self.client.has_spare_rate(ghost):
+                return await resend.find_sent(self.client, ghost, room_id, txn_id, row["age_s"])
             case NoticeKind.WAITING:
                 sign = messages.waiting_sign(row["reply_to"])
                 return await self._send_once(row, "m.reaction", sign)

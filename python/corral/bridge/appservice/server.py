@@ -145,6 +145,7 @@ class Intake:
         self.warnings: Callable[[], list[str]] = list  # problems that leave the bridge ready
         self._counts = Counts(metrics)
         self._at_once = asyncio.Semaphore(CONCURRENCY)
+        self._syncing = asyncio.Lock()
         self._bodies = BodyReader(options.body_max_bytes, HTTP_LIMITS)
         self._token = _fingerprint(options.hs_token)
         self._last_s = options.clock()
@@ -154,7 +155,8 @@ class Intake:
         """Build the application. Serve it only through `runner`."""
         app = web.Application(middlewares=[_handle_errors])
         v1 = "/_matrix/app/v1"
-        for prefix in (v1, ""):  # old homeservers use unprefixed paths
+        # Old homeservers use unprefixed paths. With accounts, no homeserver calls the bridge.
+        for prefix in (v1, "") if self._options.hs_token else ():
             app.router.add_put(f"{prefix}/transactions/{{txn_id}}", self._handle_transaction)
             app.router.add_get(f"{prefix}/users/{{user_id}}", self._handle_user_query)
             app.router.add_get(f"{prefix}/rooms/{{alias}}", self._handle_alias_query)
@@ -288,15 +290,33 @@ class Intake:
 
     async def catch_up(self, missed: Sequence[Any]) -> int:
         """Admit those of the events that no transaction delivered, and return their number."""
-        select = self._addressing.select_undelivered if self._addressing else self._safe_to_repeat
-        fresh = await select(missed)
+        fresh = await self._select_undelivered(missed)
         if fresh:
-            name = hashlib.sha256(json.dumps(fresh).encode()).hexdigest()[:32]
-            readable, queued = await self._split(fresh)
-            await self.admit_events(f"catch-up-{name}", readable)
-            await self._enqueue(queued)
+            await self._admit_fresh("catch-up", fresh)
             self._counts.transactions.labels("caught_up").inc()
         return len(fresh)
+
+    async def admit_synced(self, received: Sequence[Any]) -> None:
+        """Admit an account's events. A repeated sync, or another account, may have had them."""
+        async with self._syncing:
+            self._loops.observe(received, self._options.clock())
+            new = {event["event_id"] for event in await self._select_undelivered(received)}
+            await self._admit_fresh(
+                "sync", [event for event in received if event["event_id"] in new]
+            )
+        self._last_s = self._options.clock()
+
+    async def _admit_fresh(self, source: str, fresh: list[Any]) -> None:
+        name = hashlib.sha256(json.dumps(fresh).encode()).hexdigest()[:32]
+        readable, queued = await self._split(fresh)
+        if readable:
+            await self.admit_events(f"{source}-{name}", readable)
+        await self._enqueue(queued)
+
+    async def _select_undelivered(self, found: Sequence[Any]) -> list[Any]:
+        if self._addressing is None:
+            return await self._safe_to_repeat(found)
+        return await self._addressing.select_undelivered(found)
 
     async def _safe_to_repeat(self, missed: Sequence[Any]) -> list[Any]:
         """Keep new mentions, cancellations and redactions."""

@@ -198,7 +198,7 @@ def check_homeserver(facts: HomeserverFacts, *, url: str, sender: str) -> Iterat
             yield fault("ghosts", "ghost_not_ours", text, hint)
     if facts.ghosts and not any(facts.ghosts.values()):
         yield ok("ghosts", f"{len(facts.ghosts)} have their accounts and devices")
-    yield from _check_rooms(facts.rooms)
+    yield from check_rooms(facts.rooms)
     yield from _check_catch_up(facts.catch_up)
     for room_id, agent in facts.invitations:
         text = f"the user of {agent} is invited, but has not joined: {room_id}"
@@ -266,7 +266,7 @@ _ROOMS: Final = {
 }
 
 
-def _check_rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
+def check_rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
     for room_id, agent, code in rooms:
         if code:
             text, hint = _ROOMS.get(

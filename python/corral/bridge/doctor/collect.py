@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from corral.bridge import service
 from corral.bridge.a2a import card_checks
+from corral.bridge.account.doctor import check_accounts
 from corral.bridge.doctor.checks import (
     COMMIT_TIMEOUT_S,
     NO_PING,
@@ -18,6 +19,7 @@ from corral.bridge.doctor.checks import (
     check_bridged_access,
     check_homeserver,
     check_ledger,
+    check_rooms,
 )
 from corral.bridge.doctor.collect_ledger import SQL, read_facts
 from corral.bridge.doctor.unattended import check_unattended
@@ -35,7 +37,7 @@ from corral.bridge.ports import Forbidden, Limited, Problem
 from corral.bridge.scheduler.doctor import diagnose_schedules
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
-from corral.core.findings import Finding
+from corral.core.findings import Finding, Level
 from corral.core.ids import new_uuid
 
 ROOMS_MAX: Final = 20
@@ -46,7 +48,6 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
     target = Target(settings.database.get_secret_value(), settings.database_pooled)
     ledger, agents = await asyncio.gather(ledger_facts(target), _check_agents(settings))
     checked = dict.fromkeys([*ledger.rooms, *product(rooms, settings.agents)])
-    homeserver = await homeserver_facts(settings, list(checked))
     per_room, total = settings.room_queue_capacity, settings.global_queue_capacity
     findings = list(check_ledger(ledger, room_capacity=per_room, capacity=total))
     if ledger.error is None:
@@ -56,8 +57,15 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
         if any(pattern.startswith(("*", "@*")) for pattern in senders):
             chosen = settings.exclude_bridged_users is not None
             findings += check_bridged_access(ledger, chosen=chosen)
-    sender = f"@{settings.sender_localpart}:{settings.server_name}"
-    findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
+    if not settings.has_accounts:
+        homeserver = await homeserver_facts(settings, list(checked))
+        sender = f"@{settings.sender_localpart}:{settings.server_name}"
+        findings += check_homeserver(homeserver, url=settings.homeserver_url, sender=sender)
+    elif ledger.error is None:
+        findings += (accounts := await check_accounts(settings, target))
+        if any(finding.level is Level.FAULT for finding in accounts):
+            return findings + agents  # the remaining checks need a working account
+        findings += await _check_account_rooms(settings, list(checked))
     if ledger.error is None:
         findings += await check_unattended(settings, target)
     if settings.encryption and ledger.error is None:
@@ -142,6 +150,21 @@ async def homeserver_facts(
             catch_up=catch_up if settings.catch_up_interval_s else {},
             invitations=invitations[:ROOMS_MAX],
         )
+
+
+async def _check_account_rooms(
+    settings: BridgeSettings, rooms: Sequence[tuple[str, str]]
+) -> list[Finding]:
+    async with service.open_rooms(settings) as client:
+        if not isinstance(who := await client.whoami(), str):
+            facts = HomeserverFacts(reachable=_error_code(who))
+            return list(check_homeserver(facts, url=client.options.homeserver, sender=""))
+        probes = [
+            (room_id, agent, await _probe_room(client, agent, room_id))
+            for room_id, agent in rooms
+            if agent in settings.agents
+        ]
+    return list(check_rooms(probes))
 
 
 async def _probe_catch_up(client: MatrixRooms, agent: str) -> tuple[str, Sequence[tuple[str, str]]]:

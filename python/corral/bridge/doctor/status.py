@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from corral.bridge.a2a.address import WELL_KNOWN_PATHS, Address
+from corral.bridge.account.doctor import check_accounts
 from corral.bridge.doctor.checks import HomeserverFacts, LedgerFacts, check_homeserver, check_ledger
 from corral.bridge.doctor.collect_ledger import read_facts
 from corral.bridge.ledger.database import Target, check, connection, faults_named
@@ -26,7 +27,7 @@ async def read_status(settings: BridgeSettings) -> tuple[list[Finding], dict[str
     (facts, counts), ready, homeserver, agents = await asyncio.gather(
         _read_ledger(settings),
         asyncio.to_thread(_probe_service, settings),
-        asyncio.to_thread(_check_homeserver, settings),
+        _check_matrix(settings),
         asyncio.gather(*(
             asyncio.to_thread(_check_agent, name, agent.url)
             for name, agent in settings.agents.items()
@@ -34,7 +35,7 @@ async def read_status(settings: BridgeSettings) -> tuple[list[Finding], dict[str
     )  # fmt: skip
     per_room, total = settings.room_queue_capacity, settings.global_queue_capacity
     ledger = check_ledger(facts, room_capacity=per_room, capacity=total)
-    return [*_check_service(ready, facts), *ledger, homeserver, *agents], counts
+    return [*_check_service(ready, facts), *ledger, *homeserver, *agents], counts
 
 
 async def _read_ledger(settings: BridgeSettings) -> tuple[LedgerFacts, dict[str, Any]]:
@@ -71,6 +72,13 @@ def _check_service(ready: probe.Probe, facts: LedgerFacts) -> Iterator[Finding]:
         yield fault("service", "not_ready", f"not ready: {reason}", DOCTOR)
     for code in ready.body.get("warnings", ()):
         yield warning("service", str(code), f"the bridge reports {code}", DOCTOR)
+
+
+async def _check_matrix(settings: BridgeSettings) -> list[Finding]:
+    if not settings.has_accounts:
+        return [await asyncio.to_thread(_check_homeserver, settings)]
+    dsn = settings.database.get_secret_value()
+    return await check_accounts(settings, Target(dsn, settings.database_pooled, "a2a-bridge cli"))
 
 
 def _check_homeserver(settings: BridgeSettings) -> Finding:

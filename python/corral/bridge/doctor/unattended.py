@@ -35,7 +35,7 @@ async def check_unattended(settings: BridgeSettings, target: Target) -> list[Fin
             budgets = await list_budgets(database, settings.budgets)
     findings = list(_check_budgets(budgets))
     if hooks:
-        async with MatrixRooms(service.rooms_options(settings)) as client:
+        async with service.open_rooms(settings) as client:
             findings += [await _check_hook(settings, client, row) for row in hooks]
     return findings
 

@@ -14,10 +14,11 @@ from mautrix.api import Method
 from mautrix.errors import MatrixConnectionError
 
 from corral.bridge.encryption import crashpoints, protocol
-from corral.bridge.encryption.homeserver import REQUEST_ERRORS, KeyClient, error_code, is_refusal
+from corral.bridge.encryption.homeserver import KeyClient, is_refusal
 from corral.bridge.encryption.protocol import ONE_TIME_KEY, Json, OlmEvent, read_identifier, section
-from corral.bridge.encryption.store import DEVICE_PREFIX, DeviceState, KeyStore
-from corral.bridge.matrix.api import HomeserverError
+from corral.bridge.encryption.store import DeviceState, KeyStore
+from corral.bridge.matrix.api import REQUEST_ERRORS, HomeserverError, error_code
+from corral.bridge.matrix.devices import DEVICE_PREFIX
 from corral.core import logs
 from corral.core.backoff import Backoff
 from corral.core.crashpoints import crashpoint
@@ -92,8 +93,7 @@ class DeviceOwner:
         self._state = await self._store.take_ownership(ghost)
         published = await self._client.query_keys([ghost])
         exists = self._state.identity.device in protocol.parse_devices(published, [ghost])
-        if announced > self._state.revision or (self._state.published and not exists):
-            await self._replace_device(announced, exists=exists)
+        await self._choose_device(announced, published, exists=exists)
         if not self._state.published:
             crashpoint(crashpoints.DEVICE)
         self._device = await self._client.as_device(self._state.identity.device_id)
@@ -102,8 +102,13 @@ class DeviceOwner:
         else:
             await self._publish_device(published)
 
-    async def _replace_device(self, announced: int, *, exists: bool) -> None:
+    def _is_outdated(self, announced: int, *, exists: bool) -> bool:
+        return announced > self._state.revision or (self._state.published and not exists)
+
+    async def _choose_device(self, announced: int, published: Json, *, exists: bool) -> None:
         """Replace a device that was deleted or restored: clients send keys again to a new one."""
+        if not self._is_outdated(announced, exists=exists):
+            return
         if exists:  # save the keys that are waiting for the old device
             self._device = await self._client.as_device(self._state.identity.device_id)
             while await self._commit_sync(await self._sync(wait=False), outdated=True):
@@ -119,11 +124,7 @@ class DeviceOwner:
         if not self._state.published:
             await self._generate_keys(ONE_TIME_KEYS, fallback=True)
         await self._upload_keys()
-        signed = {ghost: {device_id: identity.device_keys(cross_signed=True)}}
-        await self._request_optional(
-            Method.POST, "keys/device_signing/upload", identity.cross_signing_keys()
-        )
-        await self._request_optional(Method.POST, "keys/signatures/upload", signed)
+        await self._cross_sign(published)
         for old in section(published, "device_keys", ghost):
             if old.startswith(DEVICE_PREFIX) and old != device_id:
                 await self._request_optional(Method.DELETE, f"devices/{old}", {})
@@ -131,6 +132,14 @@ class DeviceOwner:
         async with self._update_state() as (_, state):
             state.published = True
         _log.info("encryption device published", ghost=ghost, device_id=device_id)
+
+    async def _cross_sign(self, published: Json) -> None:
+        identity = self._state.identity
+        signed = {identity.user_id: {identity.device_id: identity.device_keys(cross_signed=True)}}
+        await self._request_optional(
+            Method.POST, "keys/device_signing/upload", identity.cross_signing_keys()
+        )
+        await self._request_optional(Method.POST, "keys/signatures/upload", signed)
 
     async def _request_optional(self, method: Method, path: str, body: Json) -> None:
         """Make a request for which older homeservers demand a password, which ghosts lack."""
@@ -168,6 +177,9 @@ class DeviceOwner:
         response = await self._sync(wait=True)
         if await self._commit_sync(response):
             await self._client.announce_revision(self._state.revision)
+        await self._refill_keys(response)
+
+    async def _refill_keys(self, response: Json) -> None:
         left = section(response, "device_one_time_keys_count").get(ONE_TIME_KEY, 0)
         unused = response.get("device_unused_fallback_key_types")
         fallback = isinstance(unused, list) and ONE_TIME_KEY not in unused
@@ -183,7 +195,13 @@ class DeviceOwner:
                 raise
         return await self._device.sync(None)  # the homeserver no longer knows the position
 
-    async def _commit_sync(self, response: Json, *, outdated: bool = False) -> bool:
+    async def _commit_sync(
+        self,
+        response: Json,
+        *,
+        outdated: bool = False,
+        also: Callable[[Any], Awaitable[None]] | None = None,
+    ) -> bool:
         """Store a sync's keys with its position. Returns whether it had to-device messages."""
         events = section(response, "to_device").get("events", [])
         if events:
@@ -193,6 +211,8 @@ class DeviceOwner:
             state.sync_position = response["next_batch"]
             if events and not outdated:  # an outdated state must never look current
                 state.revision += 1
+            if also is not None:
+                await also(store.database)
         if events:
             crashpoint(crashpoints.KEYS)
             self._keys_arrived()

@@ -3,11 +3,16 @@
 from datetime import timedelta
 from typing import Final
 
+from corral.bridge.account.problems import IDENTITY_KEPT
+from corral.bridge.account.service import locate_homeserver
+from corral.bridge.account.session import open_accounts
 from corral.bridge.encryption import protocol
-from corral.bridge.encryption.homeserver import REQUEST_ERRORS, KeyClient, error_code
+from corral.bridge.encryption.account_device import AccountKeyClient, has_foreign_identity
+from corral.bridge.encryption.homeserver import KeyClient
 from corral.bridge.encryption.service import key_clients, key_store
 from corral.bridge.encryption.store import SQL, KeyStore
 from corral.bridge.ledger.database import Ledger, Target
+from corral.bridge.matrix.api import REQUEST_ERRORS, error_code
 from corral.bridge.settings import BridgeSettings
 from corral.core.errors import CorralError
 from corral.core.findings import Finding, fault, ok, warning
@@ -22,7 +27,13 @@ _READ_LOG: Final = "check that the bridge is running, and search its log for 'ke
 async def check_encryption(settings: BridgeSettings, target: Target) -> list[Finding]:
     """Check the key, each ghost's device and the event queue."""
     try:
-        async with Ledger(target, 1) as ledger, key_clients(settings) as clients:
+        async with (
+            Ledger(target, 1) as ledger,
+            open_accounts(
+                await locate_homeserver(settings, ledger, discover=False), ledger
+            ) as accounts,
+            key_clients(settings, accounts) as clients,
+        ):
             store = key_store(settings, ledger)
             devices = [await _check_device(store, client) for client in clients.values()]
             identities = await _check_identities(ledger, settings)
@@ -44,6 +55,10 @@ async def _check_device(store: KeyStore, client: KeyClient) -> Finding:
     if state.revision < announced:
         text = f"{name} was restored from a backup"
         return fault(CHECK, "device_outdated", text, "restart the bridge to replace the device")
+    if isinstance(client, AccountKeyClient) and has_foreign_identity(published, state.identity):
+        return warning(
+            CHECK, "device_unsigned", f"{ghost} {IDENTITY_KEPT.text}", IDENTITY_KEPT.hint
+        )
     if not state.identity.is_cross_signed(published):
         text = f"{name} is not cross-signed, so strict clients withhold their keys"
         hint = "let the homeserver accept the ghost's cross-signing keys, then restart the bridge"

@@ -17,7 +17,6 @@ from typing import Any, ClassVar, Final
 from corral.bridge import periodic
 from corral.bridge.domain import Reason
 from corral.bridge.encryption import crashpoints
-from corral.bridge.encryption.homeserver import REQUEST_ERRORS
 from corral.bridge.encryption.inbound import Failure, event_ids
 from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.outcomes import Outcome
@@ -26,6 +25,7 @@ from corral.bridge.encryption.store import SQL
 from corral.bridge.errors import BridgeError
 from corral.bridge.incoming import REFUSED, UNTRUSTED
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.matrix.api import REQUEST_ERRORS
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 from corral.core.errors import CorralError
@@ -193,7 +193,7 @@ class EventQueue:
             _log.error("internal error in admission", **logs.fault(error))
             outcome = Failure.MALFORMED
         if isinstance(outcome, Failure):
-            final = outcome in {Failure.MALFORMED, Failure.WITHHELD}
+            final = outcome in {Failure.MALFORMED, Failure.WITHHELD} or REFUSED in event
             if not final and not self._is_overdue(waited_s):
                 return False
             outcome = await self._report_undecryptable(event, outcome, admit)
@@ -244,6 +244,9 @@ class EventQueue:
 
     async def _report_undecryptable(self, event: Json, failure: Failure, admit: Admit) -> Outcome:
         event_id, room_id, sender = event_ids(event)
+        if REFUSED in event:  # it would not run even if it could be read
+            await admit(_txn_id("undecryptable", event), [event | {"corral.undecryptable": True}])
+            return Outcome.IGNORED
         _log.warning("could not decrypt", event_id=event_id, room_id=room_id, code=failure.value)
         if failure is Failure.WITHHELD:
             marked = event | {"corral.undecryptable": Reason.KEY_WITHHELD}

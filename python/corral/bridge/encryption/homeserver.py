@@ -10,28 +10,21 @@ from typing import Final
 from urllib.parse import quote
 
 from mautrix.api import Method
-from mautrix.errors import MatrixConnectionError
 
 from corral.bridge.encryption import protocol
 from corral.bridge.encryption.protocol import Device, Json, section
 from corral.bridge.matrix import room_state
 from corral.bridge.matrix.api import Api, BadResponseError, HomeserverError
+from corral.bridge.matrix.devices import DEVICE_NAME
+from corral.bridge.matrix.sync import SYNC_WAIT_S
 from corral.core.ids import new_uuid
 
-REQUEST_ERRORS: Final = (HomeserverError, MatrixConnectionError, TimeoutError)
-SYNC_WAIT_S: Final = 30
 FEDERATION_TIMEOUT_MS: Final = 5_000
-DEVICE_NAME: Final = "Corral bridge"
 REVISION_TYPE: Final = "corral.encryption.revision"
 _VISIBLE_TO_INVITED: Final = ("invited", "shared", "world_readable")
 _ONLY_TO_DEVICE: Final = json.dumps(
     {"room": {"rooms": []}, "presence": {"types": []}, "account_data": {"types": []}}
 )
-
-
-def error_code(error: Exception) -> str:
-    """Name a failure for a log line, without quoting anything."""
-    return str(getattr(error, "errcode", "") or getattr(error, "code", type(error).__name__))
 
 
 def is_refusal(error: HomeserverError) -> bool:

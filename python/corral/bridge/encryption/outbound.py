@@ -15,13 +15,14 @@ from typing import Any, ClassVar, Final
 from vodozemac import GroupSession, InboundGroupSession
 
 from corral.bridge.encryption import protocol
-from corral.bridge.encryption.homeserver import KeyClient, error_code
+from corral.bridge.encryption.homeserver import KeyClient
 from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.protocol import Device, Json, RoomKey
 from corral.bridge.encryption.store import DeviceState, FencedError, KeyStore
 from corral.bridge.encryption.to_device import OlmSender
 from corral.bridge.encryption.trust import DeviceTrust
 from corral.bridge.errors import BridgeError
+from corral.bridge.matrix.api import error_code
 from corral.bridge.ports import Reader
 from corral.core import logs
 from corral.core.backoff import Backoff

@@ -6,20 +6,22 @@ the event queue.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import aiohttp
 
 from corral.bridge import ids
+from corral.bridge.account.session import Account
 from corral.bridge.domain import Reason
 from corral.bridge.encryption import inbound
+from corral.bridge.encryption.account_device import AccountDevice, AccountKeyClient
 from corral.bridge.encryption.device import DeviceOwner
 from corral.bridge.encryption.event_queue import Admit, EventQueue, QueueOptions
-from corral.bridge.encryption.homeserver import REQUEST_ERRORS, SYNC_WAIT_S, KeyClient
+from corral.bridge.encryption.homeserver import KeyClient
 from corral.bridge.encryption.metrics import EncryptionMetrics
 from corral.bridge.encryption.outbound import RoomEncryptor
 from corral.bridge.encryption.protocol import RELATION, Device, Json, section
@@ -30,8 +32,9 @@ from corral.bridge.errors import LedgerError
 from corral.bridge.ids import Stage
 from corral.bridge.incoming import REFUSED, UNTRUSTED
 from corral.bridge.ledger.database import Ledger
-from corral.bridge.matrix.api import Api
+from corral.bridge.matrix.api import REQUEST_ERRORS, Api
 from corral.bridge.matrix.messages import OUR_ID, PARTIAL
+from corral.bridge.matrix.sync import SYNC_WAIT_S
 from corral.bridge.settings import BridgeSettings
 from corral.core.metrics import Metrics
 
@@ -47,8 +50,13 @@ SESSIONS_PER_USER: Final = 1_000
 
 
 @contextlib.asynccontextmanager
-async def key_clients(settings: BridgeSettings) -> AsyncIterator[dict[str, KeyClient]]:
+async def key_clients(
+    settings: BridgeSettings, accounts: Mapping[str, Account] | None = None
+) -> AsyncIterator[dict[str, KeyClient]]:
     """A client for each agent. The pool is unlimited because each sync holds a connection."""
+    if accounts:
+        yield {agent: AccountKeyClient(account) for agent, account in accounts.items()}
+        return
     timeout = aiohttp.ClientTimeout(SYNC_WAIT_S + settings.request_timeout_s, CONNECT_TIMEOUT_S)
     connector = aiohttp.TCPConnector(limit=0)
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
@@ -106,9 +114,18 @@ class Encryption:
             self._was_answered,
         )
         self.queue = EventQueue(ledger, options, self.decrypt, counts)
+        self.account_devices = {
+            agent: AccountDevice(ghost.client, self.store, **self._make_callbacks(ghost, _skip))
+            for agent, ghost in self.ghosts.items()
+            if isinstance(ghost.client, AccountKeyClient)
+        }
         counts.devices_down.set_function(
             lambda: sum(not device.receiving_s for device in self._owners)
         )
+
+    def _make_callbacks(self, ghost: Ghost, register: Callable[[], Any]) -> dict[str, Any]:
+        broken = ghost.olm.session_broken
+        return {"register": register, "keys_arrived": self.queue.wake, "session_broken": broken}
 
     async def check_key(self) -> None:
         """Wait for the database. Raises `WrongKeyError` if it was written with another key."""
@@ -130,6 +147,8 @@ class Encryption:
             if age_s is not None and (len(self.ghosts) == 1 or age_s >= OTHER_GHOSTS_WAIT_S):
                 return inbound.Failure.WITHHELD
         if isinstance(result, inbound.Failure) or not self._trust.cross_signed_only:
+            return result
+        if result.get(REFUSED):
             return result
         key = await self.store.room_key(*_session_of(event))
         verdicts = await self._trust.check_sender(client, event["sender"])
@@ -177,19 +196,19 @@ class Encryption:
         """Own the devices and drain the queue whenever `leader` is set."""
         while True:
             await leader.wait()
-            self._owners = [
+            ghost_devices = [
                 DeviceOwner(
                     ghost.client,
                     self.store,
-                    register=partial(register, agent),
-                    keys_arrived=self.queue.wake,
-                    session_broken=ghost.olm.session_broken,
+                    **self._make_callbacks(ghost, partial(register, agent)),
                 )
                 for agent, ghost in self.ghosts.items()
+                if agent not in self.account_devices  # which their account's sync drives
             ]
+            self._owners = [*ghost_devices, *self.account_devices.values()]
             async with asyncio.TaskGroup() as group:
                 work = [self.queue.run(admit), self._purge()]
-                work += [owner.run() for owner in self._owners]
+                work += [owner.run() for owner in ghost_devices]
                 work += [ghost.olm.repair_sessions() for ghost in self.ghosts.values()]
                 tasks = [group.create_task(coroutine) for coroutine in work]
                 while leader.is_set():  # noqa: ASYNC110  an Event cannot be awaited to clear
@@ -207,6 +226,10 @@ class Encryption:
                 await execute(SQL["purge_room_keys"], ROOM_KEY_RETENTION, ROOM_KEYS_PER_SENDER)
                 await execute(SQL["purge_sessions"], SESSIONS_PER_DEVICE, SESSIONS_PER_USER)
             await asyncio.sleep(PURGE_INTERVAL_S)
+
+
+async def _skip() -> None:
+    """An account is not registered by the bridge."""
 
 
 def _session_of(event: Json) -> tuple[str, str, str]:

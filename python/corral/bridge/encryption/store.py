@@ -5,7 +5,6 @@ Every change to a device or its Olm sessions happens in a transaction that locks
 
 import contextlib
 import json
-import secrets
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final
@@ -16,13 +15,13 @@ from corral.bridge.connection import Connection
 from corral.bridge.encryption.protocol import Identity, RoomKey
 from corral.bridge.errors import BridgeError
 from corral.bridge.ledger.database import Ledger
+from corral.bridge.matrix.devices import generate_device_id
 from corral.core.errors import ConfigError
 from corral.core.ids import digest
 from corral.core.sqlfiles import load_sql
 
 SQL: Final = load_sql("corral.bridge", "sql/encryption.sql")
 DEVICE_KEYS_MAX_BYTES: Final = 4_096
-DEVICE_PREFIX: Final = "CORRAL_E2EE_"
 
 
 class WrongKeyError(ConfigError, BridgeError):
@@ -50,7 +49,7 @@ class DeviceState:
 
     def replace_device(self, revision: int) -> None:
         """Switch to a new, unpublished device under the same cross-signing keys."""
-        self.identity.device_id, self.identity.account = _new_device_id(), Account()
+        self.identity.device_id, self.identity.account = generate_device_id(), Account()
         self.revision = max(self.revision, revision) + 1
         self.published, self.sync_position = False, None
 
@@ -62,23 +61,25 @@ class KeyStore:
         self.ledger = ledger
         self._secret = secret
         self._key = digest("corral.bridge.pickle-key/1", secret)
-        self._db = ledger if connection is None else connection
+        self.database = ledger if connection is None else connection
 
     async def check_key(self) -> None:
         """Raise `WrongKeyError` unless the secret decrypts the stored state."""
-        if row := await self._db.fetchrow(SQL["any_device"]):
+        if row := await self.database.fetchrow(SQL["any_device"]):
             self._parse_device(row)
 
     # ------------------------------------------------------------ devices
 
     async def load_device(self, user_id: str) -> DeviceState | None:
-        row = await self._db.fetchrow(SQL["device"], user_id)
+        row = await self.database.fetchrow(SQL["device"], user_id)
         return self._parse_device(row) if row else None
 
     async def take_ownership(self, user_id: str) -> DeviceState:
         """Fence the previous owner of the ghost's device. Creates the device if there is none."""
         keys = [Account().pickle(self._key) for _ in range(3)]
-        row = await self._db.fetchrow(SQL["take_ownership"], user_id, _new_device_id(), *keys)
+        row = await self.database.fetchrow(
+            SQL["take_ownership"], user_id, generate_device_id(), *keys
+        )
         return self._parse_device(row)
 
     @contextlib.asynccontextmanager
@@ -137,12 +138,12 @@ class KeyStore:
 
     async def sessions_with(self, device_id: str, peer: str, peer_key: str) -> list[Session]:
         """All sessions with another device, most recently used first."""
-        rows = await self._db.fetch(SQL["sessions_with"], device_id, peer, peer_key)
+        rows = await self.database.fetch(SQL["sessions_with"], device_id, peer, peer_key)
         return [Session.from_pickle(row["session"], self._key) for row in rows]
 
     async def sessions_by_token(self, device_id: str, tokens: Sequence[str]) -> dict[str, Session]:
         """The sessions whose latest send token is one of `tokens`."""
-        rows = await self._db.fetch(SQL["sessions_by_token"], device_id, tokens)
+        rows = await self.database.fetch(SQL["sessions_by_token"], device_id, tokens)
         return {row["send_token"]: Session.from_pickle(row["session"], self._key) for row in rows}
 
     async def save_session(
@@ -150,18 +151,18 @@ class KeyStore:
     ) -> None:
         """Store a ratchet. Without `token`, the session keeps its send token."""
         pickle = session.pickle(self._key)
-        await self._db.execute(
+        await self.database.execute(
             SQL["save_session"], device_id, peer, peer_key, session.session_id, pickle, token
         )
 
     async def retire_sessions(self, device_id: str, peer: str, peer_key: str) -> bool:
         """Stop sending on the sessions with another device. Returns whether there were any."""
-        return bool(await self._db.fetch(SQL["retire_sessions"], device_id, peer, peer_key))
+        return bool(await self.database.fetch(SQL["retire_sessions"], device_id, peer, peer_key))
 
     # ------------------------------------------------------------ room keys
 
     async def save_room_key(self, key: RoomKey) -> None:
-        await self._db.execute(
+        await self.database.execute(
             SQL["save_room_key"],
             *_primary_key(key),
             key.curve25519,
@@ -172,25 +173,25 @@ class KeyStore:
         )
         if key.device_keys and len(text := json.dumps(key.device_keys)) <= DEVICE_KEYS_MAX_BYTES:
             device = key.sender, key.device_keys["device_id"], key.ed25519
-            await self._db.execute(SQL["save_device_keys"], *device, text)
+            await self.database.execute(SQL["save_device_keys"], *device, text)
 
     async def save_withheld(self, room_id: str, session_id: str, sender: str) -> None:
-        await self._db.execute(SQL["save_withheld"], room_id, session_id, sender)
+        await self.database.execute(SQL["save_withheld"], room_id, session_id, sender)
 
     async def withheld_for_s(self, room_id: str, session_id: str, sender: str) -> float | None:
         """How long ago the sender withheld the session's key, if it did."""
-        age_s: float | None = await self._db.fetchval(
+        age_s: float | None = await self.database.fetchval(
             SQL["withheld_for"], room_id, session_id, sender
         )
         return age_s
 
     async def add_encrypted_room(self, room_id: str) -> None:
         """From now on, the room's messages pass through the event queue."""
-        await self._db.execute(SQL["add_encrypted_rooms"], [room_id])
+        await self.database.execute(SQL["add_encrypted_rooms"], [room_id])
 
     async def room_key(self, room_id: str, session_id: str, sender: str) -> RoomKey | None:
         """The key that `sender` shared for a session or, failing that, another user's."""
-        row = await self._db.fetchrow(SQL["room_key"], room_id, session_id, sender)
+        row = await self.database.fetchrow(SQL["room_key"], room_id, session_id, sender)
         if row is None:
             return None
         session = InboundGroupSession.from_pickle(row["session"], self._key)
@@ -199,18 +200,16 @@ class KeyStore:
 
     async def event_at(self, key: RoomKey, index: int) -> str | None:
         """The event that used a message index, if any did."""
-        event_id: str | None = await self._db.fetchval(SQL["event_at"], *_primary_key(key), index)
+        event_id: str | None = await self.database.fetchval(
+            SQL["event_at"], *_primary_key(key), index
+        )
         return event_id
 
     async def use_index(self, key: RoomKey, index: int, event_id: str) -> bool:
         """Record that an event used a message index of a verified key. False for a replay."""
-        first = await self._db.fetchval(SQL["use_index"], *_primary_key(key), index, event_id)
+        first = await self.database.fetchval(SQL["use_index"], *_primary_key(key), index, event_id)
         return bool(first == event_id)
 
 
 def _primary_key(key: RoomKey) -> tuple[str, str, str]:
     return key.room_id, key.session.session_id, key.sender
-
-
-def _new_device_id() -> str:
-    return DEVICE_PREFIX + secrets.token_hex(6).upper()

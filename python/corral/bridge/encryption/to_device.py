@@ -13,10 +13,11 @@ from collections.abc import Mapping
 from typing import ClassVar, Final
 
 from corral.bridge.encryption import crashpoints, protocol
-from corral.bridge.encryption.homeserver import KeyClient, error_code
+from corral.bridge.encryption.homeserver import KeyClient
 from corral.bridge.encryption.protocol import Device, Json
 from corral.bridge.encryption.store import DeviceState, KeyStore
 from corral.bridge.errors import BridgeError
+from corral.bridge.matrix.api import error_code
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
 

@@ -7,18 +7,22 @@ redirects. Response size is limited, and errors keep the delay that a 429 asks f
 import contextlib
 import json
 import logging
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 from aiohttp import ClientError, ClientResponse, ClientSession
 from mautrix.api import HTTPAPI
 from mautrix.errors import MatrixConnectionError, MatrixRequestError
 from yarl import URL
 
+from corral.bridge.matrix.fields import as_text
+
 RESPONSE_MAX_BYTES: Final = 32 * 1024 * 1024
 RETRY_AFTER_DEFAULT_MS: Final = 1_000
 RETRY_AFTER_MAX_MS: Final = 10 * 60 * 1_000
+
+T = TypeVar("T")
 
 
 class HomeserverError(MatrixRequestError):
@@ -26,6 +30,9 @@ class HomeserverError(MatrixRequestError):
 
     `said` is the server's error text. It may quote message content, so never log it.
     """
+
+    is_soft_logout = False  # the token has expired, but its device still exists
+    session = ""  # of the user-interactive authentication that a 401 asks for
 
     def __init__(self, status: int, errcode: str, retry_after_ms: int, said: str) -> None:
         super().__init__(f"HTTP {status} {errcode}".strip())
@@ -40,8 +47,24 @@ class BadResponseError(MatrixConnectionError):
     """A response that is too long or is not a JSON object."""
 
 
+REQUEST_ERRORS: Final = (HomeserverError, MatrixConnectionError, TimeoutError)
+
+
+def error_code(error: Exception) -> str:
+    """Name a failure for a log line, without quoting anything."""
+    return str(getattr(error, "errcode", "") or getattr(error, "code", type(error).__name__))
+
+
+class Authorize(Protocol):
+    """Calls `send` with an access token, again if it had to be renewed."""
+
+    async def __call__(self, send: Callable[[str], Awaitable[T]], path: str) -> T: ...
+
+
 class Api(HTTPAPI):
-    """The appservice's connection to its homeserver. `identity` is added to every query.
+    """A connection to the homeserver. `identity` is added to every query.
+
+    `authorize` replaces `token`.
 
     `request` raises `HomeserverError` for an error response, and `MatrixConnectionError` or
     `TimeoutError` if there is no usable response.
@@ -53,8 +76,10 @@ class Api(HTTPAPI):
         token: str,
         session: ClientSession,
         identity: Mapping[str, str] | None = None,
+        *,
+        authorize: Authorize | None = None,
     ) -> None:
-        self._transport = _Transport(session, identity or {})
+        self._transport = _Transport(session, identity or {}, authorize)
         silent = logging.getLogger("corral.bridge.mautrix")
         silent.disabled = True
         super().__init__(
@@ -71,14 +96,18 @@ class Api(HTTPAPI):
         Media may be redirected to a CDN; aiohttp does not pass the token to another origin.
         """
         url = self.get_download_url(uri, authenticated=authenticated)
-        headers = {"Authorization": f"Bearer {self.token}"}
         transport = self._transport
-        try:
+
+        async def send(token: str) -> bytes:
             async with transport.session.get(
-                url, params=transport.identity, headers=headers
+                url, params=transport.identity, headers={"Authorization": f"Bearer {token}"}
             ) as response:
                 await _raise_for_status(response)
                 return await _read_limited(response, max_bytes)
+
+        authorize = transport.authorize
+        try:
+            return await (authorize(send, url.path) if authorize else send(self.token))
         except BadResponseError:
             raise HomeserverError(413, "M_TOO_LARGE", 0, "") from None
         except ClientError as error:
@@ -100,6 +129,7 @@ class _Transport:
 
     session: ClientSession
     identity: Mapping[str, str]
+    authorize: Authorize | None = None
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.session, name)
@@ -109,16 +139,24 @@ class _Transport:
         self, method: str, url: URL, *, params: Mapping[str, str], **options: Any
     ) -> AsyncIterator[_Response]:
         query = [*self.identity.items(), *params.items()]
-        async with self.session.request(
-            method, url, params=query, allow_redirects=False, **options
-        ) as response:
-            await _raise_for_status(response)
-            raw = await _read_limited(response, RESPONSE_MAX_BYTES)
+
+        async def send(token: str = "") -> tuple[int, bytes]:
+            if token:
+                options["headers"] = {**options["headers"], "Authorization": f"Bearer {token}"}
+            async with self.session.request(
+                method, url, params=query, allow_redirects=False, **options
+            ) as response:
+                await _raise_for_status(response)
+                return response.status, await _read_limited(response, RESPONSE_MAX_BYTES)
+
+        if self.authorize and isinstance(options.get("data"), AsyncIterator):
+            options["data"] = b"".join([part async for part in options["data"]])  # to repeat it
+        status, raw = await (self.authorize(send, url.path) if self.authorize else send())
         # A room's full state is the only response that is an array.
         body = _parse_object(b'{"chunk":%b}' % raw if url.name == "state" else raw)
         if body is None:
             raise BadResponseError("not a JSON object")
-        yield _Response(response.status, body)
+        yield _Response(status, body)
 
 
 async def _raise_for_status(response: ClientResponse) -> None:
@@ -126,12 +164,15 @@ async def _raise_for_status(response: ClientResponse) -> None:
         return
     fields = _parse_object(await _read_limited(response, RESPONSE_MAX_BYTES)) or {}
     errcode, said = fields.get("errcode"), fields.get("error")
-    raise HomeserverError(
+    error = HomeserverError(
         response.status,
         errcode if isinstance(errcode, str) else "",
         _retry_after_ms(fields, response.headers.get("Retry-After")),
         said if isinstance(said, str) else "",
     )
+    error.is_soft_logout = fields.get("soft_logout") is True
+    error.session = as_text(fields.get("session")) or ""
+    raise error
 
 
 async def _read_limited(response: ClientResponse, max_bytes: int) -> bytes:

@@ -15,19 +15,18 @@ import re
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, Protocol, TypeVar, cast
 
 import aiohttp
 from mautrix.api import Method, Path, PathBuilder
 from mautrix.client import ClientAPI
-from mautrix.errors import MatrixConnectionError, MatrixResponseError
+from mautrix.errors import MatrixResponseError
 from mautrix.types import (
     ContentURI,
     EventID,
     EventType,
     RoomID,
     RoomPinnedEventsStateEventContent,
-    SerializerError,
     UserID,
 )
 
@@ -35,6 +34,8 @@ from corral.bridge.matrix import room_state, sync
 from corral.bridge.matrix.api import Api, HomeserverError
 from corral.bridge.matrix.fields import as_dict, as_int, as_list, is_event_of
 from corral.bridge.matrix.messages import OUR_ID
+from corral.bridge.matrix.pacing import Pacing
+from corral.bridge.matrix.problems import CLIENT_ERRORS, is_unknown_device, map_error
 from corral.bridge.ports import (
     AuthFailed,
     Content,
@@ -43,14 +44,12 @@ from corral.bridge.ports import (
     Found,
     Joined,
     JoinResult,
-    Limited,
     Pins,
     PinsResult,
     PostResult,
     Problem,
     Reader,
     Sent,
-    TooLarge,
     Unreachable,
     Uploaded,
     UploadResult,
@@ -69,21 +68,20 @@ MXC_URI: Final = re.compile(r"mxc://[\w\[][\w.:\[\]-]{0,254}/[\w=-]{1,255}", re.
 # Problem codes of an endpoint that the homeserver does not implement.
 UNSUPPORTED: Final = frozenset({"m_unrecognized", "http_404", "http_405"})
 _LOGIN_TYPE: Final = "m.login.application_service"
-_ERRORS: Final = (
-    HomeserverError,
-    MatrixConnectionError,
-    MatrixResponseError,
-    SerializerError,
-    TimeoutError,
-)
 _SERVER_ERRORS: Final = (Unreachable("m_unknown"), Unreachable("http_500"))
-_AUTH_ERRCODES: Final = frozenset({"M_UNKNOWN_TOKEN", "M_MISSING_TOKEN"})
 # Once its ping has reached us, Synapse cancels the timer of its next retry. While it delivers a
 # backlog that timer is spent, and it reports the exception as M_CONNECTION_FAILED.
 _FLUSHING: Final = ("AlreadyCalled:", "AlreadyCancelled:")
 
 _log = logs.get(__name__)
 AnswerT = TypeVar("AnswerT")
+
+
+class Account(Protocol):
+    """An ordinary account, whose `api` has its access token."""
+
+    api: Api
+    pacing: Pacing
 
 
 @dataclass(frozen=True)
@@ -102,6 +100,7 @@ class Options:
     join_on_demand: bool = True  # false: a ghost enters a room only through `accept`
     sender_localpart: str = ""  # registered by `whoami` if the homeserver has not done so
     catch_up_age_max_s: float = 900.0
+    accounts: Mapping[str, Account] = field(default_factory=dict)  # in place of an appservice
 
 
 @dataclass(frozen=True)
@@ -135,6 +134,10 @@ class MatrixRooms:
 
     def user_id(self, ghost: str) -> str:
         return f"@{self.options.ghosts[ghost]}:{self.options.server_name}"
+
+    def has_spare_rate(self, ghost: str) -> bool:
+        """Whether progress and the like may be sent without delaying an answer."""
+        return ghost not in self.options.accounts or self.options.accounts[ghost].pacing.has_spare
 
     # ------------------------------------------------------------ sending
 
@@ -482,11 +485,13 @@ class MatrixRooms:
             self._tokens.pop(ghost, None)
             self._login_at_s.pop(ghost, None)
         response = await self.get(ghost, path, query)
-        if response not in _SERVER_ERRORS or time.monotonic() < self._login_at_s.get(ghost, 0.0):
+        if response not in _SERVER_ERRORS or self.options.accounts:
+            return response
+        if time.monotonic() < self._login_at_s.get(ghost, 0.0):
             return response
         try:
             self._tokens[ghost] = token = await self._log_in(ghost)
-        except _ERRORS:
+        except CLIENT_ERRORS:
             self._login_at_s[ghost] = time.monotonic() + LOGIN_INTERVAL_S
             return response
         retried = await self._get_with_token(token, path, query)
@@ -499,8 +504,8 @@ class MatrixRooms:
         api.token = token
         try:
             return as_dict(await api.request(Method.GET, path, query_params=query))
-        except _ERRORS as error:
-            return _map_error(error)
+        except CLIENT_ERRORS as error:
+            return map_error(error)
 
     # ------------------------------------------------------------ the appservice and its ghosts
 
@@ -509,9 +514,9 @@ class MatrixRooms:
         path = Path.v1.appservice[self.options.appservice_id].ping
         try:
             response = await self._make_api().request(Method.POST, path, {"transaction_id": txn_id})
-        except _ERRORS as error:
+        except CLIENT_ERRORS as error:
             flushing = isinstance(error, HomeserverError) and error.said.startswith(_FLUSHING)
-            return Pinged(0) if flushing else _map_error(error)
+            return Pinged(0) if flushing else map_error(error)
         return Pinged(as_int(as_dict(response).get("duration_ms")) or 0)
 
     async def whoami(self) -> str | Problem:
@@ -519,23 +524,24 @@ class MatrixRooms:
         user = await self._request_whoami()
         if not isinstance(user, Forbidden) or not self.options.sender_localpart:
             return user
-        with contextlib.suppress(*_ERRORS):
+        with contextlib.suppress(*CLIENT_ERRORS):
             await self._register(self.options.sender_localpart)
         return await self._request_whoami()
 
     async def _request_whoami(self) -> str | Problem:
         try:
-            return _as_str((await ClientAPI(api=self._make_api()).whoami()).user_id)
-        except _ERRORS as error:
-            return _map_error(error)
+            apis = (account.api for account in self.options.accounts.values())
+            return _as_str((await ClientAPI(api=next(apis, self._make_api())).whoami()).user_id)
+        except CLIENT_ERRORS as error:
+            return map_error(error)
 
     async def is_available(self) -> bool:
-        """Whether the homeserver responds to a simple request with the appservice token."""
+        """Whether the homeserver responds to a simple authenticated request."""
         return isinstance(await self._request_whoami(), str | Forbidden)
 
     async def prepare(self, ghost: str) -> Problem | None:
         """Create the ghost's account and device if they are missing."""
-        if ghost in self._prepared:
+        if ghost in self._prepared or ghost in self.options.accounts:
             return None
         if ghost not in self._prepare_locks:  # a job of an agent that was removed from the settings
             return Forbidden("ghost_unknown")
@@ -545,8 +551,8 @@ class MatrixRooms:
                     await self._register(self.options.ghosts[ghost])
                     await self._create_device(ghost)
                     await self._set_name(ghost)
-            except _ERRORS as error:
-                return _map_error(error)
+            except CLIENT_ERRORS as error:
+                return map_error(error)
             self._prepared.add(ghost)
         return None
 
@@ -572,6 +578,13 @@ class MatrixRooms:
             return await self._call(ghost, request)
         except OSError:
             return Forbidden("avatar_unreadable")
+
+    async def update_name(self, ghost: str) -> Problem | None:
+        """Apply an account's configured display name. An unchanged one costs no event."""
+        name = self.options.names.get(ghost)
+        return (
+            await self._call(ghost, lambda client: client.set_displayname(name)) if name else None
+        )
 
     async def _register(self, localpart: str) -> None:
         account = {"type": _LOGIN_TYPE, "username": localpart, "inhibit_login": True}
@@ -624,11 +637,11 @@ class MatrixRooms:
             return problem
         try:
             return await request(self._client(ghost))
-        except _ERRORS as error:
-            if _is_unknown_device(error):
+        except CLIENT_ERRORS as error:
+            if is_unknown_device(error):
                 self._prepared.discard(ghost)  # the next call creates it again
                 return Unreachable("m_unknown_device")
-            return _map_error(error)
+            return map_error(error)
 
     async def get(
         self, ghost: str, path: PathBuilder, query: Mapping[str, str] | None = None
@@ -644,7 +657,9 @@ class MatrixRooms:
         if (ghost, device) not in self._clients:
             user = self.user_id(ghost)
             identity = {"user_id": user, "device_id": DEVICE_ID} if device else {"user_id": user}
-            self._clients[ghost, device] = ClientAPI(UserID(user), api=self._make_api(**identity))
+            account = self.options.accounts.get(ghost)
+            api = account.api if account else self._make_api(**identity)
+            self._clients[ghost, device] = ClientAPI(UserID(user), api=api)
         return self._clients[ghost, device]
 
     def _make_api(self, **identity: str) -> Api:
@@ -658,34 +673,9 @@ async def _download(client: ClientAPI, uri: str, max_bytes: int) -> bytes:
     try:
         return await api.download(uri, max_bytes, authenticated=True)
     except HomeserverError as error:
-        if getattr(_map_error(error), "code", "") not in UNSUPPORTED:
+        if getattr(map_error(error), "code", "") not in UNSUPPORTED:
             raise
     return await api.download(uri, max_bytes, authenticated=False)  # before Matrix 1.11
-
-
-def _is_unknown_device(error: Exception) -> bool:
-    """tuwunel and continuwuity use general error codes for this."""
-    return isinstance(error, HomeserverError) and (
-        error.errcode == "M_UNKNOWN_DEVICE"
-        or (error.errcode in {"M_FORBIDDEN", "M_INVALID_PARAM"} and "device" in error.said.lower())
-    )
-
-
-def _map_error(error: Exception) -> Problem:
-    """Map an exception to the port's result types."""
-    if not isinstance(error, HomeserverError):
-        return Unreachable("timeout" if isinstance(error, TimeoutError) else "no_answer")
-    status, code = error.http_status, error.errcode.lower() or f"http_{error.http_status}"
-    if status == 429:
-        return Limited(error.retry_after_ms)
-    if status == 413 or code == "m_too_large":
-        return TooLarge()
-    if status == 401 or error.errcode in _AUTH_ERRCODES:
-        return AuthFailed(code)
-    if status in {408, 425} or status >= 500 or status < 400 or code == "m_unknown_device":
-        return Unreachable(code)
-    # A response without a Matrix error code comes from a proxy, not from the homeserver.
-    return Forbidden(code) if error.errcode else Unreachable(code)
 
 
 def _chunk(page: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -254,6 +254,14 @@ def room_notice(text: str, place: Place | None, *, our_id: str) -> Content:
     return _m_notice(shown, our_id) | _html(shown) | (_reply_to(place) if place else {})
 
 
+def summarise_refusals(counts: Mapping[str, int], place: Place, *, our_id: str) -> Content:
+    """One notice for several refused messages. `counts` has their number by reason."""
+    lines = [f"{sum(counts.values()):,} messages in this room were not run.", ""]
+    for reason, count in counts.items():
+        lines.append(f"- {count:,} \N{MULTIPLICATION SIGN} {_TEXTS[Reason(reason)]}")
+    return room_notice("\n".join([*lines, "", place.note]).strip(), place, our_id=our_id)
+
+
 def waiting_sign(event_id: str) -> Content:
     relation = {"rel_type": "m.annotation", "event_id": event_id, "key": WAITING_SIGN}
     return {"m.relates_to": relation, PARTIAL: True}

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from corral.bridge.matrix.fields import as_dict, as_int, as_list, as_text
 
+SYNC_WAIT_S: Final = 30  # of a long poll
 _FILTER: Final = (
     '{"room":{"timeline":%s,"state":{"types":[]},"ephemeral":{"types":[]},'
     '"account_data":{"types":[]}},"presence":{"types":[]},"account_data":{"types":[]}}'

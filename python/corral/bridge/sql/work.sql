@@ -166,9 +166,11 @@ DELETE FROM bridge_workers AS w
 
 -- name: notices
 -- Claim denied jobs whose notice is not posted yet. The delay ($1) keeps other workers off them.
+-- With $3, the refusal of a message waits for `fold_refusals`.
 WITH taken AS MATERIALIZED (
     SELECT job_id FROM bridge_delegations
      WHERE notice_pending IS NOT NULL AND due_at <= statement_timestamp()
+       AND NOT ($3 AND notice_pending <> 'canceled' AND origin = 'message' AND failures = 0)
      ORDER BY seq LIMIT $2 FOR UPDATE SKIP LOCKED
 )
 UPDATE bridge_delegations AS d

@@ -5,7 +5,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from corral.bridge import crashpoints, ids, ports
-from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, error_code
+from corral.bridge.domain import BUDGET_REASONS, DELIVERY_BUDGET_S, Reason, error_code
 from corral.bridge.ids import Stage
 from corral.bridge.ledger import audit
 from corral.bridge.ledger.database import Ledger
@@ -16,8 +16,11 @@ from corral.bridge.worker.context import AuthBackoff, Policy
 from corral.bridge.worker.homeserver import Homeserver
 from corral.core import logs
 from corral.core.crashpoints import crashpoint
+from corral.core.sqlfiles import load_sql
 
+REFUSALS: Final = load_sql("corral.bridge", "sql/refusals.sql")
 NOTICE_BATCH: Final = 16
+FOLD_WAIT_MAX: Final = timedelta(minutes=2)
 
 _log = logs.get("bridge.coordinator")
 
@@ -35,7 +38,9 @@ class DenialNotices:
         if AuthBackoff.MATRIX in self.pauses.paused_peers():
             return
         pause = timedelta(seconds=self.policy.retry_max_s)
-        for row in await self.ledger.fetch(SQL["notices"], pause, NOTICE_BATCH):
+        if is_folded := self.homeserver.rules.has_accounts:
+            await self.ledger.execute(REFUSALS["fold_refusals"], FOLD_WAIT_MAX)
+        for row in await self.ledger.fetch(SQL["notices"], pause, NOTICE_BATCH, is_folded):
             await self._post_notice(row)
 
     async def _post_notice(self, row: Any) -> None:
@@ -57,6 +62,9 @@ class DenialNotices:
         elif isinstance(response, ports.Forbidden | ports.TooLarge):
             code = error_code(response.code)
             await self.ledger.execute(SQL["notice_sent"], job_id, None, code)
+        elif isinstance(response, ports.Limited):
+            wait = timedelta(milliseconds=response.retry_after_ms)
+            await self.ledger.execute(REFUSALS["retry_notice"], job_id, wait)
         elif late and (faulty or self.pauses.is_available(AuthBackoff.MATRIX)):
             await self.ledger.execute(SQL["notice_sent"], job_id, None, "budget")
 
@@ -68,6 +76,10 @@ class DenialNotices:
             reset = self.policy.limits.budgets.describe_reset(row["terminal_at"])
             where = replace(where, note=reset)
         content = self.contents.notice(where, row["notice_pending"], our_id=txn_id)
+        if self.homeserver.rules.has_accounts and row["notice_pending"] != Reason.CANCELED:
+            counts = dict(await self.ledger.fetch(REFUSALS["count_refusals"], row["job_id"]))
+            if sum(counts.values()) > 1:
+                content = messages.summarise_refusals(counts, where, our_id=txn_id)
         room = await self.homeserver.directory.get(room_id, self.homeserver.cache_age_s)
         if not isinstance(room, Room):
             return room

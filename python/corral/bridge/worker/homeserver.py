@@ -27,6 +27,10 @@ class Homeserver:
         """How old a room's cached state may be."""
         return MAX_AGE_S if self.follows_rooms() else 0.0
 
+    def has_spare_rate(self, ghost: str) -> bool:
+        """Whether progress may be posted without delaying an answer."""
+        return not self.rules.has_accounts or self.client.has_spare_rate(ghost)
+
     @classmethod
     def send_only(cls, rooms: Rooms) -> Self:
         """For a program that gives the worker only a `Rooms`: every room's state is unknown."""

@@ -9,7 +9,8 @@ from corral.core.crashpoints import crashpoint
 
 async def send_placeholder(run: JobRun, *, required: bool) -> bool:
     """Return whether the placeholder was posted just now. A plain chat shows only typing."""
-    silent = run.job.plain or (run.job.quiet and not required)
+    is_wanted = required or (not run.job.quiet and run.homeserver.has_spare_rate(run.job.ghost))
+    silent = run.job.plain or not is_wanted
     if run.job.primary_event_id is not None or (silent and not run.job.placeholder):
         return False
     if not run.job.placeholder:

@@ -37,7 +37,7 @@ class Progress:
     async def show(self, view: TaskView, age_s: float) -> None:
         """Post the task's new status and output, once it has a placeholder."""
         run = self._run
-        if run.job.primary_event_id is None:
+        if run.job.primary_event_id is None or not run.homeserver.has_spare_rate(run.job.ghost):
             return
         status, posts_max = view.text.strip(), run.policy.limits.progress_posts_max
         if status and status not in self._statuses and len(self._statuses) < posts_max:
@@ -65,7 +65,9 @@ class Progress:
         await run.lease.set_unconfirmed_edit(txn_id)
         try:
             await _post_partial_edit(run, txn_id, text + more, required=False)
-        except send_event.Undeliverable:
+        except send_event.Undeliverable as error:
+            if error.code == "limited" and not unconfirmed:  # it is known not to be in the room
+                await run.lease.set_unconfirmed_edit(None)
             self._next_edit = now + max(interval_s, FAILURE_BACKOFF_S)
             return
         crashpoint(crashpoints.PARTIAL_SENT)

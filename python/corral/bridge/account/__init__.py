@@ -1,0 +1,1 @@
+"""Run agents as ordinary Matrix accounts: credentials, and events from `/sync`."""

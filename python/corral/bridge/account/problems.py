@@ -1,0 +1,73 @@
+"""Why a homeserver refuses an account, and what its owner can do about it. No I/O."""
+
+from typing import Final, NamedTuple
+
+
+class Advice(NamedTuple):
+    """`text` follows the account's user id."""
+
+    text: str
+    hint: str
+
+
+_HOW_TO_RENEW: Final = "put a new access token into the token file, or use a password"
+ADVICE: Final = {
+    "password_wrong": Advice(
+        "cannot log in: the password is wrong, or the account is unknown or deactivated",
+        "try it in a Matrix app, and put the current password into the password file",
+    ),
+    "password_unsupported": Advice(
+        "cannot log in: its homeserver does not accept passwords", "use an access token"
+    ),
+    "login_limited": Advice(
+        "has logged in too often, and its homeserver asks for a pause",
+        "wait a few minutes; the bridge tries again by itself",
+    ),
+    "credentials_unreadable": Advice(
+        "has no readable password or token file", "check the file's path, content and permissions"
+    ),
+    "token_expired": Advice("has an expired access token", _HOW_TO_RENEW),
+    "token_unknown": Advice(
+        "has an access token that is wrong, or whose device was deleted or logged out",
+        _HOW_TO_RENEW,
+    ),
+    "token_of_other_user": Advice(
+        "is not the user to whom the password or token belongs",
+        "correct the account's user id, or use its own password or token",
+    ),
+    "token_without_device": Advice(
+        "has an access token without a device, which cannot receive encryption keys", _HOW_TO_RENEW
+    ),
+    "device_in_use": Advice(
+        "has an access token whose device already has the encryption keys of another client",
+        "use a token that no Matrix app has used, or a password",
+    ),
+    "account_deactivated": Advice("is deactivated", "create another account for the agent"),
+    "account_locked": Advice(
+        "is locked, suspended or expired", "ask the homeserver's administrator to restore it"
+    ),
+    "terms_not_accepted": Advice(
+        "has not accepted its homeserver's terms",
+        "log in as the account in a Matrix app and accept them; waiting replies follow",
+    ),
+    "homeserver_over_limit": Advice(
+        "is blocked, because its homeserver has reached a usage limit",
+        "tell the homeserver's administrator",
+    ),
+}
+BY_ERRCODE: Final = {
+    "M_USER_DEACTIVATED": "account_deactivated",
+    "M_USER_LOCKED": "account_locked",
+    "M_USER_SUSPENDED": "account_locked",
+    "ORG_MATRIX_EXPIRED_ACCOUNT": "account_locked",
+    "M_CONSENT_NOT_GIVEN": "terms_not_accepted",
+    "M_RESOURCE_LIMIT_EXCEEDED": "homeserver_over_limit",
+}
+SHARED: Final = Advice(
+    "was used in another client, and the agent ignores what its own account writes",
+    "give the agent an account of its own, and write to it from yours",
+)
+IDENTITY_KEPT: Final = Advice(
+    "already has cross-signing keys, so apps show the agent's device as unverified or ignore it",
+    "if only the agent uses this account, set replace_cross_signing (--replace-cross-signing)",
+)

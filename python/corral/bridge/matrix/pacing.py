@@ -1,0 +1,41 @@
+"""Keep part of an account's rate limit for answers and questions. No I/O.
+
+A homeserver does not publish its limit, so this follows Synapse's default until the homeserver
+shows a different one.
+"""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from corral.bridge.limits import Bucket, Rate
+
+DEFAULT_RATE: Final = Rate(per_minute=12, burst=10)
+RESERVE: Final = 5  # events that only answers, questions and notices may use
+OVERDRAFTS_MAX: Final = 3  # accepted beyond the limit, after which it is taken not to apply
+
+
+class Pacing:
+    """An estimate of the homeserver's token bucket for one account."""
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._bucket = Bucket(DEFAULT_RATE, DEFAULT_RATE.burst, clock())
+        self._overdrafts = 0
+
+    @property
+    def has_spare(self) -> bool:
+        """Whether an event that nobody needs may be sent now."""
+        self._bucket.refill(self._clock())
+        return self._overdrafts >= OVERDRAFTS_MAX or self._bucket.tokens >= RESERVE + 1
+
+    def record_sent(self) -> None:
+        self._bucket.refill(self._clock())
+        self._overdrafts += self._bucket.tokens < 0.5
+        self._bucket.take()
+
+    def record_limited(self, retry_after_s: float) -> None:
+        """The delay is at most the time in which the homeserver grants one more event."""
+        per_minute = min(self._bucket.rate.per_minute, 60 / retry_after_s)
+        self._bucket = Bucket(Rate(per_minute, DEFAULT_RATE.burst), 0, self._clock())
+        self._overdrafts = 0
