@@ -391,12 +391,3 @@ def test_the_program_writes_the_registration_of_a_first_boot(place: Path) -> Non
     assert made["as_token"] == (place / "state" / "as-token").read_text().strip()
     assert made["hs_token"] == (place / "state" / "hs-token").read_text().strip()
     assert made["url"] == "http://192.0.2.7:29331"
-
-
-def test_the_ghosts_of_removed_agents_are_remembered(tmp_path):
-    settings, ghosts = tmp_path / "settings.json", tmp_path / "ghosts.json"
-    env = os.environ | {"BRIDGE_CONFIG": str(settings), "BRIDGE_FORMER_GHOSTS_FILE": str(ghosts)}
-    for agents in ({"a": {}, "b": {"localpart": "bee"}}, {"a": {}, "c": {}}):
-        settings.write_text(json.dumps({"agents": agents, "former_ghosts": ["old"]}))
-        subprocess.run(["bash", nix.ROOT / "modules/bridge/ghosts.sh"], env=env, check=True)
-    assert json.loads(ghosts.read_text()) == ["a", "bee", "c", "old"]

@@ -47,7 +47,7 @@ def parser() -> argparse.ArgumentParser:
     prove = commands.add_parser(
         "prove", help="check that the scenarios detect mutations", parents=[contained]
     )
-    prove.add_argument("guarantee", nargs="*", metavar="G1…G7", help="default: all")
+    prove.add_argument("guarantee", nargs="*", metavar="G1…G8", help="default: all")
     prove.add_argument("--seed", type=int, help="random seed")
     prove.add_argument("--side-by-side", type=int, default=1, metavar="N", help="parallel runs")
     debug = commands.add_parser(
