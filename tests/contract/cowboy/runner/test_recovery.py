@@ -81,6 +81,7 @@ def test_an_empty_record_of_a_power_failure_is_dropped(world: World) -> None:
     runs = Path(world.launch.runs)
     runs.mkdir()
     (runs / "t.1.json").touch()
+    (runs / "t.3.json").write_bytes(bytes(200))
     (runs / "t.2.json.new").write_text("half")
     assert world.up().phase("t") is RunPhase.UNKNOWN
     assert world.records == []

@@ -82,10 +82,12 @@ class RecordStore:
     def load(self) -> list[RunRecord]:
         """Load all records. Raises `StorageError` for an unreadable one.
 
-        An empty file is left by a power failure, which also ended its run.
+        An empty or zeroed file is left by a power failure, which also ended its run.
         """
         try:
-            texts = {path: path.read_bytes() for path in self._directory.glob("*.json")}
+            texts = {
+                path: path.read_bytes().strip(b"\0") for path in self._directory.glob("*.json")
+            }
         except OSError as error:
             raise self._storage_error(error) from error
         for path, text in texts.items():
