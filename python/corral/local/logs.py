@@ -11,7 +11,7 @@ from typing import Final
 from corral.core.errors import CorralError, UsageError
 from corral.core.text import has_control, printable
 from corral.local import hints
-from corral.local.stack import location
+from corral.local.lookup import find_deployment
 from corral.local.stack.log_files import find_logs
 
 FOLLOW_INTERVAL_S: Final = 0.25
@@ -63,7 +63,7 @@ def main(argv: Sequence[str]) -> int:
     add("-n", "--lines", type=int, default=20, metavar="N", help="per log (default: %(default)s)")
     try:
         given = parser.parse_intermixed_args(argv)
-        directory = location.find_deployment(given.dir)
+        directory = find_deployment(given.dir)
         print_logs(directory, given.names, max(0, given.lines), follow=given.follow)
     except SystemExit as error:
         return 64 if error.code else 0

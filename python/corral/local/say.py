@@ -34,6 +34,7 @@ from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
 from corral.local import hints, say_output
+from corral.local.lookup import find_service
 from corral.local.say_output import Output
 from corral.local.servers import wait
 from corral.local.servers.matrix_client import Event, MatrixError, Person, replies_to, shown
@@ -184,7 +185,9 @@ async def _find_deployment(chosen: Path | None) -> Path:
         ]
 
     with suppress(wait.WaitTimeoutError):
-        places = await wait.until_true(running, STARTING_S, "`corral up` to start")
+        return (await wait.until_true(running, STARTING_S, "`corral up` to start"))[0]
+    if not chosen and not any(os.access(place, os.F_OK) for place in places):
+        places = find_service() or places
     return places[0]
 
 
@@ -335,7 +338,11 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
     )
     add = parser.add_argument
     add("text", nargs="+", help="the message; - stands for standard input")
-    add("--dir", type=Path, help="default: the one that was started in this directory")
+    add(
+        "--dir",
+        type=Path,
+        help="default: the one that was started in this directory, or the service",
+    )
     add("--agent", help="default: your own agent, or the demo's")
     add("--answer", help="answer the agent's questions with this text")
     add("--cancel", action="store_true", help="cancel once the placeholder appears")

@@ -13,9 +13,10 @@ from typing import Final
 from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.local import hints, unit_file, up_options
 from corral.local.config.file import Configuration
+from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
 from corral.local.servers.synapse import PYTHON_VARIABLE
-from corral.local.stack import lifecycle, location, own_agent
+from corral.local.stack import lifecycle, own_agent
 from corral.local.stack.agent_host import AGENT_NAME
 from corral.local.stack.mode import USAGE_FILE
 from corral.local.unit_file import UNIT, VARIABLES_FILE
@@ -31,7 +32,7 @@ KEPT: Final = (
 
 def install(argv: Sequence[str]) -> int:
     """`argv` are options of `corral up`. They are saved, because the unit has none."""
-    argv = argv or ["--dir", str(location.find_deployment(None))]
+    argv = argv or ["--dir", str(find_deployment(None))]
     given = up_options.parse(argv, check_agents=False, command_name="service install")
     if given.check or given.processes or given.server or given.agent != AGENT_NAME:
         raise UsageError("a service takes none of PROCESS, --agent, --server and --check")

@@ -105,7 +105,7 @@ def restore(
 def _choose_deployment(chosen: Path | None) -> Path | None:
     """Without --dir, the host's services come before the current directory's deployment."""
     from corral.backup.paths import Host
-    from corral.local.stack.location import find_deployment
+    from corral.local.lookup import find_deployment
 
     if chosen:
         return find_deployment(chosen)

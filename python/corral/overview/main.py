@@ -257,11 +257,13 @@ def _find_services(chosen: Sequence[Path]) -> _Services:
 def _find_deployments() -> list[Path]:
     """Return the running deployments of `corral up` in this directory, or else the stopped ones."""
     from corral import programs
+    from corral.local.lookup import find_service
     from corral.local.stack import location
     from corral.local.stack.lifecycle import running
 
     places = location.candidates(location.UP, location.BRIDGE)
     folders = [folder for folder in places if os.access(folder / programs.ENV_FILE, os.F_OK)]
+    folders = folders or find_service()
     live = [folder for folder in folders if running(folder)]
     if folders and not live:
         click.echo(f"corral: `corral up` is not running in {folders[-1]}", err=True)

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from corral.core.errors import ConfigError, UsageError
+from corral.core.errors import ConfigError
 
 UP: Final = "up"
 BRIDGE: Final = "bridge"
@@ -31,19 +31,6 @@ def default_directory(kind: str) -> Path:
 def candidates(*kinds: str) -> list[Path]:
     """Return every directory that may hold a deployment of the current directory."""
     return [parent / kind for kind in kinds for parent in (_new_parent(), OLD_PARENT)]
-
-
-def find_deployment(chosen: Path | None) -> Path:
-    """Return the chosen deployment, or else the current directory's. Raises `UsageError`."""
-    for directory in [chosen] if chosen else candidates(BRIDGE, UP):
-        if any(
-            os.access(directory / name, os.F_OK) for name in ("env", "corral.toml", "bridge.json")
-        ):
-            return directory.resolve()
-    raise UsageError(
-        f"{chosen} has no deployment" if chosen else "this directory has no deployment",
-        hint="pass the --dir of a `corral up`",
-    )
 
 
 def check_restored(directory: Path) -> None:
