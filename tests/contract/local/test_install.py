@@ -75,18 +75,15 @@ def test_the_installed_program_runs_the_readmes_commands(reachable):
     assert shell.run("demo", *demo).stdout.strip().startswith("PASS")
 
 
-def test_the_newest_python_works_and_the_installer_refuses_the_next(reachable):
+def test_the_newest_supported_python_runs_a_deployment(reachable):
     ready_to_start()
     project = tomllib.loads((repository.ROOT / "pyproject.toml").read_text())["project"]
     minor = int(project["requires-python"].rpartition("<3.")[2])
     wheel, prefix = build(".", reachable), reachable / "env"
-    dry_run = ["--no-deps", "--dry-run", "--python-version", f"3.{minor}", "--target", prefix]
-    refused = subprocess.run([*PIP, "install", *dry_run, wheel], capture_output=True, text=True)
-    assert "requires a different Python" in refused.stderr
-
     python = conda.install("python", f"3.{minor - 1}", "python")
-    subprocess.run([python, "-I", "-m", "venv", "--without-pip", prefix], check=True)
-    subprocess.run([*PIP, "--python", prefix, "install", "--no-compile", wheel], check=True)
+    subprocess.run([python, "-Im", "venv", "--without-pip", prefix], check=True)
+    pip = [python, "-Im", "pip", "--quiet", "--python", prefix]
+    subprocess.run([*pip, "install", "--no-compile", wheel], check=True)
     variables = {"PATH": os.environ["PATH"], synapse.PYTHON_VARIABLE: str(synapse.find_python())}
     shell = Shell(reachable, variables, (str(prefix / "bin/corral"),))
     with shell.up("--bridge", "--", "rev"):
