@@ -31,7 +31,7 @@ def test_every_point_is_killed_at():
 
 
 @contextlib.asynccontextmanager
-async def running(base):
+async def running(base, **changes):
     ready_to_start()
     hook = {"agent": "echo", "room": room_alias(PERSON), "prompt": "Repeat.", "auth": "bearer"}
     settings = {
@@ -39,6 +39,7 @@ async def running(base):
         "placeholder_after_s": 600,
         "agent_budget": {"runs": 100},  # the admission then has several statements
         "webhooks": {"ci": hook | {"secret_file": write_secret(base)}},
+        **changes,
     }
     async with BridgeStack(Options(base / "stack", settings=settings)) as stack:
         killed = Killed(stack)
@@ -73,3 +74,34 @@ async def test_each_delivery_gets_one_run_and_one_reply(folder):  # noqa: F811
         assert killed.starts() == len(KILLS)
         async with connection(Target(stack.postgres.dsn("bridge"))) as ledger:
             assert await ledger.fetchval("SELECT sum(runs) FROM bridge_usage") == len(KILLS)
+
+
+@pytest.mark.timeout(600)
+async def test_a_delivery_that_waits_past_the_budget_runs_once_when_redelivered(folder):  # noqa: F811
+    async with running(folder, unprompted_budget={"cost": 1}) as (killed, person, room_id, http):
+        stack, target = killed.stack, Target(killed.stack.postgres.dsn("bridge"))
+
+        async def deliver():
+            return await wait.until_async(partial(post, http, stack, b"late"), TIMEOUT_S, "a 2xx")
+
+        await killed.arm(job_points.FINISHED)
+        async with connection(target) as ledger:
+            # Keep the job waiting until the budget is spent.
+            await ledger.execute(
+                "ALTER TABLE bridge_delegations ALTER due_at SET DEFAULT '2100-01-01'"
+            )
+            assert await deliver() == "accepted"
+            await ledger.execute(
+                "INSERT INTO bridge_usage VALUES (now(), 'echo', '', true, 1, 0, 1);"
+                "ALTER TABLE bridge_delegations ALTER due_at SET DEFAULT statement_timestamp();"
+                "UPDATE bridge_delegations SET due_at = now()"
+            )
+            await wait.until_true(killed.kills, TIMEOUT_S, "the kill after the refusal")
+            await ledger.execute("DELETE FROM bridge_usage")
+            await wait.until_async(
+                partial(of_ghost, person, room_id, stack.ghost), TIMEOUT_S, "a notice"
+            )
+        assert [await deliver(), await deliver()] == ["accepted", "duplicate"]
+        await over(target, 2)
+        notice, reply = map(shown, await of_ghost(person, room_id, stack.ghost))
+        assert ("used up" in notice, "late" in reply, killed.starts()) == (True, True, 1)
