@@ -82,6 +82,8 @@ class Recurrence:
         kind, _, value = self.rule.partition(" ")
         if kind == "cron":
             words = CronSim(value, datetime.now(UTC)).explain()
+            for day in ("21st", "22nd", "23rd", "31st"):  # cronsim writes "21th"
+                words = words.replace(f"{day[:2]}th", day)
             return words[0].lower() + words[1:]
         if kind != "every":
             return self.rule
@@ -190,6 +192,8 @@ def _build_cron_days(phrase: Phrase) -> str:
             "write the days like `every day`, `every monday and friday`, `every month on the 1st` "
             "or `every year on March 3`"
         )
+    if phrase.period == "month" and 28 < (phrase.day or 0) <= 31:
+        raise RecurrenceError("some months lack that day. `cron 0 9 L * *` runs on the last one")
     days = sorted(phrase.weekdays or ()) if phrase.weekday is None else [phrase.weekday]
     names = "1-5" if days == [0, 1, 2, 3, 4] else ",".join(WEEKDAYS[day][:3] for day in days)
     day = "*" if phrase.day is None else phrase.day

@@ -279,25 +279,29 @@ _QUALIFIERS: Final = frozenset(
     by circa during each earlier ending ends every except excluding from in including ish later
     next on once onwards or past plus recurring repeat repeated repeating roughly sharp since
     skipping starting starts thereafter thrice through throughout thru til till twice unless until
-    weekly within""".split()  # noqa: SIM905
+    weekly while within forever indefinitely""".split()  # noqa: SIM905
 )
 # These are skipped, and the word after them decides.
 _FILLERS: Final = frozenset(
     """a all also an and another any as coming couple current end exactly few final first following
     for just last minus more no not of only other over per rest same several skip start stop that
-    the then these third this to up when whole with without""".split()  # noqa: SIM905
+    the then these this to up when whole with without""".split()  # noqa: SIM905
+)
+_ORDINAL_WORD: Final = re.compile(
+    r"third|(?:four|fif|six|seven|eigh|nin|ten|eleven|twelf|\w+teen|\w+tie)th"
 )
 _LONG_NAMES: Final = (*WEEKDAYS, *MONTHS, "tomorrow", "tonight", "weekday", "weekend", "minutes")
 _TIME_WORD: Final = re.compile(
     rf"\d.*|{_UNIT}|{_MONTH}|p|[ap]m|o'?clock|tmrw?|{'|'.join([*_COUNTS, *_ADVERBS])}|half|quarter"
     rf"|(?:{_WEEKDAY}|{_PART}|(?:week|work|holi|mid|to|yester)day|(?:week|mid|to|over|fort)night"
     r"|weekend|tomorrow|noon|month|mo|year|yr|ms)s?|business|working|now|local|(?:time)?zone|tz"
+    r"|x\d+|mwf|tth|christmas|easter|thanksgiving|eo[dwm]|dawn|dusk|sunrise|sunset"
     r"|(?:hour|night|fortnight|quarter|bi-?week|bi-?month)ly"
 )
 _ZONE_WORD: Final = re.compile(
     r"(?:africa|america|antarctica|asia|atlantic|australia|canada|europe|pacific|etc|us)/.*"
     r"|(?:utc|gmt)(?:[+-].*)?|[ecmp][sd]?t|[ce]es?t|a[cew][sd]t|aet|(?:ak|nz|h|a|n)[sd]t|[bijk]st"
-    r"|sast|msk|sgt|hkt|brt|pht|pkt|ict|gst|wib|z|zulu|eastern|central|mountain|pacific|nyc|uk"
+    r"|sast|msk|sgt|hkt|brt|pht|pkt|ict|gst|wib|wita|z|zulu|eastern|central|mountain|pacific|nyc|uk"
 )
 _ZONE_CAPITALS: Final = ("WET", "WEST", "CAT", "EAT", "WAT", "ART", "MET", "US", "LA", "SF", "NY")
 
@@ -305,6 +309,7 @@ _ZONE_CAPITALS: Final = ("WET", "WEST", "CAT", "EAT", "WAT", "ART", "MET", "US",
 def _check_rest(phrase: Phrase, words: Sequence[str]) -> None:
     """Raise `RecurrenceError` if the words after a time could be a part of it."""
     text = " ".join(words).replace("\u2019", "'")
+    text = re.sub(r"\b([A-Z])\.(?=[A-Z]\b)", r"\1", text)  # E.T.
     tokens = re.findall(r"[^\W_]+(?:['/_][^\W_]+)*", text)
     if not tokens:
         return
@@ -315,7 +320,12 @@ def _check_rest(phrase: Phrase, words: Sequence[str]) -> None:
     lowered = [token.lower() for token in tokens]
     if lowered[:2] in (["may", "i"], ["may", "we"]):
         return
-    word = next((token for token in lowered if token not in _FILLERS), "")
+    significant = (
+        one for one in lowered if one not in _FILLERS and not _ORDINAL_WORD.fullmatch(one)
+    )
+    word = next(significant, "")
+    if lowered[:2] in (["new", "year"], ["new", "year's"]):
+        word = "year"
     is_misspelt = difflib.get_close_matches(word[:20], _LONG_NAMES, cutoff=0.82)
     if word in _QUALIFIERS or _TIME_WORD.fullmatch(word) or (is_misspelt and "'" not in word):
         raise RecurrenceError(_UNCLEAR)
@@ -337,11 +347,12 @@ def _names_zone(tokens: Sequence[str], *, has_clock: bool) -> bool:
     words = [token.lower() for token in tokens[:4]]
     if any("_".join(words[:count]) in _list_cities() for count in (1, 2, 3)):
         return True
+    if re.fullmatch(r"[A-Z]{2,4}T", tokens[0]) or words[1:2] == ["coast"]:
+        return True
     # "my time" and "New Zealand standard time", but not "check the time" or "say it's time".
     for count, word in enumerate(words[1:], 1):
         if word in ("time", "timezone"):
-            is_name = count == 1 or all(token[0].isupper() for token in tokens[: count - 1])
-            return is_name and words[count - 1] not in ("the", "it's", "is", "what")
+            return not {"the", "a", "it's", "is", "what", "me", "some"} & set(words[:count])
     return False
 
 
