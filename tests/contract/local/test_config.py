@@ -7,6 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from corral.core.errors import CorralError
 from corral.local import bridge_up, up, up_options
 from corral.local.config import agents, toml_text
 from corral.local.stack.bridge import BridgeStack
@@ -58,6 +59,7 @@ def test_no_key_of_an_agent_has_two_meanings():
     [
         "--env WORD --late-output -- rev",
         "--model-url http://127.0.0.1:1 --model 'a \"b\"'",
+        "--preset claude --project a=. --default-project a --shared-memory -- cat",
         "--preset claude --permissions deny --allow-mode x -- cat",
         "--a2a http://127.0.0.1:1 --a2a-setting history_messages=3 --webhook 'ci=Why?' -- rev",
         "--schedule 'news=every day at 08:00 Summarise' --bridge-setting schedules.news.owner=null",
@@ -72,6 +74,34 @@ def test_saved_flags_give_the_same_deployment(folder, flags):
     assert again.description.bridge == first.description.bridge
     assert again.description.synapse_database == first.description.synapse_database
     assert "s3cret" not in first.file.path.read_text()
+
+
+@pytest.mark.quick
+def test_a_repository_is_cloned_and_any_other_project_is_shared(folder):
+    (folder / "shop/.git").mkdir(parents=True)
+    flags = "--acp --project shop=shop --project notes=. --shared-project live=shop -- cat"
+    assert start(flags).configuration.description.agents["scout"].runner["projects"] == {
+        "shop": {"path": str(folder / "shop"), "checkout": "clone"},
+        "notes": {"path": str(folder), "checkout": "shared"},
+        "live": {"path": str(folder / "shop"), "checkout": "shared"},
+    }
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("flags", "error"),
+    [
+        ("--acp --project shop", "NAME=PATH"),
+        ("--acp --project Shop=.", "projects.Shop"),
+        ("--acp --project a=. --shared-project a=..", "named twice"),
+        ("--acp --project a=missing", "is not a directory"),
+        ("--acp --default-project a", "must be one of projects"),
+        ("--project a=.", "needs --acp"),
+    ],
+)
+def test_a_wrong_project_stops_the_start(folder, flags, error):
+    with pytest.raises(CorralError, match=error):
+        start(f"{flags} -- cat")
 
 
 def test_only_the_agent_is_remembered_without_save(folder, capsys):

@@ -109,12 +109,21 @@ def _locate_programs(runner: dict[str, Any], folder: Path) -> dict[str, Any]:
             raise ConfigError('command: must be a list of words, such as ["tr", "a-z", "A-Z"]')
         case [str(program), *arguments] if "/" in program:
             runner["command"] = [locate(program, folder), *arguments]
+    if isinstance(projects := runner.get("projects"), dict):
+        runner["projects"] = {name: _locate_project(one, folder) for name, one in projects.items()}
     if isinstance(servers := runner.get("mcp_servers"), dict):
         runner["mcp_servers"] = {
             name: own_agent.read_mcp_server(folder, f"mcp_servers.{name}", server)
             for name, server in servers.items()
         }
     return runner
+
+
+def _locate_project(project: Any, folder: Path) -> Any:
+    match project:
+        case {"path": str(path)}:
+            return project | {"path": locate(path, folder)}
+    return project
 
 
 def describe_agent(agent: OwnAgent) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from corral.cowboy.config import BACKGROUND_TIMEOUT_MAX_S, AcpRunner, McpServer
 from corral.cowboy.doctor.commands import interpreter_problem
 from corral.cowboy.runner.environment import for_runs
 from corral.local.servers.redis import write_private
+from corral.local.stack import projects
 
 FILE_NAME: Final = "agent.json"
 TURN_TIMEOUT_S: Final = 3_600
@@ -83,6 +84,8 @@ class OwnAgent:
         """Raise an error before anything starts if the agent cannot run."""
         if not Path(self.directory).is_dir():
             raise ConfigError(f"the agent's working directory {self.directory} does not exist")
+        if self.runner.get("projects"):
+            projects.check(self.runner["projects"], self.environment().get("PATH"))
         if "command" not in self.runner:
             return
         program = self.runner["command"][0]
@@ -149,6 +152,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--permissions", choices=["ask", "deny", "allow"], help="for ACP tool calls (default: ask)")
     add("--allow-always", action="store_true", help='let a sender answer "always" to a tool call')
     add("--allow-mode", action="append", metavar="ID", help="permit this `!mode`; repeatable")
+    _add_workspace_options(add)
     add("--mcp-config", type=Path, metavar="FILE", help="MCP servers, as in an .mcp.json")
     add("--background-timeout", type=int, metavar="S", help="stop ACP background work after this")
     add("--late-output", action="store_true", help="also without --bridge, let it post unasked")
@@ -156,6 +160,16 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     add("--model", metavar="NAME", help="the model for --model-url")
     add("--env", action="append", default=[], metavar="NAME", help="pass on a variable; repeatable")
     add("--env-file", action="append", default=[], metavar="FILE", help="pass on NAME=value lines")
+
+
+def _add_workspace_options(add: Callable[..., object]) -> None:
+    for flag, text in (
+        ("--project", "offer this for `!project`; each conversation clones a git repository"),
+        ("--shared-project", "the same, but all conversations work in PATH"),
+    ):
+        add(flag, action="append", default=[], metavar="NAME=PATH", help=f"{text}; repeatable")
+    add("--default-project", metavar="NAME", help="where new conversations start")
+    add("--shared-memory", action="store_true", help="let it keep notes across conversations")
 
 
 def from_options(given: argparse.Namespace, command: Sequence[str]) -> OwnAgent | None:
@@ -193,15 +207,23 @@ def read_options(
     if settings := _read_acp_settings(given):
         if agent is None or agent.runner["kind"] != "acp":
             flags = (
-                "--permissions, --allow-always, --allow-mode, --background-timeout and --mcp-config"
+                "--permissions, --allow-always, --allow-mode, --background-timeout, --mcp-config, "
+                "--shared-memory and the project options"
             )
             raise UsageError(f"each of {flags} needs --acp or --preset")
         agent.runner.update(settings)
+        strictjson.parse(AcpRunner, json.dumps(agent.runner))
     return agent
 
 
 def _read_acp_settings(given: argparse.Namespace) -> dict[str, Any]:
-    settings = {"permissions": given.permissions, "allow_always": given.allow_always}
+    settings = {
+        "permissions": given.permissions,
+        "allow_always": given.allow_always,
+        "projects": projects.read_options(given.project, given.shared_project),
+        "default_project": given.default_project,
+        "shared_memory": given.shared_memory,
+    }
     if given.allow_mode:
         settings["modes"] = [*AcpRunner.model_fields["modes"].default, *given.allow_mode]
     settings = {key: value for key, value in settings.items() if value}
@@ -283,5 +305,7 @@ def load(directory: Path) -> OwnAgent | None:
         program = agent.runner["command"][0]
     except (TypeError, LookupError):
         raise ConfigError(f"{path} is damaged", hint="delete it, or name an agent") from None
+    if agent.runner.get("linked_files") == "offer":  # a preset, perhaps from before this setting
+        agent.runner.setdefault("shared_memory", False)
     print(f"up: using the saved agent {program!r}; delete {path} to reset it", file=sys.stderr)
     return agent
