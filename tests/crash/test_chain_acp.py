@@ -49,7 +49,7 @@ class Room:
         return await self.person.sees(self.id, GHOST, text)
 
     async def question(self, tool):
-        return await self.sees(f'"command": "{tool}"')
+        return await self.sees(f"\n{tool}\n")
 
     async def answer(self, question, text):
         root = question["content"]["m.relates_to"]["event_id"]
@@ -186,7 +186,7 @@ async def test_a_request_too_long_to_show_is_attached_to_its_question(room):
     await room.ask(f"run {tool}")
     await room.sees("See request.txt")
     [file] = await room.person.until(lambda: [x for x in room.posts("") if "url" in x], "the file")
-    assert f'"command": "{tool}"'.encode() in await room.download(file)
+    assert f"\n{tool}".encode() in await room.download(file)
 
 
 async def test_seventy_approvals_fit_in_one_turn(chain, room):

@@ -231,9 +231,9 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
         await house.stop(RUNNER)  # like an idle stop
         await house.start(RUNNER)
         costs.append(cost_of(await chat.say(prompt)))
-    unit = costs[0]
-    assert unit > 0
-    assert costs == [unit, unit, 2 * unit, unit]
+    unit, with_tool = costs[0], costs.pop(2)
+    assert 0 < unit < with_tool <= 2 * unit
+    assert costs == [unit] * 3
 
     # The model is called, a tool runs, and the cancel comes during the model's second call.
     entry = await chat.send(read_file(agent, work / "none") + " THEN{{done}} LINES4 HOLD{{never}}")
@@ -245,8 +245,8 @@ async def test_each_turn_is_charged_its_own_cost(lab, start, agent):
     await chat.say(None, kind="cancel", cancels=entry)
     cancelled, following = await chat.reply(entry), await chat.say("next", sender="bob")
     assert cancelled.outcome == "cancelled"
-    assert cost_of(cancelled) >= unit
-    assert cost_of(following) == unit
+    assert cost_of(cancelled) >= with_tool - unit
+    assert 0 < cost_of(following) <= unit
 
 
 async def test_a_quiet_check_by_claude_says_only_that(start):

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from corral.bridge import projects
 from corral.bridge.domain import Reason, State
 from corral.bridge.incoming import NoticeKind
 from corral.bridge.keywords import CANCEL_PATTERN
@@ -31,6 +32,10 @@ _TEXTS: Final[Mapping[str, str]] = {
         "mention. To show me a message or file, reply to it and mention me.\n\n{commands}"
     ),
     NoticeKind.NEW: "Started a new conversation with {name}.",
+    NoticeKind.GUEST: (
+        "This is no longer a direct chat, so {name} has started a new conversation, without what "
+        "was said before."
+    ),
     NoticeKind.NOTHING_TO_CANCEL: "You have no open request to cancel here.",
     NoticeKind.EDIT_TOO_LATE: "Your edit came too late and was not applied. Send a new message.",
     NoticeKind.COMMAND_EDITED: COMMAND_EDITED,
@@ -135,6 +140,12 @@ COMMANDS: Final = (
         "!model",
         "`!model`, `!mode`, `!usage`: for a coding agent, choose or show these",
         pattern=r"!(model|mode|usage)([ \t][^\n]*)?",
+        for_agent=True,
+    ),
+    RoomCommand(
+        "!project",
+        "`!project`: list a coding agent's projects, or work in one",
+        pattern=projects.COMMAND_PATTERN,
         for_agent=True,
     ),
     RoomCommand("/clear", "", pattern=r"/(clear|new|reset|compact|plan)(\s.*)?", for_agent=True),

@@ -181,6 +181,7 @@ class NoticeKind(StrEnum):
     AGENTS = "agents"
     STATUS = "status"
     NEW = "new"
+    GUEST = "guest"  # somebody enters a direct chat, which ends its conversations
     NOTHING_TO_CANCEL = "nothing_to_cancel"
     EDIT_TOO_LATE = "edit_too_late"
     COMMAND_EDITED = "command_edited"

@@ -11,6 +11,7 @@ from enum import Enum, auto
 from typing import Any, Final, Protocol
 
 from corral.core.a2a import TaskState as TaskState  # noqa: PLC0414  re-exported
+from corral.core.chats import Chat
 
 # ---- A2A --------------------------------------------------------------------------------------
 
@@ -47,6 +48,7 @@ class TaskView:
     status_time: str = field(default="", compare=False)
     notice: str = ""  # the outcome, if `text` is the server's notice and not the agent's words
     cost: float = 0.0  # so far, if the agent reports it
+    cost_pending: bool = False  # the task has ended, but its cost is still to come
     asks_approval: bool = field(default=False, compare=False)  # for a tool, if that is known
 
 
@@ -68,6 +70,7 @@ class Submission:
     question_id: str | None = None  # the status message that this message answers
     timeout_s: float | None = field(default=None, compare=False)  # extends the request timeout
     schedule_context: Mapping[str, object] | None = field(default=None, compare=False)
+    chat: Chat | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +173,7 @@ class Card:
     lists_tasks: bool = False
     streams: bool = field(default=False, compare=False)  # `Subscriptions.watch` can be used
     schedule_context: bool = field(default=False, compare=False)  # it wants one with each message
+    chat: bool = field(default=False, compare=False)  # it wants each message's chat described
 
 
 CardResult = Card | Unreachable | AuthFailed | Refused

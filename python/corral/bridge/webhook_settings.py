@@ -1,9 +1,18 @@
 """The settings of one webhook."""
 
 from pathlib import Path
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Any, Final, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, field_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    StringConstraints,
+    field_validator,
+    model_validator,
+)
+
+from corral.bridge.projects import ProjectName
 
 Scheme = Literal["standard", "github", "gitea", "bearer", "basic"]
 BODY_MAX_BYTES: Final = 4 * 1024 * 1024
@@ -49,6 +58,9 @@ class HookSettings(BaseModel):
         default=True,
         description="Each delivery gets a new conversation. False: it joins the room's.",
     )
+    project: ProjectName | None = Field(
+        default=None, description="The agent's project, in which each delivery runs."
+    )
     quiet: bool = Field(default=False, description="Post nothing if there is nothing to report.")
     body_max_bytes: int = Field(
         default=BODY_MAX_BYTES,
@@ -65,6 +77,12 @@ class HookSettings(BaseModel):
         description="How long the same body is a redelivery, unless its id can be "
         "trusted. Unset: 30 days with `github` and `gitea`, otherwise 5 minutes.",
     )
+
+    @model_validator(mode="after")
+    def _check_project(self) -> Self:
+        if self.project and not self.isolated:
+            raise ValueError("project needs isolated, or it would move the room's conversation")
+        return self
 
     @field_validator("match", mode="before")
     @classmethod

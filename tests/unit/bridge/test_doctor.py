@@ -12,6 +12,7 @@ from corral.bridge.doctor.checks import (
     check_agent,
     check_homeserver,
     check_ledger,
+    check_sharing,
 )
 from corral.bridge.errors import LedgerError
 from corral.core.errors import CorralError, ForeignDatabaseError
@@ -116,3 +117,19 @@ def test_an_agent_finding_keeps_its_code() -> None:
         "card_version_mismatch": Level.FAULT
     }
     assert codes(list(check_agent(Examination("scout", (), None, "http://x", "1.0")))) == {}
+
+
+@pytest.mark.parametrize(
+    ("everywhere", "here", "warned"),
+    [
+        ([], [], True),
+        (["@*:x"], ["@ann:x", "@bob:x"], True),
+        (["@ann:*"], [], True),
+        (["@*:x"], ["@ann:x"], False),
+        (["@ann:x"], [], False),
+        (["@ann:x", "@bob:x"], ["@bob:x", "@eve:x"], False),
+    ],
+)
+def test_a_coding_agent_that_several_people_may_use(everywhere, here, warned):
+    found = [finding.code for finding in check_sharing("scout", everywhere, here)]
+    assert found == ["agent_shared"] * warned

@@ -5,6 +5,8 @@ that time. A refusal of the repeat proves nothing about the first attempt. For o
 can look for the task that a lost call created.
 """
 
+import asyncio
+import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -21,6 +23,8 @@ from corral.core.a2a import IDEMPOTENT_URI
 from corral.core.clock import Clock, SystemClock
 
 LIST_PAGES_MAX: Final = 20
+COST_WAIT_S: Final = 4.5  # an ACP agent has three seconds to stop, and one to report
+COST_POLL_S: Final = 0.1
 
 
 class HttpAgents:
@@ -55,6 +59,7 @@ class HttpAgents:
                 lists_tasks=endpoint.version is Version.V1_0,
                 streams=endpoint.card.streaming and subscribe,
                 schedule_context=endpoint.card.schedule_context,
+                chat=endpoint.card.chat,
             )
         refused = endpoint.kind is Kind.REFUSED
         return Refused(endpoint.code) if refused else _classify_read_fault(endpoint)
@@ -152,13 +157,25 @@ class HttpAgents:
             effect=True,
         )
         if isinstance(response, ports.Canceled):
-            return response
+            return ports.Canceled(await self._wait_for_cost(agent, response.view))
         match response.kind:
             case Kind.REFUSED | Kind.NOT_CANCELABLE:
                 return ports.NotCancelable(response.code)
             case Kind.GONE:
                 return TaskGone(response.code)
         return _classify_write_fault(response)
+
+    async def _wait_for_cost(self, agent: str, view: TaskView) -> TaskView:
+        """Return a canceled task with its final cost, if that comes soon."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(COST_WAIT_S):
+                while view.cost_pending:
+                    await asyncio.sleep(COST_POLL_S)
+                    response = await self._get_task(agent, view.task_id, history=0)
+                    if not isinstance(response, Task):
+                        break
+                    view = response.view
+        return view
 
     async def find(self, agent: str, context_id: str, message_id: str) -> ports.FindResult:
         """Search the context's tasks for the message, reading at most `LIST_PAGES_MAX` pages."""

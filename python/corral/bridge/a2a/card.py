@@ -64,6 +64,8 @@ class AgentCard:
     security: Security = Security()
     late_output: bool = False
     schedule_context: bool = False
+    chat: bool = False  # it reads a description of each message's chat
+    shared_files: bool = False  # one of its conversations can read the others
 
     def choose_interface(self, version: Version | None) -> Interface | None:
         """The best usable interface, 1.0 before 0.3; with `version`, only one of that version."""
@@ -91,6 +93,7 @@ def parse(body: bytes) -> AgentCard:
     capabilities = card["capabilities"] if isinstance(card.get("capabilities"), dict) else {}
     declared = iter_objects(capabilities.get("extensions"))
     extensions = [extension for extension in declared if isinstance(extension.get("uri"), str)]
+    chats = [extension for extension in extensions if extension["uri"] == a2a.CHAT_URI]
     return AgentCard(
         name=storable(card["name"])[: responses.NAME_MAX_CHARS],
         interfaces=interfaces,
@@ -100,6 +103,8 @@ def parse(body: bytes) -> AgentCard:
         security=_parse_security(card),
         late_output=any(extension["uri"] == a2a.LATE_OUTPUT_URI for extension in extensions),
         schedule_context=any(extension["uri"] == CONTEXT_KEY for extension in extensions),
+        chat=bool(chats),
+        shared_files=any(as_dict(one, "params").get(a2a.SHARED_FILES_PARAMETER) for one in chats),
         required=tuple(
             extension["uri"]
             for extension in extensions

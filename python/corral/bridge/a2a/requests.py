@@ -56,6 +56,9 @@ def build_send(
     if submission.schedule_context is not None:
         message.setdefault("metadata", {})[CONTEXT_KEY] = submission.schedule_context
         extensions = (*extensions, CONTEXT_KEY)
+    if submission.chat is not None:
+        message.setdefault("metadata", {})[a2a.CHAT_URI] = submission.chat.to_json()
+        extensions = (*extensions, a2a.CHAT_URI)
     message["parts"] = [a2a.to_text_part(storable(submission.text), old=old)]
     message |= {"role": "user", "kind": "message"} if old else {"role": "ROLE_USER"}
     configuration: dict[str, Any] = {"acceptedOutputModes": list(OUTPUT_MODES)}

@@ -145,6 +145,7 @@ def parse_task(
         status_time=_read_label(status.get("timestamp"), NAME_MAX_CHARS),
         notice=_read_notice(raw),
         cost=_read_cost(task),
+        cost_pending=_is_cost_pending(task),
         asks_approval=_asks_approval(raw),
     )
     history = [_parse_message(item, joining) for item in _agent_messages(task.get("history"))]
@@ -180,6 +181,13 @@ def _read_cost(task: dict[str, Any]) -> float:
         case {"metadata": {a2a.COST_KEY: {"amount": int() | float() as amount}}} if amount > 0:
             return float(min(amount, COST_MAX))
     return 0.0
+
+
+def _is_cost_pending(task: dict[str, Any]) -> bool:
+    match task:
+        case {"metadata": {a2a.COST_KEY: {"pending": True}}}:
+            return True
+    return False
 
 
 def may_stream_text(task: TaskView) -> bool:

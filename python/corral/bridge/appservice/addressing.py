@@ -105,7 +105,7 @@ async def _reconsider_event(batch: Batch, position: int, reason: str) -> Sequenc
         return await _refuse_unreadable(batch, event, position)
     if reason == "encrypted" or (reason != "malformed" and "state_key" in event):
         changes = RoomChanges(batch.ghosts, batch.policy, batch.rules, batch.lookups)
-        return await changes.notices(event)
+        return await changes.notices(event, position)
     return []
 
 

@@ -1,9 +1,10 @@
-"""React to room state: a ghost has joined, encryption was turned on, or the room was upgraded."""
+"""React to room state: a ghost or a guest has come, encryption is on, or the room was upgraded."""
 
 from dataclasses import dataclass
 from typing import Any
 
 from corral.bridge import ids
+from corral.bridge.appservice import guests
 from corral.bridge.appservice.lookups import Lookups
 from corral.bridge.appservice.mentions import Ghosts
 from corral.bridge.incoming import NoticeKind, RoomNotice
@@ -20,12 +21,12 @@ class RoomChanges:
     rules: RoomRules
     lookups: Lookups
 
-    async def notices(self, event: dict[str, Any]) -> list[RoomNotice]:
+    async def notices(self, event: dict[str, Any], position: int = 0) -> list[RoomNotice]:
         if not self.policy.rooms.allows(event["room_id"]):
             return []
         match event.get("type"):
             case "m.room.member":
-                return await self._on_join(event)
+                return [*await self._on_arrival(event, position), *await self._on_join(event)]
             case "m.room.encryption" | "m.room.encrypted":
                 return await self._on_encryption(event["room_id"])
             case "m.room.tombstone" if event.get("state_key") == "":
@@ -63,6 +64,32 @@ class RoomChanges:
             if invited == person and self.ghosts.by_user.get(str(account)) == ghost:
                 return [_make_notice(NoticeKind.WELCOME, room_id, ghost)]
         return []
+
+    async def _on_arrival(self, event: dict[str, Any], position: int) -> list[RoomNotice]:
+        """End the conversations of a direct chat, so that a newcomer cannot ask about them."""
+        if not guests.is_arrival(event) or as_id(event["state_key"]) in self.ghosts.by_user:
+            return []
+        room_id = event["room_id"]
+        room = await self.lookups.room(room_id)
+        ignored = {*self.ghosts.by_user, *room.portal.service_members}
+        is_person = as_id(event.get("state_key")) not in (None, *ignored)
+        if not (is_person and room.ghosts) or room.members_min > guests.MEMBERS_MAX:
+            return []
+        members = await self.lookups.members(room.ghosts[0], room_id)
+        if members and not guests.ends_privacy(event, members, ignored):
+            return []
+        if not members and room.members_min > len(room.ghosts) + 2:
+            return []
+        return [
+            RoomNotice(
+                ids.room_notice(NoticeKind.GUEST, event["event_id"], ghost),
+                NoticeKind.GUEST,
+                room_id,
+                ghost,
+                position=position,
+            )
+            for ghost in room.ghosts
+        ]
 
     async def _on_encryption(self, room_id: str) -> list[RoomNotice]:
         if self.rules.encryption:

@@ -281,6 +281,15 @@ def check_rooms(rooms: Sequence[tuple[str, str, str]]) -> Iterator[Finding]:
 # ---- the agents -----------------------------------------------------------------------------
 
 
+def check_sharing(agent: str, *allow_lists: Sequence[str]) -> Iterator[Finding]:
+    """For an agent whose conversations can read each other. A user must pass all `allow_lists`."""
+    exact = [set(users) for users in allow_lists if users and "*" not in "".join(users)]
+    if not exact or len(set.intersection(*exact)) > 1:
+        text = "several people may use it, and each can have it read the others' conversations"
+        hint = "unless they trust each other, run an agent per person, and set its allowed_senders"
+        yield warning(f"agent {agent}", "agent_shared", text, hint)
+
+
 def check_agent(found: "Examination") -> Iterator[Finding]:
     check = f"agent {found.agent}"
     for finding in found.findings:

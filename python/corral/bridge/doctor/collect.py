@@ -20,6 +20,7 @@ from corral.bridge.doctor.checks import (
     check_homeserver,
     check_ledger,
     check_rooms,
+    check_sharing,
 )
 from corral.bridge.doctor.collect_ledger import SQL, read_facts
 from corral.bridge.doctor.unattended import check_unattended
@@ -78,7 +79,13 @@ async def diagnose(settings: BridgeSettings, rooms: Sequence[str] = ()) -> list[
 async def _check_agents(settings: BridgeSettings) -> list[Finding]:
     targets = service.agent_targets(settings).values()
     examinations = await asyncio.gather(*(card_checks.check_agent(target) for target in targets))
-    return [finding for result in examinations for finding in check_agent(result)]
+    findings: list[Finding] = []
+    for result in examinations:
+        findings += check_agent(result)
+        if result.card and result.card.shared_files:
+            own = settings.agents[result.agent].allowed_senders
+            findings += check_sharing(result.agent, settings.allowed_senders, own)
+    return findings
 
 
 # ---- the ledger -----------------------------------------------------------------------------

@@ -141,6 +141,18 @@ async def _write_edit(connection: Connection, edit: Edit, plan: Plan) -> None:
         plan.notices.append(edit.otherwise)
 
 
+async def _end_conversation(
+    connection: Connection, key: str, notice: RoomNotice, plan: Plan
+) -> None:
+    rename = key, notice.ghost, add_branch(key, notice.notice_id)
+    await connection.execute(SQL["retire_jobs"], *rename, _list_later_jobs(plan, notice))
+    await connection.execute(SQL["retire_context"], *rename)
+
+
+def _list_later_jobs(plan: Plan, notice: RoomNotice) -> list[str]:
+    return [job.job_id for job in plan.jobs if job.mention.position >= notice.position]
+
+
 async def _apply(
     connection: Connection, notice: RoomNotice, plan: Plan, limits: ScheduleLimits
 ) -> None:
@@ -154,11 +166,14 @@ async def _apply(
             connection, notice.notice_id, notice.command, limits, by_power=notice.by_power
         )
     elif notice.kind == NoticeKind.NEW:
-        key = notice.context_key or notice.room_id
-        rename = key, notice.ghost, add_branch(key, notice.notice_id)
-        later = [job.job_id for job in plan.jobs if job.mention.position >= notice.position]
-        await connection.execute(SQL["retire_jobs"], *rename, later)
-        await connection.execute(SQL["retire_context"], *rename)
+        await _end_conversation(connection, notice.context_key or notice.room_id, notice, plan)
+    elif notice.kind == NoticeKind.GUEST:
+        later = _list_later_jobs(plan, notice)
+        rows = await connection.fetch(SQL["open_contexts"], notice.room_id, notice.ghost, later)
+        for row in rows:
+            await _end_conversation(connection, row["key"], notice, plan)
+        if not rows:  # there is nothing to announce
+            await connection.execute(SQL["notice_done"], notice.notice_id, None)
     elif notice.kind == NoticeKind.MOVED:
         move = notice.context_key, notice.ghost, notice.room_id
         await connection.execute(SQL["move_jobs"], *move)

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from corral.bridge import periodic
+from corral.bridge import periodic, projects
 from corral.bridge.ledger.admin import OPERATOR
 from corral.bridge.ledger.database import Ledger
 from corral.bridge.ports import Forbidden, Problem
@@ -71,7 +71,8 @@ class DeclaredSchedules:
         """Return the arguments of the statement `declare` after the name. The first is a digest."""
         now = await self.ledger.fetchval(SQL["now"])
         recurrence, first_at = await asyncio.to_thread(parse_whole, given.when, now, self.time_zone)
-        prompt, zone = storable(given.prompt), recurrence.time_zone
+        prompt = storable(projects.add_command(given.prompt, given.project))
+        zone = recurrence.time_zone
         fields = room_id, given.agent, given.owner, given.quiet, recurrence.rule, zone, prompt
         return digest("corral.bridge.declaration/1", *map(str, fields)), *fields, first_at
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from corral.bridge import crashpoints, periodic
+from corral.bridge import crashpoints, periodic, projects
 from corral.bridge.connection import Connection
 from corral.bridge.domain import Limits, Origin, Reason
 from corral.bridge.ledger import unprompted
@@ -153,16 +153,18 @@ class Scheduler:
 
 
 def _build_job(schedule: Schedule, instant: datetime) -> UnpromptedJob:
+    prompt = texts.build_prompt(schedule)
     return UnpromptedJob(
         origin=Origin.SCHEDULE,
         name=schedule.schedule_id,
         key=f"{instant:%Y-%m-%dT%H:%M:%SZ}",
         room_id=schedule.room_id,
         ghost=schedule.ghost,
-        prompt=texts.build_prompt(schedule),
+        prompt=prompt,
         owner=schedule.owner,
         thread_root=schedule.thread_root,
         context_key=schedule.context_key,
+        isolated=projects.has_command(prompt),  # it must not move the room's conversation
         plain=schedule.plain,
         quiet=schedule.quiet,
     )

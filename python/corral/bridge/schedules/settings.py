@@ -5,6 +5,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, field_validator
 
+from corral.bridge.projects import ProjectName
 from corral.core.recurrence import ONCE, parse_whole
 
 ScheduleName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_-]{0,63}$")]
@@ -32,6 +33,9 @@ class ScheduleSettings(BaseModel):
         description="The user who gets notifications and approvals. Unset: approvals are denied.",
     )
     quiet: bool = Field(default=False, description="Post nothing if there is nothing to report.")
+    project: ProjectName | None = Field(
+        default=None, description="The agent's project, in which each run gets a new conversation."
+    )
 
     @field_validator("when")
     @classmethod

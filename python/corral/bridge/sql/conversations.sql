@@ -132,6 +132,21 @@ UPDATE bridge_delegations SET context_key = $3
 -- name: retire_context
 UPDATE bridge_contexts SET room_id = $3 WHERE room_id = $1 AND ghost = $2;
 
+-- name: context_key
+SELECT context_key FROM bridge_delegations WHERE job_id = $1;
+
+-- name: open_contexts
+-- The keys of ghost $2's conversations in room $1 that a new message would continue. $3: jobs to
+-- leave out.
+SELECT key FROM (
+    SELECT room_id AS key FROM bridge_contexts WHERE ghost = $2
+    UNION
+    SELECT coalesce(context_key, room_id) FROM bridge_delegations
+     WHERE terminal_at IS NULL AND ghost = $2 AND NOT job_id = ANY ($3::text[])
+) AS known
+ WHERE (key = $1 OR starts_with(key, $1 || ' ')) AND strpos(key, E'\n') = 0
+ ORDER BY key;
+
 -- name: move_jobs
 -- Ghost $2 has followed the upgrade of room $1 to room $3.
 UPDATE bridge_delegations

@@ -17,7 +17,9 @@ from corral.bridge.domain import Limits, Reason, State, storable
 from corral.bridge.ledger.jobs import Change, Job
 from corral.bridge.ledger.lease import LeasedJob
 from corral.bridge.scheduler.agent_requests import apply_requests, read_context, split_requests
+from corral.bridge.worker.chats import describe_chat
 from corral.bridge.worker.homeserver import Homeserver
+from corral.core.chats import Chat
 from corral.core.crashpoints import crashpoint
 
 AVAILABLE_S: Final = 60.0  # a peer counts as available for this long after a response
@@ -116,6 +118,7 @@ class JobRun:
     # The transaction ids that were sent. None if an earlier lease may have sent any.
     sent_txn_ids: set[str] | None = None
     schedule_context: Mapping[str, object] | None = None  # of the message being sent
+    chat: Chat | None = None  # likewise
     refused_file: str = ""  # the name of an attachment that could not be loaded
 
     def __post_init__(self) -> None:
@@ -170,7 +173,9 @@ class JobRun:
         crashpoint(crashpoints.RESULT)
 
     async def load_schedule_context(self, card: ports.Card) -> None:
-        """Read the asker's time zone and schedules, if the agent's card asks for them."""
+        """Read the asker's time zone, schedules and chat, if the agent's card asks for them."""
+        if card.chat:
+            self.chat = await describe_chat(self.lease, self.homeserver)
         if card.schedule_context:
             read = functools.partial(read_context, self.job, await self._read_schedule_limits())
             self.schedule_context = await self.lease.read_with(read)
@@ -198,6 +203,7 @@ class JobRun:
             files=self.files,
             question_id=None if task_id is None else job.question_id,
             schedule_context=self.schedule_context if task_id is None else None,
+            chat=self.chat if task_id is None else None,
         )
 
     async def commit_reply(self, response: ports.Reply, together: Sequence[Change] = ()) -> None:

@@ -160,10 +160,13 @@ async def abandon_task(
     """End a job whose task is still open, then try once to cancel the task."""
     open_task = task_id or run.job.task_id
     await run.commit_result(reason, code=code, context_id=context_id, task_id=task_id)
+    response = None
     if open_task is not None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CANCEL_TIMEOUT_S):
-                await run.agents.cancel(run.job.ghost, open_task)
+                response = await run.agents.cancel(run.job.ghost, open_task)
+    if isinstance(response, ports.Canceled):
+        await run.lease.record_cost(response.view.cost)
 
 
 async def commit_question(run: JobRun, view: ports.TaskView, note: str = "") -> None:

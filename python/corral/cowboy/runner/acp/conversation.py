@@ -148,6 +148,7 @@ class Conversation:
         self._mcp_servers: list[dict[str, object]] = []
         self.schedules = ScheduleTool(channel)
         self._settings = SessionSettings(plan, channel, self._call_in_session)
+        self._chat = chats.Chat()
         self._resets_cost: bool | None = None
         self._cost_reported = asyncio.Event()
         self._record: RunRecord | None = None
@@ -174,6 +175,7 @@ class Conversation:
     def prompt(self, request: PrepareRequest, room: Callable[[], Awaitable[None]]) -> None:
         """Send a prompt in the background. A new process starts only after `room` returns."""
         earlier = self.transcript.read_end(self._plan.output.reply_max_bytes // 2 + 1)
+        request = self._complete_chat(request)
         self.secrets.reload()
         self.transcript = self._new_transcript()
         self.transcript.may_be_quiet = QUIET_REPLY.encode() in request.prompt
@@ -188,7 +190,7 @@ class Conversation:
 
     async def redirect(self, request: PrepareRequest) -> None:
         """After a denial, end the prompt and send the person's words as the next one."""
-        self._follow_up = request
+        self._follow_up = request = self._complete_chat(request)
         self._cancel_pending()
         await asyncio.sleep(DENIAL_SETTLE_S)
         if self._follow_up is request:
@@ -229,6 +231,13 @@ class Conversation:
         """Post a finished prompt's reply that no turn will collect."""
         self.transcript.add_schedule_requests(self.schedules.collect())
         self.late.post_transcript(self.transcript)
+
+    def _complete_chat(self, request: PrepareRequest) -> PrepareRequest:
+        """An answer need not describe its chat again. It inherits no admin's rank."""
+        if request.chat is None and request.approval is not None:
+            return replace(request, chat=self._chat.encode().encode())
+        self._chat = replace(chats.decode(request.chat), admin=False)
+        return request
 
     def _new_transcript(self) -> Transcript:
         transcript = Transcript(self._plan.output, self.secrets, self.workplace.workspace)

@@ -1,0 +1,38 @@
+"""Describe a job's chat to its agent: the place, whether it is a group, and the sender's rank."""
+
+import asyncio
+import contextlib
+from typing import Final
+
+from corral.bridge.context_keys import ContextKey
+from corral.bridge.ledger.conversations import SQL
+from corral.bridge.ledger.lease import LeasedJob
+from corral.bridge.matrix.directory import Room
+from corral.bridge.worker.homeserver import Homeserver
+from corral.core.chats import Chat
+from corral.core.ids import hex_id
+
+LOOKUP_TIMEOUT_S: Final = 3.0
+ADMIN_POWER_LEVEL: Final = 100  # what clients call "Admin"
+
+
+async def describe_chat(lease: LeasedJob, homeserver: Homeserver) -> Chat:
+    """If the homeserver does not say, the room is a group and the sender is no admin."""
+    job = lease.job
+    stored = await lease.read_with(lambda db: db.fetchval(SQL["context_key"], job.job_id))
+    key = ContextKey.parse(stored or job.room_id)
+    if key.branch == job.job_id and not job.task_id:  # an isolated run shares nothing with its room
+        return Chat()
+    place = hex_id("corral.bridge.place/1", job.ghost, str(key._replace(branch="")))
+    # A webhook's text is not its approver's.
+    group, admin = job.has_event or job.rules.acts_for_owner, False
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+            room = await homeserver.directory.get(job.room_id)
+            if isinstance(room, Room) and room.direct_since_ms is not None:
+                group = False
+            # Only commands depend on the rank, so other messages cost no request.
+            if job.has_event and (job.prompt or "").startswith(("!", "/")):
+                level = await homeserver.client.power_level(job.room_id, job.sender)
+                admin = level is not None and level >= ADMIN_POWER_LEVEL
+    return Chat(place, group=group, admin=admin)
