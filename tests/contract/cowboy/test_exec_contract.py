@@ -98,6 +98,11 @@ async def test_a_programs_credentials_are_kept_out_of_its_text_and_files(house):
     assert returned(reply) == [{"data": ["[redacted]"]}, {"url": "https://example.org/?[redacted]"}]
 
 
+async def test_a_programs_input_is_unchanged_in_a_group(house):
+    reply = await Chat(house, group=True).say("echo $CORRAL_GROUP $CORRAL_SENDER")
+    assert reply.content == b"1 ann\n"
+
+
 async def test_a_programs_output_is_not_redacted_by_default():
     runner = {"kind": "exec", "command": ["sh"], "environment": {"API_KEY": "made-up/key"}}
     async with house_with(runner) as house:

@@ -12,6 +12,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from corral.local.agents import chat
+from tests.contract.agents import Chat, house_with
 from tests.contract.local.kit import Shell, visible_replies
 from tests.harness.agents.model_server import llama_server
 from tests.harness.bridge.homeserver import ready_to_start
@@ -81,6 +82,16 @@ def test_a_failure_names_its_cause_on_standard_error(tmp_path):
     assert (failed.returncode, failed.stdout) == (1, "")
     assert "no such model" in failed.stderr
     assert "cannot reach the model server" in ask(url, tmp_path, "a").stderr
+
+
+async def test_the_model_is_told_who_speaks_only_in_a_group():
+    with model_api(lambda _: completion("Hello.")) as (url, requests):
+        command = [sys.executable, "-IS", chat.__file__, "--url", url, "--model", "m"]
+        async with house_with({"kind": "exec", "command": command}) as house:
+            await house.start()
+            for group in (True, False):
+                await Chat(house, group=group).say("hi", sender="@ann:example.org")
+    assert requests == [["Message from @ann:example.org:\nhi"], ["hi"]]
 
 
 @pytest.mark.timeout(900)
