@@ -30,7 +30,9 @@ from corral.cowboy.runner.acp.background import Background
 from corral.cowboy.runner.acp.choices import Choice
 from corral.cowboy.runner.acp.content import Transcript, is_slash_command, prompt_blocks
 from corral.cowboy.runner.acp.errors import AgentError as AgentError  # noqa: PLC0414  re-exported
+from corral.cowboy.runner.acp.errors import LoginRequiredError, NotFoundError
 from corral.cowboy.runner.acp.forms import Form
+from corral.cowboy.runner.acp.opening import SessionOpener
 from corral.cowboy.runner.acp.process import AgentProcess
 from corral.cowboy.runner.acp.projects import Order, parse_order
 from corral.cowboy.runner.acp.schedule_tool import SERVER_NAME, ScheduleTool, split_context
@@ -55,32 +57,14 @@ AUTH_REQUIRED = -32000
 RESOURCE_NOT_FOUND = -32002
 CANCEL_GRACE_S = 3.0
 COST_DELAY_MAX_S = 1.0  # Claude may report a cancelled prompt's cost after its response
-REPLAY_QUIET_S = 0.3
-REPLAY_LATE_QUIET_S = 2.0
-LOAD_RETRY_DELAYS_S = (0.5, 2.0)
 PERMISSIONS_PENDING_MAX = 1024
 DENIAL_SETTLE_S = 0.1  # for the agent to read a denial before the cancel that follows it
 CODEX = "@agentclientprotocol/codex-acp"
 _CODEX_ERRORS = ("{", "unexpected status", "stream disconnected", "exceeded retry", "Codex ran out")
-# Codex and Gemini CLI use a key from their environment only after `authenticate` selects it.
-API_KEY_METHODS = {
-    "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
-    "openai-api-key": ("OPENAI_API_KEY",),
-    "codex-api-key": ("CODEX_API_KEY",),
-    "gemini-api-key": ("GEMINI_API_KEY",),
-}
 
 _log = logs.get("cowboy.runner")
 # The SDK's tracebacks quote the agent's messages.
 logging.getLogger("acp").setLevel(logging.CRITICAL)
-
-
-class LoginRequiredError(AgentError):
-    """The agent has no usable credentials."""
-
-
-class NotFoundError(AgentError):
-    """The agent does not have the session or file that a request names."""
 
 
 @dataclass(slots=True)
@@ -432,14 +416,17 @@ class Conversation:
         capabilities = as_object(hello.get("agentCapabilities"))
         self._prompt_capabilities = as_object(capabilities.get("promptCapabilities"))
         self._describe_mcp_servers(as_object(capabilities.get("mcpCapabilities")))
-        try:
-            await self._load_or_create(capabilities)
-        except LoginRequiredError:
-            method = self._api_key_method(hello.get("authMethods"))
-            if method is None:
-                raise
-            await self._call("authenticate", methodId=method)
-            await self._load_or_create(capabilities)
+        opener = SessionOpener(
+            call=self._call,
+            channel=self._channel,
+            selectors=self._settings.selectors,
+            params={"cwd": str(self._cwd), "mcpServers": self._mcp_servers},
+            count_replayed=lambda: self._updates_ignored,
+        )
+        self._session_id, lost = await opener.open(hello, self._plan.environment)
+        if lost:
+            _log.warning("session_not_restored", session=self._channel.directory.name)
+            self.transcript.note("The agent could not restore the earlier conversation.")
         for sentence in await self._settings.restore():
             self.transcript.note(sentence)
 
@@ -453,71 +440,6 @@ class Conversation:
                 why = str(error.__cause__ or error)
                 _log.warning("mcp_server_unavailable", server=name, why=why)
                 self.transcript.note(f"The MCP server {name} is not available: {error}.")
-
-    def _api_key_method(self, offered: object) -> str | None:
-        """Return an offered login method whose key is in the agent's environment."""
-        for method in offered if isinstance(offered, list) else ():
-            name = str(as_object(method).get("id"))
-            if any(map(self._plan.environment.get, API_KEY_METHODS.get(name, ()))):
-                return name
-        return None
-
-    async def _load_or_create(self, capabilities: dict[str, Any]) -> None:
-        stored = self._channel.session_id()
-        if stored and await self._restore(stored, capabilities):
-            self._session_id = stored
-        else:
-            self._session_id = await self._new_session()
-            if stored:
-                _log.warning("session_not_restored", session=self._channel.directory.name)
-                self.transcript.note("The agent could not restore the earlier conversation.")
-
-    async def _new_session(self) -> str:
-        created = await self._call("session/new", cwd=str(self._cwd), mcpServers=self._mcp_servers)
-        session_id = created.get("sessionId")
-        if not session_id or not isinstance(session_id, str):
-            raise AgentError(RunOutcome.START_FAILED, "session/new returned no session id")
-        crashpoint(crashpoints.SESSION_CREATED)
-        self._channel.commit_session_id(session_id)
-        self._settings.selectors.apply(created)
-        crashpoint(crashpoints.SESSION_COMMITTED)
-        return session_id
-
-    async def _restore(self, stored: str, capabilities: dict[str, Any]) -> bool:
-        if capabilities.get("loadSession"):
-            if loaded := await self._reopen("session/load", stored):
-                await self._skip_replay()
-            return loaded
-        can_resume = as_object(capabilities.get("sessionCapabilities")).get("resume") is not None
-        return can_resume and await self._reopen("session/resume", stored)
-
-    async def _reopen(self, method: str, stored: str) -> bool:
-        """Retry transient errors, such as a locked database: a new session loses the history."""
-        for delay_s in (0, *LOAD_RETRY_DELAYS_S):
-            await asyncio.sleep(delay_s)
-            try:
-                loaded = await self._call(
-                    method, sessionId=stored, cwd=str(self._cwd), mcpServers=self._mcp_servers
-                )
-            except LoginRequiredError:
-                raise  # the session may be intact, so keep its id
-            except NotFoundError:
-                break
-            except AgentError:
-                continue
-            self._settings.selectors.apply(loaded)
-            return True
-        return False
-
-    async def _skip_replay(self) -> None:
-        """ACP puts the replay before the response. Wait out an agent that sends it afterwards."""
-        quiet_s = REPLAY_QUIET_S if self._updates_ignored else REPLAY_LATE_QUIET_S
-        while True:
-            seen = self._updates_ignored
-            await asyncio.sleep(quiet_s)
-            if seen == self._updates_ignored:
-                return
-            quiet_s = REPLAY_LATE_QUIET_S
 
     async def _call_in_session(self, method: str, **params: object) -> dict[str, Any]:
         return await self._call(method, sessionId=self._session_id, **params)

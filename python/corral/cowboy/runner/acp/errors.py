@@ -45,6 +45,14 @@ class AgentError(Exception):
         self.outcome, self.detail, self.diagnosis = outcome, detail, diagnosis
 
 
+class LoginRequiredError(AgentError):
+    """The agent has no usable credentials."""
+
+
+class NotFoundError(AgentError):
+    """The agent does not have the session or file that a request names."""
+
+
 def describe_login(agent_name: str) -> str:
     """`agent_name` is the name in the agent's response to `initialize`."""
     steps = (step for name, step in _LOGIN_STEPS.items() if name in agent_name.lower())

@@ -1,0 +1,107 @@
+"""Open a channel's ACP session in a new process: log in, then load the stored one or create one."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from corral.core.crashpoints import crashpoint
+from corral.cowboy.runner.acp import crashpoints
+from corral.cowboy.runner.acp.errors import AgentError, LoginRequiredError, NotFoundError
+from corral.cowboy.runner.acp.session import Selectors
+from corral.cowboy.runner.acp.shapes import as_list, as_object
+from corral.cowboy.runner.directories import Channel
+from corral.cowboy.runner.protocol import RunOutcome
+
+REPLAY_QUIET_S = 0.3
+REPLAY_LATE_QUIET_S = 2.0
+LOAD_RETRY_DELAYS_S = (0.5, 2.0)
+# Codex and Gemini CLI use a key from their environment only after `authenticate` selects it.
+API_KEY_METHODS = {
+    "api-key": ("CODEX_API_KEY", "OPENAI_API_KEY"),
+    "openai-api-key": ("OPENAI_API_KEY",),
+    "codex-api-key": ("CODEX_API_KEY",),
+    "gemini-api-key": ("GEMINI_API_KEY",),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class SessionOpener:
+    """`params` go with every request for a session. Methods raise `AgentError` and `OSError`."""
+
+    call: Callable[..., Awaitable[dict[str, Any]]]
+    channel: Channel
+    selectors: Selectors
+    params: Mapping[str, object]
+    count_replayed: Callable[[], int]  # the updates that belonged to no prompt
+
+    async def open(
+        self, hello: Mapping[str, Any], environment: Mapping[str, str]
+    ) -> tuple[str, bool]:
+        """Return the session's id, and whether a stored one was lost."""
+        capabilities = as_object(hello.get("agentCapabilities"))
+        try:
+            return await self._load_or_create(capabilities)
+        except LoginRequiredError:
+            method = _find_key_method(hello.get("authMethods"), environment)
+            if method is None:
+                raise
+            await self.call("authenticate", methodId=method)
+            return await self._load_or_create(capabilities)
+
+    async def _load_or_create(self, capabilities: dict[str, Any]) -> tuple[str, bool]:
+        stored = self.channel.session_id()
+        if stored and await self._restore(stored, capabilities):
+            return stored, False
+        created = await self.call("session/new", **self.params)
+        session_id = created.get("sessionId")
+        if not session_id or not isinstance(session_id, str):
+            raise AgentError(RunOutcome.START_FAILED, "session/new returned no session id")
+        crashpoint(crashpoints.SESSION_CREATED)
+        self.channel.commit_session_id(session_id)
+        self.selectors.apply(created)
+        crashpoint(crashpoints.SESSION_COMMITTED)
+        return session_id, bool(stored)
+
+    async def _restore(self, stored: str, capabilities: dict[str, Any]) -> bool:
+        if capabilities.get("loadSession"):
+            if loaded := await self._reopen("session/load", stored):
+                await self._skip_replay()
+            return loaded
+        can_resume = as_object(capabilities.get("sessionCapabilities")).get("resume") is not None
+        return can_resume and await self._reopen("session/resume", stored)
+
+    async def _reopen(self, method: str, stored: str) -> bool:
+        """Retry transient errors, such as a locked database: a new session loses the history."""
+        for delay_s in (0, *LOAD_RETRY_DELAYS_S):
+            await asyncio.sleep(delay_s)
+            try:
+                loaded = await self.call(method, sessionId=stored, **self.params)
+            except LoginRequiredError:
+                raise  # the session may be intact, so keep its id
+            except NotFoundError:
+                break
+            except AgentError:
+                continue
+            self.selectors.apply(loaded)
+            return True
+        return False
+
+    async def _skip_replay(self) -> None:
+        """ACP puts the replay before the response. Wait out an agent that sends it afterwards."""
+        quiet_s = REPLAY_QUIET_S if self.count_replayed() else REPLAY_LATE_QUIET_S
+        while True:
+            seen = self.count_replayed()
+            await asyncio.sleep(quiet_s)
+            if seen == self.count_replayed():
+                return
+            quiet_s = REPLAY_LATE_QUIET_S
+
+
+def _find_key_method(offered: object, environment: Mapping[str, str]) -> str | None:
+    """Return an offered login method whose key is in the agent's environment."""
+    for method in as_list(offered):
+        name = str(as_object(method).get("id"))
+        if any(map(environment.get, API_KEY_METHODS.get(name, ()))):
+            return name
+    return None
