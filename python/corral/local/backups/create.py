@@ -91,6 +91,7 @@ def _list_outside(tables: Tables, directory: Path) -> list[str]:
         for name, table in tables.get(key, {}).items():
             paths = [value for setting, value in table.items() if setting.endswith("_file")]
             paths += [table.get("working_directory"), *table.get("env_files", ())]
+            paths += [project["path"] for project in table.get("projects", {}).values()]
             outside = [path for path in paths if path and not Path(path).is_relative_to(directory)]
             lines += [f"{path} ({key}.{name})" for path in outside]
     return [*lines, "the agents' programs, logins and histories, such as ~/.claude or ~/.codex"]
