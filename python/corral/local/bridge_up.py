@@ -11,7 +11,8 @@ import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from corral.local import hints, up_options
+from corral.core.errors import CorralError
+from corral.local import account_up, hints, up_options
 from corral.local.config import file
 from corral.local.servers import ports
 from corral.local.servers.redis import write_private
@@ -59,6 +60,7 @@ def options_from(given: argparse.Namespace) -> Options:
         gateway_settings=described.gateway,
         synapse_settings=synapse,
         default_agent=described.default_agent,
+        has_synapse=not described.accounts,
     )
 
 
@@ -82,6 +84,9 @@ async def up(options: Options, mode: Mode = EMBEDDED) -> None:
 
 
 async def _serve(stack: BridgeStack, supervisors: Sequence[Supervisor], mode: Mode) -> None:
+    has_accounts = not stack.options.has_synapse
+    if has_accounts:
+        await account_up.check_first_start(stack)
     for name in stack.processes:
         if name != POSTGRES:
             await ports.wait_until_free(stack.port(name), name)
@@ -91,8 +96,11 @@ async def _serve(stack: BridgeStack, supervisors: Sequence[Supervisor], mode: Mo
         await stack.side.start(START_TIMEOUT_S)
     for name in stack.processes:
         print(f"up: starting {name} …", file=sys.stderr, flush=True)
-        await stack.start(name)
-    is_new = await trial_room.set_up(stack)
+        if has_accounts and name == BRIDGE:
+            await account_up.start_bridge(stack, is_service=mode.is_service)
+        else:
+            await stack.start(name)
+    is_new = not has_accounts and await trial_room.set_up(stack)
     console = ConsoleSocket.open(stack.base)
     usage = _format_usage(stack, f"Console: {console.link}", is_new=is_new)
     greeting = mode.choose_greeting(
@@ -108,19 +116,26 @@ def print_usage(stack: BridgeStack, console: str = "") -> None:
     print(f"up: ready; logs in {stack.supervisor.logs}; Ctrl-C ends it\n{usage}", flush=True)
 
 
-def _format_usage(stack: BridgeStack, console: str, *, is_new: bool) -> str:
+def _explain_trial(stack: BridgeStack, *, is_new: bool) -> list[str]:
     password = stack.facts["password"] + ("" if is_new else " (unless you changed it)")
     agent = _default_agent(stack.options)
     mention = stack.settings.localpart(agent) if agent in stack.settings.agents else agent
-    lines = [
+    return [
         "Log in with any Matrix client:",
         f"  homeserver {stack.homeserver.url}   user {PERSON}   password {password}",
         f"  in the room 'Try the bridge', write: @{mention} hello",
         f"  agents: {', '.join(stack.ghosts)}",
         "Or, in another shell:",
         f"  {hints.program()} say --dir {shlex.quote(str(stack.base))} hello",
-        *([console] if console else []),
     ]
+
+
+def _format_usage(stack: BridgeStack, console: str, *, is_new: bool) -> str:
+    if stack.options.has_synapse:
+        lines = _explain_trial(stack, is_new=is_new)
+    else:
+        lines = account_up.explain_usage(stack.settings)
+    lines += [console] if console else []
     for name, hook in stack.settings.webhooks.items():
         url, secret = stack.webhook_url(name), shlex.quote(str(hook.secret_file))
         how = f"{url}, signed for {hook.auth} with the secret in {secret}"
@@ -138,9 +153,17 @@ def main(argv: Sequence[str]) -> int:
 
 
 def run_given(given: argparse.Namespace, mode: Mode) -> int:
+    described = given.configuration.description
+    try:
+        passwords = account_up.ask_passwords(described, given.dir)
+    except CorralError as error:
+        print(f"up: {error}", file=sys.stderr)
+        return error.exit_code
+
     def prepare() -> Options:
         given.configuration.store(save=given.save)
-        if mode.is_service:
+        account_up.store_passwords(passwords)
+        if mode.is_service and not described.accounts:
             write_private(given.dir / REGISTRATION_CLOSED, "")
         return options_from(given)
 

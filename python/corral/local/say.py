@@ -34,6 +34,7 @@ from corral.core.errors import CorralError, UnavailableError, UsageError
 from corral.core.sqlfiles import load_sql
 from corral.cowboy import attachments
 from corral.local import hints, say_output
+from corral.local.config.accounts import list_last_accounts
 from corral.local.lookup import find_service
 from corral.local.say_output import Output
 from corral.local.servers import wait
@@ -159,6 +160,12 @@ def _print_trace_command(directory: Path, message_id: str) -> None:
 async def say(given: argparse.Namespace, output: Output | None = None) -> None:
     """Wait until the deployment is ready, then use its Matrix room if it has one."""
     directory = await _find_deployment(given.dir)
+    if used := list_last_accounts(directory):
+        account = used.get(given.agent) or next(iter(used.values()))
+        raise UsageError(
+            f"the agent is the Matrix account {account}, and `say` cannot log in as you",
+            hint="write to it in your Matrix app; from a script, use a --webhook",
+        )
     facts, default = directory / "facts.json", AGENT_NAME
     if not _started_by_a_program(directory):
         default = await wait.until_true(

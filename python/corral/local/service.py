@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from corral.core.errors import CorralError, UnavailableError, UsageError
-from corral.local import hints, unit_file, up_options
+from corral.local import account_up, hints, unit_file, up_options
 from corral.local.config.file import Configuration
 from corral.local.lookup import find_deployment
 from corral.local.servers.redis import write_private
@@ -46,9 +46,11 @@ def install(argv: Sequence[str]) -> int:
     variables = _collect_variables(configuration)
     text = unit_file.format_unit(given.dir, bridge=given.bridge)
     _systemctl("show-environment")
+    passwords = account_up.ask_passwords(configuration.description, given.dir)
     if installed:
         _systemctl("stop", UNIT)
     with lifecycle.locked(given.dir):
+        account_up.store_passwords(passwords)
         configuration.store(save=given.save or configuration.stored != configuration.tables)
         write_private(given.dir / VARIABLES_FILE, unit_file.format_variables(variables))
     unit.parent.mkdir(parents=True, exist_ok=True)

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from corral.core.recurrence import RecurrenceError, parse_when
 from corral.local import hints
+from corral.local.config import accounts
 from corral.local.config.description import SYNAPSE_DATABASES, needs_bridge
 from corral.local.config.file import ConfigFile, configure
 from corral.local.stack import location, own_agent
@@ -36,6 +37,8 @@ def parse(
     file = _read_given_file(given)
     given.bridge |= bool(given.a2a) or (file is not None and needs_bridge(file.tables))
     kind = location.BRIDGE if given.bridge else location.UP
+    if given.account or (file is not None and accounts.list_accounts(file.tables)):
+        kind, given.bridge = location.ACCOUNT, True
     given.dir = (given.dir or location.default_directory(kind)).resolve()
     if given.print_dir:
         print(given.dir)
@@ -43,11 +46,13 @@ def parse(
     location.check_restored(given.dir)
     file = file or ConfigFile.find(given.dir)
     is_plain = given.processes or given.server or given.agent != AGENT_NAME
-    given.bridge |= needs_bridge(file.tables)
+    given.bridge |= needs_bridge(file.tables) or bool(accounts.list_accounts(file.recall()))
     given.bridge |= not is_plain and location.has_only_bridge(given.dir)
     if given.bridge and is_plain:
-        parser.error("PROCESS, --agent and --server cannot be combined with --bridge")
+        parser.error("PROCESS, --agent and --server cannot be combined with --bridge or --account")
     _check_bridge_flags(parser, given)
+    if given.account and given.a2a and own_agent.names_program(given, command):
+        parser.error("--account is for one agent; give each its own account in corral.toml")
     given.configuration = configure(given, command, file)
     agents = given.configuration.description.agents
     if agents and given.agent != AGENT_NAME:
@@ -92,7 +97,7 @@ def _parse_schedule(text: str) -> tuple[str, dict[str, str]]:
 def _parser(command_name: str) -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog=f"{hints.program()} {command_name}",
-        usage="%(prog)s [--bridge] [OPTION…] [PROCESS…] [-- COMMAND…]",
+        usage="%(prog)s [--bridge | --account USER] [OPTION…] [PROCESS…] [-- COMMAND…]",
         description="Run a local deployment until Ctrl-C. Its data is kept for the next start.",
         allow_abbrev=False,
     )
@@ -139,6 +144,7 @@ def _parser(command_name: str) -> argparse.ArgumentParser:
         "webhooks.NAME.auth=gitea",
     )
     add("--synapse-database", choices=SYNAPSE_DATABASES, help="default: the last one, or sqlite")
+    accounts.add_options(parser)
     add = parser.add_argument_group("without Matrix").add_argument
     add("processes", nargs="*", metavar="PROCESS", help="redis, runner or daemon (default: all)")
     add("--agent", default=AGENT_NAME, help="an agent of the demo topology (default: %(default)s)")

@@ -11,6 +11,7 @@ from pydantic import BaseModel
 from corral import programs
 from corral.backup.paths import APPEND_ONLY, COWBOY, GATEWAY, REDIS, Host, Place
 from corral.backup.synapse import Synapse
+from corral.local.config.accounts import list_last_accounts
 from corral.local.config.file import find_synapse_database
 from corral.local.servers.postgres import PostgresServer, choose_postgres
 
@@ -26,6 +27,7 @@ class Layout(BaseModel):
     agents: list[str]
     postgres_major: int | None  # None without the bridge
     synapse_database: str
+    has_accounts: bool = False  # then it has no Synapse
 
     @classmethod
     def read(cls, directory: Path) -> Self:
@@ -38,6 +40,7 @@ class Layout(BaseModel):
             agents=sorted(file.parent.name for file in sources),
             postgres_major=choose_postgres(directory / "pg").major if has_bridge else None,
             synapse_database=find_synapse_database(directory),
+            has_accounts=bool(list_last_accounts(directory)),
         )
 
 
@@ -78,7 +81,7 @@ class LocalHost(Host):
 
     @property
     def synapse(self) -> Synapse | None:
-        if not self.has_bridge:
+        if not self.has_bridge or self.layout.has_accounts:
             return None
         folder = self.layout.directory / "synapse"
         uses_postgres = self.layout.synapse_database == "postgres"

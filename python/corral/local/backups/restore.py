@@ -102,7 +102,7 @@ def _adopt(manifest: Manifest, host: LocalHost) -> Manifest:
 def _restore_stores(host: LocalHost, run: RestoreRun) -> None:
     for place in host.places().values():
         run.restore_place(place)
-    if run.server is None:
+    if not host.has_bridge:
         return
     postgres = host.postgres
     os.environ["PATH"] = host.search_path(os.environ.get("PATH", os.defpath))
@@ -110,10 +110,11 @@ def _restore_stores(host: LocalHost, run: RestoreRun) -> None:
     with ExitStack() as stack:
         stack.callback(postgres.stop)
         postgres.start()
-        asyncio.run(create_databases(postgres))
+        asyncio.run(create_databases(postgres, has_synapse=run.server is not None))
         run.restore_bridge()
-        run.server.restore(run.source / synapse.PART, replace=False)
-    run.tell(f"{synapse.PART}: database, signing key and uploads restored")
+        if run.server is not None:
+            run.server.restore(run.source / synapse.PART, replace=False)
+            run.tell(f"{synapse.PART}: database, signing key and uploads restored")
 
 
 def _relocate_files(old: Path, new: Path) -> None:

@@ -12,7 +12,7 @@ from corral.core.recurrence import find_local_zone
 from corral.core.settings import load
 from corral.cowboy.config import is_name
 from corral.gateway.settings import GatewaySettings
-from corral.local.config import agents
+from corral.local.config import accounts, agents
 from corral.local.config.paths import locate_files
 from corral.local.config.toml_text import Tables
 from corral.local.stack import agent_host
@@ -72,8 +72,13 @@ class Description:
         return [name for name, entry in entries.items() if "url" in entry]
 
     @property
+    def accounts(self) -> dict[str, str]:
+        """The agents' ordinary Matrix accounts. With them, no Synapse runs."""
+        return accounts.list_accounts(self.bridge or {})
+
+    @property
     def demo_agents(self) -> list[str]:
-        names = [ECHO] if self.agents else [ECHO, agent_host.AGENT_NAME]
+        names = [ECHO] if self.agents or self.accounts else [ECHO, agent_host.AGENT_NAME]
         taken = [*self.agents, *self.remote_agents]
         return [name for name in names if self.demo and name not in taken]
 
@@ -81,7 +86,7 @@ class Description:
 def needs_bridge(tables: Mapping[str, Any]) -> bool:
     if tables.keys() & {*SERVICE_TABLES, "schedules", "webhooks", "synapse_database"}:
         return True
-    return any("url" in table for table in tables.get("agents", {}).values())
+    return any(table.keys() & {"url", "account"} for table in tables.get("agents", {}).values())
 
 
 def check_shape(tables: Tables) -> None:
@@ -111,17 +116,20 @@ def describe(tables: Tables, folder: Path, directory: Path) -> Description:
         _check_agents_exist(declared, names)
         return Description(local, next(iter(names), agent_host.AGENT_NAME))
     _refuse_managed_settings(tables)
+    if has_accounts := bool(accounts.list_accounts(tables)):
+        accounts.check_tables(tables)
     default_agent = next(iter(names), ECHO)
     description = Description(
         local,
         default_agent,
-        demo=tables.get("demo", False) or not names,
+        demo=tables.get("demo", False) or not names or (has_accounts and ECHO in declared),
         bridge=_read_bridge_settings(tables, folder, default_agent),
         gateway=tables.get("gateway", {}),
         synapse=tables.get("synapse", {}),
         synapse_database=tables.get("synapse_database"),
     )
     _check_agents_exist(declared, [*names, *description.demo_agents])
+    _name_typed_passwords(description, directory)
     _validate_services(description)
     return description
 
@@ -155,12 +163,21 @@ def _check_agents_exist(declared: Mapping[str, Any], names: list[str]) -> None:
             raise ConfigError(f"agents.{name}: needs command, preset, model_url or url")
 
 
+def _name_typed_passwords(description: Description, directory: Path) -> None:
+    for name, account in description.accounts.items():
+        entry = (description.bridge or {})["agents"][name]
+        if accounts.TOKEN not in entry:
+            typed = accounts.locate_typed_password(directory, account)
+            entry.setdefault(accounts.PASSWORD, str(typed))
+
+
 def _refuse_managed_settings(tables: Tables) -> None:
+    free = accounts.BRIDGE_KEYS if accounts.list_accounts(tables) else ()
     for service, keys in MANAGED.items():
         for key, value in tables.get(service, {}).items():
             if service == "bridge" and key in NAMED_TABLES:
                 raise ConfigError(f"bridge.{key}: write [{key}.NAME] instead")
-            if key in keys and (key, value) != ("server_name", SERVER_NAME):
+            if key in keys and key not in free and (key, value) != ("server_name", SERVER_NAME):
                 raise ConfigError(
                     f"{service}.{key}: `corral up` sets this itself; for another value, "
                     "use NixOS or run the services yourself"
@@ -169,6 +186,7 @@ def _refuse_managed_settings(tables: Tables) -> None:
 
 def _read_bridge_settings(tables: Tables, folder: Path, default_agent: str) -> dict[str, Any]:
     defaults = {**BRIDGE_DEFAULTS, "time_zone": find_local_zone()}
+    defaults = _address_defaults(defaults, tables, default_agent)
     settings = _apply_defaults(defaults, tables.get("bridge", {}))
     total = settings.get("global_queue_capacity", HOOK_ROOM_CAPACITY)
     if tables.get("webhooks") and isinstance(total, int):
@@ -176,12 +194,24 @@ def _read_bridge_settings(tables: Tables, folder: Path, default_agent: str) -> d
     place = {"agent": default_agent, "room": room_alias(PERSON)}
     for key, own_defaults in (("schedules", SCHEDULE_DEFAULTS), ("webhooks", HOOK_DEFAULTS)):
         for name, table in tables.get(key, {}).items():
-            entry = _apply_defaults({**place, **own_defaults}, locate_files(table, folder))
+            agent = table.get("agent", default_agent)
+            defaults = _address_defaults({**place, **own_defaults}, tables, agent)
+            entry = _apply_defaults(defaults, locate_files(table, folder))
             settings.setdefault(key, {})[name] = entry
     for name, table in tables.get("agents", {}).items():
         if entry := agents.read_bridge_settings(table, folder):
             settings.setdefault("agents", {})[name] = entry
     return settings
+
+
+def _address_defaults(defaults: dict[str, Any], tables: Tables, agent: object) -> dict[str, Any]:
+    """With accounts, the first allowed person and their chat replace `you` and the trial room."""
+    if not accounts.list_accounts(tables):
+        return defaults
+    personal = [key for key, value in defaults.items() if value in (USER, room_alias(PERSON))]
+    others = {key: value for key, value in defaults.items() if key not in personal}
+    person = accounts.find_first_person(tables, agent)
+    return others | dict.fromkeys(personal if person else (), person)
 
 
 def _apply_defaults(defaults: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
@@ -209,7 +239,8 @@ def _validate_services(description: Description) -> None:
         for name, hook in bridge.get("webhooks", {}).items()
     }
     bridge |= dict.fromkeys(("as_token", "hs_token", "encryption_key"), _GENERATED)
-    bridge |= {"homeserver_url": "http://localhost", "server_name": SERVER_NAME}
+    if not description.accounts:
+        bridge |= {"homeserver_url": "http://localhost", "server_name": SERVER_NAME}
     bridge |= {"database": "postgresql:///bridge", "agents": entries, "webhooks": hooks}
     if bridge.get("sender_localpart") == PERSON:
         raise ConfigError(f"bridge.sender_localpart: {PERSON} is the name of your own account")

@@ -1,8 +1,8 @@
 """Find, read and save a deployment's `corral.toml`, and combine it with the command line.
 
 Until a person edits the file or uses `--save`, each start generates it from what a deployment
-remembers anyway: its last agent, and whether it has the demo agent. After that only `--save`
-changes it.
+remembers anyway: its last agent and account, and whether it has the demo agent. After that only
+`--save` changes it.
 """
 
 import argparse
@@ -17,7 +17,7 @@ from typing import Any, Final, Self
 
 from corral.core import files
 from corral.core.errors import ConfigError
-from corral.local.config import description, flags, toml_text
+from corral.local.config import accounts, description, flags, toml_text
 from corral.local.config.description import NAMED_TABLES, TOP_KEYS, Description
 from corral.local.config.toml_text import Tables
 from corral.local.servers import config_files
@@ -61,6 +61,11 @@ class ConfigFile:
         if not os.access(path, os.F_OK) or config_files.is_generated(path):
             return cls(path, {}, generated=True)
         return cls.read(path)
+
+    def recall(self) -> Tables:
+        """Return the tables, and for a generated file those of the last start."""
+        is_written = self.generated and config_files.is_generated(self.path)
+        return files.read_toml(self.path) if is_written else self.tables
 
 
 def find_path(directory: Path) -> Path:
@@ -146,6 +151,11 @@ def combine(
     if given.bridge:
         stored.setdefault("bridge", {})
         flags.apply_bridge_flags(tables, given, agent)
+    accounts.apply_flags(tables, given, agent, file.recall() if file.generated else None)
+    accounts.check_folder(given.dir, tables)
+    has_accounts = bool(accounts.list_accounts(tables))
+    if file.generated and has_accounts:
+        accounts.remember(stored, tables)
     if file.generated and "synapse_database" in tables:
         stored["synapse_database"] = tables["synapse_database"]
     if file.generated or stored != tables:
@@ -153,7 +163,7 @@ def combine(
     else:
         with _naming_file(file.path):
             described = description.describe(tables, file.path.parent, given.dir)
-    if file.generated and described.demo:
+    if file.generated and described.demo and not has_accounts:
         stored["demo"] = tables["demo"] = True
     if agent:
         described = replace(described, default_agent=agent)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from corral.local.config import agents
+from corral.local.config import accounts, agents
 from corral.local.config.description import BRIDGE_DEFAULTS, NAMED_TABLES, REMOVABLE
 from corral.local.config.toml_text import Tables
 from corral.local.stack.bridge import A2A_NAME
@@ -33,7 +33,9 @@ def apply_bridge_flags(tables: Tables, given: argparse.Namespace, agent: str | N
     if given.synapse_database:
         tables["synapse_database"] = given.synapse_database
     if given.a2a:
-        tables.setdefault("agents", {})[A2A_NAME] = read_a2a_flags(given)
+        old = tables.setdefault("agents", {}).get(A2A_NAME, {})
+        account = {key: old[key] for key in accounts.AGENT_KEYS if key in old}
+        tables["agents"][A2A_NAME] = account | read_a2a_flags(given)
     target = {"agent": agent} if agent else {}
     for name, schedule in getattr(given, "schedule", ()):
         tables.setdefault("schedules", {}).setdefault(name, {}).update(schedule | target)

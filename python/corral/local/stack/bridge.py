@@ -12,7 +12,7 @@ import secrets
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Final, Self
 from urllib.parse import quote
@@ -67,7 +67,8 @@ class Options:
 
     `synapse_database` is `sqlite` or `postgres`. `settings` are added to the bridge's
     configuration. `agents` are externally run agents for the bridge; None starts a local echo
-    agent. `gateway` adds another agent behind a gateway.
+    agent. `gateway` adds another agent behind a gateway. Without `has_synapse`, `settings` give
+    each agent an account on another homeserver.
     """
 
     directory: Path
@@ -82,6 +83,7 @@ class Options:
     gateway_settings: Mapping[str, Any] = field(default_factory=dict)
     synapse_settings: Mapping[str, Any] = field(default_factory=dict)
     default_agent: str = ""
+    has_synapse: bool = True
 
 
 class BridgeStack:
@@ -89,9 +91,8 @@ class BridgeStack:
 
     def __init__(self, options: Options) -> None:
         self.options = options
-        self.processes = tuple(
-            process for process in PROCESSES if process != AGENT or options.agents is None
-        )
+        runs = {AGENT: options.agents is None, SYNAPSE: options.has_synapse}
+        self.processes = tuple(process for process in PROCESSES if runs.get(process, True))
         self.base = options.directory
         # PostgreSQL may run as another user, who must reach its directory. Secrets have mode 0600.
         self.base.mkdir(parents=True, exist_ok=True, mode=0o711)
@@ -109,9 +110,12 @@ class BridgeStack:
             )
         self._write_config()
         self.settings = self._load_settings()
-        self.homeserver = Synapse(self.base / SYNAPSE, self._synapse_options())
         self.supervisor = Supervisor(self.base)
         self._add_services()
+
+    @cached_property
+    def homeserver(self) -> Synapse:
+        return Synapse(self.base / SYNAPSE, self._synapse_options())
 
     # ------------------------------------------------------------ files
 
@@ -162,8 +166,11 @@ class BridgeStack:
             "txn_conflict": epoch,
             "agents": agents,
             **TRIAL_SETTINGS,
-            **self.options.settings,
         }
+        if not self.options.has_synapse:  # the usual rate limits apply, and accounts have names
+            agents = {name: _remove_name(entry) for name, entry in agents.items()}
+            config = {key: config[key] for key in ("listen_port", "lease_s")} | {"agents": agents}
+        config |= self.options.settings
         if isinstance(changes := self.options.settings.get("agents"), Mapping):
             config["agents"] = agents | {
                 name: {**agents.get(name, {}), **change} if isinstance(change, Mapping) else change
@@ -248,13 +255,14 @@ class BridgeStack:
         }
         ours = {name: os.environ[name] for name in KEPT if name in os.environ}
         ours["PYTHONPATH"] = os.pathsep.join(path for path in sys.path if path)
-        self.homeserver.write()
         environments = {
             POSTGRES: ours,
-            SYNAPSE: self.homeserver.environment(),
             AGENT: ours,
             BRIDGE: ours | self.environment() | dict(self.options.environment),
         }
+        if self.options.has_synapse:
+            self.homeserver.write()
+            environments[SYNAPSE] = self.homeserver.environment()
         paths = {
             SYNAPSE: "_matrix/client/versions",
             AGENT: ".well-known/agent-card.json",
@@ -263,11 +271,14 @@ class BridgeStack:
         for name in self.processes:
             ready: Callable[[], Awaitable[bool]] = self._postgres_ready
             if name in paths:
-                ready = partial(responds, f"http://{self._address(name)}/{paths[name]}")
+                ready = partial(responds, f"{self.url(name)}/{paths[name]}")
             self.supervisor.add(Service(name, lines[name], environments[name], self.base, ready))
 
     def port(self, name: str) -> int:
         return self.settings.listen_port if name == BRIDGE else int(self.facts[f"{name}_port"])
+
+    def url(self, name: str) -> str:
+        return f"http://{self._address(name)}"
 
     def _address(self, name: str) -> str:
         host = self.settings.listen_host if name == BRIDGE else LOOPBACK
@@ -282,7 +293,7 @@ class BridgeStack:
                 await asyncio.to_thread(self.postgres.prepare)
             await self.supervisor.start(name, timeout_s=START_TIMEOUT_S)
             if name == POSTGRES:
-                await create_databases(self.postgres)
+                await create_databases(self.postgres, has_synapse=self.options.has_synapse)
 
     async def _postgres_ready(self) -> bool:
         try:
@@ -358,10 +369,14 @@ class BridgeStack:
         )
 
 
-async def create_databases(postgres: PostgresServer) -> None:
+def _remove_name(agent: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: value for key, value in agent.items() if key != "display_name"}
+
+
+async def create_databases(postgres: PostgresServer, *, has_synapse: bool = True) -> None:
     connection = await asyncpg.connect(postgres.dsn())
     try:
-        for name in ("bridge", SYNAPSE):
+        for name in ("bridge", SYNAPSE) if has_synapse else ("bridge",):
             # Synapse requires the C collation.
             with contextlib.suppress(asyncpg.DuplicateDatabaseError):
                 await connection.execute(

@@ -15,6 +15,7 @@ from corral.core.errors import ConfigError
 
 UP: Final = "up"
 BRIDGE: Final = "bridge"
+ACCOUNT: Final = "account"  # a bridge without a Synapse
 OLD_PARENT: Final = Path(".corral")
 ROOT_PARENT: Final = Path("/var/lib/corral-up")  # PostgreSQL's user cannot enter root's home
 ID_CHARS: Final = 10  # the path must stay short enough for Unix sockets
@@ -30,7 +31,8 @@ def default_directory(kind: str) -> Path:
 
 def candidates(*kinds: str) -> list[Path]:
     """Return every directory that may hold a deployment of the current directory."""
-    return [parent / kind for kind in kinds for parent in (_new_parent(), OLD_PARENT)]
+    names = [name for kind in kinds for name in ((kind, ACCOUNT) if kind == BRIDGE else (kind,))]
+    return [parent / name for name in names for parent in (_new_parent(), OLD_PARENT)]
 
 
 def check_restored(directory: Path) -> None:

@@ -1,0 +1,219 @@
+"""`corral up --account`: start the bridge on ordinary Matrix accounts, or say why it cannot."""
+
+import asyncio
+import contextlib
+import getpass
+import json
+import os
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import aiohttp
+
+from corral.bridge.account.discovery import discover_homeserver
+from corral.bridge.account.doctor import check_accounts
+from corral.bridge.account.problems import ADVICE
+from corral.bridge.ledger.database import Target
+from corral.bridge.settings import BridgeSettings
+from corral.core import files
+from corral.core.errors import ConfigError, UnavailableError, UsageError
+from corral.core.findings import Finding
+from corral.local.config import accounts
+from corral.local.config.description import Description
+from corral.local.servers import wait
+from corral.local.servers.redis import write_private
+from corral.local.stack.bridge import BRIDGE, START_TIMEOUT_S, BridgeStack
+
+RECORD_FILE: Final = "accounts.json"  # the accounts with which the deployment has been ready
+REQUEST_TIMEOUT_S: Final = 20.0
+FAILING_MAX_S: Final = 10.0  # how long a first sync may keep failing
+LOOPBACK_HOSTS: Final = ("127.0.0.1", "::1", "localhost")
+PASSWORD_PROBLEMS: Final = ("password_wrong", "password_unsupported", "credentials_unreadable")
+SHOWN_WARNINGS: Final = ("device_unsigned", "account_shared", "chat_not_opened")
+
+
+def ask_passwords(described: Description, directory: Path) -> dict[Path, str]:
+    """Ask for each password that has no file yet. Return them by the file that will keep them."""
+    passwords = {}
+    for name, account in described.accounts.items():
+        path = accounts.locate_typed_password(directory, account)
+        named = (described.bridge or {})["agents"][name].get(accounts.PASSWORD)
+        if named == str(path) and not os.access(path, os.F_OK):
+            passwords[path] = _ask_password(account)
+    return passwords
+
+
+def _ask_password(account: str) -> str:
+    hint = "use --password-file or --token-file"
+    if sys.stdin is None or not sys.stdin.isatty():
+        raise UsageError(f"there is no terminal to ask for the password of {account}", hint=hint)
+    try:
+        password = getpass.getpass(f"Password of {account}: ")
+    except (EOFError, KeyboardInterrupt, UnicodeError):
+        password = ""
+        print(file=sys.stderr)
+    if not password.strip() or not password.isprintable():
+        raise UsageError("no usable password was typed", hint=f"try again, or {hint}")
+    return password
+
+
+def store_passwords(passwords: Mapping[Path, str]) -> None:
+    for path, password in passwords.items():
+        write_private(path, password + "\n")
+
+
+async def check_first_start(stack: BridgeStack) -> None:
+    """Fail before anything starts if a new account lacks its secret or its homeserver."""
+    settings, known = stack.settings, _read_record(stack)
+    url = urlsplit(settings.homeserver_url)
+    if url.scheme == "http" and url.hostname not in LOOPBACK_HOSTS:
+        _warn(f"{settings.homeserver_url} has no HTTPS, so passwords and tokens travel unencrypted")
+    new = [agent for agent in settings.agents.values() if agent.account not in known]
+    for agent in new:
+        _check_secret_file(agent.account_password_file or agent.account_token_file)
+    if not new:
+        return
+    if not settings.homeserver_url:
+        await discover_homeserver(settings.server_name)
+    elif "versions" not in await _fetch_json(f"{settings.homeserver_url}/_matrix/client/versions"):
+        raise UnavailableError(
+            f"no Matrix homeserver responds at {settings.homeserver_url}",
+            hint="check the network, and homeserver_url (--homeserver)",
+        )
+
+
+def _check_secret_file(path: Path | None) -> None:
+    if path is None:
+        return
+    if os.access(path, os.F_OK) and (not path.is_file() or path.is_relative_to("/dev/fd")):
+        raise ConfigError(f"{path} is not a regular file", hint="the bridge reads it again later")
+    files.read_secret(path)
+
+
+async def start_bridge(stack: BridgeStack, *, is_service: bool) -> None:
+    """Start the bridge, and raise an error as soon as the homeserver refuses an account.
+
+    A service that has run before stays up instead. Its bridge then spaces out the logins, which
+    restarts would not, and continues by itself when the problem is gone.
+    """
+    known = _read_record(stack)
+    names = [agent.account for agent in stack.settings.agents.values()]
+    status = await _wait_for_verdict(stack)
+    if (code := status.get("reason")) in ADVICE:
+        is_fatal = not (is_service and set(names) & set(known))
+        error = await _explain_refusal(stack, code, forget_password=is_fatal)
+        if is_fatal:
+            raise error
+        _warn(f"{error}; messages wait until then")
+        return
+    write_private(
+        stack.base / RECORD_FILE, json.dumps({"ready": sorted({*known, *map(str, names)})})
+    )
+    if "sync_failing" in status.get("warnings", ()):
+        _warn("the homeserver is unavailable; messages wait there, and the bridge keeps trying")
+        return
+    for finding in await _collect_findings(stack):
+        if finding.code in SHOWN_WARNINGS:
+            _warn(f"{finding.text} ({finding.hint})")
+
+
+async def _wait_for_verdict(stack: BridgeStack) -> dict[str, Any]:
+    """Return the response of `/readyz` once the bridge is ready or an account is refused."""
+    status: dict[str, Any] = {}
+    working_s = time.monotonic()
+
+    async def is_decided() -> bool:
+        nonlocal status, working_s
+        status = await _fetch_json(f"{stack.url(BRIDGE)}/readyz")
+        if status.get("reason") != "first_sync" or "sync_failing" not in status.get("warnings", ()):
+            working_s = time.monotonic()
+        elif time.monotonic() - working_s > FAILING_MAX_S:
+            raise UnavailableError(
+                f"the homeserver of {stack.settings.server_name} fails to log in or sync",
+                hint=f"try again later; {stack.supervisor.log_file(BRIDGE)} has the cause",
+            )
+        return bool(status.get("ready")) or status.get("reason") in ADVICE
+
+    stack.supervisor.services[BRIDGE].ready = is_decided
+    await stack.supervisor.start(BRIDGE, timeout_s=START_TIMEOUT_S)
+    return status
+
+
+async def _explain_refusal(stack: BridgeStack, code: str, *, forget_password: bool) -> ConfigError:
+    """`/readyz` has only the code. The ledger says which account has the problem."""
+    settings = stack.settings
+
+    async def find_agents() -> list[str]:
+        findings = await check_accounts(settings, _locate_ledger(stack))
+        return [one.check.removeprefix("account ") for one in findings if one.code == code]
+
+    names = list(settings.agents)
+    if len(names) > 1:
+        with contextlib.suppress(wait.WaitTimeoutError):
+            names = await wait.until_async(find_agents, FAILING_MAX_S, "the account's problem")
+    agents = [settings.agents[name] for name in names]
+    text, hint = ADVICE[code]
+    for agent in agents:
+        path = agent.account_password_file or agent.account_token_file
+        is_typed = path == accounts.locate_typed_password(stack.base, agent.account or "")
+        if path and is_typed and forget_password and code in PASSWORD_PROBLEMS:
+            path.unlink(missing_ok=True)
+            if code != "password_unsupported":
+                hint = "try it in a Matrix app; the next start asks for the password again"
+        elif code.startswith(("password_wrong", "token_", "credentials_")):
+            hint += f"; the file is {path}"
+    if code == "login_limited" and forget_password:
+        hint = "wait a few minutes, and start again"
+    return ConfigError(f"{' or '.join(str(agent.account) for agent in agents)} {text}", hint=hint)
+
+
+async def _collect_findings(stack: BridgeStack) -> list[Finding]:
+    settings, ledger = stack.settings, _locate_ledger(stack)
+    findings = await check_accounts(settings, ledger)
+    if settings.encryption:
+        from corral.bridge.encryption.doctor import check_encryption
+
+        with contextlib.suppress(TimeoutError):
+            findings += await asyncio.wait_for(
+                check_encryption(settings, ledger), REQUEST_TIMEOUT_S
+            )
+    return findings
+
+
+def explain_usage(settings: BridgeSettings) -> list[str]:
+    lines = ["On your phone, or in any Matrix app:"]
+    for name, agent in settings.agents.items():
+        if people := settings.list_people(name):
+            step = f"as {' or '.join(people)}, accept the invitation from {agent.account}"
+        else:
+            step = f"start a direct chat with {agent.account}"
+        lines.append(f"  {step}, and write: hello")
+    return lines
+
+
+def _read_record(stack: BridgeStack) -> list[str]:
+    path = stack.base / RECORD_FILE
+    return list(files.read_config(path).get("ready", ())) if os.access(path, os.F_OK) else []
+
+
+def _locate_ledger(stack: BridgeStack) -> Target:
+    return Target(stack.postgres.dsn("bridge"))
+
+
+async def _fetch_json(url: str) -> dict[str, Any]:
+    """Return the object in a response of any status, or an empty one."""
+    timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_S)
+    try:
+        async with aiohttp.ClientSession(timeout=timeout) as http, http.get(url) as response:
+            document = await response.json(content_type=None)
+    except (aiohttp.ClientError, OSError, ValueError):
+        return {}
+    return document if isinstance(document, dict) else {}
+
+
+def _warn(message: str) -> None:
+    print(f"up: warning: {message}", file=sys.stderr, flush=True)

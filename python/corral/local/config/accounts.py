@@ -1,0 +1,201 @@
+"""Agents on ordinary Matrix accounts: their flags and their keys in `corral.toml`."""
+
+import argparse
+import copy
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote
+
+from corral.bridge.account_settings import USER_ID
+from corral.bridge.limits import AllowList
+from corral.core import files
+from corral.core.errors import ConfigError, UsageError
+from corral.local.config import agents
+from corral.local.config.toml_text import Tables
+from corral.local.stack import agent_host, own_agent
+from corral.local.stack.bridge import A2A_NAME, SYNAPSE
+from corral.local.stack.bridge import AGENT_NAME as ECHO
+
+PASSWORD: Final = "account_password_file"  # noqa: S105
+TOKEN: Final = "account_token_file"  # noqa: S105
+AGENT_KEYS: Final = ("account", PASSWORD, TOKEN)
+BRIDGE_KEYS: Final = ("allowed_senders", "homeserver_url")
+FLAGS: Final = (
+    "account", "password_file", "token_file", "homeserver", "allow", "replace_cross_signing",
+)  # fmt: skip
+
+
+def add_options(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group(
+        "with an account on any Matrix server",
+        "No Synapse runs here. Without a password or token file, the password is asked for once.",
+    )
+    add, add_secret = group.add_argument, group.add_mutually_exclusive_group().add_argument
+    add("--account", type=_parse_user_id, metavar="USER", help="the agent's, not your own")
+    add_secret("--password-file", type=Path, metavar="FILE", help="the account's password")
+    add_secret("--token-file", type=Path, metavar="FILE", help="an access token instead")
+    add(
+        "--allow",
+        action="append",
+        type=_parse_user_id,
+        metavar="USER",
+        help="who may use the agent, such as @me:example.org; repeatable",
+    )
+    add("--homeserver", type=own_agent.http_url, metavar="URL", help="default: from .well-known")
+    add("--replace-cross-signing", action="store_true", help="replace the keys that an app made")
+
+
+def _parse_user_id(text: str) -> str:
+    if not (re.fullmatch(USER_ID, text) and text.isprintable()):
+        raise argparse.ArgumentTypeError("expected a whole user id, such as @name:example.org")
+    return text
+
+
+def list_accounts(tables: Mapping[str, Any]) -> dict[str, str]:
+    """Return the accounts by agent, from a `corral.toml` or from the bridge's settings."""
+    entries = tables.get("agents")
+    return {
+        name: str(entry["account"])
+        for name, entry in (entries.items() if isinstance(entries, Mapping) else ())
+        if isinstance(entry, Mapping) and "account" in entry
+    }
+
+
+def list_last_accounts(directory: Path) -> dict[str, str]:
+    """Return the accounts of the deployment's last start."""
+    path = directory / "bridge.json"
+    return list_accounts(files.read_config(path)) if os.access(path, os.F_OK) else {}
+
+
+def locate_typed_password(directory: Path, account: str) -> Path:
+    return directory / f"password-{quote(account, safe='@:', errors='replace')[:200]}"
+
+
+def find_first_person(tables: Tables, agent: object) -> str | None:
+    """Return the first person who may use the agent and is listed by their whole user id."""
+    own = tables.get("agents", {}).get(str(agent), {})
+    given = [table.get("allowed_senders") for table in (tables.get("bridge", {}), own)]
+    lists = [tuple(map(str, listed)) for listed in given if isinstance(listed, list)]
+    named = (one for listed in lists for one in listed if "*" not in one)
+    return next((one for one in named if all(AllowList(each).allows(one) for each in lists)), None)
+
+
+def apply_flags(
+    tables: Tables, given: argparse.Namespace, named: str | None, remembered: Tables | None
+) -> None:
+    """Give an account to the `named` agent, or else to the first one.
+
+    `remembered` are the tables of the last start, if the file is generated. `--account` replaces
+    what they say about the account, and the other flags amend it.
+    """
+    flags = {flag: value for flag in FLAGS if (value := getattr(given, flag, None))}
+    if not list_accounts(tables if remembered is None else remembered) and "account" not in flags:
+        if flags:
+            raise UsageError(f"--{next(iter(flags)).replace('_', '-')} needs --account")
+        return
+    bridge, entries = tables.setdefault("bridge", {}), tables.setdefault("agents", {})
+    if remembered is None:
+        name = named or next(iter(entries), ECHO)
+        if name != ECHO and named and _is_demo(entries.get(ECHO)):  # it takes the demo's place
+            entries[name] = entries.pop(ECHO) | entries[name]
+    else:
+        name = _recall_agent(tables, named, remembered, with_account="account" not in flags)
+    _set_account(entries.setdefault(name, {}), bridge, flags)
+    is_a2a_named = any(setting.startswith("display_name=") for setting in given.a2a_setting)
+    if given.a2a and not is_a2a_named:
+        entries[A2A_NAME].pop("display_name", None)  # the account has its own
+    is_closed = bridge.get("allowed_senders") or entries[name].get("allowed_senders")
+    if "account" in flags and not is_closed:
+        raise UsageError(
+            "--account needs --allow: otherwise anybody could use your agent",
+            hint="add your own Matrix account, such as --allow @me:example.org",
+        )
+
+
+def _is_demo(table: Mapping[str, Any] | None) -> bool:
+    return table is not None and not agents.runs_here(table) and "url" not in table
+
+
+def _recall_agent(
+    tables: Tables, named: str | None, remembered: Tables, *, with_account: bool
+) -> str:
+    """Leave one agent in the tables: the named one, else the last one. Return its name."""
+    entries, last = tables["agents"], next(iter(list_accounts(remembered)), None)
+    previous = remembered["agents"][last] if last else {}
+    own = agent_host.AGENT_NAME
+    name = named or (A2A_NAME if last == A2A_NAME else own if own in entries else ECHO)
+    if name == A2A_NAME:
+        entries.pop(own, None)
+        if not named:
+            server = {key: value for key, value in previous.items() if key not in AGENT_KEYS}
+            entries[name] = server | entries.get(name, {})
+    if with_account:
+        entries[name] = entries.get(name, {}) | _select(previous, AGENT_KEYS)
+        for key, value in _select(remembered["bridge"], BRIDGE_KEYS).items():
+            tables["bridge"].setdefault(key, value)
+    tables.pop("demo", None)
+    return name
+
+
+def _set_account(agent: Tables, bridge: Tables, flags: Mapping[str, Any]) -> None:
+    """A password or token is never sent to the server of another account."""
+    old = agent.get("account")
+    new = flags.get("account", old)
+    if flags.keys() & {"password_file", "token_file"} or old not in (None, new):
+        agent.pop(PASSWORD, None)
+        agent.pop(TOKEN, None)
+    if old and str(old).partition(":")[2] != str(new).partition(":")[2]:
+        bridge.pop("homeserver_url", None)
+    for flag, table, key in (
+        ("account", agent, "account"),
+        ("password_file", agent, PASSWORD),
+        ("token_file", agent, TOKEN),
+        ("replace_cross_signing", agent, "replace_cross_signing"),
+        ("allow", bridge, "allowed_senders"),
+        ("homeserver", bridge, "homeserver_url"),
+    ):
+        if value := flags.get(flag):
+            table[key] = str(value.absolute()) if isinstance(value, Path) else value
+
+
+def remember(stored: Tables, tables: Tables) -> None:
+    """Add to a generated file what the next start needs to use the same account and agent."""
+    stored.pop("demo", None)
+    stored["bridge"] = _select(tables["bridge"], BRIDGE_KEYS)
+    before, stored["agents"] = stored.get("agents", {}), {}
+    for name in list_accounts(tables):
+        table = copy.deepcopy(tables["agents"][name])
+        table.pop("replace_cross_signing", None)
+        kept = table if name == A2A_NAME else _select(table, AGENT_KEYS)
+        stored["agents"][name] = before.get(name, {}) | kept
+
+
+def check_folder(directory: Path, tables: Tables) -> None:
+    """The ledger's rooms and waiting replies belong to one kind of homeserver."""
+    has_accounts, hint = bool(list_accounts(tables)), "its data is unchanged; choose another --dir"
+    marks = (f"{SYNAPSE}/homeserver.json", "credentials")
+    if has_accounts and any(os.access(directory / mark, os.F_OK) for mark in marks):
+        raise ConfigError(f"{directory} holds a deployment without a Matrix account", hint=hint)
+    if not has_accounts and (last := list_last_accounts(directory)):
+        raise ConfigError(
+            f"{directory} holds the deployment of {', '.join(last.values())}, "
+            "and cannot run without an account",
+            hint=hint,
+        )
+
+
+def check_tables(tables: Tables) -> None:
+    for key in tables.keys() & {"synapse", "synapse_database"}:
+        raise ConfigError(f"{key}: no Synapse runs here when the agents have accounts")
+    for name, table in tables["agents"].items():
+        if "account" not in table:
+            raise ConfigError(
+                f"agents.{name}.account: give every agent an account, or none of them"
+            )
+
+
+def _select(table: Mapping[str, Any], keys: tuple[str, ...]) -> Tables:
+    return {key: table[key] for key in keys if key in table}

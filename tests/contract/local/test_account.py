@@ -1,0 +1,293 @@
+"""`corral up --account`, against a separate Synapse with default rate limits."""
+
+import asyncio
+import contextlib
+import json
+import os
+import pty
+import shutil
+import subprocess
+import tomllib
+
+import aiohttp
+import asyncpg
+import pytest
+
+from corral.local.servers import synapse, wait
+from corral.local.servers.matrix_client import Person
+from corral.local.servers.ports import free_port
+from tests.contract.local.kit import WAIT_S, Shell
+from tests.harness.bridge.account_stack import ALICE, BOT_PASSWORD, STOCK_LIMITS
+from tests.harness.bridge.encrypted_stack import Member
+from tests.harness.bridge.homeserver import ready_to_start
+from tests.harness.bridge.nio_person import ok
+from tests.harness.console import Console
+
+BOT = "@bot:corral.test"
+WHO = ("--account", BOT, "--allow", ALICE)
+UNUSED_URL = f"http://127.0.0.1:{free_port()}"
+NOWHERE = ("--homeserver", UNUSED_URL)
+
+
+@pytest.fixture
+def shell(reachable):
+    """It could not start a Synapse."""
+    shell = Shell(reachable)
+    shell.env[synapse.PYTHON_VARIABLE] = str(reachable / "no-synapse")
+    (reachable / "password").write_text(BOT_PASSWORD + "\n")
+    return shell
+
+
+@pytest.fixture
+def server(reachable):
+    ready_to_start()
+    server = synapse.Synapse(reachable / "public", synapse.Options(settings=STOCK_LIMITS))
+    server.start()
+    yield server
+    server.stop()
+
+
+@pytest.fixture
+async def bot(server):
+    async with Person(server.url, "bot") as bot:
+        await bot.register(BOT_PASSWORD)
+        yield bot
+
+
+@pytest.fixture
+async def alice(server, reachable):
+    async with Member(server.url, "alice-1", reachable) as alice:
+        yield alice
+
+
+async def accept_chat(person):
+    (room,) = await person.until(lambda: list(person.client.invited_rooms), "an invitation")
+    ok(await person.client.join(room))
+    await person.sees(room, BOT, "Hi, I am")
+    return room
+
+
+async def ask(person, room, text, reply):
+    await person.say(room, text)
+    await person.sees(room, BOT, reply)
+
+
+@contextlib.contextmanager
+def typing(shell, password, *words):
+    """Run `corral up` in a terminal. Yields the process, and what the terminal has shown."""
+    outer, inner = pty.openpty()
+    os.set_blocking(outer, False)
+    shown = bytearray()
+
+    def read():
+        with contextlib.suppress(BlockingIOError):
+            shown.extend(os.read(outer, 65_536))
+        return shown.decode()
+
+    with subprocess.Popen(
+        [*shell.program, "up", *words], cwd=shell.folder, env=shell.env,
+        stdin=inner, stdout=inner, stderr=inner, start_new_session=True,
+    ) as process:  # fmt: skip
+        try:
+            wait.until(lambda: f"Password of {BOT}: " in read(), WAIT_S, "the question")
+            os.write(outer, f"{password}\n".encode())
+            wait.until(lambda: "Ctrl-C ends it" in read() or process.poll(), WAIT_S, "the start")
+            yield process, read()
+        finally:
+            process.terminate()
+            process.wait()
+            os.close(inner)
+            os.close(outer)
+
+
+@pytest.mark.timeout(600)
+async def test_one_command_gives_an_encrypted_chat_that_survives_a_restore(
+    shell, server, bot, alice
+):
+    flags = (*WHO, "--password-file", "password", "--homeserver", server.url)
+    base, backup = shell.deployment(*WHO), str(shell.folder / "backup")
+    with shell.up(*flags, "--webhook", "ci=Explain"):
+        assert f"as {ALICE}, accept the invitation from {BOT}" in shell.printed
+        assert "warning" not in shell.printed
+        room = await accept_chat(alice)
+        await ask(alice, room, "hello there", "hello there")
+        assert alice.client.rooms[room].encrypted
+        config = json.loads((base / "bridge.json").read_text())
+        assert not [key for key in config if "rate" in key or "burst" in key]
+        secret = {"Authorization": f"Bearer {(base / 'webhook_secret').read_text()}"}
+        async with aiohttp.ClientSession(headers=secret) as http:
+            await http.post(f"http://127.0.0.1:{config['webhook_port']}/hooks/ci", data="red build")
+        await alice.sees(room, BOT, "red build")
+        assert "in your Matrix app" in shell.run("say", "hello", status=64).stderr
+    assert not (base / "synapse").exists()
+
+    with shell.up(*flags, "--", "rev"):
+        asked = await alice.say(room, "stressed")
+        await alice.sees(room, BOT, "desserts")
+    await alice.say(room, "reward")
+    with shell.up("--dir", str(base)):
+        await alice.sees(room, BOT, "drawer")
+        assert "this start only" not in shell.printed
+        assert shell.run("doctor").stdout.endswith(" 0 with warnings, 0 failed\n")
+        assert "scout" in shell.run("trace", asked).stdout
+        assert shell.run("logs", "-n", "1000", "bridge").stdout.count('"logged in"') == 1
+        assert len(Console(shell.printed).get("messages")["messages"]) >= 3
+        shell.run("backup", backup)
+    assert (await bot.call("GET", f"/profile/{BOT}"))["displayname"] == "bot"
+
+    shutil.rmtree(base)
+    restored = str(shell.folder / ".corral/new")
+    shell.run("restore", "--dir", restored, backup)
+    with shell.up("--dir", restored):
+        await ask(alice, room, "deliver", "reviled")
+
+
+@pytest.mark.timeout(600)
+async def test_a_typed_password_is_kept_only_if_it_works(shell, server, bot, alice):
+    flags, base = (*WHO, "--homeserver", server.url), shell.deployment(*WHO)
+    key = "A" * 43
+    master = {"user_id": BOT, "usage": ["master"], "keys": {f"ed25519:{key}": key}}
+    await bot.call("POST", "/keys/device_signing/upload", {"master_key": master})
+    with typing(shell, "mistyped", *flags) as (process, shown):
+        assert process.returncode == 78, shown
+        assert "the password is wrong" in shown
+    assert not list(base.glob("password*"))
+    with typing(shell, BOT_PASSWORD, *flags) as (process, shown):
+        assert "already has cross-signing keys" in shown
+        assert BOT_PASSWORD not in shown
+    (file,) = base.glob("password*")
+    assert file.stat().st_mode & 0o777 == 0o600
+    with shell.up(*flags, "--replace-cross-signing"):
+        assert "already has cross-signing keys" not in shell.printed
+    assert "replace_cross_signing" not in (base / "corral.toml").read_text()
+
+
+@pytest.mark.timeout(600)
+async def test_a_later_start_survives_an_outage_and_a_service_a_refusal(shell, server, bot, alice):
+    token, base = shell.folder / "token", shell.deployment(*WHO)
+    flags = (*WHO, "--token-file", "token", "--homeserver", server.url)
+    token.write_text("wrong")
+    assert "token that is wrong" in shell.run("up", "--service", *flags, status=78).stderr
+    token.write_text(bot.token)
+    with shell.up(*flags):
+        room = await accept_chat(alice)
+
+    server.stop()
+    with shell.up("--dir", str(base)):
+        assert "the homeserver is unavailable" in shell.printed
+        ledger = await asyncpg.connect((base / "database").read_text())
+        await ledger.execute("UPDATE bridge_accounts SET synced_at = now() - interval '1 hour'")
+        await ledger.close()
+        assert "has not synced for 60 minutes" in shell.run("status", status=1).stdout
+        assert "has not synced" in json.dumps(Console(shell.printed).get("status"))
+        server.start()
+        await ask(alice, room, "after the outage", "after the outage")
+
+    token.write_text("wrong")
+    assert str(token) in shell.run("up", "--dir", str(base), status=78).stderr
+    with shell.start("up", "--service", "--dir", str(base)) as service:
+        try:
+            assert "up: ready" in await asyncio.to_thread(service.stdout.readline)
+            token.write_text(bot.token)
+            await ask(alice, room, "with the new token", "with the new token")
+        finally:
+            service.terminate()
+        assert "token that is wrong" in service.stderr.read()
+
+
+@pytest.mark.parametrize(
+    ("flags", "status", "message"),
+    [
+        (("--account", BOT), 64, "needs --allow"),
+        (("--account", BOT, "--allow", BOT), 78, "create a second account"),
+        (("--account", BOT, "--allow", "@*:corral.test"), 64, "a whole user id"),
+        (("--allow", ALICE), 64, "needs --account"),
+        (WHO, 64, "no terminal"),
+        ((*WHO, "--password-file", "missing"), 78, "missing: cannot be read"),
+        ((*WHO, "--password-file", "/dev/stdin"), 78, "not a regular file"),
+        ((*WHO, "--password-file", "password"), 69, "no Matrix homeserver responds"),
+        ((*WHO, "--synapse-database", "postgres"), 78, "no Synapse runs here"),
+        ((*WHO, "--a2a", UNUSED_URL, "--", "rev"), 64, "for one agent"),
+    ],
+)
+def test_a_mistake_is_named_before_anything_starts(shell, flags, status, message):
+    printed = shell.run("up", *NOWHERE, *flags, status=status).stderr
+    assert message in printed
+    assert "starting" not in printed
+
+
+def test_a_server_that_is_not_found_ends_the_first_start(shell):
+    flags = ("--account", f"@bot:127.0.0.1:{free_port()}", "--allow", ALICE)
+    printed = shell.run("up", *flags, "--password-file", "password", status=69).stderr
+    assert "could not reach 127.0.0.1" in printed
+    assert "--homeserver" in printed
+
+
+def test_the_account_follows_the_agent_and_is_saved(shell):
+    base = shell.deployment(*WHO)
+    here, first = ("--dir", str(base)), (*WHO, *NOWHERE, "--token-file", "password")
+
+    def check(*flags):
+        return tomllib.loads(shell.run("up", "--check", *here, *flags).stdout)
+
+    account = {"account": BOT, "account_token_file": str(shell.folder / "password")}
+    shell.run("up", *first, "--a2a", UNUSED_URL, status=69)
+    assert check()["agents"] == {"agent": {"url": UNUSED_URL, **account}}
+    assert check("--", "rev")["agents"]["scout"].items() >= account.items()
+    other = check("--account", "@bot:127.0.0.1", "--allow", ALICE)
+    assert "homeserver_url" not in other["bridge"]
+    assert "account_token_file" not in other["agents"]["agent"]
+
+    shell.run(
+        "up", *here, "--save", "--schedule", "news=every day at 08:00 Go", "--", "rev", status=69
+    )
+    assert list(check()["agents"]) == ["scout"]
+    settings = json.loads((base / "bridge.json").read_text())
+    assert [settings["schedules"]["news"][key] for key in ("room", "owner")] == [ALICE, ALICE]
+    assert "display_name" not in settings["agents"]["scout"]
+    assert "corral.test" not in json.dumps(settings).replace(ALICE, "").replace(BOT, "")
+
+    (base / "corral.toml").write_text("[bridge]\n")
+    assert "cannot run without an account" in shell.run("up", *here, status=78).stderr
+
+
+def test_a_folder_with_its_own_synapse_is_refused(shell):
+    base = shell.deployment("--bridge")
+    (base / "synapse").mkdir(parents=True)
+    (base / "synapse/homeserver.json").write_text("{}")
+    printed = shell.run("up", "--dir", str(base), *WHO, *NOWHERE, status=78).stderr
+    assert "choose another --dir" in printed
+    assert [path.name for path in base.iterdir()] == ["synapse"]
+    assert shell.deployment(*WHO) != base
+
+
+@pytest.mark.timeout(600)
+async def test_a_file_gives_each_agent_its_account(shell, server, bot, alice):
+    async with Person(server.url, "second") as second:
+        await second.register("another password")
+    (shell.folder / "second").write_text("mistyped")
+    (shell.folder / "my.toml").write_text(f"""
+        [bridge]
+        allowed_senders = ["{ALICE}"]
+        homeserver_url = "{server.url}"
+        [agents.mirror]
+        command = ["rev"]
+        account = "{BOT}"
+        account_password_file = "password"
+        display_name = "Mirror"
+        [agents.echo]
+        account = "{second.user_id}"
+        account_password_file = "second"
+    """)
+    printed = shell.run("up", "--config", "my.toml", status=78).stderr
+    assert f"up: {second.user_id} cannot log in" in printed
+    (shell.folder / "second").write_text("another password")
+    with shell.up("--config", "my.toml"):
+        await alice.until(lambda: len(alice.client.invited_rooms) == 2, "two invitations")
+        rooms = {room.inviter: room.room_id for room in alice.client.invited_rooms.values()}
+        for user_id, reply in ((BOT, "desserts"), (second.user_id, "stressed")):
+            ok(await alice.client.join(rooms[user_id]))
+            await alice.sees(rooms[user_id], user_id, "Hi, I am")
+            await alice.say(rooms[user_id], "stressed")
+            await alice.sees(rooms[user_id], user_id, reply)
+        assert (await bot.call("GET", f"/profile/{BOT}"))["displayname"] == "Mirror"
